@@ -1,8 +1,9 @@
 //! What a node answers its peers, read as it leaves: what a follower calls stored must be on its disk by then, and not a moment later.
 //!
 //! Peers speak gRPC. A connection carries frames (RFC 9113, section 4.1), and the data of each of its streams is a row of messages, each
-//! behind its length. No other answer of a node reads like one that says that entries are stored. Whose entries they are was said by the
-//! first request of the stream. Heartbeats, which bring nothing to store, are answered in another form and passed over.
+//! behind its length. No other answer of a node reads like one that says that entries are stored. Their shard, and under which ballot
+//! they came, was said by the first request of the stream. Heartbeats, which bring nothing to store, are answered in another form and
+//! passed over.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use cairn_raft::proto::append_reply::Outcome;
 use cairn_raft::proto::{AppendReply, AppendRequest};
 use prost::Message;
 
-use super::{Watch, r13_durable_acknowledgement};
+use super::{Ballot, Watch, r13_durable_acknowledgement};
 
 /// What a client says before its first frame (RFC 9113, section 3.4).
 const PREFACE_BYTES: usize = 24;
@@ -37,8 +38,8 @@ pub(crate) struct Conversation {
     tap: PeerTap,
     asked: Messages,
     answered: Messages,
-    /// Whose entries a stream brings.
-    shards: BTreeMap<u32, ShardId>,
+    /// Whose entries a stream brings, and from which leader.
+    streams: BTreeMap<u32, (ShardId, Ballot)>,
 }
 
 impl PeerTap {
@@ -49,7 +50,7 @@ impl PeerTap {
     /// A peer has connected.
     pub(crate) fn accepted(&self) -> Conversation {
         let asked = Messages { preface_bytes: PREFACE_BYTES, ..Messages::default() };
-        Conversation { tap: self.clone(), asked, answered: Messages::default(), shards: BTreeMap::new() }
+        Conversation { tap: self.clone(), asked, answered: Messages::default(), streams: BTreeMap::new() }
     }
 }
 
@@ -57,11 +58,12 @@ impl Conversation {
     /// Bytes of the peer have arrived.
     pub(crate) fn asks(&mut self, bytes: &[u8]) {
         for (stream, message) in self.asked.take(bytes) {
-            if !self.shards.contains_key(&stream)
+            if !self.streams.contains_key(&stream)
                 && let Ok(append) = AppendRequest::decode(message)
                 && let Ok(shard) = u16::try_from(append.shard)
+                && let Some(ballot) = append.ballot
             {
-                self.shards.insert(stream, ShardId(shard));
+                self.streams.insert(stream, (ShardId(shard), Ballot { term: ballot.term, node: ballot.node_id }));
             }
         }
     }
@@ -69,11 +71,11 @@ impl Conversation {
     /// Bytes of the node leave.
     pub(crate) fn answers(&mut self, bytes: &[u8]) {
         for (stream, message) in self.answered.take(bytes) {
-            if let Some(shard) = self.shards.get(&stream)
+            if let Some(&(shard, ballot)) = self.streams.get(&stream)
                 && let Some(stored) = stored(message)
             {
                 let PeerTap { node, watch } = &self.tap;
-                watch.check(|known| r13_durable_acknowledgement::acknowledges(known, *node, *shard, stored));
+                watch.check(|known| r13_durable_acknowledgement::acknowledges(known, *node, shard, ballot, stored));
             }
         }
     }

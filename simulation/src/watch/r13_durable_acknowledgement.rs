@@ -10,15 +10,15 @@ use cairn_node::{EntryId, GroupStatus};
 
 use super::durable::{DurableEntry, DurableShard};
 use super::past::Past;
-use super::{Ballot, Checked, Held, Known, ballot_of, ballot_of_entry, broken, is_leader, named, rises};
+use super::{Ballot, Checked, Held, Known, ballot_of, broken, is_leader, named, rises};
 
 /// Acknowledgements that were held against the disk of whoever gave them.
 pub(super) const MARK: &str = "acknowledgement sought on its disk";
 
-/// A node tells its leader that it has stored everything up to an entry.
-pub(super) fn acknowledges(known: &mut Known, node: u64, shard: ShardId, stored: EntryId) -> Checked {
+/// A node tells the leader of a ballot that it has stored everything up to an entry, which may be of an earlier one.
+pub(super) fn acknowledges(known: &mut Known, node: u64, shard: ShardId, ballot: Ballot, stored: EntryId) -> Checked {
     known.mark(MARK);
-    if is_held(known, (node, shard), ballot_of_entry(&stored), stored.index, |durable| durable.has_entry(stored)) {
+    if is_held(known, (node, shard), ballot, stored.index, |durable| durable.has_entry(stored)) {
         return Ok(());
     }
     broken("R13", format!("node {node} says that it has stored entry {} of {shard}, which is not durable there", named(stored)))

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_machine::{NodeId, ShardId};
 use cairn_node::{EntryId, GroupMembers, GroupStatus, Replication, Role, Voted};
 use cairn_raft::proto::append_reply::Outcome;
-use cairn_raft::proto::{AppendReply, AppendRequest, LogId};
+use cairn_raft::proto::{self, AppendReply, AppendRequest, LogId};
 use cairn_storage::log::inspect::{Content, Frame, FrameKind, Record};
 use prost::Message;
 
@@ -153,23 +153,38 @@ fn sent(stream: u32, message: &impl Message) -> Vec<u8> {
     [&len_of(&data)[1..], &[0, 0], &stream.to_be_bytes(), &data].concat()
 }
 
+/// What breaks when the node tells the leader of a term that it has stored an entry of term 1, in pieces of so many bytes.
+fn acknowledge(known: Known, term: u64, index: u64, piece_bytes: usize) -> Option<&'static str> {
+    let watch = Watch::default();
+    *watch.lock() = known;
+    let mut conversation = watch.peer_tap(NODE).accepted();
+    let ballot = Some(proto::Ballot { term, node_id: NODE, committed: true });
+    let append = AppendRequest { ballot, ..AppendRequest::default() };
+    let asked = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &sent(3, &append)].concat();
+    asked.chunks(piece_bytes).for_each(|piece| conversation.asks(piece));
+    let log_id = Some(LogId { term: 1, leader: NODE, index });
+    let stored = AppendReply { outcome: Outcome::Stored.into(), log_id, ballot: None };
+    sent(3, &stored).chunks(piece_bytes).for_each(|piece| conversation.answers(piece));
+    assert_eq!(watch.marks().get(r13_durable_acknowledgement::MARK), Some(&1));
+    watch.take_broken().map(|(property, _)| property)
+}
+
 #[test]
 fn an_acknowledgement_that_leaves_before_its_entry_is_durable_breaks_r13_however_it_is_cut_up() {
-    let is_broken = |index, pieces| {
-        let watch = Watch::default();
-        *watch.lock() = known(&[0, 1], 1);
-        let mut conversation = watch.peer_tap(NODE).accepted();
-        let asked = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &sent(3, &AppendRequest::default())].concat();
-        asked.chunks(pieces).for_each(|piece| conversation.asks(piece));
-        let log_id = Some(LogId { term: 1, leader: NODE, index });
-        let stored = AppendReply { outcome: Outcome::Stored.into(), log_id, ballot: None };
-        sent(3, &stored).chunks(pieces).for_each(|piece| conversation.answers(piece));
-        assert_eq!(watch.marks().get(r13_durable_acknowledgement::MARK), Some(&1));
-        watch.take_broken().map(|(property, _)| property)
-    };
-    for pieces in [1, 7, 1_000] {
-        assert_eq!((is_broken(1, pieces), is_broken(2, pieces)), (None, Some("R13")));
+    for piece_bytes in [1, 7, 1_000] {
+        let of_index = |index| acknowledge(known(&[0, 1], 1), 1, index, piece_bytes);
+        assert_eq!((of_index(1), of_index(2)), (None, Some("R13")));
     }
+}
+
+#[test]
+fn an_early_acknowledgement_of_an_old_entry_breaks_r13_unless_it_goes_to_a_leader_that_the_node_has_left() {
+    let to_leader_of = |term| {
+        let mut known = known(&[0, 1], 1);
+        known.durable.entry((NODE, SHARD)).or_default().vote = Some((Ballot { term: 3, node: NODE }, true));
+        acknowledge(known, term, 2, 1_000)
+    };
+    assert_eq!((to_leader_of(3), to_leader_of(2)), (Some("R13"), None));
 }
 
 #[test]
