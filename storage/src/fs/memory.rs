@@ -17,6 +17,8 @@ use super::{DirLock, DiskSpace, File, Fs, OpenMode, in_context};
 const PAGE_BYTES: usize = 4096;
 /// What a disk writes whole or not at all.
 const SECTOR_BYTES: usize = 512;
+/// What a page holds that takes no memory. Every segment is filled with these, so they are compared at once and not byte by byte.
+static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
 type Page = Option<Box<[u8; PAGE_BYTES]>>;
 
@@ -333,7 +335,7 @@ impl Content {
             let (number, inside) = split(at);
             let (part, rest) = bytes.split_at((PAGE_BYTES - inside).min(bytes.len()));
             let page = self.touch(number);
-            if page.is_some() || part.iter().any(|byte| *byte != 0) {
+            if page.is_some() || part != &ZEROS[..part.len()] {
                 page.get_or_insert_with(|| Box::new([0; PAGE_BYTES]))[inside..inside + part.len()].copy_from_slice(part);
             }
             at += part.len() as u64;
