@@ -139,7 +139,7 @@ fn snapshots_are_saved_loaded_listed_and_deleted() {
     let cluster = Cluster::start();
     let large: Vec<u8> = (0..64 * 1024 * 1024 + 17).map(|index: u32| (index % 251) as u8).collect();
     cluster.run_with_input(&["snapshot", "save", "s", "7", "-"], b"small").ok();
-    cluster.run_with_input(&["snapshot", "save", "s", "9", "-", "--timestamp", "123"], &large).ok();
+    cluster.run_with_input(&["snapshot", "save", "s", "9", "-", "--timestamp", "123", "--deadline", "5m"], &large).ok();
     let listed = cluster.run(&["-o", "json", "snapshot", "ls", "s"]).json();
     let numbers: Vec<_> = listed.as_array().expect("a list").iter().map(|each| each["sequence_number"].as_u64()).collect();
     assert_eq!(numbers, [Some(7), Some(9)]);
@@ -149,7 +149,8 @@ fn snapshots_are_saved_loaded_listed_and_deleted() {
     assert!(loaded.stdout == large, "the latest comes back byte for byte");
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("snapshot").to_str().expect("a temporary path is text").to_owned();
-    for (what, arguments) in [("load", &["snapshot", "load", "s", &file][..]), ("save", &["snapshot", "save", "t", "1", &file])] {
+    let save = ["snapshot", "save", "t", "1", &file, "--deadline", "5m"];
+    for (what, arguments) in [("load", &["snapshot", "load", "s", &file][..]), ("save", &save)] {
         // Without a terminal nothing is drawn, which all others here see.
         let Some(shown) = cluster.run_on_terminal(arguments) else { break };
         assert!(shown.code == 0 && shown.out.contains(&format!("{what} ")) && shown.out.contains("/64.00 MiB"), "{shown:?}");
@@ -222,7 +223,7 @@ fn nodes_end_with_the_process_that_started_them() {
 #[test]
 fn a_load_is_measured_in_events_latency_and_what_the_nodes_use() {
     let cluster = Cluster::start();
-    let bench = ["-o", "json", "bench", "--seconds", "0.5", "--warm-up-seconds", "0.2"];
+    let bench = ["-o", "json", "bench", "--seconds", "2", "--warm-up-seconds", "0.2"];
     let report = cluster.run(&[&bench[..], &["--writers", "4", "--batch", "3", "--payload-bytes", "64"]].concat()).json();
     let point = &report["points"][0];
     assert_eq!(point["point"], serde_json::json!({"kind": "append", "writers": 4, "payload_bytes": 64, "batch": 3}));

@@ -145,6 +145,8 @@ async fn look(shard: ShardLog, over: Arc<AtomicBool>) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn shards_append_cut_and_purge_at_once_while_others_read_and_every_answer_comes_in_order() {
     const SHARDS: u16 = 6;
+    /// Hundreds of real syncs in a row, however slow the disk is: whoever takes longer hangs.
+    const CHURN_TIME_MAX: Duration = Duration::from_secs(120);
     let dir = tempfile::tempdir().expect("a folder for the test");
     let settings = settings(2);
     Log::create(&OsFs::inline(), dir.path()).await.expect("make");
@@ -159,7 +161,7 @@ async fn shards_append_cut_and_purge_at_once_while_others_read_and_every_answer_
         })
         .collect();
     for (synced, task) in churning {
-        let calls = tokio::time::timeout(DEADLINE, task).await.expect("in time").expect("no panic");
+        let calls = tokio::time::timeout(CHURN_TIME_MAX, task).await.expect("in time").expect("no panic");
         until("every append is answered", || synced.lock().expect("no one panics").len() as u64 >= calls).await;
         let synced = synced.lock().expect("no one panics");
         assert!(synced.iter().copied().eq(0..calls), "each once, in the order of the calls: {synced:?}");
