@@ -3,12 +3,12 @@
 mod determinism;
 mod harness;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cairn_simulation::{Detail, Report, Summary};
+use cairn_simulation::{Detail, Summary, history_lines};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Subcommand};
 use quanta::Instant;
@@ -217,19 +217,11 @@ fn replay(arguments: &ReplayArguments) -> anyhow::Result<bool> {
     let job = Job { seed: arguments.seed, shape: arguments.shape.clone() };
     let report = cairn_simulation::run(job.plan()?, detail)?;
     if let Some(file) = &arguments.history {
-        write_history(&report, file)?;
+        std::fs::write(file, history_lines(&report.history)).with_context(|| format!("write {}", file.display()))?;
     }
     let summary = Summary::of(&report);
     let mut tally = Tally::default();
     tally.add(&summary);
     println!("{}\n{}", tally.table(), summary.describe(&job.replay_command()));
     Ok(tally.is_whole())
-}
-
-fn write_history(report: &Report, file: &Path) -> anyhow::Result<()> {
-    let mut text = String::new();
-    for (id, operation) in report.history.iter().enumerate() {
-        text.push_str(&format!("{id} {}\n", serde_json::to_string(operation).context("an operation as JSON")?));
-    }
-    std::fs::write(file, text).with_context(|| format!("write {}", file.display()))
 }

@@ -33,6 +33,13 @@ pub struct Operation {
     pub outcome: Outcome,
 }
 
+/// A history as it is kept in a file, of a world or of real processes: a line for each operation, its number and then its JSON.
+#[must_use]
+pub fn history_lines(operations: &[Operation]) -> String {
+    let line = |(id, operation)| format!("{id} {}\n", serde_json::to_string(operation).expect("an operation is plain data"));
+    operations.iter().enumerate().map(line).collect()
+}
+
 /// A number with what stands there.
 pub type Numbered = (u64, Stamp);
 

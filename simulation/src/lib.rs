@@ -53,7 +53,9 @@ pub use dice::Dice;
 pub use disk::{Access, DiskSpeed, Moment};
 pub use entropy::{NotDeterministic, check};
 pub use fault::{Cut, Fault, Loss, Scheduled, Who};
-pub use history::{Answer, Bounds, Call, Filter, Fresh, Operation, OperationId, Outcome, ReadEvent, ReadSnapshot, Written};
+pub use history::{
+    Answer, Bounds, Call, Filter, Fresh, Operation, OperationId, Outcome, ReadEvent, ReadSnapshot, Written, history_lines,
+};
 pub use outside::{Outside, Told};
 pub use plan::{Load, Plan};
 pub use simulation::Simulation;

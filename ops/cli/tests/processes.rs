@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::{Cairn, NewEvent};
-use cairn_simulation::Outside;
+use cairn_simulation::{Outside, history_lines};
 use rustix::process::Signal;
 use support::{Cluster, now, pause, skip, wait_for};
 use tempfile::TempDir;
@@ -95,9 +95,7 @@ impl Load {
         wait_for("every operation ends", || self.running.is_finished().then_some(()));
         self.running.join().expect("no client panics");
         if let Err(broken) = one_thread().block_on(self.outside.judge()) {
-            let lines =
-                self.outside.history().into_iter().enumerate().map(|(number, operation)| format!("{number} {operation:?}\n"));
-            std::fs::write(&self.history, lines.collect::<String>()).expect("the directory is ours");
+            std::fs::write(&self.history, history_lines(&self.outside.history())).expect("the directory is ours");
             panic!("{broken}");
         }
         println!("judged: {:?}", self.outside.told());
