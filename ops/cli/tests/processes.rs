@@ -132,13 +132,12 @@ fn nothing_acknowledged_is_lost_though_nodes_are_killed_and_stopped_and_all_die_
 
 #[test]
 fn a_node_that_is_asked_to_stop_hands_over_first_and_no_client_sees_an_error() {
-    /// Clients may notice that a leader changes, no more.
-    const GAP_MAX: Duration = Duration::from_secs(1);
+    /// Less than an election takes here, 4.5 s and more, and far more than the few syncs of a hand-over on a slow disk.
+    const GAP_MAX: Duration = Duration::from_secs(3);
     let _turn = take_turns();
     let folder = Folder::new();
     let mut cluster = laid_out(&folder.cluster());
-    (1..=3).for_each(|node| cluster.start_node(node));
-    cluster.ready();
+    start_with(&mut cluster, "[raft]\nelection_timeout_ms_min = 2000\nelection_timeout_ms_max = 2500\n");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
     let over = Arc::new(AtomicBool::new(false));
     let endpoints: Vec<String> = cluster.endpoints.split(',').map(str::to_owned).collect();
@@ -147,7 +146,8 @@ fn a_node_that_is_asked_to_stop_hands_over_first_and_no_client_sees_an_error() {
     for node in [1, 2, 3] {
         pause(Duration::from_millis(500));
         assert_eq!(cluster.stop_node(node), Some(0), "node {node} ends well");
-        pause(Duration::from_millis(500));
+        // Or it would lead again before anybody has waited too long.
+        pause(GAP_MAX);
         cluster.start_node(node);
         cluster.ready();
     }
