@@ -269,7 +269,8 @@ fn nodes_end_when_their_disks_are_full_to_the_last_byte_and_go_on_once_there_is_
             load.goes_on(50);
         }
     }
-    // As a supervisor does, who knows nothing of disks.
+    // As a supervisor does, who knows nothing of disks. What the life before has said does not count for this one.
+    std::fs::rename(cluster.dir.join("node-1.log"), cluster.dir.join("node-1.before.log")).expect("the directory is ours");
     cluster.start_node(1);
     ends_for_want_of_room(&mut cluster, 1);
     for freed in [1, 2] {
