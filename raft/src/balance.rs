@@ -7,6 +7,7 @@
 //! - A node hands over at most one shard at a time, with a pause after it.
 //! - Nothing is handed over to a node that is behind, was silent, or does not serve its clients: what it leads takes no writes while it has
 //!   other shards to open, or stops.
+//! - Nor to one that takes longer than a heartbeat to answer while others do not: it could keep no lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +60,7 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
             let successor = successor(&group, me, settings)?;
             (now.duration_since(since) >= settings.settle).then_some((group, successor))
         });
-        let Some((group, successor)) = first_served(ripe.collect()).await else { continue };
+        let Some((group, successor)) = first_served(ripe.collect(), me).await else { continue };
         match group.transfer_leader(successor).await {
             Ok(()) => tracing::info!(shard = %group.shard(), %successor, "handed leadership to the preferred node"),
             Err(error) => tracing::info!(shard = %group.shard(), %successor, %error, "leadership was not handed over"),
@@ -67,10 +68,15 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
     }
 }
 
-/// The first shard whose successor serves its clients.
-async fn first_served(ripe: Vec<(Group, NodeInfo)>) -> Option<(Group, NodeId)> {
+/// The first shard whose successor serves its clients, and is near if anybody is.
+async fn first_served(ripe: Vec<(Group, NodeInfo)>, me: NodeId) -> Option<(Group, NodeId)> {
     let (any, _) = ripe.first()?;
-    let greeted = any.peers().greet(ripe.iter().map(|(_, successor)| successor.clone()).collect()).await;
+    let others = ripe.iter().flat_map(|(group, _)| group.status().members.voters).filter(|voter| voter.node_id != me).collect();
+    let mut greeted = any.peers().greet_near(others, any.settings().timing.heartbeat).await;
+    // Then the slow end of the links is this one.
+    if greeted.is_empty() {
+        greeted = any.peers().greet(ripe.iter().map(|(_, successor)| successor.clone()).collect()).await;
+    }
     let is_served = |(_, successor): &(Group, NodeInfo)| greeted.get(&successor.node_id).is_some_and(|hello| hello.serves);
     ripe.into_iter().find(is_served).map(|(group, successor)| (group, successor.node_id))
 }

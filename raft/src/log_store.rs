@@ -289,6 +289,11 @@ impl LogMeter {
         }
     }
 
+    /// How many bytes were appended and not cut off, purged ones too.
+    pub fn bytes_total(&self) -> u64 {
+        self.marks.lock().expect("no one panics while holding it").bytes_total
+    }
+
     /// How many bytes the log holds before an index, less by [`MARK_BYTES`] at most.
     pub fn bytes_before(&self, index: u64) -> u64 {
         let marks = self.marks.lock().expect("no one panics while holding it");

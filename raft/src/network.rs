@@ -389,7 +389,7 @@ fn absurd_term(answered: &Ballot) -> Status {
     Status::permission_denied(format!("the peer answers with term {}, which is absurd", answered.leader_id.term))
 }
 
-/// Why a leader sends nothing that has no quorum, or a disk that hangs.
+/// Why a leader sends nothing that has no quorum, slow links, or a disk that hangs.
 fn fallen_silent() -> Status {
     Status::unavailable("this leader is silent, so that another one can be elected")
 }

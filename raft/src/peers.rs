@@ -32,6 +32,9 @@ pub(crate) const TO_KEY: &str = "cairn-to";
 /// What a node answers for a shard that is closed, or cannot answer now. Never unavailable, which is what a transport says.
 pub(crate) const NOT_NOW: Code = Code::Aborted;
 
+/// A peer is near if it answers so many greetings in a row in time: some of them may come quickly through a link that is mostly slow.
+const NEAR_GREETINGS: u32 = 10;
+
 /// Gives channels to peers. The node makes one over its network, lazily connected: the call must not wait.
 pub trait PeerConnector: Send + Sync + 'static {
     /// A channel to `address` (`host:port`) that connects at the first call and again after a failure.
@@ -83,13 +86,13 @@ impl Peers {
     /// # Errors
     /// The status of the call: unreachable, too late, or refused.
     pub async fn hello(&self, address: &str, founders: &[String]) -> Result<Hello, Status> {
-        self.ask_who(address, founders, None).await
+        self.ask_who(address, founders, None, QUESTION_MAX).await
     }
 
-    async fn ask_who(&self, address: &str, founders: &[String], to: Option<Party>) -> Result<Hello, Status> {
+    async fn ask_who(&self, address: &str, founders: &[String], to: Option<Party>, deadline: Duration) -> Result<Hello, Status> {
         let link = self.passing_link(address)?;
         let request = self.request(proto::HelloRequest { founders: founders.to_vec() }, to);
-        let reply = link.unary(QUESTION_MAX, |mut client| async move { client.hello(request).await }).await?;
+        let reply = link.unary(deadline, |mut client| async move { client.hello(request).await }).await?;
         Ok(Hello {
             cluster_id: take_uuid(&reply.cluster_id)?,
             node: take_node(reply.node)?,
@@ -123,10 +126,23 @@ impl Peers {
     /// Asks members how they are, each once and all side by side, which waits for no disk. Missing are those that do not answer soon, and those
     /// at whose address somebody else does.
     pub async fn greet(&self, nodes: Vec<NodeInfo>) -> BTreeMap<NodeId, Hello> {
+        self.greet_each(nodes, 1, QUESTION_MAX).await
+    }
+
+    /// The same of those alone that answer several times in a row within `round_trip_max`.
+    pub(crate) async fn greet_near(&self, nodes: Vec<NodeInfo>, round_trip_max: Duration) -> BTreeMap<NodeId, Hello> {
+        self.greet_each(nodes, NEAR_GREETINGS, round_trip_max).await
+    }
+
+    async fn greet_each(&self, nodes: Vec<NodeInfo>, times: u32, deadline: Duration) -> BTreeMap<NodeId, Hello> {
         let nodes: BTreeMap<NodeId, NodeInfo> = nodes.into_iter().map(|node| (node.node_id, node)).collect();
         let greeted = nodes.into_iter().map(|(id, node)| async move {
             let meant = Party::from(&node);
-            let hello = self.ask_who(&node.peer_address, &[], Some(meant)).await.ok()?;
+            let ask = || self.ask_who(&node.peer_address, &[], Some(meant), deadline);
+            for _ in 1..times {
+                ask().await.ok()?;
+            }
+            let hello = ask().await.ok()?;
             (Party::from(&hello.node) == meant).then_some((id, hello))
         });
         join_all(greeted).await.into_iter().flatten().collect()

@@ -92,7 +92,6 @@ impl Receivers {
     }
 
     /// Whether a checkpoint is on its way.
-    #[cfg(test)]
     pub fn are_sent_checkpoints(&self) -> bool {
         let is_sent =
             |receiver: &Receiver| matches!(&receiver.checkpoint, Checkpoint::Sent(sending) if sending.strong_count() > 0);

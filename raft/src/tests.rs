@@ -10,6 +10,7 @@ mod no_room;
 mod old_copy;
 pub(crate) mod pace;
 mod silence;
+mod slow_links;
 mod strangers;
 mod suite;
 mod world;

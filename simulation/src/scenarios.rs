@@ -12,6 +12,7 @@
 //! - a replacement of a leader that was left half done: `raft/src/tests/members.rs`;
 //! - entries that a broken log refused, taken for its end: `raft/src/tests/suite.rs`;
 //! - two streams of entries to one follower that take turns, as the older one was given up: `raft/src/tests/given_up.rs`;
+//! - a leader behind slow links, whom its followers hear and that takes no writes: `raft/src/tests/slow_links.rs`;
 //! - a node that stops while its disk hangs: `raft/src/tests/silence.rs`.
 
 mod all_down;

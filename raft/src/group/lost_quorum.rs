@@ -7,12 +7,14 @@
 //!
 //! An answer that does not come is no sign of such links by itself: followers answer when what they have is synced, and heartbeats are given up
 //! when the next ones are due. An election would wait for the same disks and links. So the voters are asked who they are, which waits for no
-//! disk, before the leader falls silent.
+//! disk, before the leader falls silent. One whose own links stay slow makes way all the same: see [`slow_links`].
 //!
 //! Invariants
 //! - Silence is of one term: whoever is elected again speaks at once.
 //! - It ends when a quorum is back: nobody but this leader may be able to lead it.
 //! - Nothing is given up by it: what was proposed waits, until this leader commits it or the next one cuts it off.
+
+mod slow_links;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +27,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::RaftGroup;
+use crate::identity::NodeInfo;
+use crate::log_store::LogMeter;
 use crate::peers::Peers;
+use crate::receivers::Receivers;
 use crate::runtime::{self, NodeInstant};
 use crate::settings::Timing;
 use crate::status::Leadership;
@@ -46,13 +51,14 @@ const LONGER_MAX: u32 = 3;
 pub(super) enum Cause {
     LostQuorum,
     HungDisk,
+    SlowLinks,
 }
 
 /// Whether this node leads a shard and is silent.
 #[derive(Default)]
 pub(crate) struct Silence {
     /// For each cause the term in which it is, as each has an end of its own; 0: none.
-    terms: [AtomicU64; 2],
+    terms: [AtomicU64; 3],
     /// The last such term, and how often it was silent in it before.
     before: Mutex<(u64, u32)>,
 }
@@ -68,7 +74,8 @@ impl Silence {
         let times = {
             let mut before = self.before.lock().expect("no one panics while holding it");
             *before = if before.0 == term { (term, before.1 + 1) } else { (term, 0) };
-            before.1.min(LONGER_MAX)
+            // Behind slow links what was said before still arrives for a while.
+            before.1.clamp(u32::from(matches!(cause, Cause::SlowLinks)), LONGER_MAX)
         };
         let silent_in = &self.terms[cause as usize];
         silent_in.store(term, Ordering::Relaxed);
@@ -88,24 +95,25 @@ pub(super) struct QuorumWatch {
     pub timing: Timing,
     pub leadership: watch::Receiver<Leadership>,
     pub silence: Arc<Silence>,
+    pub receivers: Arc<Receivers>,
+    pub meter: Arc<LogMeter>,
 }
 
 impl QuorumWatch {
     /// Runs until the group ends.
-    pub async fn run(mut self, stop: CancellationToken) {
+    pub async fn run(self, stop: CancellationToken) {
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
             () = self.watch() => {}
+            () = self.watch_links() => {}
         }
     }
 
-    async fn watch(&mut self) {
+    async fn watch(&self) {
         let mut believed = 0;
-        loop {
-            let leads = self.leadership.wait_for(|leadership| leadership.is_leader).await;
-            let Ok((term, alone)) = leads.map(|leads| (leads.term, leads.members.voters.len() < 2)) else { return };
-            let answered = self.answered();
+        while let Some(term) = self.leading().await {
+            let (alone, answered) = (self.is_alone(), self.answered());
             runtime::sleep(self.timing.election_max * UNHEARD_ELECTIONS).await;
             if alone || !self.is_unheard(term, answered) {
                 believed = 0;
@@ -125,16 +133,22 @@ impl QuorumWatch {
             }
             tracing::warn!(term, "no quorum answers this leader: it is silent for a while, so that another one can be elected");
             // One that is there all the time, and stores nothing, is no reason to speak.
-            let back = async { if is_believed { self.quorum_back().await } else { std::future::pending().await } };
+            let back =
+                async { if is_believed { self.until(|| self.is_quorum_there()).await } else { std::future::pending().await } };
             self.silence.fall(Cause::LostQuorum, term, self.timing.election_max, back).await;
         }
     }
 
-    /// Resolves when a quorum is there that was not.
-    async fn quorum_back(&self) {
+    /// Waits until this node leads, and gives its term; none if the group ends before.
+    async fn leading(&self) -> Option<u64> {
+        self.leadership.clone().wait_for(|leadership| leadership.is_leader).await.ok().map(|leads| leads.term)
+    }
+
+    /// Asks after the quorum from time to time, until the answer is yes.
+    async fn until<F: Future<Output = bool>>(&self, ask: impl Fn() -> F) {
         loop {
             runtime::sleep(self.timing.election_max).await;
-            if self.is_quorum_there().await {
+            if ask().await {
                 return;
             }
         }
@@ -147,11 +161,23 @@ impl QuorumWatch {
 
     /// Whether a quorum says at once that it is there, whatever its disks do.
     async fn is_quorum_there(&self) -> bool {
+        let there = self.peers.greet(self.others()).await;
+        self.is_quorum(there.into_keys().chain([self.me()]))
+    }
+
+    fn is_quorum(&self, nodes: impl Iterator<Item = NodeId>) -> bool {
+        let nodes: BTreeSet<u64> = nodes.map(|NodeId(id)| id).collect();
         let members = self.raft.metrics().borrow_watched().membership_config.clone();
-        let me = self.peers.identity().node_id;
-        let others = members.nodes().map(|(_, node)| node.clone()).filter(|node| node.node_id != me).collect();
-        let there: BTreeSet<u64> = self.peers.greet(others).await.into_keys().chain([me]).map(|NodeId(id)| id).collect();
-        members.get_joint_config().iter().all(|voters| voters.intersection(&there).count() * 2 > voters.len())
+        members.get_joint_config().iter().all(|voters| voters.intersection(&nodes).count() * 2 > voters.len())
+    }
+
+    fn others(&self) -> Vec<NodeInfo> {
+        let members = self.raft.metrics().borrow_watched().membership_config.clone();
+        members.nodes().map(|(_, node)| node.clone()).filter(|node| node.node_id != self.me()).collect()
+    }
+
+    fn me(&self) -> NodeId {
+        self.peers.identity().node_id
     }
 
     /// Whether something waits for a quorum.
@@ -163,6 +189,10 @@ impl QuorumWatch {
     /// When the newest request was sent that a quorum has answered.
     fn answered(&self) -> Option<NodeInstant> {
         self.raft.metrics().borrow_watched().last_quorum_acked.map(|answered| *answered)
+    }
+
+    fn is_alone(&self) -> bool {
+        self.leadership.borrow().members.voters.len() < 2
     }
 
     fn leads_in(&self, term: u64) -> bool {

@@ -121,8 +121,8 @@ impl Group {
         life.spawn(upkeep::run(Arc::downgrade(&inner)));
         life.spawn(follow(inner.raft.clone(), inner.stop.clone(), leadership_sender));
         let (raft, peers, timing) = (inner.raft.clone(), inner.peers.clone(), inner.settings.timing);
-        let leadership = inner.leadership.clone();
-        life.spawn(QuorumWatch { raft, peers, timing, leadership, silence }.run(inner.stop.clone()));
+        let (leadership, receivers, meter) = (inner.leadership.clone(), inner.receivers.clone(), inner.meter.clone());
+        life.spawn(QuorumWatch { raft, peers, timing, leadership, silence, receivers, meter }.run(inner.stop.clone()));
         life.spawn(watch_for_failure(Arc::downgrade(&inner), failed_sender));
         Ok(Self { inner })
     }

@@ -1,11 +1,12 @@
-//! The network of the nodes of one test: links that can be cut, and held without a word.
+//! The network of the nodes of one test: links that can be cut, slowed, and held without a word.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use bytes::Bytes;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::mpsc;
@@ -33,6 +34,8 @@ struct NetworkState {
     waiting: Vec<Waker>,
     /// Bytes a second that leave a caller for the called, where that is bounded.
     rates: BTreeMap<(String, String), u32>,
+    /// How long answers take on the connections of a node, whoever calls.
+    delays: BTreeMap<String, Duration>,
     connects: BTreeMap<(String, String), u64>,
     cuts: u64,
 }
@@ -54,7 +57,7 @@ impl Network {
         }
         let (near, far) = tokio::io::duplex(256 * 1024);
         state.listeners.get(to).ok_or_else(refused)?.try_send(Ok(far)).map_err(|_| refused())?;
-        Ok(Wire { stream: near, network: self.clone(), pair, pause: None })
+        Ok(Wire { stream: near, network: self.clone(), pair, pause: None, late: VecDeque::new() })
     }
 
     /// Cuts a node from all others, both ways.
@@ -110,6 +113,11 @@ impl Network {
         }
     }
 
+    /// Lets every round trip from and to a node take so long.
+    pub fn delay(&self, address: &str, round_trip: Duration) {
+        self.state.lock().unwrap().delays.insert(address.to_owned(), round_trip);
+    }
+
     /// What was held travels on.
     pub fn release(&self) {
         let mut state = self.state.lock().unwrap();
@@ -138,6 +146,8 @@ struct Wire {
     pair: (String, String),
     /// What left last is on its way until then.
     pause: Option<Pin<Box<tokio::time::Sleep>>>,
+    /// Answers on their way, each with its arrival; an empty one is the end.
+    late: VecDeque<(Pin<Box<tokio::time::Sleep>>, Bytes)>,
 }
 
 /// Which way something goes on a connection.
@@ -163,11 +173,37 @@ impl Wire {
         state.waiting.push(context.waker().clone());
         Poll::Pending
     }
+
+    fn delay(&self) -> Duration {
+        let state = self.network.state.lock().unwrap();
+        state.delays.get(&self.pair.0).max(state.delays.get(&self.pair.1)).copied().unwrap_or_default()
+    }
+
+    fn poll_read_late(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
+        let mut room = [0; 4096];
+        while self.late.back().is_none_or(|(_, bytes)| !bytes.is_empty()) {
+            let mut read = ReadBuf::new(&mut room);
+            if Pin::new(&mut self.stream).poll_read(context, &mut read)?.is_pending() {
+                break;
+            }
+            self.late.push_back((Box::pin(tokio::time::sleep(self.delay())), Bytes::copy_from_slice(read.filled())));
+        }
+        let Some((arrival, bytes)) = self.late.front_mut() else { return Poll::Pending };
+        std::task::ready!(arrival.as_mut().poll(context));
+        buffer.put_slice(&bytes.split_to(buffer.remaining().min(bytes.len())));
+        if bytes.is_empty() {
+            self.late.pop_front();
+        }
+        Poll::Ready(Ok(()))
+    }
 }
 
 impl AsyncRead for Wire {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
         std::task::ready!(self.poll_open(Way::Answer, context))?;
+        if !self.delay().is_zero() || !self.late.is_empty() {
+            return self.poll_read_late(context, buffer);
+        }
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
