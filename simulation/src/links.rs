@@ -14,7 +14,7 @@ type Direction = (String, String);
 pub(crate) struct Links {
     /// Messages are lost.
     cut: BTreeSet<Direction>,
-    /// Messages are kept until the link is free again; both directions, the lesser name first.
+    /// Messages are kept until the link is free again: see [`link`].
     held: BTreeSet<Direction>,
 }
 
@@ -29,28 +29,115 @@ impl Links {
     /// Messages between two hosts are kept back.
     pub(crate) fn hold(&mut self, one: &str, other: &str) {
         if one != other {
-            self.held.insert((one.min(other).to_owned(), one.max(other).to_owned()));
+            self.held.insert(link(one, other));
         }
     }
 
     /// Brings the network from the state of `before` to this one.
     pub(crate) fn apply(&self, before: &Self, sim: &Sim<'_>) {
-        for (from, to) in before.cut.difference(&self.cut) {
-            sim.repair_oneway(from.as_str(), to.as_str());
-        }
-        for (one, other) in before.held.difference(&self.held) {
-            sim.release(one.as_str(), other.as_str());
-        }
-        for (one, other) in self.held.difference(&before.held) {
-            sim.hold(one.as_str(), other.as_str());
-        }
-        // A release makes both directions whole, and a hold replaces a cut: what is cut comes last.
-        for (from, to) in &self.cut {
-            let touched = (from.min(to).clone(), from.max(to).clone());
-            let is_new = !before.cut.contains(&(from.clone(), to.clone()));
-            if is_new || self.held.contains(&touched) != before.held.contains(&touched) {
-                sim.partition_oneway(from.as_str(), to.as_str());
+        let differs = self.cut.symmetric_difference(&before.cut).chain(self.held.symmetric_difference(&before.held));
+        // turmoil knows one state for each direction, so that the end of a cut would end a hold too: a link that changes is set as a whole.
+        for link in differs.map(|(one, other)| link(one, other)).collect::<BTreeSet<_>>() {
+            let (one, other) = (link.0.as_str(), link.1.as_str());
+            if self.held.contains(&link) {
+                sim.hold(one, other);
+            } else {
+                sim.release(one, other);
             }
+            for (from, to) in [(one, other), (other, one)] {
+                if self.cut.contains(&(from.to_owned(), to.to_owned())) {
+                    sim.partition_oneway(from, to);
+                }
+            }
+        }
+    }
+}
+
+/// Both directions between two hosts, as the one from the lesser name.
+fn link(one: &str, other: &str) -> Direction {
+    (one.min(other).to_owned(), one.max(other).to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::net::Ipv4Addr;
+    use std::rc::Rc;
+    use std::time::Duration;
+
+    use turmoil::net::UdpSocket;
+
+    use super::*;
+
+    const DIRECTIONS: [(&str, &str); 2] = [("a", "b"), ("b", "a")];
+    const PORT: u16 = 1;
+    /// More ticks than a message takes.
+    const TICKS: usize = 10;
+
+    /// What becomes of a message.
+    #[derive(Debug, PartialEq)]
+    enum Fate {
+        Arrives,
+        IsKeptBack,
+        IsLost,
+    }
+
+    /// One of the eight states of a link: two bits for the cuts of its directions, and one for a hold.
+    fn state(bits: u8) -> Links {
+        let mut links = Links::default();
+        for (bit, (from, to)) in DIRECTIONS.into_iter().enumerate() {
+            if bits >> bit & 1 == 1 {
+                links.cut(from, to);
+            }
+        }
+        if bits & 4 != 0 {
+            links.hold("b", "a");
+        }
+        links
+    }
+
+    /// Of a message in each direction, sent after the link went through these states.
+    fn fates(states: [&Links; 2]) -> [Fate; 2] {
+        let mut sim = turmoil::Builder::new().max_message_latency(Duration::from_millis(2)).build();
+        let arrived = DIRECTIONS.map(|(from, to)| {
+            let heard = Rc::new(Cell::new(false));
+            let hears = heard.clone();
+            sim.client(to, async move {
+                let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
+                // By then the other one listens.
+                tokio::time::sleep(Duration::from_millis(2)).await;
+                socket.send_to(&[0], (from, PORT)).await?;
+                socket.recv_from(&mut [0]).await?;
+                hears.set(true);
+                Ok(())
+            });
+            heard
+        });
+        states[0].apply(&Links::default(), &sim);
+        let mut arrived_after = |before: &Links, links: &Links| {
+            links.apply(before, &sim);
+            for _ in 0..TICKS {
+                sim.step().expect("no host fails");
+            }
+            arrived.each_ref().map(|heard| heard.get())
+        };
+        let (at_once, at_last) = (arrived_after(states[0], states[1]), arrived_after(states[1], &Links::default()));
+        [0, 1].map(|direction| match (at_once[direction], at_last[direction]) {
+            (true, _) => Fate::Arrives,
+            (false, true) => Fate::IsKeptBack,
+            (false, false) => Fate::IsLost,
+        })
+    }
+
+    #[test]
+    fn a_link_is_as_the_faults_ask_whatever_it_was_before() {
+        for (before, links) in (0..8).flat_map(|before| (0..8).map(move |now| (state(before), state(now)))) {
+            let asked = DIRECTIONS.map(|(from, to)| match links.cut.contains(&(from.to_owned(), to.to_owned())) {
+                true => Fate::IsLost,
+                false if links.held.is_empty() => Fate::Arrives,
+                false => Fate::IsKeptBack,
+            });
+            assert_eq!(fates([&before, &links]), asked, "from {before:?} to {links:?}");
         }
     }
 }
