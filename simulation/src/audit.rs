@@ -7,6 +7,7 @@ use std::time::Duration;
 use cairn_client::{Cairn, Criteria, Position, ShardId};
 use cairn_machine::{PersistenceId, SequenceNumber, Slice};
 use futures::TryStreamExt;
+use futures::future::join_all;
 
 use crate::dice::Dice;
 use crate::history::{Answer, Call, Filter, Fresh, History};
@@ -31,7 +32,7 @@ pub(crate) async fn serve(plan: &Plan, site: &Site, history: History) {
     let cairn = site.connect(plan, &mut dice).with_deadline(DEADLINE);
     let recorder = Recorder::new(AUDITOR, history, plan.bug);
     let shards = (0..plan.shards).map(|shard| serve_shard(&cairn, &recorder, journal_in(ShardId(shard), plan.shards)));
-    futures::future::join_all(shards).await;
+    join_all(shards).await;
 }
 
 async fn serve_shard(cairn: &Cairn, recorder: &Recorder, persistence_id: PersistenceId) {
@@ -56,9 +57,8 @@ pub(crate) async fn run(plan: &Plan, site: &Site, members: &[u64], history: Hist
     let recorder = Recorder::new(AUDITOR, history, plan.bug);
     for persistence_id in workload::journals(plan.load.journals.min(READ_MAX)) {
         write(&cairn, &recorder, &persistence_id, 1).await;
-        for node in members {
-            read(&cairn, &recorder, &persistence_id, site, *node).await;
-        }
+        // Side by side, so that the time which a healed cluster has for this need not grow with its nodes.
+        join_all(members.iter().map(|node| read(&cairn, &recorder, &persistence_id, site, *node))).await;
     }
     for shard in 0..plan.shards {
         follow(&cairn, &recorder, shard).await;
