@@ -1,8 +1,10 @@
 //! After a user's closures have ended and everything is healed: the cluster serves, and every node shows the same journals.
 
+use std::cell::Cell;
 use std::time::Duration;
 
-use cairn_client::{Cairn, Error, StoredEvent};
+use cairn_client::{Cairn, Error};
+use futures::future::try_join_all;
 
 use crate::dice::Dice;
 use crate::plan::Plan;
@@ -16,8 +18,8 @@ const JOURNALS: usize = 10;
 /// Why a cluster is not whole: the property, and what was seen.
 pub(crate) type NotWhole = (&'static str, String);
 
-/// Writes to journals of its own, then compares every journal on every node.
-pub(crate) async fn check(plan: &Plan, members: &[u64]) -> Result<(), NotWhole> {
+/// Writes to journals of its own, then compares every journal on every node; counts those that it has compared.
+pub(crate) async fn check(plan: &Plan, members: &[u64], compared: &Cell<usize>) -> Result<(), NotWhole> {
     let mut dice = Dice::new(plan.seed).stream("replicas");
     let cairn = Site::World.connect(plan, &mut dice).with_deadline(DEADLINE);
     let not_served = |error: Error| ("L1", format!("a healed cluster does not serve: {error}"));
@@ -26,18 +28,15 @@ pub(crate) async fn check(plan: &Plan, members: &[u64]) -> Result<(), NotWhole> 
     }
     let listed = cairn.journals("").collect_all().await.map_err(not_served)?;
     for listing in listed {
-        let mut first: Option<Vec<StoredEvent>> = None;
-        for node in members {
-            let journal = cairn.journal_of(listing.persistence_id.clone()).read_at(Site::World.address(*node));
-            let events = journal.replay(..).include_deleted().start().collect_all().await.map_err(not_served)?;
-            let first = first.get_or_insert_with(|| events.clone());
-            if *first != events {
-                return Err((
-                    "R14",
-                    format!("{:?} differs: node 1 has {first:?}, node {node} has {events:?}", listing.persistence_id.as_str()),
-                ));
-            }
+        let journal = cairn.journal_of(listing.persistence_id);
+        let read =
+            |node: &u64| journal.clone().read_at(Site::World.address(*node)).replay(..).include_deleted().start().collect_all();
+        let shown = try_join_all(members.iter().map(read)).await.map_err(not_served)?;
+        if let Some((node, events)) = members.iter().zip(&shown).find(|(_, events)| **events != shown[0]) {
+            let (name, first) = (journal.persistence_id().as_str(), members[0]);
+            return Err(("R14", format!("{name:?} differs: node {first} has {:?}, node {node} has {events:?}", shown[0])));
         }
+        compared.set(compared.get() + 1);
     }
     Ok(())
 }

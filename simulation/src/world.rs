@@ -271,18 +271,24 @@ impl World {
         self.converge()
     }
 
-    /// What is audited after guests, whose journals hold what they like.
+    /// What is audited after guests, whose journals hold what they like, and are as many as they like: each has its own time.
     fn check_replicas(&mut self) -> Result<(), Violation> {
-        let checked = Rc::new(RefCell::new(None));
-        let (plan, members, done) = (self.plan.clone(), self.present(), checked.clone());
+        let (checked, compared) = (Rc::new(RefCell::new(None)), Rc::new(Cell::new(0)));
+        let (plan, members, done, count) = (self.plan.clone(), self.present(), checked.clone(), compared.clone());
         self.note("audit");
         self.sim.client("auditor", async move {
-            *done.borrow_mut() = Some(replicas::check(&plan, &members).await);
+            *done.borrow_mut() = Some(replicas::check(&plan, &members, &count).await);
             Ok(())
         });
-        self.step_until("L1", "a healed cluster serves", AUDIT_MAX, |_| checked.borrow().is_some())?;
-        let outcome = checked.borrow_mut().take().expect("it is there");
-        outcome.map_err(|(property, what)| self.violation(property, what))
+        loop {
+            let before = compared.get();
+            self.step_until("L1", "a healed cluster serves", AUDIT_MAX, |_| {
+                compared.get() > before || checked.borrow().is_some()
+            })?;
+            if let Some(outcome) = checked.take() {
+                return outcome.map_err(|(property, what)| self.violation(property, what));
+            }
+        }
     }
 
     /// One tick of everything.

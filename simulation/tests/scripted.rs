@@ -506,6 +506,18 @@ fn a_swarm_in_which_little_went_wrong_before_the_closure_ended_proves_little_and
     assert!(text.contains("H1") && text.contains("before 4 kinds of faults had struck"), "{text}");
 }
 
+/// All of them, one after the other, take longer than one may.
+#[test]
+fn a_closure_may_leave_as_many_journals_as_it_likes() {
+    let report = Simulation::new(965313).run(|cluster| async move {
+        let client = cluster.client();
+        let write = async |number| client.journal(format!("account-{number}"))?.claim().await?.append("opened").await;
+        futures::future::try_join_all((0..1_000).map(write)).await?;
+        Ok(())
+    });
+    assert!(report.elapsed > Duration::from_secs(70), "{:?}", report.elapsed);
+}
+
 #[test]
 fn an_error_of_a_closure_ends_the_test() {
     let text = panic_of(|| Simulation::new(8).run(|_| async move { Err("no money".into()) }));
