@@ -338,8 +338,7 @@ impl Group {
     }
 
     fn has_other_voters(&self) -> bool {
-        let me = self.inner.peers.identity().node_id;
-        self.inner.leadership.borrow().members.voters.iter().any(|node| node.node_id != me)
+        self.inner.leadership.borrow().members.has_voters_besides(self.inner.peers.identity().node_id)
     }
 
     /// The voter that has most of the log, among those heard of within a lease: one that serves its clients, if there is one.

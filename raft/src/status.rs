@@ -68,6 +68,11 @@ impl GroupMembers {
     pub fn is_voter(&self, node_id: NodeId) -> bool {
         self.voters.iter().any(|node| node.node_id == node_id)
     }
+
+    /// Whether anybody else than a node votes.
+    pub(crate) fn has_voters_besides(&self, node_id: NodeId) -> bool {
+        self.voters.iter().any(|node| node.node_id != node_id)
+    }
 }
 
 /// How far a follower or learner is, as the leader sees it.

@@ -16,7 +16,7 @@
 
 mod slow_links;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use super::RaftGroup;
 use crate::identity::NodeInfo;
 use crate::log_store::LogMeter;
-use crate::peers::Peers;
+use crate::peers::{Hello, Peers};
 use crate::receivers::Receivers;
 use crate::runtime::{self, NodeInstant};
 use crate::settings::Timing;
@@ -54,6 +54,17 @@ pub(super) enum Cause {
     SlowLinks,
 }
 
+impl Cause {
+    /// How often the time of a silence is doubled at least.
+    fn longer_min(self) -> u32 {
+        match self {
+            Self::LostQuorum | Self::HungDisk => 0,
+            // What was said before still arrives for a while.
+            Self::SlowLinks => 1,
+        }
+    }
+}
+
 /// Whether this node leads a shard and is silent.
 #[derive(Default)]
 pub(crate) struct Silence {
@@ -74,8 +85,7 @@ impl Silence {
         let times = {
             let mut before = self.before.lock().expect("no one panics while holding it");
             *before = if before.0 == term { (term, before.1 + 1) } else { (term, 0) };
-            // Behind slow links what was said before still arrives for a while.
-            before.1.clamp(u32::from(matches!(cause, Cause::SlowLinks)), LONGER_MAX)
+            before.1.clamp(cause.longer_min(), LONGER_MAX)
         };
         let silent_in = &self.terms[cause as usize];
         silent_in.store(term, Ordering::Relaxed);
@@ -161,19 +171,19 @@ impl QuorumWatch {
 
     /// Whether a quorum says at once that it is there, whatever its disks do.
     async fn is_quorum_there(&self) -> bool {
-        let there = self.peers.greet(self.others()).await;
-        self.is_quorum(there.into_keys().chain([self.me()]))
+        self.is_quorum(Some(self.me()), |others| self.peers.greet(others)).await
     }
 
-    fn is_quorum(&self, nodes: impl Iterator<Item = NodeId>) -> bool {
-        let nodes: BTreeSet<u64> = nodes.map(|NodeId(id)| id).collect();
+    /// Whether those of the other members that answer a greeting are a quorum, with one more if that is given. The members are those that
+    /// were greeted: who is taken in meanwhile was not asked.
+    async fn is_quorum<F>(&self, with: Option<NodeId>, greet: impl FnOnce(Vec<NodeInfo>) -> F) -> bool
+    where
+        F: Future<Output = BTreeMap<NodeId, Hello>>,
+    {
         let members = self.raft.metrics().borrow_watched().membership_config.clone();
+        let others = members.nodes().map(|(_, node)| node.clone()).filter(|node| node.node_id != self.me()).collect();
+        let nodes: BTreeSet<u64> = greet(others).await.into_keys().chain(with).map(|NodeId(id)| id).collect();
         members.get_joint_config().iter().all(|voters| voters.intersection(&nodes).count() * 2 > voters.len())
-    }
-
-    fn others(&self) -> Vec<NodeInfo> {
-        let members = self.raft.metrics().borrow_watched().membership_config.clone();
-        members.nodes().map(|(_, node)| node.clone()).filter(|node| node.node_id != self.me()).collect()
     }
 
     fn me(&self) -> NodeId {
@@ -192,7 +202,7 @@ impl QuorumWatch {
     }
 
     fn is_alone(&self) -> bool {
-        self.leadership.borrow().members.voters.len() < 2
+        !self.leadership.borrow().members.has_voters_besides(self.me())
     }
 
     fn leads_in(&self, term: u64) -> bool {

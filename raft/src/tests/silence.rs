@@ -28,7 +28,7 @@ async fn hung_in_its_vote() -> (Node, Group, JoinHandle<Result<(), MembersError>
 }
 
 /// Waits in the time that jumps.
-async fn until(what: &str, mut look: impl FnMut() -> bool) {
+pub(super) async fn until(what: &str, mut look: impl FnMut() -> bool) {
     let end = Instant::now() + Duration::from_secs(60);
     while !look() {
         assert!(Instant::now() < end, "{what} did not come");

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_machine::NodeId;
 use tokio::time::{Instant, sleep};
 
+use super::silence;
 use super::world::{World, batch, until, write};
 use crate::{BalanceSettings, balance_leaders};
 
@@ -80,12 +81,7 @@ async fn where_all_links_are_slow_the_leader_is_seldom_silent_and_serves_once_th
     }
     assert!((1..30).contains(&silent_seconds), "{silent_seconds} of 120");
     for is_silent in [false, true] {
-        let turn = async {
-            while group.is_silent() != is_silent {
-                sleep(Duration::from_millis(50)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(60), turn).await.expect("another silence begins");
+        silence::until("another silence", || group.is_silent() == is_silent).await;
     }
     (0..3).for_each(|index| delay(&world, index, Duration::ZERO));
     let healed = Instant::now();

@@ -52,7 +52,7 @@ impl QuorumWatch {
     /// Whether it goes on to refuse writes, beside others that are a quorum without it and slow to say so.
     async fn is_behind_slow_links(&self, term: u64) -> bool {
         self.refuses_on_free_links(term).await
-            && self.is_quorum(self.peers.greet(self.others()).await.into_keys())
+            && self.is_quorum(None, |others| self.peers.greet(others)).await
             && !self.is_quorum_near().await
             && self.leads_in(term)
     }
@@ -82,7 +82,6 @@ impl QuorumWatch {
 
     /// Whether a quorum answers within a heartbeat, whatever its disks do.
     async fn is_quorum_near(&self) -> bool {
-        let near = self.peers.greet_near(self.others(), self.timing.heartbeat).await;
-        self.is_quorum(near.into_keys().chain([self.me()]))
+        self.is_quorum(Some(self.me()), |others| self.peers.greet_near(others, self.timing.heartbeat)).await
     }
 }
