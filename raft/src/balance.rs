@@ -71,11 +71,14 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
 /// The first shard whose successor serves its clients, and is near if anybody is.
 async fn first_served(ripe: Vec<(Group, NodeInfo)>, me: NodeId) -> Option<(Group, NodeId)> {
     let (any, _) = ripe.first()?;
-    let others = ripe.iter().flat_map(|(group, _)| group.status().members.voters).filter(|voter| voter.node_id != me).collect();
-    let mut greeted = any.peers().greet_near(others, any.settings().timing.heartbeat).await;
-    // Then the slow end of the links is this one.
-    if greeted.is_empty() {
-        greeted = any.peers().greet(ripe.iter().map(|(_, successor)| successor.clone()).collect()).await;
+    let (peers, heartbeat) = (any.peers(), any.settings().timing.heartbeat);
+    let successors = || ripe.iter().map(|(_, successor)| successor.clone()).collect();
+    let voters = || ripe.iter().flat_map(|(group, _)| group.watch().borrow().members.voters.clone());
+    let others = || voters().filter(|voter| voter.node_id != me).collect();
+    let mut greeted = peers.greet_near(successors(), heartbeat).await;
+    // Where nobody is near, the slow end of the links is likely to be this one.
+    if greeted.is_empty() && peers.greet_near(others(), heartbeat).await.is_empty() {
+        greeted = peers.greet(successors()).await;
     }
     let is_served = |(_, successor): &(Group, NodeInfo)| greeted.get(&successor.node_id).is_some_and(|hello| hello.serves);
     ripe.into_iter().find(is_served).map(|(group, successor)| (group, successor.node_id))
