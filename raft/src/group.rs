@@ -22,6 +22,7 @@ use std::time::Duration;
 use cairn_machine::{Batch, NodeId, Reply, ShardId};
 use cairn_storage::Tables;
 use cairn_storage::log::ShardLog;
+use cairn_storage::reads::Reads;
 use futures::FutureExt;
 use futures::future::join_all;
 use openraft::Raft;
@@ -37,7 +38,7 @@ use crate::commit_news::CommitNews;
 use crate::entry::Record;
 use crate::error::{Fatal, ProposeError};
 use crate::identity::NodeInfo;
-use crate::log_store::{LogFloor, LogMeter, LogReads};
+use crate::log_store::{LogFloor, LogMeter};
 use crate::peers::Peers;
 use crate::receivers::Receivers;
 use crate::runtime::Life;
@@ -66,7 +67,7 @@ struct Inner {
     settings: GroupSettings,
     raft: RaftGroup,
     log: ShardLog,
-    log_reads: Arc<LogReads>,
+    log_reads: Reads,
     tables: Tables,
     peers: Arc<Peers>,
     shared: Arc<Shared>,
@@ -75,6 +76,8 @@ struct Inner {
     tables_bytes: AtomicU64,
     /// The log's disk has no room to spare.
     is_room_short: AtomicBool,
+    /// As it was at the last look: see [`hung_disk`].
+    is_disk_hung: AtomicBool,
     log_floor: Arc<LogFloor>,
     receivers: Arc<Receivers>,
     commit_news: Arc<CommitNews>,
@@ -270,6 +273,11 @@ impl Group {
     /// everybody needs a checkpoint, or another one.
     pub fn set_room_short(&self, is_short: bool) {
         self.inner.is_room_short.store(is_short, Ordering::Relaxed);
+    }
+
+    /// Whether the disk hangs in something that this shard waits for.
+    pub(crate) fn is_disk_hung(&self) -> bool {
+        self.inner.is_disk_hung.load(Ordering::Relaxed)
     }
 
     /// Whether a follower is being sent a checkpoint.

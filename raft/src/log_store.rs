@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex};
 
 use cairn_storage::EntryId;
 use cairn_storage::log::{LogEntry, LogError, ShardLog};
+use cairn_storage::reads::Reads;
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
@@ -38,45 +39,16 @@ pub(crate) fn raft_log_id(id: EntryId) -> RaftLogId {
 pub(crate) struct LogStore {
     log: ShardLog,
     meter: Arc<LogMeter>,
-    reads: Arc<LogReads>,
-}
-
-/// Counts reads of a shard's log: where some have begun and none ends, the disk hangs.
-#[derive(Debug, Default)]
-pub(crate) struct LogReads {
-    begun: AtomicU64,
-    ended: AtomicU64,
-}
-
-impl LogReads {
-    /// Whether a read is under way, and how many have ended.
-    pub fn state(&self) -> (bool, u64) {
-        let ended = self.ended.load(Ordering::Acquire);
-        (self.begun.load(Ordering::Acquire) > ended, ended)
-    }
-
-    fn begin(&self) -> ReadGuard<'_> {
-        self.begun.fetch_add(1, Ordering::AcqRel);
-        ReadGuard(self)
-    }
-}
-
-/// A read that is under way; whoever gives it up has ended it.
-struct ReadGuard<'a>(&'a LogReads);
-
-impl Drop for ReadGuard<'_> {
-    fn drop(&mut self) {
-        self.0.ended.fetch_add(1, Ordering::AcqRel);
-    }
+    reads: Reads,
 }
 
 impl LogStore {
     pub fn new(log: ShardLog, meter: Arc<LogMeter>) -> Self {
-        Self { log, meter, reads: Arc::default() }
+        Self { log, meter, reads: Reads::default() }
     }
 
     /// What is read of it, and of its clones.
-    pub fn reads(&self) -> Arc<LogReads> {
+    pub fn reads(&self) -> Reads {
         self.reads.clone()
     }
 

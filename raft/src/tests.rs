@@ -2,6 +2,7 @@
 
 mod cluster;
 mod given_up;
+mod held_tables;
 mod kept_log;
 mod lost_tables;
 mod members;

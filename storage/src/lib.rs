@@ -15,6 +15,7 @@ pub mod keys;
 pub mod log;
 pub mod memory_engine;
 mod memtable;
+pub mod reads;
 pub mod tables;
 
 pub use checkpoint::{Checkpoint, CheckpointCursor, CheckpointError, CheckpointInstall, CompleteCheckpoint};

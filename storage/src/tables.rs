@@ -40,6 +40,7 @@ use crate::engine::{Engine, Table};
 use crate::entry::EntryId;
 use crate::keys::meta::{Membership, Meta};
 use crate::memtable::Seeded;
+use crate::reads::Reads;
 use applying::{Loaded, plan};
 use chunk_cache::ChunkCache;
 use joining::Joining;
@@ -195,6 +196,8 @@ pub(crate) struct Inner {
     flush_turn: Arc<Semaphore>,
     /// [`READS_MAX`] reads at a time.
     read_turns: Arc<Semaphore>,
+    /// Those that have had their turn.
+    reads: Reads,
     /// One checkpoint is installed at a time.
     pub(crate) install_turn: Arc<Semaphore>,
     /// An installation has ended, and may have left its generation.
@@ -254,6 +257,7 @@ impl Tables {
             apply_turn: Arc::new(Semaphore::new(1)),
             flush_turn: Arc::new(Semaphore::new(1)),
             read_turns: Arc::new(Semaphore::new(READS_MAX)),
+            reads: Reads::default(),
             install_turn: Arc::new(Semaphore::new(1)),
             is_generation_left: AtomicBool::new(false),
             wake_flusher: Arc::new(Notify::new()),

@@ -104,6 +104,7 @@ impl Group {
             meter,
             tables_bytes: AtomicU64::new(u64::MAX),
             is_room_short: AtomicBool::new(false),
+            is_disk_hung: AtomicBool::new(false),
             log_floor,
             receivers,
             commit_news,

@@ -1,5 +1,5 @@
 //! What a shard's core does not do by itself. It lets entries leave the log: tells the core how far the tables are flushed, and how
-//! far it may purge. It brings a change of the members to its end that whoever began it left half done. And it looks whether the log's
+//! far it may purge. It brings a change of the members to its end that whoever began it left half done. And it looks whether the
 //! disk hangs (see [`super::hung_disk`]).
 //!
 //! Invariants
@@ -17,7 +17,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
 use super::Inner;
-use super::hung_disk::{DiskProgress, leave_hung_disk};
+use super::hung_disk::DiskProgress;
 use super::members::leave_joint;
 use crate::runtime;
 use crate::type_config::RaftLogId;
@@ -41,10 +41,7 @@ pub(super) async fn run(group: Weak<Inner>) {
     loop {
         let Some(inner) = group.upgrade() else { return };
         let (stop, interval) = (inner.stop.clone(), inner.settings.upkeep_interval);
-        disk_progress.look(&inner);
-        if disk_progress.is_hung(&inner) {
-            leave_hung_disk(&inner, &mut disk_progress).await;
-        }
+        disk_progress.attend(&inner).await;
         note_checkpoint(&inner).await;
         lately.look(&inner);
         purge(&inner, &lately).await;

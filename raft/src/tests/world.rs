@@ -12,7 +12,6 @@ use cairn_machine::{
     AtomicWrite, Batch, Command, Event, NodeId, Payload, PersistenceId, Reply, SequenceNumber, ShardId, StoredEvent, Timestamp,
     Write, WriteOutcome, WriterId,
 };
-use cairn_storage::blocking::InlineBlocking;
 use cairn_storage::fs::{Fs, MemoryFs};
 use cairn_storage::log::{Log, LogSettings};
 use cairn_storage::tables::Replay;
@@ -22,6 +21,7 @@ use tokio::runtime::Runtime;
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use super::held_tables::HeldTables;
 use super::network::{Connector, Network};
 use super::no_room::FullEngine;
 use crate::network::{PeerNetwork, PeerNetworks};
@@ -44,6 +44,8 @@ pub struct Node {
     pub may_be_known: bool,
     fs: MemoryFs,
     pub disk: MemoryDisk,
+    /// What its tables do on their disk.
+    pub held_tables: HeldTables,
     /// Whether its tables have no room for more.
     pub is_full: bool,
     pub settings: GroupSettings,
@@ -90,6 +92,7 @@ impl Node {
             may_be_known: false,
             fs: MemoryFs::new(),
             disk: MemoryDisk::new(),
+            held_tables: HeldTables::default(),
             is_full: false,
             settings,
             memtable_bytes_max: TablesSettings::default().memtable_bytes_max,
@@ -133,6 +136,7 @@ impl Node {
             may_be_known: self.may_be_known,
             fs: self.fs.clone(),
             disk: self.disk.clone(),
+            held_tables: self.held_tables.clone(),
             is_full: self.is_full,
             settings: self.settings.clone(),
             memtable_bytes_max: self.memtable_bytes_max,
@@ -252,6 +256,7 @@ struct Start {
     may_be_known: bool,
     fs: MemoryFs,
     disk: MemoryDisk,
+    held_tables: HeldTables,
     is_full: bool,
     settings: GroupSettings,
     memtable_bytes_max: usize,
@@ -276,7 +281,8 @@ impl Start {
         let engine = MemoryEngine::open(self.disk);
         let engine: Arc<dyn Engine> = if self.is_full { Arc::new(FullEngine(engine)) } else { Arc::new(engine) };
         let durable = Some(shard_log.durable());
-        let tables = Tables::open(engine, SHARD, Arc::new(InlineBlocking), durable, tables_settings).await.expect("tables open");
+        let tables =
+            Tables::open(engine, SHARD, Arc::new(self.held_tables), durable, tables_settings).await.expect("tables open");
         let card = NodeCard {
             cluster_id: self.identity.cluster_id,
             node: self.info.clone(),

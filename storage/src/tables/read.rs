@@ -22,6 +22,7 @@ pub use snapshots::SnapshotsPage;
 use super::applying::read_head;
 use super::{Inner, Subscription, Tables, TablesError};
 use crate::blocking::BlockingExt;
+use crate::reads::ReadsProgress;
 
 impl Tables {
     /// A journal's head; none if the persistence id was never seen.
@@ -36,6 +37,12 @@ impl Tables {
     #[must_use]
     pub fn newest_position(&self) -> tokio::sync::watch::Receiver<Position> {
         self.inner.observers.position()
+    }
+
+    /// How the engine gets on with what callers read: what is answered from memory does not count.
+    #[must_use]
+    pub fn reads(&self) -> ReadsProgress {
+        self.inner.reads.progress()
     }
 
     /// Follows one journal's highest number.
@@ -68,9 +75,11 @@ impl Inner {
     /// Reads the engine for a caller, when its turn has come.
     async fn run_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
         let turn = Arc::clone(&self.read_turns).acquire_owned().await.expect("it is never closed");
+        // Both go with the read, which goes on if its caller does not wait for it.
+        let under_way = self.reads.begin();
         let read = move || {
             let outcome = read();
-            drop(turn);
+            drop((under_way, turn));
             outcome
         };
         self.blocking.run(read).await

@@ -1,0 +1,121 @@
+//! A leader whose disk hangs under its tables, while its log has nothing to sync: nobody is ever ahead of it.
+
+use std::time::Duration;
+
+use cairn_machine::{NodeId, PersistenceId};
+use cairn_storage::blocking::{Blocking, Job};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::silence::until;
+use super::world::{World, assert_stored, write};
+use crate::{BalanceSettings, Group, balance_leaders};
+
+/// Runs the tables' work in place, unless it is held.
+#[derive(Clone, Default)]
+pub struct HeldTables(watch::Sender<bool>);
+
+impl HeldTables {
+    fn hold(&self, is_held: bool) {
+        self.0.send_replace(is_held);
+    }
+}
+
+#[tonic::async_trait]
+impl Blocking for HeldTables {
+    async fn run_boxed(&self, job: Job) {
+        self.0.subscribe().wait_for(|is_held| !is_held).await.expect("this is a sender");
+        job();
+    }
+}
+
+/// Three nodes with one event, of which the leader's tables have begun to hang: which one that is, and how long an election may take.
+async fn leader_with_held_tables() -> (World, usize, Duration) {
+    let world = World::born_here(3, 1).await;
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    let leader = world.leader().await;
+    world.nodes[leader].held_tables.hold(true);
+    let election_max = world.nodes[leader].settings.timing.election_max;
+    (world, leader, election_max)
+}
+
+/// Looks for a journal that is in no memory, as a claim does first.
+fn read_unknown_journal(group: &Group) {
+    let (tables, name) = (group.tables().clone(), PersistenceId::new("b".to_owned()).expect("is legal"));
+    tokio::spawn(async move { tables.head(&name).await });
+}
+
+/// Another node leads soon after the tables are asked for something, and not before.
+async fn hands_over_after(ask: impl FnOnce(&Group)) {
+    let (world, old, election_max) = leader_with_held_tables().await;
+    sleep(election_max * 10).await;
+    assert_eq!(world.leader().await, old, "tables that nobody needs are not known to hang");
+    let (asked, others) = (Instant::now(), [(old + 1) % 3, (old + 2) % 3]);
+    ask(world.nodes[old].group());
+    until("another one leads", || others.iter().any(|index| world.nodes[*index].group().is_leader())).await;
+    assert!(asked.elapsed() < election_max * 10, "{:?}", asked.elapsed());
+    world.write_among(&others, "a", 2, "a/2".into()).await;
+    world.nodes[old].held_tables.hold(false);
+    world.converge("a", &[1, 2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_disk_hangs_between_the_sync_of_an_entry_and_its_apply_hands_over() {
+    hands_over_after(|group| drop(group.propose_start(write("b", 1)))).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_disk_hangs_in_a_read_hands_over_although_nobody_writes() {
+    hands_over_after(read_unknown_journal).await;
+}
+
+/// Its log goes on, so that it looks like a follower that is fit to lead.
+#[tokio::test(start_paused = true)]
+async fn a_shard_waits_elsewhere_while_the_tables_of_its_preferred_leader_hang() {
+    let world = World::born_here(3, 1).await;
+    let leader = world.leader().await;
+    world.nodes[leader].group().transfer_leader(NodeId(2)).await.expect("it takes over");
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    let (preferred, second) = (&world.nodes[0], &world.nodes[1]);
+    let term = second.group().status().term;
+    preferred.held_tables.hold(true);
+    read_unknown_journal(preferred.group());
+    tokio::spawn(balance_leaders(second.groups().clone(), BalanceSettings::default()));
+    sleep(Duration::from_secs(20)).await;
+    assert_eq!(second.group().status().term, term);
+    preferred.held_tables.hold(false);
+    until("node 1 leads, which shard 0 prefers", || preferred.group().is_leader()).await;
+}
+
+/// The next leader would need this disk for each entry.
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_tables_hang_and_without_whom_there_is_no_quorum_leads_on() {
+    let (world, leader, election_max) = leader_with_held_tables().await;
+    let group = world.nodes[leader].group();
+    let term = group.status().term;
+    world.network.isolate(&world.nodes[(leader + 1) % 3].info.peer_address);
+    let waiting = group.propose_start(write("b", 1));
+    sleep(election_max * 20).await;
+    world.nodes[leader].held_tables.hold(false);
+    assert_stored(&waiting.await.expect("the disk goes on"));
+    assert_eq!((group.is_leader(), group.status().term), (true, term));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_tables_are_slow_leads_on() {
+    let (world, leader, election_max) = leader_with_held_tables().await;
+    let node = &world.nodes[leader];
+    let term = node.group().status().term;
+    // There is always something to read and to apply, and that takes two elections.
+    for round in 0..10 {
+        node.held_tables.hold(true);
+        read_unknown_journal(node.group());
+        let waiting = node.group().propose_start(write(&format!("new-{round}"), 1));
+        sleep(election_max * 2).await;
+        node.held_tables.hold(false);
+        assert_stored(&waiting.await.expect("the disk goes on"));
+    }
+    assert_eq!((node.group().is_leader(), node.group().status().term), (true, term));
+}
