@@ -310,10 +310,15 @@ impl SimulatedDisk {
 
     /// Waits as long as half of a call takes; a call waits before and after it takes effect.
     async fn wait(&self, access: Access) {
+        self.wait_while_stuck(access).await;
+        self.take_time(access).await;
+    }
+
+    /// Waits until calls of this kind are answered.
+    pub(crate) async fn wait_while_stuck(&self, access: Access) {
         let mut stuck = self.stuck.subscribe();
         // The sender lives as long as the disk.
         let _ = stuck.wait_for(|stuck| *stuck == Stuck::Nothing || *stuck == Stuck::Syncs && access != Access::Sync).await;
-        self.take_time(access).await;
     }
 
     async fn take_time(&self, access: Access) {

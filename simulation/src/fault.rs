@@ -145,7 +145,7 @@ pub enum Fault {
         /// How long a sync takes at most.
         sync_max: Duration,
     },
-    /// The disk does not answer.
+    /// The disk does not answer: that of the log, and in half of the machines the tables lie on it too.
     StuckDisk {
         /// Whose.
         who: Who,

@@ -83,13 +83,15 @@ impl Machine {
         let id = settings.node.id;
         let dice = dice.stream(&format!("machine-{id}"));
         let disk = SimulatedDisk::new(dice.stream("disk"), plan.disk_speed, watch.tap(id));
-        let blocking = SimulatedBlocking::new(dice.stream("blocking"), TABLE_WAIT_MAX, plan.table_waits, disk.clone());
+        let has_one_disk = dice.stream("one disk").chance(0.5);
+        let blocking =
+            SimulatedBlocking::new(dice.stream("blocking"), TABLE_WAIT_MAX, plan.table_waits, disk.clone(), has_one_disk);
         let inner = Inner {
             id,
             settings: Mutex::new(settings),
             disk,
             tables,
-            has_one_disk: dice.stream("one disk").chance(0.5),
+            has_one_disk,
             clock: Arc::default(),
             pace: Arc::default(),
             network: SimulatedNetwork::heard_by(watch.peer_tap(id)),
