@@ -3,9 +3,13 @@
 
 use super::{Scenario, step};
 use crate::fault::{Fault, Who};
+use crate::plan::Plan;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "freed-at-last",
     steps: "two of the nodes have nearly no room for the last three seconds of the faults, and get it back at the healing",
-    faults: || [1, 2].map(|node| step(57, 10, Fault::FullDisk { who: Who::Node(node), bytes: 15_000 })).to_vec(),
+    shape: |plan| {
+        let full = |node| step(57, 10, Fault::FullDisk { who: Who::Node(node), bytes: 15_000 });
+        Plan { faults: [1, 2].map(full).to_vec(), ..plan }
+    },
 };

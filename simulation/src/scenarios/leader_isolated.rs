@@ -3,12 +3,13 @@
 
 use super::{Scenario, step};
 use crate::fault::{Cut, Fault, Who};
+use crate::plan::Plan;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "leader-isolated",
     steps: "the leader of shard 0 is cut off from all nodes and clients in the middle of writes, for 8 s, 8 s, 1 s and 12 s",
-    faults: || {
+    shape: |plan| {
         let fault = Fault::Partition { who: Who::Leader(0), cut: Cut::Isolate };
-        [(5, 8), (18, 8), (31, 1), (38, 12)].map(|(at, lasts)| step(at, lasts, fault)).to_vec()
+        Plan { faults: [(5, 8), (18, 8), (31, 1), (38, 12)].map(|(at, lasts)| step(at, lasts, fault)).to_vec(), ..plan }
     },
 };
