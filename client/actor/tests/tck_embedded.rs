@@ -26,6 +26,8 @@ const TOO_MANY_BYTES: usize = 5 * 1024 * 1024;
 struct Embedded {
     /// None: it keeps everything in memory.
     folder: Option<TempDir>,
+    /// Whether a round that is measured may be 2,000 syncs in a row.
+    are_syncs_timed: bool,
     node: Arc<Mutex<Option<Node>>>,
     first: Cairn,
     second: Cairn,
@@ -55,7 +57,7 @@ impl Embedded {
             builder.seed(seed).build().expect("builds")
         };
         let (first, second) = (client(1), client(2));
-        Self { folder, node, first, second, meter }
+        Self { folder, are_syncs_timed: false, node, first, second, meter }
     }
 }
 
@@ -88,8 +90,9 @@ impl Subject for Embedded {
         // A fifth of the events in the time that is meant for all: a build for tests is not optimised.
         let effort = Effort { events: 2_000, rounds: 2, ..Effort::default() };
         match self.folder {
-            // A round may be 2,000 syncs in a row. Its mean stands in the report beside the bar (contract 7.21).
-            Some(_) => Effort { round_time_max: effort.case_time_max, ..effort },
+            // Its mean stands in the report beside the bar (contract 7.21).
+            Some(_) if self.are_syncs_timed => Effort { round_time_max: effort.case_time_max, ..effort },
+            Some(_) => effort,
             // The long prefix is for tables on files.
             None => Effort { prefix_events: 10_000, ..effort },
         }
@@ -255,8 +258,13 @@ async fn replays_that_are_given_up_leave_no_work_behind_on_the_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_performance_cases_pass_on_files_and_come_in_time_where_no_disk_is_waited_for() {
-    for (place, embedded) in [("on files", Embedded::new().await), ("in memory", Embedded::within(None).await)] {
-        let report = tck::run(&embedded, &tck::performance_cases()).await;
+    let (writes, reads) = tck::performance_cases().into_iter().partition(|case| case.name.contains("persisted"));
+    for (place, embedded, cases) in [
+        ("writes to files", Embedded { are_syncs_timed: true, ..Embedded::new().await }, writes),
+        ("reads of files", Embedded::new().await, reads),
+        ("in memory", Embedded::within(None).await, tck::performance_cases()),
+    ] {
+        let report = tck::run(&embedded, &cases).await;
         assert!(report.is_passed(), "{place}:\n{report}");
         println!("{place}:\n{report}");
     }
