@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - A node hands over at most one shard at a time, with a pause after it.
-//! - Nothing is handed over to a node that is behind, was silent, or does not serve its clients: what it leads takes no writes while it has
+//! - Nothing is handed over to a node that is behind, was silent, or does not serve its clients: what it leads may take no writes while it has
 //!   other shards to open, while its disk hangs, or while it stops.
 //! - Nor to one that takes longer than a heartbeat to answer while others do not: it could keep no lease.
 

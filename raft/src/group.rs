@@ -44,7 +44,7 @@ use crate::receivers::Receivers;
 use crate::runtime::Life;
 use crate::settings::GroupSettings;
 use crate::state_machine::{Shared, StateMachine};
-use crate::status::{self, GroupStatus, Leadership};
+use crate::status::{self, GroupStatus, Leadership, Replication};
 use crate::type_config::{Ballot, RaftLogId, Replies, Types};
 
 pub(crate) use lost_quorum::Silence;
@@ -276,7 +276,8 @@ impl Group {
     }
 
     /// Whether the disk hangs in something that this shard waits for.
-    pub(crate) fn is_disk_hung(&self) -> bool {
+    #[must_use]
+    pub fn is_disk_hung(&self) -> bool {
         self.inner.is_disk_hung.load(Ordering::Relaxed)
     }
 
@@ -351,17 +352,20 @@ impl Group {
 
     /// The voter that has most of the log, among those heard of within a lease: one that serves its clients, if there is one.
     async fn best_successor(&self) -> Option<NodeId> {
-        let GroupStatus { replication, members, .. } = self.status();
-        let lease = self.inner.settings.timing.election_max;
-        let is_heard =
-            |node: &NodeInfo| replication.get(&node.node_id).and_then(|it| it.silent).is_some_and(|silent| silent < lease);
-        let is_fit = |node: &NodeInfo| is_heard(node) && self.votes_on(node.node_id);
-        let heard: Vec<NodeInfo> = members.voters.into_iter().filter(is_fit).collect();
+        let (status, lease) = (self.status(), self.inner.settings.timing.election_max);
+        let heard: Vec<_> = self.living_voters(&status).filter(|(node, _)| self.votes_on(node.node_id)).collect();
         // Who falls silent just now must not hold up the hand-over, nor what the others say.
-        let questions = heard.iter().map(|node| tokio::time::timeout(lease, self.inner.peers.greet(vec![node.clone()])));
+        let questions = heard.iter().map(|&(node, _)| tokio::time::timeout(lease, self.inner.peers.greet(vec![node.clone()])));
         let greeted: BTreeMap<_, _> = join_all(questions).await.into_iter().flatten().flatten().collect();
-        let fitness = |id: &NodeId| (greeted.get(id).is_some_and(|hello| hello.serves), replication[id].matched);
-        heard.iter().map(|node| node.node_id).max_by_key(fitness)
+        let serves = |node: &NodeInfo| greeted.get(&node.node_id).is_some_and(|hello| hello.serves);
+        heard.into_iter().max_by_key(|(node, follower)| (serves(node), follower.matched)).map(|(node, _)| node.node_id)
+    }
+
+    /// The other voters that have answered this leader within a lease.
+    fn living_voters<'a>(&self, status: &'a GroupStatus) -> impl Iterator<Item = (&'a NodeInfo, &'a Replication)> + use<'a> {
+        let lease = self.inner.settings.timing.election_max;
+        let others = status.members.voters.iter().filter_map(|voter| Some((voter, status.replication.get(&voter.node_id)?)));
+        others.filter(move |(_, follower)| follower.silent.is_some_and(|silent| silent < lease))
     }
 }
 

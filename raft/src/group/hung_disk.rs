@@ -6,14 +6,15 @@
 //! must: the leader falls silent instead, as one without a quorum does (see [`super::lost_quorum`]).
 //!
 //! A disk may also hang where nothing waits to be synced: between the sync of an entry and its apply, or in a caller's read of the tables.
-//! Then nobody gets ahead, as nothing new is proposed: batches without an answer take all places, and a claim begins with a read. Whoever
-//! has the whole log is handed over to.
+//! Then nobody gets ahead, as nothing new is proposed: batches without an answer take all places, and a claim begins with a read. So the
+//! others are asked: a node whose disk hangs says that it does not serve (decision 33).
 //!
 //! Invariants
 //! - A leader makes way only where more than half of the voters, itself not among them, live and wait for no disk of their own: else the
 //!   election would wait for the same disk.
 //! - A slow disk is not taken for one that hangs: it makes progress from look to look.
-//! - As long as it hangs the node tells its peers that it does not serve, so that nothing is handed back: its log may go on.
+//! - Nothing is handed back to a node whose tables hang, though its log may go on; and where those of all nodes stand still, as behind the
+//!   same flush, leadership stays.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,12 +25,14 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::lost_quorum::Cause;
 use super::{Group, Inner};
 use crate::settings::GroupSettings;
-use crate::status::Replication;
+use crate::status::{GroupStatus, Replication};
 
 /// A disk that made no progress for so many times the longest draw of an election with what waits for it hangs.
 const HUNG_ELECTIONS: u32 = 4;
 /// It was seen so at least so many times: after a pause of the process the disk has its time too.
 const HUNG_LOOKS_MIN: u32 = 3;
+/// The others are asked so many looks later: they look at other moments, and must have had the time to see that theirs hang too.
+const OTHERS_LOOKS: u32 = 2;
 
 /// One kind of work for the disk, from look to look.
 #[derive(Default)]
@@ -49,13 +52,6 @@ impl Work {
     fn look_at_reads(&mut self, reads: ReadsProgress) {
         self.look(reads.is_under_way, Some(reads.ended));
     }
-
-    /// Work on a disk that is slow makes progress between two looks, or soon after.
-    fn hangs(&self, settings: &GroupSettings) -> bool {
-        let span = settings.timing.election_max * HUNG_ELECTIONS;
-        let looks = span.as_nanos().div_ceil(settings.upkeep_interval.as_nanos().max(1)) + 1;
-        u128::from(self.looks_stuck) >= looks.max(HUNG_LOOKS_MIN.into())
-    }
 }
 
 /// How the disk got on from look to look.
@@ -69,19 +65,33 @@ pub(super) struct DiskProgress {
     /// Up to which entry.
     applies: Work,
     table_reads: Work,
-    is_told: bool,
 }
 
 impl DiskProgress {
     /// Takes note of how far the disk has come with what waits for it, and makes way if it hangs.
     pub(super) async fn attend(&mut self, inner: &Arc<Inner>) {
         self.look(inner);
-        let is_hung = self.is_hung(&inner.settings);
-        inner.is_disk_hung.store(is_hung, Ordering::Relaxed);
-        if is_hung {
-            leave_hung_disk(inner, self).await;
-        } else {
-            self.is_told = false;
+        let group = Group { inner: inner.clone() };
+        let hung_looks = hung_looks(&inner.settings);
+        let log_looks = self.syncs.looks_stuck.max(self.log_reads.looks_stuck);
+        let tables_looks = self.applies.looks_stuck.max(self.table_reads.looks_stuck);
+        let (is_hung, durable) = (log_looks.max(tables_looks) >= hung_looks, self.syncs.done);
+        match (inner.is_disk_hung.swap(is_hung, Ordering::Relaxed), is_hung) {
+            (false, true) => tracing::warn!(shard = %group.shard(), durable, applied = self.applies.done, "the disk hangs"),
+            (true, false) => tracing::info!(shard = %group.shard(), "the disk goes on"),
+            _ => {}
+        }
+        if !is_hung || !group.is_leader() {
+            return;
+        }
+        let shown = if log_looks >= hung_looks { others(&group, durable) } else { Others::AreTooFew };
+        let election_max = inner.settings.timing.election_max;
+        if shown == Others::Wait {
+            // Whoever is elected then has what was committed.
+            inner.silence.fall(Cause::HungDisk, group.status().vote.term, election_max, std::future::pending()).await;
+        } else if shown == Others::GoOn || tables_looks >= hung_looks.saturating_add(OTHERS_LOOKS) && others_serve(&group).await {
+            let done = group.hand_over(election_max * HUNG_ELECTIONS).await;
+            tracing::info!(shard = %group.shard(), done, "hand over from a disk that hangs");
         }
     }
 
@@ -94,40 +104,19 @@ impl DiskProgress {
         self.applies.look(committed > applied, applied);
         self.table_reads.look_at_reads(inner.tables.reads());
     }
-
-    fn is_hung(&self, settings: &GroupSettings) -> bool {
-        self.syncs.hangs(settings) || self.log_reads.hangs(settings) || self.holds_up_reads(settings)
-    }
-
-    /// Whether callers' reads wait for it: strong ones do for what is committed to be applied.
-    fn holds_up_reads(&self, settings: &GroupSettings) -> bool {
-        self.applies.hangs(settings) || self.table_reads.hangs(settings)
-    }
 }
 
-/// Hands over, if this node leads and the others go on without it. Where nobody can be shown to, as all of them still wait for what only
-/// this disk holds, it falls silent: whoever is elected then has what was committed.
-async fn leave_hung_disk(inner: &Arc<Inner>, progress: &mut DiskProgress) {
-    let group = Group { inner: inner.clone() };
-    let others = if group.is_leader() { others(&group, progress) } else { Others::AreTooFew };
-    if others == Others::AreTooFew {
-        return;
-    }
-    if !std::mem::replace(&mut progress.is_told, true) {
-        let (durable, applied) = (progress.syncs.done, progress.applies.done);
-        tracing::warn!(shard = %group.shard(), durable, applied, "hand over: the disk hangs");
-    }
-    let election_max = inner.settings.timing.election_max;
-    match others {
-        Others::Wait => inner.silence.fall(Cause::HungDisk, group.status().vote.term, election_max, std::future::pending()).await,
-        _ => drop(group.hand_over(election_max * HUNG_ELECTIONS).await),
-    }
+/// At how many looks in a row work is stuck on a disk that hangs. One that is slow makes progress between two looks, or soon after.
+fn hung_looks(settings: &GroupSettings) -> u32 {
+    let span = settings.timing.election_max * HUNG_ELECTIONS;
+    let looks = span.as_nanos().div_ceil(settings.upkeep_interval.as_nanos().max(1)) + 1;
+    u32::try_from(looks).unwrap_or(u32::MAX).max(HUNG_LOOKS_MIN)
 }
 
-/// What more than half of the voters, this node not among them, do while its disk hangs.
+/// What more than half of the voters, this node not among them, do while the disk of its log hangs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Others {
-    /// They live, and one of them has more than is durable here, or the whole log where reads wait for this disk.
+    /// They live, and one of them has more than is durable here.
     GoOn,
     /// They live, and wait for what only this disk holds.
     Wait,
@@ -137,20 +126,27 @@ enum Others {
 
 /// Without more than half of the voters that live and have disks that work an election would wait for the same disk, and reads with it.
 /// Whoever has synced what hangs here has shown it; whoever lacks what only this disk holds cannot, and waits for it as everybody does.
-/// Where reads wait already an election takes nothing from them, and nothing new may come by which anybody could show more than the whole log.
-fn others(group: &Group, progress: &DiskProgress) -> Others {
-    let (status, lease, log) = (group.status(), group.inner.settings.timing.election_max, &group.inner.log);
+fn others(group: &Group, durable: Option<u64>) -> Others {
+    let (status, log) = (group.status(), &group.inner.log);
     let (first, in_memory_from) = (log.first_index(), log.in_memory_from());
-    let holds_up_reads = progress.holds_up_reads(&group.inner.settings);
-    let is_ahead = |follower: &Replication| follower.matched > progress.syncs.done || holds_up_reads && follower.lag_entries == 0;
+    let is_ahead = |follower: &Replication| follower.matched > durable;
     let waits_for_this_disk = |follower: &Replication| follower.matched.map_or(first, |index| index + 1) < in_memory_from;
-    let voters = &status.members.voters;
-    let others = voters.iter().filter_map(|voter| status.replication.get(&voter.node_id));
-    let living: Vec<_> = others.filter(|follower| follower.silent.is_some_and(|silent| silent < lease)).collect();
-    let go_on = living.iter().filter(|follower| is_ahead(follower) || waits_for_this_disk(follower)).count();
-    match living.iter().any(|follower| is_ahead(follower)) {
-        _ if status.members.changing || go_on * 2 <= voters.len() => Others::AreTooFew,
+    let go_on = group.living_voters(&status).filter(|(_, follower)| is_ahead(follower) || waits_for_this_disk(follower)).count();
+    match group.living_voters(&status).any(|(_, follower)| is_ahead(follower)) {
+        _ if !are_enough(&status, go_on) => Others::AreTooFew,
         true => Others::GoOn,
         false => Others::Wait,
     }
+}
+
+/// Whether more than half of the voters, this node not among them, live and say that they serve.
+async fn others_serve(group: &Group) -> bool {
+    let status = group.status();
+    let greeted = group.peers().greet(group.living_voters(&status).map(|(voter, _)| voter.clone()).collect()).await;
+    are_enough(&status, greeted.values().filter(|hello| hello.serves).count())
+}
+
+/// Whether so many voters are a quorum, whichever they are.
+fn are_enough(status: &GroupStatus, count: usize) -> bool {
+    !status.members.changing && count * 2 > status.members.voters.len()
 }

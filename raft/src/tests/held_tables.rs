@@ -60,6 +60,19 @@ async fn hands_over_after(ask: impl FnOnce(&Group)) {
     world.converge("a", &[1, 2]).await;
 }
 
+/// The leader stays while an entry waits for its tables, beside more trouble.
+async fn leads_on_with_held_tables(trouble: impl FnOnce(&World, usize)) {
+    let (world, leader, election_max) = leader_with_held_tables().await;
+    let group = world.nodes[leader].group();
+    let term = group.status().term;
+    trouble(&world, leader);
+    let waiting = group.propose_start(write("b", 1));
+    sleep(election_max * 20).await;
+    world.nodes.iter().for_each(|node| node.held_tables.hold(false));
+    assert_stored(&waiting.await.expect("the disk goes on"));
+    assert_eq!((group.is_leader(), group.status().term), (true, term));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_disk_hangs_between_the_sync_of_an_entry_and_its_apply_hands_over() {
     hands_over_after(|group| drop(group.propose_start(write("b", 1)))).await;
@@ -68,6 +81,29 @@ async fn a_leader_whose_disk_hangs_between_the_sync_of_an_entry_and_its_apply_ha
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_disk_hangs_in_a_read_hands_over_although_nobody_writes() {
     hands_over_after(read_unknown_journal).await;
+}
+
+/// Journals that are in memory are written to all the time, so that no follower is ever level with it, nor ahead.
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_disk_hangs_in_a_read_hands_over_although_writes_go_on() {
+    let (world, old, election_max) = leader_with_held_tables().await;
+    let group = world.nodes[old].group();
+    world.network.delay(&world.nodes[old].info.peer_address, Duration::from_millis(20));
+    read_unknown_journal(group);
+    let (asked, mut number) = (Instant::now(), 1);
+    while group.is_leader() {
+        assert!(asked.elapsed() < election_max * 10, "it leads on");
+        number += 1;
+        drop(group.propose_start(write("a", number)));
+        sleep(Duration::from_millis(5)).await;
+    }
+    assert!(group.status().applied > Some(100), "{:?}", group.status());
+}
+
+/// As behind the same flush: the next one would hand over too, and so on.
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_tables_stand_still_as_those_of_all_others_do_leads_on() {
+    leads_on_with_held_tables(|world, _| world.nodes.iter().for_each(|node| node.held_tables.hold(true))).await;
 }
 
 /// Its log goes on, so that it looks like a follower that is fit to lead.
@@ -92,15 +128,7 @@ async fn a_shard_waits_elsewhere_while_the_tables_of_its_preferred_leader_hang()
 /// The next leader would need this disk for each entry.
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_tables_hang_and_without_whom_there_is_no_quorum_leads_on() {
-    let (world, leader, election_max) = leader_with_held_tables().await;
-    let group = world.nodes[leader].group();
-    let term = group.status().term;
-    world.network.isolate(&world.nodes[(leader + 1) % 3].info.peer_address);
-    let waiting = group.propose_start(write("b", 1));
-    sleep(election_max * 20).await;
-    world.nodes[leader].held_tables.hold(false);
-    assert_stored(&waiting.await.expect("the disk goes on"));
-    assert_eq!((group.is_leader(), group.status().term), (true, term));
+    leads_on_with_held_tables(|world, leader| world.network.isolate(&world.nodes[(leader + 1) % 3].info.peer_address)).await;
 }
 
 #[tokio::test(start_paused = true)]

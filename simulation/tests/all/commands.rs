@@ -35,7 +35,7 @@ fn a_cluster_whose_disks_were_freed_at_last_takes_writes_as_soon_as_nobody_says_
 fn a_leader_behind_slow_links_falls_silent_and_the_others_serve() {
     let output = simulate(&["replay", "--seed", "1", "--nodes", "3", "--scenario", "slow-leader"]);
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && text.contains("silent behind slow links 1"), "{text}");
+    assert!(output.status.success() && text.contains("silent behind slow links 1,"), "{text}");
 }
 
 #[test]
