@@ -102,7 +102,7 @@ pub struct SimulatedDisk {
     state: Arc<Mutex<State>>,
     /// Which calls wait.
     stuck: Arc<watch::Sender<Stuck>>,
-    /// Whether it is as stuck and as full after a power cut as it was before; else it is whole then.
+    /// See [`SimulatedDisk::ails_on`].
     ails_on: bool,
 }
 
@@ -259,8 +259,13 @@ impl SimulatedDisk {
         self.tap.has_unsynced()
     }
 
-    /// Cuts the power: what was synced stays, the rest in a drawn subset. Calls that were to fail do not any more; a disk that is stuck or
-    /// full stays so on some machines.
+    /// Whether what makes it stuck or full outlasts a power cut, as it does on some machines.
+    pub(crate) fn ails_on(&self) -> bool {
+        self.ails_on
+    }
+
+    /// Cuts the power: what was synced stays, the rest in a drawn subset. Calls that were to fail do not any more; it is as stuck and as
+    /// full as before.
     pub fn cut_power(&self) {
         let mut state = self.lock();
         // Each cut is of one kind: nothing, everything or anything of what was not synced is there.
@@ -271,11 +276,7 @@ impl SimulatedDisk {
         self.files.crash(|| dice.chance(kept));
         state.failing.clear();
         drop(state);
-        if self.ails_on {
-            self.files.limit_growth(room);
-        } else {
-            self.set_stuck(false);
-        }
+        self.files.limit_growth(room);
         self.tap.power_cut(|path, offset, len| {
             let file = self.files.open(path, OpenMode::Read).now_or_never()?.ok()?;
             file.read_at(offset, len).now_or_never()?.ok()
@@ -539,23 +540,17 @@ impl File for SimulatedFile {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
     use crate::watch::Watch;
 
     #[tokio::test]
-    async fn after_a_power_cut_some_disks_are_as_stuck_and_full_as_before_and_the_others_are_whole() {
-        let mut found = BTreeSet::new();
-        for seed in 1..=20 {
-            let disk = SimulatedDisk::new(Dice::new(seed), DiskSpeed::INSTANT, Watch::default().tap(1));
-            disk.set_stuck(true);
-            disk.set_room(Some(7));
-            disk.cut_power();
-            let is_stuck = disk.exists(Path::new("file")).now_or_never().is_none();
-            found.insert((is_stuck, disk.free_bytes(Path::new("")).await.expect("known").available));
-        }
-        assert_eq!(found, BTreeSet::from([(true, 7), (false, u64::MAX)]));
+    async fn after_a_power_cut_a_disk_is_as_stuck_and_full_as_before() {
+        let disk = SimulatedDisk::new(Dice::new(1), DiskSpeed::INSTANT, Watch::default().tap(1));
+        disk.set_stuck(true);
+        disk.set_room(Some(7));
+        disk.cut_power();
+        assert!(disk.exists(Path::new("file")).now_or_never().is_none());
+        assert_eq!(disk.free_bytes(Path::new("")).await.expect("known").available, 7);
     }
 
     #[tokio::test]

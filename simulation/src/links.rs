@@ -2,7 +2,8 @@
 //!
 //! Invariant: the network is in the state that the active faults together ask for, whatever the order in which they came and went.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use turmoil::Sim;
 
@@ -16,6 +17,8 @@ pub(crate) struct Links {
     cut: BTreeSet<Direction>,
     /// Messages are kept until the link is free again: see [`link`].
     held: BTreeSet<Direction>,
+    /// Messages take up to so long, and not as long as elsewhere: see [`link`].
+    slow: BTreeMap<Direction, Duration>,
 }
 
 impl Links {
@@ -33,8 +36,19 @@ impl Links {
         }
     }
 
-    /// Brings the network from the state of `before` to this one.
-    pub(crate) fn apply(&self, before: &Self, sim: &Sim<'_>) {
+    /// Messages between two hosts take up to so long, unless they take longer already.
+    pub(crate) fn slow(&mut self, one: &str, other: &str, latency_max: Duration) {
+        if one != other {
+            let slowest = self.slow.entry(link(one, other)).or_default();
+            *slowest = latency_max.max(*slowest);
+        }
+    }
+
+    /// Brings the network from the state of `before` to this one; on a link that is not slow a message takes up to `latency_max`.
+    pub(crate) fn apply(&self, before: &Self, sim: &Sim<'_>, latency_max: Duration) {
+        for link in before.slow.keys().chain(self.slow.keys()) {
+            sim.set_link_max_message_latency(link.0.as_str(), link.1.as_str(), *self.slow.get(link).unwrap_or(&latency_max));
+        }
         let differs = self.cut.symmetric_difference(&before.cut).chain(self.held.symmetric_difference(&before.held));
         // turmoil knows one state for each direction, so that the end of a cut would end a hold too: a link that changes is set as a whole.
         for link in differs.map(|(one, other)| link(one, other)).collect::<BTreeSet<_>>() {
@@ -63,7 +77,6 @@ mod tests {
     use std::cell::Cell;
     use std::net::Ipv4Addr;
     use std::rc::Rc;
-    use std::time::Duration;
 
     use turmoil::net::UdpSocket;
 
@@ -71,6 +84,7 @@ mod tests {
 
     const DIRECTIONS: [(&str, &str); 2] = [("a", "b"), ("b", "a")];
     const PORT: u16 = 1;
+    const LATENCY_MAX: Duration = Duration::from_millis(2);
     /// More ticks than a message takes.
     const TICKS: usize = 10;
 
@@ -98,7 +112,7 @@ mod tests {
 
     /// Of a message in each direction, sent after the link went through these states.
     fn fates(states: [&Links; 2]) -> [Fate; 2] {
-        let mut sim = turmoil::Builder::new().max_message_latency(Duration::from_millis(2)).build();
+        let mut sim = turmoil::Builder::new().max_message_latency(LATENCY_MAX).build();
         let arrived = DIRECTIONS.map(|(from, to)| {
             let heard = Rc::new(Cell::new(false));
             let hears = heard.clone();
@@ -113,9 +127,9 @@ mod tests {
             });
             heard
         });
-        states[0].apply(&Links::default(), &sim);
+        states[0].apply(&Links::default(), &sim, LATENCY_MAX);
         let mut arrived_after = |before: &Links, links: &Links| {
-            links.apply(before, &sim);
+            links.apply(before, &sim, LATENCY_MAX);
             for _ in 0..TICKS {
                 sim.step().expect("no host fails");
             }

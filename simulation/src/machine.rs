@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cairn_node::{CairnRules, EngineFactory, Node, OnRuntime, Parts, Settings};
 use cairn_storage::MemoryDisk;
+use tokio::sync::oneshot;
 
 use crate::blocking::SimulatedBlocking;
 use crate::broken::Broken;
@@ -52,8 +53,6 @@ struct Inner {
     /// A wrong part, to see it caught.
     broken: Option<Broken>,
     state: Mutex<State>,
-    /// Asks the node to stop in order.
-    stop: tokio::sync::Notify,
 }
 
 struct State {
@@ -61,6 +60,8 @@ struct State {
     /// How often the node was started.
     lives: u64,
     node: Option<Node>,
+    /// That node stops in order when this is dropped.
+    stop: Option<oneshot::Sender<()>>,
     /// Why the last life ended, if it ended by itself.
     ended: Option<Ended>,
 }
@@ -98,8 +99,7 @@ impl Machine {
             blocking,
             watch,
             broken: plan.bug.map(Broken::new),
-            state: Mutex::new(State { dice: dice.stream("lives"), lives: 0, node: None, ended: None }),
-            stop: tokio::sync::Notify::new(),
+            state: Mutex::new(State { dice: dice.stream("lives"), lives: 0, node: None, stop: None, ended: None }),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -176,9 +176,15 @@ impl Machine {
         self.state().ended.take()
     }
 
-    /// Asks the node to stop in order, as a supervisor does before an upgrade.
+    /// Asks the node to stop in order, as a supervisor does before an upgrade. One that does not run is not asked later.
     pub fn ask_to_stop(&self) {
-        self.inner.stop.notify_one();
+        self.state().stop = None;
+    }
+
+    /// Whether the node runs, and was not asked to stop.
+    #[must_use]
+    pub fn runs_on(&self) -> bool {
+        self.state().stop.is_some()
     }
 
     /// The host's software: one life of the node. It never returns: the process ends when the world, which asks for
@@ -188,11 +194,13 @@ impl Machine {
         let ended = match Node::start(settings, parts).await {
             Err(error) => Ended::NotStarted(error.to_string()),
             Ok(node) => {
+                let (stop, asked_to_stop) = oneshot::channel();
                 self.state().node = Some(node.clone());
+                self.state().stop = Some(stop);
                 tokio::select! {
                     biased;
                     failed = node.failed() => Ended::Failed(failed.to_string()),
-                    () = self.inner.stop.notified() => {
+                    _ = asked_to_stop => {
                         node.shutdown().await;
                         Ended::Stopped
                     }
@@ -207,6 +215,7 @@ impl Machine {
     /// The power goes, or the process is killed: to be called when the host's software has been dropped.
     pub fn die(&self, power_cut: bool) {
         self.state().node = None;
+        self.state().stop = None;
         self.inner.disk.end_life();
         if power_cut {
             self.inner.disk.cut_power();

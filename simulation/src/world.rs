@@ -375,6 +375,7 @@ impl World {
     /// The node is gone at once; it comes back after a time.
     fn take_down(&mut self, machine: &Machine, power_cut: bool, down: Duration) {
         self.sim.crash(machine.host().as_str());
+        self.end_with_life(machine, power_cut);
         machine.die(power_cut);
         if self.roster.retired.contains(&machine.id()) || self.roster.kept_down.contains(&machine.id()) {
             return;
@@ -390,6 +391,8 @@ impl World {
         let machine = machine(&self.plan, &Dice::new(self.plan.seed).stream("spares"), id, &self.watch);
         house(&mut self.sim, &machine);
         self.machines.push(machine);
+        // Whoever is cut off is so from this one, too.
+        self.set_links();
         id
     }
 

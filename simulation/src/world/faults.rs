@@ -1,6 +1,13 @@
 //! Faults as they begin and end.
+//!
+//! Invariant: machines and links are as the faults that go on ask for together, and a fault goes on only while it does something. The end of
+//! one undoes no other, so that whoever counts as out of action is.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::mem::discriminant;
 use std::time::Duration;
 
 use tokio::sync::oneshot::error::TryRecvError;
@@ -144,23 +151,12 @@ impl World {
             }
             Fault::Stop { .. } => machine.ask_to_stop(),
             Fault::DiskError { access, .. } => machine.disk().fail_next(access),
-            Fault::SlowDisk { sync_max, .. } => {
-                machine.disk().set_speed(DiskSpeed { sync_max, sync_min: sync_max / 4, access_max: sync_max / 10 });
-            }
-            Fault::StuckDisk { .. } => machine.disk().set_stuck(true),
             Fault::FullDisk { bytes, .. } => machine.disk().set_room(Some(bytes)),
             Fault::DamagedLog { is_cut, .. } => self.damage_log(&machine, is_cut),
             Fault::ClockJump { micros, .. } => machine.clock().jump(micros),
             Fault::HandOver => self.handing_over.push(self.operator.ask(Order::HandOver)),
             Fault::RollingRestart => self.rolling = Rolling { nodes: self.present().into(), has_struck: false },
-            Fault::SlowLinks { latency_max, .. } => self.set_latency(&machine, latency_max),
-            Fault::Pause { .. } => {
-                machine.pace().stand_still();
-                machine.disk().set_stuck(true);
-            }
-            Fault::ClockRate { thousandths, .. } => machine.pace().set_rate(Some(thousandths)),
             Fault::Reset { bytes_sent_max, .. } => machine.network().reset_all(bytes_sent_max),
-            Fault::LostAnswers { .. } => machine.network().lose_answers(true),
             Fault::LateDelivery { .. } => machine.network().keep_back(),
             Fault::DiesIn { access, moment, calls_before, .. } => {
                 machine.disk().strike(Some(Deadly { access, moment, calls_before }));
@@ -170,12 +166,17 @@ impl World {
                     tables.crash_after(flushes);
                 }
             }
-            Fault::Spikes { latency_max, .. } => self.set_latency(&machine, latency_max),
             Fault::Add | Fault::Remove { .. } | Fault::Replace { .. } | Fault::Loss { .. } => {}
+            // These are states of the machine,
+            Fault::SlowDisk { .. } | Fault::StuckDisk { .. } | Fault::Pause { .. } => {}
+            Fault::ClockRate { .. } | Fault::LostAnswers { .. } => {}
+            // and these of links.
             Fault::Partition { .. } | Fault::ClientCutOff { .. } | Fault::Flap { .. } | Fault::Hold { .. } => {}
+            Fault::SlowLinks { .. } | Fault::Spikes { .. } => {}
         }
         let waits = fault.fills_disk() || (!has_struck && fault.goes_on());
         self.active.push(Active { fault, node: machine.id(), waits, began: self.now(), ends: self.now() + lasts });
+        self.set_state(&machine);
         self.set_links();
         Some(machine.id())
     }
@@ -221,15 +222,35 @@ impl World {
     /// Ends the faults whose time is over.
     pub(super) fn end_faults(&mut self) {
         let now = self.now();
-        let (over, active): (Vec<_>, Vec<_>) = std::mem::take(&mut self.active).into_iter().partition(|fault| fault.ends <= now);
-        self.active = active;
-        for fault in &over {
-            self.end(fault);
-        }
-        if !over.is_empty() || self.active.iter().any(|active| matches!(active.fault, Fault::Flap { .. })) {
+        self.end_those(|active| active.ends <= now);
+        let turns = |active: &Active| {
+            matches!(active.fault, Fault::Flap { .. } | Fault::Spikes { .. })
+                && is_first_phase(active.began, now) != is_first_phase(active.began, now.saturating_sub(self.plan.tick))
+        };
+        if self.active.iter().any(turns) {
             self.set_links();
         }
-        self.set_spikes();
+    }
+
+    /// Ends what does not outlast a node's death: the pause of its process, and what ailed a disk that is whole after the power cut.
+    pub(super) fn end_with_life(&mut self, machine: &Machine, power_cut: bool) {
+        let (was_running, is_disk_whole) = (machine.node().is_some(), power_cut && !machine.disk().ails_on());
+        self.end_those(|active| match active.fault {
+            _ if active.node != machine.id() => false,
+            Fault::Pause { .. } => was_running,
+            Fault::StuckDisk { .. } | Fault::FullDisk { .. } => is_disk_whole,
+            _ => false,
+        });
+    }
+
+    fn end_those(&mut self, is_over: impl Fn(&Active) -> bool) {
+        let over: Vec<_> = self.active.extract_if(.., |active| is_over(active)).collect();
+        for active in &over {
+            self.end(active);
+        }
+        if !over.is_empty() {
+            self.set_links();
+        }
     }
 
     /// Stops the next node of a rolling restart when the one before is back.
@@ -257,13 +278,8 @@ impl World {
         self.note("heal");
         self.rolling.nodes.clear();
         self.stop_losing();
-        let stays = |active: &Active| out.iter().any(|id| active.takes_out(*id));
-        let (staying, over): (Vec<_>, Vec<_>) = std::mem::take(&mut self.active).into_iter().partition(stays);
-        self.active = staying.into_iter().map(|active| Active { ends: Duration::MAX, ..active }).collect();
-        for fault in &over {
-            self.end(fault);
-        }
-        self.set_links();
+        self.end_those(|active| !out.iter().any(|id| active.takes_out(*id)));
+        self.active.iter_mut().for_each(|active| active.ends = Duration::MAX);
         // Those that met no call wait beyond the time of their faults.
         self.machines.iter().for_each(|machine| machine.disk().fail_none());
         // Nor does a power cut come any more for which they are held.
@@ -276,18 +292,14 @@ impl World {
 
     fn end(&mut self, active: &Active) {
         let machine = self.machine(active.node);
+        self.set_state(&machine);
+        if self.faults_of(&machine).any(|other| discriminant(&other) == discriminant(&active.fault)) {
+            // What it has begun is the other one's by now.
+            return;
+        }
         match active.fault {
-            Fault::SlowDisk { .. } => machine.disk().set_speed(self.plan.disk_speed),
-            Fault::StuckDisk { .. } => machine.disk().set_stuck(false),
             Fault::FullDisk { .. } => machine.disk().set_room(None),
             Fault::DamagedLog { .. } => self.mend_log(&machine),
-            Fault::SlowLinks { .. } | Fault::Spikes { .. } => self.set_latency(&machine, self.plan.latency_max),
-            Fault::Pause { .. } => {
-                machine.pace().go_on();
-                machine.disk().set_stuck(false);
-            }
-            Fault::ClockRate { .. } => machine.pace().set_rate(None),
-            Fault::LostAnswers { .. } => machine.network().lose_answers(false),
             Fault::LateDelivery { .. } => machine.network().deliver(),
             Fault::DiesIn { .. } => machine.disk().strike(None),
             Fault::DiesInFlush { .. } => {
@@ -295,24 +307,38 @@ impl World {
                     tables.restart();
                 }
             }
-            Fault::Reset { .. }
-            | Fault::Add
-            | Fault::Remove { .. }
-            | Fault::Replace { .. }
-            | Fault::RollingRestart
-            | Fault::Loss { .. } => {}
-            Fault::Crash { .. }
-            | Fault::CrashAll { .. }
-            | Fault::CrashQuorum { .. }
-            | Fault::Stop { .. }
-            | Fault::DiskError { .. }
-            | Fault::ClockJump { .. }
-            | Fault::HandOver
-            | Fault::Partition { .. }
-            | Fault::ClientCutOff { .. }
-            | Fault::Flap { .. }
-            | Fault::Hold { .. } => {}
+            // States follow from the faults that go on, and moments leave nothing.
+            _ => {}
         }
+    }
+
+    /// What goes on at a machine, the oldest first.
+    fn faults_of(&self, machine: &Machine) -> impl Iterator<Item = Fault> {
+        let id = machine.id();
+        self.active.iter().filter(move |active| active.node == id).map(|active| active.fault)
+    }
+
+    /// Makes a machine as slow, still and mute as the faults that go on there ask for: of two that differ the later one holds.
+    fn set_state(&self, machine: &Machine) {
+        let (mut speed, mut rate) = (self.plan.disk_speed, None);
+        for fault in self.faults_of(machine) {
+            match fault {
+                Fault::SlowDisk { sync_max, .. } => {
+                    speed = DiskSpeed { sync_max, sync_min: sync_max / 4, access_max: sync_max / 10 }
+                }
+                Fault::ClockRate { thousandths, .. } => rate = Some(thousandths),
+                _ => {}
+            }
+        }
+        machine.disk().set_speed(speed);
+        machine.disk().set_stuck(self.active.iter().any(|active| active.stops_disk_of(machine.id())));
+        machine.pace().set_rate(rate);
+        if self.faults_of(machine).any(|fault| matches!(fault, Fault::Pause { .. })) {
+            machine.pace().stand_still();
+        } else {
+            machine.pace().go_on();
+        }
+        machine.network().lose_answers(self.faults_of(machine).any(|fault| matches!(fault, Fault::LostAnswers { .. })));
     }
 
     fn find(&self, fault: Fault) -> Option<Machine> {
@@ -333,31 +359,11 @@ impl World {
         found.filter(|machine| !self.roster.retired.contains(&machine.id()))
     }
 
+    /// Nodes and clients. The operator is none of them: it has a way of its own to each node.
     fn hosts(&self) -> (Vec<String>, Vec<String>) {
         let nodes = self.present().into_iter().map(|id| self.machine(id).host()).collect();
         let clients = (1..=self.plan.load.clients).map(super::client_host);
         (nodes, clients.chain(self.witness.map(str::to_owned)).collect())
-    }
-
-    fn set_latency(&self, machine: &Machine, latency_max: Duration) {
-        let (nodes, clients) = self.hosts();
-        for other in nodes.iter().chain(&clients).filter(|other| **other != machine.host()) {
-            self.sim.set_link_max_message_latency(machine.host().as_str(), other.as_str(), latency_max);
-        }
-    }
-
-    /// Latency that comes and goes.
-    fn set_spikes(&mut self) {
-        for active in self.active.clone() {
-            if let Fault::Spikes { latency_max, .. } = active.fault {
-                let is_spike = is_first_phase(active.began, self.now());
-                if is_spike == is_first_phase(active.began, self.now().saturating_sub(self.plan.tick)) {
-                    continue;
-                }
-                let latency_max = if is_spike { latency_max } else { self.plan.latency_max };
-                self.set_latency(&self.machine(active.node), latency_max);
-            }
-        }
     }
 
     /// Counts the calls that disks failed, and kills nodes that wait for their end in a deadly one.
@@ -388,7 +394,11 @@ impl World {
             match active.fault {
                 Fault::Partition { cut, .. } => self.cut(&mut links, active.node, cut),
                 Fault::Flap { cut, .. } if is_first_phase(active.began, self.now()) => self.cut(&mut links, active.node, cut),
-                Fault::Hold { .. } | Fault::Pause { .. } => self.hold_links(&mut links, active.node),
+                Fault::Hold { .. } | Fault::Pause { .. } => self.each_link(active.node, |one, other| links.hold(one, other)),
+                Fault::Spikes { .. } if !is_first_phase(active.began, self.now()) => {}
+                Fault::SlowLinks { latency_max, .. } | Fault::Spikes { latency_max, .. } => {
+                    self.each_link(active.node, |one, other| links.slow(one, other, latency_max));
+                }
                 Fault::ClientCutOff { client } => {
                     let client = super::client_host(client);
                     self.hosts().0.iter().for_each(|node| cut_both(&mut links, &client, node));
@@ -397,27 +407,27 @@ impl World {
             }
         }
         if links != self.links {
-            links.apply(&self.links, &self.sim);
+            links.apply(&self.links, &self.sim, self.plan.latency_max);
             self.links = links;
         }
     }
 
-    fn hold_links(&self, links: &mut Links, node: u64) {
+    /// Goes through the links from a node to every other host.
+    fn each_link(&self, node: u64, mut change: impl FnMut(&str, &str)) {
         let (nodes, clients) = self.hosts();
         let host = self.machine(node).host();
         for other in nodes.iter().chain(&clients) {
-            links.hold(&host, other);
+            change(&host, other);
         }
     }
 
     fn cut(&self, links: &mut Links, node: u64, cut: Cut) {
-        let (nodes, clients) = self.hosts();
+        let (nodes, _) = self.hosts();
         let host = self.machine(node).host();
-        let all = || nodes.iter().chain(&clients);
         match cut {
-            Cut::Isolate => all().for_each(|other| cut_both(links, &host, other)),
-            Cut::Mute => all().for_each(|other| links.cut(&host, other)),
-            Cut::Deaf => all().for_each(|other| links.cut(other, &host)),
+            Cut::Isolate => self.each_link(node, |host, other| cut_both(links, host, other)),
+            Cut::Mute => self.each_link(node, |host, other| links.cut(host, other)),
+            Cut::Deaf => self.each_link(node, |host, other| links.cut(other, host)),
             Cut::FromNodes => nodes.iter().for_each(|other| cut_both(links, &host, other)),
             Cut::Pair => {
                 let present = self.present();

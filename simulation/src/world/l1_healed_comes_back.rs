@@ -33,10 +33,10 @@ impl World {
         })
     }
 
-    /// Waits until every node that is there runs, whether or not it is ready, but for those that are out of action.
+    /// Waits until every node that is there runs and is not stopping, whether or not it is ready, but for those that are out of action.
     pub(super) fn start_all_but(&mut self, out: &BTreeSet<u64>) -> Result<(), Violation> {
         self.step_until("L1", "every node starts once its machine is healed", READY_MAX, |world| {
-            world.present().iter().all(|id| out.contains(id) || world.machine(*id).node().is_some())
+            world.present().iter().all(|id| out.contains(id) || world.machine(*id).runs_on())
         })
     }
 

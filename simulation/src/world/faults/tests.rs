@@ -1,0 +1,95 @@
+//! Faults that overlap on one machine.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::{Cluster, Detail, Fault, Plan, Scheduled, Simulation, Who};
+
+const WHO: Who = Who::Node(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Begins a fault that stays, and waits until another one has come and gone.
+async fn overlap(cluster: &Cluster, stays: Fault, passes: Fault) {
+    cluster.begin(stays).await;
+    cluster.begin_for(passes, SECOND).await;
+    sleep(2 * SECOND).await;
+}
+
+/// Whether a write is acknowledged within some seconds.
+async fn takes_writes(cluster: &Cluster) -> bool {
+    let journal = cluster.client().with_deadline(5 * SECOND).journal("account-1").expect("is legal");
+    async { journal.claim().await?.append("event").await }.await.is_ok()
+}
+
+#[test]
+fn the_end_of_one_fault_leaves_a_machine_as_another_one_keeps_it() {
+    let (stuck, full, mute) =
+        (Fault::StuckDisk { who: WHO }, Fault::FullDisk { who: WHO, bytes: 15_000 }, Fault::LostAnswers { who: WHO });
+    for (stays, passes) in [(stuck, Fault::Pause { who: WHO }), (stuck, stuck), (full, full), (mute, mute)] {
+        Simulation::new(1).nodes(1).run(move |cluster| async move {
+            overlap(&cluster, stays, passes).await;
+            assert!(!takes_writes(&cluster).await, "{passes:?} has ended {stays:?}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_link_stays_slow_when_other_trouble_on_it_is_over() {
+    const READS: u32 = 20;
+    Simulation::new(1).nodes(1).run(|cluster| async move {
+        let passes = Fault::Spikes { who: WHO, latency_max: SECOND / 20 };
+        overlap(&cluster, Fault::SlowLinks { who: WHO, latency_max: SECOND }, passes).await;
+        let (journal, begun) = (cluster.client().with_deadline(60 * SECOND).journal("account-1")?, Instant::now());
+        for _ in 0..READS {
+            journal.highest().await?;
+        }
+        // No world has links of more than 40 ms by itself.
+        assert!(begun.elapsed() > SECOND / 5 * READS, "{:?}", begun.elapsed());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_pause_ends_with_the_process_that_was_paused() {
+    Simulation::new(1).nodes(1).run(|cluster| async move {
+        cluster.pause(WHO).await;
+        cluster.restart(cluster.crash(WHO).await).await;
+        assert!(takes_writes(&cluster).await);
+        Ok(())
+    });
+}
+
+#[test]
+fn after_a_power_cut_some_disks_are_as_stuck_as_before_and_the_others_are_whole() {
+    let is_whole = |seed| {
+        let report = Simulation::new(seed).nodes(1).run(|cluster| async move {
+            cluster.begin(Fault::StuckDisk { who: WHO }).await;
+            cluster.restart(cluster.cut_power(WHO).await).await;
+            tracing::info!(target: "world", "is whole: {}", takes_writes(&cluster).await);
+            Ok(())
+        });
+        report.chronicle.lines.iter().any(|line| line.text == "is whole: true")
+    };
+    assert!((1..=20).any(is_whole) && !(1..=20).all(is_whole));
+}
+
+#[test]
+fn a_node_that_is_down_is_not_stopped_in_its_next_life_and_one_that_stops_is_waited_for_before_a_quorum_must_serve() {
+    let step = |at, fault| Scheduled { at, lasts: 2 * SECOND, fault };
+    let (stop, faults_end) = (|node| Fault::Stop { who: Who::Node(node) }, 8 * SECOND);
+    let faults = vec![
+        step(3 * SECOND, Fault::Crash { who: WHO, power_cut: false }),
+        step(4 * SECOND, stop(1)),
+        step(5 * SECOND, Fault::ClockJump { who: Who::Node(2), micros: 1 }),
+        step(faults_end - SECOND / 100, stop(2)),
+    ];
+    let remainder = vec![Fault::Pause { who: Who::Node(3) }];
+    let plan = Plan { fjall: false, faults, faults_end, remainder, ..Plan::draw_of(1, 3) };
+    let report = crate::run(plan, Detail::Lines).expect("worlds repeat here");
+    assert_eq!(report.violation, None);
+    let when = |text: &str| report.chronicle.lines.iter().find(|line| line.text.starts_with(text)).map(|line| line.at);
+    assert_eq!(when("node-1 ended"), None);
+    assert!(when("node-2 starts").expect("said") <= when("Pause").expect("said"));
+}
