@@ -15,6 +15,7 @@ use cairn_raft::{GroupStatus, Groups, Identity, Peers};
 use cairn_storage::EntryId;
 use cairn_storage::fs::make_dir;
 use cairn_storage::log::Log;
+use futures::future::BoxFuture;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
@@ -87,7 +88,7 @@ impl Node {
         let deadline = Duration::from_millis(settings.shutdown_deadline_ms);
         let unfinished = Arc::clone(&begun);
         let undo = Undo::new(async move { unfinished.end(Instant::now() + deadline).await });
-        let started = start(settings, parts, begun).await;
+        let started = start_boxed(settings, parts, begun).await;
         match &started {
             Ok(_) => undo.forget(),
             // Ports are free and the directory is unlocked when this returns, or as soon as its disk allows.
@@ -236,6 +237,12 @@ impl Inner {
             }
         }
     }
+}
+
+/// What an `async fn` awaits is compiled in each crate that awaits it: unboxed, the whole server would be, in every program and test.
+#[inline(never)]
+fn start_boxed(settings: Settings, parts: Parts, begun: Arc<Begun>) -> BoxFuture<'static, Result<Node, StartError>> {
+    Box::pin(start(settings, parts, begun))
 }
 
 async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<Node, StartError> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cairn_storage::Tables;
 use cairn_storage::log::ShardLog;
+use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal as RaftFatal;
 use openraft::{Config, Raft, ServerState, SnapshotPolicy};
@@ -60,7 +61,13 @@ impl Group {
     ///
     /// # Errors
     /// See [`StartError`].
-    pub async fn start(settings: GroupSettings, parts: GroupParts) -> Result<Self, StartError> {
+    // Boxed, so that openraft's core is compiled here, and not in each crate that awaits this.
+    #[inline(never)]
+    pub fn start(settings: GroupSettings, parts: GroupParts) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::open(settings, parts))
+    }
+
+    async fn open(settings: GroupSettings, parts: GroupParts) -> Result<Self, StartError> {
         let GroupParts { log, tables, peers, pace, tick_origin, seed } = parts;
         let life = Life::new(pace, seed).with_ticks(Ticks::new(tick_origin, settings.timing.heartbeat));
         let shard = settings.shard;
