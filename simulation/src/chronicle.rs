@@ -40,6 +40,7 @@ const MARKS: &[(&str, &str)] = &[
     ("core stopped", "a shard's core has stopped"),
     ("stopped in order", "ended: Stopped"),
     ("some out of action while a quorum served", "out of action as before"),
+    ("clients made way for the witness", "the other clients make way"),
     ("checked as linearizable", "linearizable: "),
     ("beginning checked as linearizable", "begins linearizably: "),
     ("not decided in time", "not decided in time: "),

@@ -27,8 +27,8 @@ const WITNESS: &str = "witness";
 const UNTIL_HEALED: Duration = Duration::from_secs(600);
 /// How long a quorum may take until every shard has served.
 const SERVES_MAX: Duration = Duration::from_secs(20);
-/// So many times longer where a node takes one command at a time: clients that go on with their work stand in the same line.
-const IN_LINE: u32 = 3;
+/// Where a node takes one command at a time, the other clients go on for so long before that.
+const CROWDED_MAX: Duration = Duration::from_secs(10);
 /// How long a majority may take until it has applied what was committed when it had served: some of it may need a checkpoint.
 const FOLLOWS_MAX: Duration = Duration::from_secs(20);
 /// How long nodes may take until they know of each other that there is room again.
@@ -46,7 +46,6 @@ impl World {
         // Until then the quorum lacks a machine already: one that lost its files, is not taken in yet, or only starts.
         self.settle()?;
         self.start_all_but(&out)?;
-        let serves_max = if self.plan.places.is_some() { SERVES_MAX * IN_LINE } else { SERVES_MAX };
         let (begin, served) = self.invite_witness();
         let began = self.now();
         if out.is_empty() {
@@ -56,12 +55,30 @@ impl World {
         }
         self.wait_for_room()?;
         begin.send(()).expect("it waits for that");
-        self.step_until("L2", "a connected quorum serves", serves_max, |_| served.get())?;
+        if self.plan.places.is_some() {
+            self.clear_the_way(&served)?;
+        }
+        self.step_until("L2", "a connected quorum serves", SERVES_MAX, |_| served.get())?;
         self.note(format!("a quorum served: {:?}", self.now() - began));
         let committed: Vec<_> = (0..self.plan.shards).map(|shard| self.committed(ShardId(shard))).collect();
         self.step_until("L2", "a connected quorum follows one leader to what was committed", FOLLOWS_MAX, |world| {
             (0..).map(ShardId).zip(&committed).all(|(shard, committed)| world.majority_has(shard, *committed))
         })
+    }
+
+    /// Ends the work of the other clients if the witness is not served beside them soon. A node that is full keeps no line (decision 15): who
+    /// gets its only place is luck, and no time is so long that nobody is ever unlucky for all of it.
+    fn clear_the_way(&mut self, served: &Cell<bool>) -> Result<(), Violation> {
+        let end = self.now() + CROWDED_MAX;
+        while !served.get() {
+            if self.now() >= end {
+                self.note("the other clients make way");
+                self.until.stop();
+                break;
+            }
+            self.step()?;
+        }
+        Ok(())
     }
 
     /// Machines that are of no use to the others, no more than a quorum can do without. None where it is not certain who has a vote.
@@ -157,7 +174,8 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Plan;
+    use crate::disk::DiskSpeed;
+    use crate::plan::{Load, Plan};
 
     #[test]
     fn whoever_is_out_of_action_when_faults_end_stays_so_until_the_others_have_served() {
@@ -169,6 +187,29 @@ mod tests {
         let when = |text: &str| report.chronicle.lines.iter().find(|line| line.text.starts_with(text)).map(|line| line.at);
         let (served, started) = (when("a quorum served").expect("said"), when("node-3 starts").expect("said"));
         assert!(served <= started, "{served:?}, {started:?}");
+    }
+
+    #[test]
+    fn a_node_whose_only_place_is_never_free_for_long_serves_once_the_crowd_has_made_way() {
+        let (drawn, faults_end) = (Plan::draw_of(1, 3), Duration::from_secs(4));
+        let load = Load { clients: 4, sessions: 4, pause_max: Duration::ZERO, padding_max: 16, ..drawn.load };
+        // A command keeps the place until a quorum has synced it.
+        let disk_speed =
+            DiskSpeed { sync_min: Duration::from_millis(100), sync_max: Duration::from_millis(100), ..drawn.disk_speed };
+        let plan = Plan {
+            shards: 1,
+            places: Some(1),
+            timing_factor: 4,
+            fjall: false,
+            faults: Vec::new(),
+            faults_end,
+            load,
+            disk_speed,
+            ..drawn
+        };
+        let report = crate::run(plan, crate::Detail::Lines).expect("worlds repeat here");
+        assert_eq!(report.violation, None);
+        assert_eq!(report.chronicle.marks.get("clients made way for the witness"), Some(&1));
     }
 
     #[test]
