@@ -13,7 +13,7 @@
 //! - A leader makes way only where more than half of the voters, itself not among them, live and wait for no disk of their own: else the
 //!   election would wait for the same disk.
 //! - A slow disk is not taken for one that hangs: it makes progress from look to look.
-//! - Nothing is handed back to a node whose tables hang, though its log may go on; and where those of all nodes stand still, as behind the
+//! - Balancing gives nothing back to a node whose tables hang, though its log may go on; and where those of all nodes stand still, as behind the
 //!   same flush, leadership stays.
 
 use std::sync::Arc;
@@ -90,8 +90,10 @@ impl DiskProgress {
             // Whoever is elected then has what was committed.
             inner.silence.fall(Cause::HungDisk, group.status().vote.term, election_max, std::future::pending()).await;
         } else if shown == Others::GoOn || tables_looks >= hung_looks.saturating_add(OTHERS_LOOKS) && others_serve(&group).await {
-            let done = group.hand_over(election_max * HUNG_ELECTIONS).await;
-            tracing::info!(shard = %group.shard(), done, "hand over from a disk that hangs");
+            let is_handed_over = group.hand_over(election_max * HUNG_ELECTIONS).await;
+            if is_handed_over {
+                tracing::info!(shard = %group.shard(), "handed over: the disk hangs");
+            }
         }
     }
 
