@@ -32,7 +32,7 @@ const MARKS: &[(&str, &str)] = &[
     ("log opened after a crash", "closed: false"),
     ("leadership balanced", "handed leadership to the preferred node"),
     ("handed over by a full disk", "handed over: the disk is nearly full"),
-    ("handed over by a disk that hangs", "hand over from a disk that hangs"),
+    ("handed over by a disk that hangs", "handed over: the disk hangs"),
     ("silent behind slow links", "so that a nearer one can be elected"),
     ("disk nearly full", "the disk's state has changed nearly_full=true"),
     ("no room for a segment", "no room for the log's next segment"),

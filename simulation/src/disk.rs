@@ -161,9 +161,11 @@ impl SimulatedDisk {
         self.lock().speed = speed;
     }
 
-    /// From now on calls wait, or go on.
+    /// From now on calls wait, or go on; syncs that are held alone stay so.
     pub fn set_stuck(&self, stuck: bool) {
-        self.stuck.send_replace(if stuck { Stuck::Everything } else { Stuck::Nothing });
+        if stuck || *self.stuck.borrow() == Stuck::Everything {
+            self.stuck.send_replace(if stuck { Stuck::Everything } else { Stuck::Nothing });
+        }
     }
 
     /// From now on syncs wait, or go on; nothing changes where all calls wait.

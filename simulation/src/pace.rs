@@ -60,11 +60,10 @@ impl SimulatedPace {
         state.waiting.drain(..).for_each(Waker::wake);
     }
 
-    /// Another life begins, on a runtime of its own. It does not stand still: a pause ends with the process that is paused.
+    /// Another life begins, on a runtime of its own.
     pub fn begin_life(&self) {
         let mut state = self.lock();
         state.since = None;
-        state.stands_still = false;
         state.waiting.clear();
     }
 

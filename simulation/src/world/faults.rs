@@ -232,12 +232,14 @@ impl World {
         }
     }
 
-    /// Ends what does not outlast a node's death: the pause of its process, and what ailed a disk that is whole after the power cut.
+    /// Ends what does not outlast a node's death: the pause of its process, other deaths that lay in wait for it, and what ailed a disk
+    /// that is whole after the power cut.
     pub(super) fn end_with_life(&mut self, machine: &Machine, power_cut: bool) {
         let (was_running, is_disk_whole) = (machine.node().is_some(), power_cut && !machine.disk().ails_on());
         self.end_those(|active| match active.fault {
             _ if active.node != machine.id() => false,
             Fault::Pause { .. } => was_running,
+            Fault::DiesIn { .. } | Fault::DiesInFlush { .. } => true,
             Fault::StuckDisk { .. } | Fault::FullDisk { .. } => is_disk_whole,
             _ => false,
         });
@@ -293,9 +295,12 @@ impl World {
     fn end(&mut self, active: &Active) {
         let machine = self.machine(active.node);
         self.set_state(&machine);
-        if self.faults_of(&machine).any(|other| discriminant(&other) == discriminant(&active.fault)) {
+        let alike = self.faults_of(&machine).filter(|other| discriminant(other) == discriminant(&active.fault)).last();
+        match alike {
+            Some(Fault::FullDisk { bytes, .. }) => return machine.disk().set_room(Some(bytes)),
             // What it has begun is the other one's by now.
-            return;
+            Some(_) => return,
+            None => {}
         }
         match active.fault {
             Fault::FullDisk { .. } => machine.disk().set_room(None),

@@ -5,6 +5,7 @@
 //! in such trouble, or the cluster is being changed, all are healed first, and then some get trouble as the plan has it, perhaps behind
 //! links of which only one machine has all. Every shard must then take writes and answer reads within a bound, beside clients that go on
 //! with their work, and a majority must come to what was committed, under one leader. That they decide the same on the way is R14.
+//! Where a node takes one command at a time those clients go on for ten seconds only: to serve everybody while it is full is not promised.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -36,6 +36,16 @@ fn the_end_of_one_fault_leaves_a_machine_as_another_one_keeps_it() {
 }
 
 #[test]
+fn a_disk_has_the_room_of_the_fault_that_stays_and_not_that_of_one_that_is_over() {
+    Simulation::new(1).nodes(1).run(|cluster| async move {
+        let full = |bytes| Fault::FullDisk { who: WHO, bytes };
+        overlap(&cluster, full(9_000_000), full(15_000)).await;
+        assert!(takes_writes(&cluster).await);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_link_stays_slow_when_other_trouble_on_it_is_over() {
     const READS: u32 = 20;
     Simulation::new(1).nodes(1).run(|cluster| async move {
