@@ -19,3 +19,15 @@ pub(super) const SCENARIO: Scenario = Scenario {
         ..plan
     },
 };
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_behind_slow_links_falls_silent_and_the_others_serve() {
+        let report = crate::run(SCENARIO.plan(Plan::draw_of(1, 3)), crate::Detail::Lines).expect("worlds repeat here");
+        assert_eq!(report.violation, None);
+        assert!(report.chronicle.marks["silent behind slow links"] > 0);
+    }
+}

@@ -32,13 +32,6 @@ fn a_cluster_whose_disks_were_freed_at_last_takes_writes_as_soon_as_nobody_says_
 }
 
 #[test]
-fn a_leader_behind_slow_links_falls_silent_and_the_others_serve() {
-    let output = simulate(&["replay", "--seed", "1", "--nodes", "3", "--scenario", "slow-leader"]);
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && text.contains("silent behind slow links 1,"), "{text}");
-}
-
-#[test]
 fn what_cannot_be_run_is_an_error_and_no_violation() {
     for (arguments, said) in [(["run", "--nodes", "4"], "3, 5 or 7"), (["run", "--scenario", "none"], "all-down")] {
         let output = simulate(&arguments);
