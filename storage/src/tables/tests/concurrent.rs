@@ -2,16 +2,19 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use async_trait::async_trait;
 use cairn_machine::{Batch, Position, SequenceNumber, ShardId, Timestamp};
+use tokio::sync::Mutex;
 
 use super::world::{Place, SHARD, delete, event, id, replay_from, small, write};
-use crate::blocking::{BlockingExt, ThreadBlocking};
+use crate::blocking::{Blocking, Job, ThreadBlocking};
 use crate::engine::Engine;
 use crate::entry::EntryId;
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
-use crate::tables::{PositionsRead, Replay, Tables, TablesError, TablesSettings};
+use crate::tables::{PositionsRead, READS_MAX, Replay, Tables, TablesError, TablesSettings};
 
 const ENTRIES: u64 = 1_500;
 
@@ -136,29 +139,36 @@ async fn readers_beside_a_writer_see_no_hole_on_disk() {
     run(Arc::new(FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens"))).await;
 }
 
-#[tokio::test]
+/// One thread, first come first served, on which a job takes a second. With a paused clock all who can go on do so between two jobs, which
+/// a real thread leaves to chance.
+#[derive(Default)]
+struct OneThread(Mutex<()>);
+
+#[async_trait]
+impl Blocking for OneThread {
+    async fn run_boxed(&self, job: Job) {
+        let _turn = self.0.lock().await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        job();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_is_applied_does_not_stand_behind_all_who_read() {
     const READERS: usize = 50;
-    let thread = Arc::new(ThreadBlocking::start("tables", 1).expect("a thread"));
-    let opened = Tables::open(Place::memory().engine(), SHARD, thread.clone(), None, small(usize::MAX)).await;
+    let opened = Tables::open(Place::memory().engine(), SHARD, Arc::new(OneThread::default()), None, small(usize::MAX)).await;
     let tables = opened.expect("opens");
-    let (go_on, stopped) = std::sync::mpsc::channel::<()>();
-    let stopping = tokio::spawn(async move { thread.run(move || stopped.recv()).await });
     let read = |number| {
         let tables = tables.clone();
         tokio::spawn(async move { tables.head(&id(&format!("journal {number}"))).await })
     };
     let readers: Vec<_> = (0..READERS).map(read).collect();
-    // Everybody before this task has asked when it goes on.
-    tokio::task::yield_now().await;
+    // By then all have asked, and none is answered.
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    // It has to look up a journal that it does not know.
     let batch = Batch { moment: Timestamp(1), commands: vec![write("a", &[event(1, &[])])] };
-    let applying = tables.apply(EntryId { term: 1, leader: 1, index: 1 }, Some(&batch), None);
-    // It looks up a journal that it does not know before the thread goes on.
-    let (applied, _) = tokio::join!(biased; applying, async { go_on.send(()) });
-    applied.expect("applies");
-    let answered = readers.iter().filter(|reader| reader.is_finished()).count();
-    assert!(answered < READERS / 2, "{answered} were before it");
-    stopping.await.expect("no panic").expect("was told to go on");
+    tables.apply(EntryId { term: 1, leader: 1, index: 1 }, Some(&batch), None).await.expect("applies");
+    assert_eq!(readers.iter().filter(|reader| reader.is_finished()).count(), READS_MAX, "so many were before it");
     for reader in readers {
         assert_eq!(reader.await.expect("no panic"), Ok(None));
     }
