@@ -10,7 +10,7 @@ use futures::TryStreamExt;
 use futures::future::join_all;
 
 use crate::dice::Dice;
-use crate::history::{Answer, Call, Filter, Fresh, History};
+use crate::history::{Answer, Call, Filter, Fresh, History, Operation};
 use crate::plan::Plan;
 use crate::site::Site;
 use crate::stamp::Stamp;
@@ -25,6 +25,8 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 const READ_MAX: usize = 24;
 /// Writes, and reads, by which a shard shows that it serves.
 const SERVED: usize = 10;
+/// How the names of the journals begin in which it does.
+const WITNESSED: &str = "(auditor) ";
 
 /// Writes to a journal of each shard, and reads it, some times.
 pub(crate) async fn serve(plan: &Plan, site: &Site, history: History) {
@@ -44,9 +46,14 @@ async fn serve_shard(cairn: &Cairn, recorder: &Recorder, persistence_id: Persist
     }
 }
 
+/// Whether a call of the auditor is one of [`serve`], while only a quorum is healed, and not one of [`run`].
+pub(crate) fn is_of_witness(operation: &Operation) -> bool {
+    operation.persistence_id.starts_with(WITNESSED)
+}
+
 /// A journal of this shard that nobody else writes to.
-fn journal_in(shard: ShardId, shards: u16) -> PersistenceId {
-    let mut names = (0..).map(|number: u32| PersistenceId::new(format!("(auditor) {number}")).expect("is legal"));
+pub(crate) fn journal_in(shard: ShardId, shards: u16) -> PersistenceId {
+    let mut names = (0..).map(|number: u32| PersistenceId::new(format!("{WITNESSED}{number}")).expect("is legal"));
     names.find(|name| Slice::of(name).shard(shards) == shard).expect("every shard has journals")
 }
 

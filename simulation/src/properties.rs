@@ -93,10 +93,10 @@ pub(crate) fn check_deadlines(operations: &[Operation], load: &Load, late_max: D
     l3_deadlines::check(operations, deadline, late_max).map_err(|what| ("L3", what))
 }
 
-/// L1: a cluster that is whole serves the auditor.
+/// L1 and L2: a cluster that is whole serves the auditor, and so does a quorum.
 ///
 /// # Errors
 /// What it did not answer.
 pub(crate) fn check_served(operations: &[Operation]) -> Result<(), (&'static str, String)> {
-    l1_healed_serves::check(operations).map_err(|what| ("L1", what))
+    l1_healed_serves::check(operations)
 }

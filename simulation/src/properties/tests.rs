@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use cairn_machine::ShardId;
+
 use super::{
     j01_durability, j02_atomicity, j03_order, j07_one_state, j10_applied_once, j12_unknown_is_superseded, j14_edges,
     s1_greatest_within_bounds, s4_whole_or_not, s5_deletions_keep_apart, s6_timestamps,
 };
+use crate::audit::{self, AUDITOR};
 use crate::evidence::Evidence;
 use crate::history::{Answer, Bounds, Call, Fresh, Operation, Outcome, ReadEvent, ReadSnapshot, Written};
 use crate::stamp::Stamp;
@@ -185,4 +188,14 @@ fn an_event_that_is_gone_after_a_deletion_of_snapshots_breaks_s5() {
     assert!(holds_after(snapshots_deleted((4, 5)), &[(3, 1)]));
     assert!(!holds_after(snapshots_deleted((4, 5)), &[]));
     assert!(holds_after(events_deleted((4, 5)), &[]));
+}
+
+#[test]
+fn a_call_that_a_quorum_left_open_breaks_l2_and_one_that_the_whole_cluster_left_open_breaks_l1() {
+    let broken = |client, persistence_id: &str| {
+        let open = Operation { client, persistence_id: persistence_id.to_owned(), ..save((1, 2), 1, 1, None) };
+        super::check_served(&[open]).err().map(|(property, _)| property)
+    };
+    let witnessed = audit::journal_in(ShardId(0), 1);
+    assert_eq!([broken(AUDITOR, witnessed.as_str()), broken(AUDITOR, "a"), broken(1, "a")], [Some("L2"), Some("L1"), None]);
 }
