@@ -11,6 +11,9 @@
 //! - A fault is used up by the call that it hits: "a sync that fails once and then succeeds" is the usual way, and what it had to write is
 //!   lost with the power unless it is written again.
 
+#[cfg(test)]
+mod tests;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -102,8 +105,6 @@ pub struct SimulatedDisk {
     state: Arc<Mutex<State>>,
     /// Which calls wait.
     stuck: Arc<watch::Sender<Stuck>>,
-    /// See [`SimulatedDisk::ails_on`].
-    ails_on: bool,
 }
 
 #[derive(Debug)]
@@ -129,7 +130,6 @@ impl SimulatedDisk {
     /// An empty disk that draws from these dice.
     #[must_use]
     pub fn new(dice: Dice, speed: DiskSpeed, tap: LogTap) -> Self {
-        let ails_on = dice.stream("after a power cut").chance(0.5);
         let state = State {
             dice,
             speed,
@@ -146,7 +146,6 @@ impl SimulatedDisk {
             tap,
             state: Arc::new(Mutex::new(state)),
             stuck: Arc::new(watch::Sender::new(Stuck::Nothing)),
-            ails_on,
         }
     }
 
@@ -259,11 +258,6 @@ impl SimulatedDisk {
     /// Whether a power cut would find something of the log that was not synced.
     pub(crate) fn has_unsynced(&self) -> bool {
         self.tap.has_unsynced()
-    }
-
-    /// Whether what makes it stuck or full outlasts a power cut, as it does on some machines.
-    pub(crate) fn ails_on(&self) -> bool {
-        self.ails_on
     }
 
     /// Cuts the power: what was synced stays, the rest in a drawn subset. Calls that were to fail do not any more; it is as stuck and as
@@ -537,67 +531,5 @@ impl File for SimulatedFile {
 
     async fn set_len(&self, len: u64) -> io::Result<()> {
         self.disk.through(Access::Write, self.file.set_len(len)).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::watch::Watch;
-
-    #[tokio::test]
-    async fn after_a_power_cut_a_disk_is_as_stuck_and_full_as_before() {
-        let disk = SimulatedDisk::new(Dice::new(1), DiskSpeed::INSTANT, Watch::default().tap(1));
-        disk.set_stuck(true);
-        disk.set_room(Some(7));
-        disk.cut_power();
-        assert!(disk.exists(Path::new("file")).now_or_never().is_none());
-        assert_eq!(disk.free_bytes(Path::new("")).await.expect("known").available, 7);
-    }
-
-    #[tokio::test]
-    async fn what_a_failed_sync_had_to_write_is_lost_with_the_power_though_the_next_sync_succeeds() {
-        let disk = SimulatedDisk::new(Dice::new(1), DiskSpeed::INSTANT, Watch::default().tap(1));
-        let path = Path::new("file");
-        let file = disk.open(path, OpenMode::Create).await.expect("made");
-        disk.sync_dir(Path::new("")).await.expect("synced");
-        file.write_at(0, Bytes::from_static(b"lost")).await.expect("written");
-        disk.fail_next(Access::Sync);
-        file.sync_data().await.expect_err("fails");
-        file.sync_data().await.expect("succeeds");
-        assert_eq!(file.read_at(0, 4).await.expect("read"), "lost", "it is still in memory");
-        disk.files.crash(|| false);
-        let file = disk.open(path, OpenMode::Read).await.expect("is there");
-        assert_eq!(file.read_at(0, 4).await.expect("read"), [0; 4].as_slice());
-    }
-
-    #[tokio::test]
-    async fn once_a_node_has_died_in_a_call_nothing_reaches_its_disk_and_not_before() {
-        let disk = SimulatedDisk::new(Dice::new(1), DiskSpeed::INSTANT, Watch::default().tap(1));
-        let dirs = ["one", "two", "three"].map(Path::new);
-        disk.strike(Some(Deadly { access: Access::Write, moment: Moment::After, calls_before: 1 }));
-        let returned = dirs.map(|dir| disk.create_dir_all(dir).now_or_never().is_some());
-        assert_eq!((returned, disk.is_struck()), ([true, false, false], true));
-        disk.end_life();
-        let are_there = dirs.map(|dir| disk.exists(dir).now_or_never().expect("it lives").expect("reads"));
-        assert_eq!(are_there, [true, true, false]);
-    }
-
-    #[tokio::test]
-    async fn damage_is_read_for_as_long_as_it_is_there_and_changes_nothing() {
-        let disk = SimulatedDisk::new(Dice::new(1), DiskSpeed::INSTANT, Watch::default().tap(1));
-        let path = Path::new("file");
-        let file = disk.open(path, OpenMode::Create).await.expect("made");
-        file.write_at(0, Bytes::from_static(b"bytes")).await.expect("written");
-        let seen = async || (file.len().await.expect("measured"), file.read_at(1, 9).await.expect("read"));
-        for (is_cut, expected) in [(false, (5, "yues")), (true, (2, "ytes"))] {
-            disk.set_damage(Some(Damage { path: path.to_owned(), at: 2, is_cut }));
-            assert_eq!(seen().await, (expected.0, Bytes::from(expected.1)));
-            assert!(disk.has_read_damage());
-            disk.set_damage(None);
-            assert_eq!(seen().await, (5, Bytes::from("ytes")));
-            disk.begin_life();
-            assert!(!disk.has_read_damage());
-        }
     }
 }

@@ -45,6 +45,8 @@ struct Inner {
     tables: Tables,
     /// Whether the tables are on the same disk as the log, so that one can fill it for the other.
     has_one_disk: bool,
+    /// See [`Machine::is_cured_by_power_cut`].
+    is_cured_by_power_cut: bool,
     clock: Arc<SimulatedClock>,
     pace: Arc<SimulatedPace>,
     network: SimulatedNetwork,
@@ -83,7 +85,9 @@ impl Machine {
     pub fn new(settings: Settings, tables: Tables, dice: &Dice, watch: Watch, plan: &Plan) -> Self {
         let id = settings.node.id;
         let dice = dice.stream(&format!("machine-{id}"));
-        let disk = SimulatedDisk::new(dice.stream("disk"), plan.disk_speed, watch.tap(id));
+        let disk_dice = dice.stream("disk");
+        let is_cured_by_power_cut = !disk_dice.stream("after a power cut").chance(0.5);
+        let disk = SimulatedDisk::new(disk_dice, plan.disk_speed, watch.tap(id));
         let has_one_disk = dice.stream("one disk").chance(0.5);
         let blocking =
             SimulatedBlocking::new(dice.stream("blocking"), TABLE_WAIT_MAX, plan.table_waits, disk.clone(), has_one_disk);
@@ -93,6 +97,7 @@ impl Machine {
             disk,
             tables,
             has_one_disk,
+            is_cured_by_power_cut,
             clock: Arc::default(),
             pace: Arc::default(),
             network: SimulatedNetwork::heard_by(watch.peer_tap(id)),
@@ -120,6 +125,11 @@ impl Machine {
     #[must_use]
     pub fn disk(&self) -> &SimulatedDisk {
         &self.inner.disk
+    }
+
+    /// Whether a power cut ends what made its disk stuck or full, as it does on half of the machines.
+    pub(crate) fn is_cured_by_power_cut(&self) -> bool {
+        self.inner.is_cured_by_power_cut
     }
 
     /// Its tables.

@@ -235,7 +235,7 @@ impl World {
     /// Ends what does not outlast a node's death: the pause of its process, other deaths that lay in wait for it, and what ailed a disk
     /// that is whole after the power cut.
     pub(super) fn end_with_life(&mut self, machine: &Machine, power_cut: bool) {
-        let (was_running, is_disk_whole) = (machine.node().is_some(), power_cut && !machine.disk().ails_on());
+        let (was_running, is_disk_whole) = (machine.node().is_some(), power_cut && machine.is_cured_by_power_cut());
         self.end_those(|active| match active.fault {
             _ if active.node != machine.id() => false,
             Fault::Pause { .. } => was_running,
