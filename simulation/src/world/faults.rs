@@ -1,7 +1,8 @@
 //! Faults as they begin and end.
 //!
-//! Invariant: machines and links are as the faults that go on ask for together, and a fault goes on only while it does something. The end of
-//! one undoes no other, so that whoever counts as out of action is.
+//! Invariants
+//! - Machines and links are as the faults that go on ask for together: the end of one undoes no other.
+//! - A pause, or a disk that is stuck or full, goes on only as long as it has its effect, so that whoever counts as out of action is.
 
 #[cfg(test)]
 mod tests;
@@ -296,14 +297,10 @@ impl World {
         let machine = self.machine(active.node);
         self.set_state(&machine);
         let alike = self.faults_of(&machine).filter(|other| discriminant(other) == discriminant(&active.fault)).last();
-        match alike {
-            Some(Fault::FullDisk { bytes, .. }) => return machine.disk().set_room(Some(bytes)),
-            // What it has begun is the other one's by now.
-            Some(_) => return,
-            None => {}
-        }
         match active.fault {
-            Fault::FullDisk { .. } => machine.disk().set_room(None),
+            Fault::FullDisk { .. } => machine.disk().set_room(alike.and_then(room_of)),
+            // What it has begun is the other one's by now.
+            _ if alike.is_some() => {}
             Fault::DamagedLog { .. } => self.mend_log(&machine),
             Fault::LateDelivery { .. } => machine.network().deliver(),
             Fault::DiesIn { .. } => machine.disk().strike(None),
@@ -312,8 +309,14 @@ impl World {
                     tables.restart();
                 }
             }
-            // States follow from the faults that go on, and moments leave nothing.
-            _ => {}
+            // These leave nothing that ends with them,
+            Fault::Crash { .. } | Fault::CrashAll { .. } | Fault::CrashQuorum { .. } | Fault::Stop { .. } => {}
+            Fault::DiskError { .. } | Fault::ClockJump { .. } | Fault::Reset { .. } | Fault::Loss { .. } => {}
+            Fault::HandOver | Fault::RollingRestart | Fault::Add | Fault::Remove { .. } | Fault::Replace { .. } => {}
+            // and these are states, which follow from the faults that go on.
+            Fault::SlowDisk { .. } | Fault::StuckDisk { .. } | Fault::Pause { .. } => {}
+            Fault::ClockRate { .. } | Fault::LostAnswers { .. } | Fault::SlowLinks { .. } | Fault::Spikes { .. } => {}
+            Fault::Partition { .. } | Fault::ClientCutOff { .. } | Fault::Flap { .. } | Fault::Hold { .. } => {}
         }
     }
 
@@ -455,6 +458,11 @@ impl World {
             }
         }
     }
+}
+
+/// How many bytes a fault leaves to a disk; none: all.
+fn room_of(fault: Fault) -> Option<u64> {
+    if let Fault::FullDisk { bytes, .. } = fault { Some(bytes) } else { None }
 }
 
 fn cut_both(links: &mut Links, one: &str, other: &str) {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::{Cluster, Detail, Fault, Plan, Scheduled, Simulation, Who};
+use crate::{Access, Cluster, Detail, Fault, Moment, Plan, Scheduled, Simulation, Who};
 
 const WHO: Who = Who::Node(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -72,17 +72,40 @@ fn a_pause_ends_with_the_process_that_was_paused() {
 }
 
 #[test]
-fn after_a_power_cut_some_disks_are_as_stuck_as_before_and_the_others_are_whole() {
-    let is_whole = |seed| {
-        let report = Simulation::new(seed).nodes(1).run(|cluster| async move {
-            cluster.begin(Fault::StuckDisk { who: WHO }).await;
-            cluster.restart(cluster.cut_power(WHO).await).await;
-            tracing::info!(target: "world", "is whole: {}", takes_writes(&cluster).await);
-            Ok(())
-        });
-        report.chronicle.lines.iter().any(|line| line.text == "is whole: true")
-    };
-    assert!((1..=20).any(is_whole) && !(1..=20).all(is_whole));
+fn a_death_that_lay_in_wait_in_one_life_does_not_prolong_one_of_the_next() {
+    let dies =
+        |calls_before| Fault::DiesIn { who: WHO, access: Access::Write, moment: Moment::Before, calls_before, power_cut: false };
+    let report = Simulation::new(1).nodes(1).run(move |cluster| async move {
+        cluster.begin(dies(u64::MAX)).await;
+        cluster.restart(cluster.crash(WHO).await).await;
+        cluster.ready().await;
+        cluster.begin_for(dies(10), SECOND / 100).await;
+        sleep(SECOND).await;
+        for _ in 0..10 {
+            assert!(takes_writes(&cluster).await);
+        }
+        Ok(())
+    });
+    assert_eq!(report.faults.get(dies(0).kind()), None);
+}
+
+#[test]
+fn after_a_power_cut_some_disks_are_as_stuck_or_full_as_before_and_the_others_are_whole() {
+    for fault in [Fault::StuckDisk { who: WHO }, Fault::FullDisk { who: WHO, bytes: 15_000 }] {
+        let is_whole = |seed| {
+            let report = Simulation::new(seed).nodes(1).run(move |cluster| async move {
+                cluster.begin(fault).await;
+                cluster.restart(cluster.cut_power(WHO).await).await;
+                // A node that has just started has not looked at its disk yet.
+                sleep(2 * SECOND).await;
+                tracing::info!(target: "world", "is whole: {}", takes_writes(&cluster).await);
+                Ok(())
+            });
+            report.chronicle.lines.iter().any(|line| line.text == "is whole: true")
+        };
+        assert!((1..=20).any(is_whole), "no power cut ends {fault:?}");
+        assert!(!(1..=20).all(is_whole), "every power cut ends {fault:?}");
+    }
 }
 
 #[test]
