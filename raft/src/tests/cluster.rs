@@ -290,9 +290,10 @@ async fn an_answer_from_before_a_read_does_not_confirm_it() {
         assert!(early.is_err(), "nobody has said a word since it was asked: {early:?}");
         world.network.release_answers(address(old), address(other));
     }
+    until("it has taken the answers in", || (group.status().committed > before).then_some(())).await;
     let early = tokio::time::timeout(Duration::from_millis(50), &mut read).await;
     assert!(early.is_err(), "answers from before it say nothing about it: {early:?}");
-    assert!(group.is_leader() && group.status().committed > before, "it has taken the answers in");
+    assert!(group.is_leader(), "it has heard of no other");
     world.network.release();
     let read = read.await;
     assert!(read.as_ref().is_ok_and(|index| *index >= written), "{read:?} is not behind {written}");

@@ -133,17 +133,15 @@ async fn a_follower_that_is_not_there_costs_the_leader_no_flushes() {
 }
 
 /// Its answers come steadily, so that nobody gives its stream up.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_slower_than_the_writes_does_not_keep_the_log_for_ever() {
-    let mut world = World::new(3);
-    world.found();
+    let mut world = World::founders(3, 4);
     for node in &mut world.nodes {
-        node.settings.timing = node.settings.timing.slower(4);
         node.settings.log_keep_entries = 10;
         node.settings.log_behind_bytes_max = 1024 * 1024;
         node.memtable_bytes_max = 256 * 1024;
     }
-    world.start_all().await;
+    world.start_all_here().await;
     let leader = world.leader().await;
     let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let group = |index: usize| world.nodes[index].group().status();
@@ -151,6 +149,7 @@ async fn a_follower_slower_than_the_writes_does_not_keep_the_log_for_ever() {
     let writes = async {
         for number in 1.. {
             world.write_among(&[leader, other], "a", number, vec![b'x'; 16 * 1024].into()).await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     tokio::select! {

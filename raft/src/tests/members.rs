@@ -300,9 +300,8 @@ async fn leadership_is_not_sent_to_a_node_that_does_not_answer() {
 async fn a_change_that_was_left_half_done_is_brought_to_its_end() {
     let mut world = World::born_calm(3).await;
     let (_, group, info) = learner(&mut world, 4).await;
-    // The first of two steps is asked for, and whoever would ask for the second one is gone.
-    let step = group.raft().change_membership(ChangeMembers::AddVoterIds([info.node_id.0].into()), false);
-    assert!(futures::FutureExt::now_or_never(step).is_none(), "it waits for the quorum");
+    // Whoever would ask for the second step is gone.
+    ask_for_first_step(&world, group.raft().change_membership(ChangeMembers::AddVoterIds([info.node_id.0].into()), false));
     until("it votes", || group.status().members.is_voter(info.node_id).then_some(())).await;
     until("the joint membership is left", || (!group.status().members.changing).then_some(())).await;
     let end = tokio::time::Instant::now() + PATIENCE;
@@ -316,21 +315,11 @@ async fn a_change_that_was_left_half_done_is_brought_to_its_end() {
 
 #[tokio::test]
 async fn a_leader_that_is_replaced_by_half_is_replaced_once() {
-    let mut world = World::born_calm(3).await;
-    let added = stranger(&mut world, 4).await;
-    let new = world.nodes[added].info.clone();
-    let leader = world.leader().await;
-    let (group, old) = (world.nodes[leader].group().clone(), world.nodes[leader].info.node_id);
-    group.add_learner(new.clone()).await.expect("it is added");
-    until("it has caught up", || group.status().replication.get(&new.node_id).filter(|it| it.lag_entries == 0).copied()).await;
-    // The first of two steps is asked for, and whoever would ask for the second one is gone.
-    let swap = ChangeMembers::Batch(vec![
-        ChangeMembers::AddVoterIds([new.node_id.0].into()),
-        ChangeMembers::RemoveVoters([old.0].into()),
-    ]);
-    let step = group.raft().change_membership(swap, false);
-    assert!(futures::FutureExt::now_or_never(step).is_none(), "it waits for the quorum");
-    until("the membership is joint", || group.status().members.changing.then_some(())).await;
+    let mut world = without_upkeep().await;
+    let (leader, group, new) = learner(&mut world, 4).await;
+    let old = world.nodes[leader].info.node_id;
+    let add = ChangeMembers::AddVoterIds([new.node_id.0].into());
+    half_make(&world, &group, ChangeMembers::Batch(vec![add, ChangeMembers::RemoveVoters([old.0].into())])).await;
     let replaced = group.replace(old, new.clone()).await;
     assert!(!matches!(replaced, Err(MembersError::Refused { .. } | MembersError::Stopped)), "{replaced:?}");
     let running = || world.nodes.iter().filter(|node| node.is_running());
@@ -369,10 +358,17 @@ async fn until_joint(group: &Group) {
     until("the joint membership is committed", is_committed).await;
 }
 
+/// Polls a change once. No disk syncs meanwhile: the nodes have threads of their own, and what they commit before this one looks for the answer
+/// would be followed by the second step at once.
+fn ask_for_first_step(world: &World, change: impl Future) {
+    world.nodes.iter().for_each(|node| node.hold_syncs(true));
+    assert!(futures::FutureExt::now_or_never(change).is_none(), "it waits for the quorum");
+    world.nodes.iter().for_each(|node| node.hold_syncs(false));
+}
+
 /// Makes the first of two steps, and nobody is there to ask for the second one.
-async fn half_make(group: &Group, change: ChangeMembers<u64, NodeInfo>) {
-    let step = group.raft().change_membership(change, false);
-    assert!(futures::FutureExt::now_or_never(step).is_none(), "it waits for the quorum");
+async fn half_make(world: &World, group: &Group, change: ChangeMembers<u64, NodeInfo>) {
+    ask_for_first_step(world, group.raft().change_membership(change, false));
     until_joint(group).await;
 }
 
@@ -382,7 +378,7 @@ async fn leadership_is_not_handed_to_a_voter_that_is_leaving() {
     let leader = world.leader().await;
     let [leaving, staying] = [1, 2].map(|step| (leader + step) % 3);
     let (group, id) = (world.nodes[leader].group(), world.nodes[leaving].info.node_id);
-    half_make(group, ChangeMembers::RemoveVoters([id.0].into())).await;
+    half_make(&world, group, ChangeMembers::RemoveVoters([id.0].into())).await;
     let refused = group.transfer_leader(id).await;
     assert!(matches!(&refused, Err(MembersError::Busy { reason }) if reason.contains("just changing")), "{refused:?}");
     world.write("a", 2).await;
@@ -402,7 +398,7 @@ async fn a_change_behind_one_that_was_left_half_done_does_not_stop_the_shard() {
     let (leader, group, new) = learner(&mut world, 4).await;
     let [replaced, lost] = [1, 2].map(|step| world.nodes[(leader + step) % 3].info.node_id);
     let add = ChangeMembers::AddVoterIds([new.node_id.0].into());
-    half_make(&group, ChangeMembers::Batch(vec![add, ChangeMembers::RemoveVoters([replaced.0].into())])).await;
+    half_make(&world, &group, ChangeMembers::Batch(vec![add, ChangeMembers::RemoveVoters([replaced.0].into())])).await;
     world.nodes[(leader + 2) % 3].kill();
     let group = until_silent(&world, lost).await;
     let removed = group.remove(new.node_id).await;
@@ -419,7 +415,7 @@ async fn a_change_whose_leader_is_lost_between_its_steps_is_unknown() {
     let change = take_change(proto::ChangeMembersRequest { shard: 0, change: Some(change) }).expect("a change");
     // The first step is asked for, and whoever asks for the second one sleeps until another one leads.
     let mut change = Box::pin(group.make_change(change));
-    assert!(futures::poll!(&mut change).is_pending(), "it waits for the quorum");
+    ask_for_first_step(&world, &mut change);
     until_joint(&group).await;
     let other = world.nodes[(leader + 1) % 3].info.node_id;
     group.transfer_leader(other).await.expect("it takes over");
