@@ -98,9 +98,15 @@ impl Plan {
     /// The plan of a seed, of so many nodes.
     #[must_use]
     pub fn draw_of(seed: u64, nodes: u64) -> Self {
+        Self::draw_shaped(seed, nodes, None)
+    }
+
+    /// As [`Plan::draw_of`], of so many shards if that is said: its faults aim at all of them, and at no other.
+    pub(crate) fn draw_shaped(seed: u64, nodes: u64, shards: Option<u16>) -> Self {
         let dice = Dice::new(seed).stream("plan");
         let mut shape = dice.stream("shape");
-        let shards = *shape.weighted(&[(3, 1), (4, 2), (1, 4)]);
+        // Drawn in any case, so that the rest of the shape is the seed's.
+        let shards = shards.unwrap_or(*shape.weighted(&[(3, 1), (4, 2), (1, 4)]));
         let disk_speed = match shape.number(0, 2) {
             0 => disk_speed(1, 0, 2),
             1 => disk_speed(1, 1, 3),

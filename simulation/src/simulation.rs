@@ -170,8 +170,7 @@ impl Simulation {
     }
 
     fn plan(&self) -> Plan {
-        let mut plan = Plan::draw_of(self.seed, self.nodes);
-        plan.shards = self.shards;
+        let mut plan = Plan::draw_shaped(self.seed, self.nodes, Some(self.shards));
         plan.places = self.places;
         plan.load.clients = u16::try_from(self.guests.guests.len()).expect("fewer closures than that");
         plan.spares = if self.swarm { plan.spares.max(self.spares) } else { self.spares };
@@ -194,7 +193,32 @@ impl Simulation {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+    use crate::fault::Who;
+
+    #[test]
+    fn a_swarm_aims_at_the_shards_that_there_are() {
+        for shards in [1, 8] {
+            let plan = |seed| Simulation::new(seed).shards(shards).swarm().client(async |_| Ok(())).plan();
+            let shard_of = |scheduled: Scheduled| match scheduled.fault.who()? {
+                Who::Leader(shard) | Who::Follower(shard) => Some(shard),
+                Who::Node(_) => None,
+            };
+            let aimed_at: BTreeSet<_> = (1..=20).flat_map(|seed| plan(seed).faults).filter_map(shard_of).collect();
+            assert_eq!(aimed_at, (0..shards).collect());
+        }
+    }
+
+    #[test]
+    #[should_panic = "there is nothing that it could hit"]
+    fn the_leader_of_a_shard_that_is_not_there_is_nobody() {
+        Simulation::new(1).run(|cluster| async move {
+            cluster.crash(Who::Leader(1)).await;
+            Ok(())
+        });
+    }
 
     #[test]
     fn a_swarm_cuts_off_the_clients_that_there_are() {

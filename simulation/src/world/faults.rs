@@ -354,6 +354,7 @@ impl World {
         let who = fault.who().or_else(|| Some(Who::Node(*self.present().first()?)))?;
         let found = match who {
             Who::Node(id) => self.machines.iter().find(|machine| machine.id() == id).cloned(),
+            Who::Leader(shard) | Who::Follower(shard) if shard >= self.plan.shards => None,
             Who::Leader(shard) => self.leader(shard).or_else(|| {
                 let present: Vec<Machine> = self.present().into_iter().map(|id| self.machine(id)).collect();
                 present.iter().find(|machine| machine.node().is_some()).or(present.first()).cloned()
