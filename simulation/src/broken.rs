@@ -1,8 +1,8 @@
 //! Planted bugs: wrong parts around the real ones, to see that the properties catch them.
 //!
 //! A bug is switched on by [`crate::Plan::bug`] and by nothing else; the product does not know of it. Most are such that a node cannot
-//! see them by itself, so that a property must. One can see now and then that the end of its log was not read: then it stops and calls its
-//! files damaged, and what catches the bug is R18, as nobody has damaged them.
+//! see them by itself, so that a property must. One can see that a read of its log was short, and now and then that its end was not read:
+//! then it stops and calls its files damaged, and what catches the bug is R18, as nobody has damaged them.
 //!
 //! Where to start reading: [`Bug`] is the list, [`Broken`] puts the wrong part in its place, one file a family says how it is wrong.
 //!
@@ -113,6 +113,7 @@ bugs! {
     TornTailTaken "last-batch-taken-for-torn" "Opening a log that was not closed takes its last batch for a torn one.",
     SegmentReadInPart "segment-read-in-part" "Opening a log that was not closed reads only a part of its last segment.",
     ReadBackBlank "read-back-blank" "The first range that a node reads back from its log ends with an entry without its commands.",
+    ReadBackShort "read-back-short" "What a node reads back from its log lacks its second half.",
     DamagedSkipped "damaged-entry-skipped" "A replica skips a command that it takes for damaged.",
     LimitsIgnored "limits-ignored" "A node lets in as many commands, replays and follows as come.",
     PaceStops "pace-never-wakes" "A node's consensus stands still after a while and is never woken.",

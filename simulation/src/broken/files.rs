@@ -40,7 +40,7 @@ pub(super) fn wrap(bug: Bug, node: u64, real: Arc<dyn Fs>) -> Arc<dyn Fs> {
 
 /// The same for the disk that entries are read back from.
 pub(super) fn wrap_reading(bug: Bug, real: Arc<dyn Fs>) -> Arc<dyn Fs> {
-    if bug == Bug::ReadBackBlank { Arc::new(BrokenFs::new(bug, real)) } else { real }
+    if matches!(bug, Bug::ReadBackBlank | Bug::ReadBackShort) { Arc::new(BrokenFs::new(bug, real)) } else { real }
 }
 
 #[derive(Debug)]
@@ -172,6 +172,7 @@ impl File for BrokenFile {
             Bug::ReadBackBlank if offset > 0 && segment_number(&self.path).is_some() => {
                 if self.has_read_back.swap(true, Ordering::Relaxed) { bytes } else { with_blank_end(&bytes) }
             }
+            Bug::ReadBackShort if offset > 0 && segment_number(&self.path).is_some() => bytes.slice(..bytes.len() / 2),
             _ => bytes,
         })
     }
