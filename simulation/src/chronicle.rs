@@ -276,6 +276,9 @@ impl Chronicle {
     }
 }
 
+/// So many bytes of a line show what a segment of the network begins with: the head of an HTTP/2 frame, and a little more.
+const SEGMENT_TEXT_MAX: usize = 100;
+
 /// The fields of an event as words.
 #[derive(Default)]
 struct Words {
@@ -287,12 +290,32 @@ impl Visit for Words {
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         let _ = match field.name() {
             "message" => write!(self.message, "{value:?}"),
+            // turmoil spells out a segment byte by byte, at each step of its way. The node's end of the wire says its hash once.
+            "protocol" => write!(Clipped { text: &mut self.rest, room: SEGMENT_TEXT_MAX }, " protocol={value:?}"),
             name => write!(self.rest, " {name}={value:?}"),
         };
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
         self.record_debug(field, &format_args!("{value}"));
+    }
+}
+
+/// Takes what is written to it as long as there is room, and then ends the writing with an error.
+struct Clipped<'a> {
+    text: &'a mut String,
+    /// In bytes.
+    room: usize,
+}
+
+impl std::fmt::Write for Clipped<'_> {
+    fn write_str(&mut self, part: &str) -> std::fmt::Result {
+        let Some(room) = self.room.checked_sub(part.len()) else {
+            self.text.push('…');
+            return Err(std::fmt::Error);
+        };
+        self.room = room;
+        self.text.write_str(part)
     }
 }
 

@@ -15,6 +15,7 @@ use cairn_node::{Io, Listener, Network};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 use turmoil::net::{TcpListener, TcpStream};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::watch::{Conversation, PeerTap};
 
@@ -202,6 +203,11 @@ impl Wire {
         self.stream.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::ConnectionReset.into())
     }
 
+    /// Every connection has a node at one end, so that a trace depends on every byte that a node says or hears.
+    fn trace(&self, what: &str, bytes: &[u8]) {
+        tracing::trace!(target: "world", wire = self.number, bytes = bytes.len(), hash = %format_args!("{:016x}", xxh3_64(bytes)), "{what}");
+    }
+
     /// Whether what the other end has sent comes late, and what is written here not at all.
     fn is_late(&self) -> bool {
         self.end != End::Opened && self.wires().keeps > self.before.keeps
@@ -246,20 +252,23 @@ impl AsyncRead for Wire {
         if self.end != End::Opened {
             self.network.lock().readers.insert(self.number, context.waker().clone());
         }
-        if self.is_late() {
-            return self.poll_read_late(context, buffer);
-        }
         let before = buffer.filled().len();
-        ready!(self.stream()?.poll_read(context, buffer))?;
-        if let Some(conversation) = &mut self.conversation {
-            conversation.asks(&buffer.filled()[before..]);
+        if self.is_late() {
+            ready!(self.poll_read_late(context, buffer))?;
+        } else {
+            ready!(self.stream()?.poll_read(context, buffer))?;
+            if let Some(conversation) = &mut self.conversation {
+                conversation.asks(&buffer.filled()[before..]);
+            }
         }
+        self.trace("read", &buffer.filled()[before..]);
         Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for Wire {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.trace("to be written", bytes);
         let wires = self.wires();
         if self.is_late() {
             return Poll::Ready(Ok(bytes.len()));
@@ -311,6 +320,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+    use crate::chronicle::{Chronicle, Detail};
 
     /// Reads `here`'s connections to their ends, and writes down what came in which order.
     async fn serve(here: SimulatedNetwork, came: Rc<RefCell<Vec<String>>>) -> turmoil::Result {
@@ -325,6 +335,27 @@ mod tests {
                 }
             });
         }
+    }
+
+    #[test]
+    fn a_trace_depends_on_the_last_byte_of_a_long_message() {
+        let trace = |last: u8| {
+            let chronicle = Chronicle::new(Detail::TraceHash, Vec::new());
+            chronicle.record(|| {
+                let mut sim = turmoil::Builder::new().rng_seed(1).build();
+                sim.host("server", || serve(SimulatedNetwork::default(), Rc::default()));
+                sim.client("client", async move {
+                    let mut connection = connect("server:7201".to_owned()).await?;
+                    connection.write_all(&[[0; 1_000].as_slice(), &[last]].concat()).await?;
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                    Ok(())
+                });
+                sim.run().expect("the client is done");
+            });
+            chronicle.take().trace
+        };
+        assert_eq!(trace(1), trace(1));
+        assert_ne!(trace(1), trace(2));
     }
 
     #[test]
