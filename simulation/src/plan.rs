@@ -19,8 +19,15 @@ const FAULTS_FOR: Duration = Duration::from_secs(57);
 const PADDING_LARGE: u32 = 100_000;
 /// The longest that a fault goes on.
 const LASTS_MAX: Duration = Duration::from_secs(30);
+/// An aftershock comes so soon after the fault before it has begun or ended.
+const AFTERSHOCK_WITHIN: Duration = Duration::from_millis(500);
+/// How long the idlest clients pause at most.
+const PAUSE_LONG: Duration = Duration::from_secs(2);
 /// A plan has so many kinds of faults at least, and they must strike.
 pub(crate) const KINDS_MIN: usize = 4;
+
+/// How often a kind of fault comes among the others, and its name.
+type Weighted = (u32, &'static str);
 
 /// A world before it begins.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -136,7 +143,7 @@ impl Plan {
             load,
             bug: None,
         };
-        plan.faults = draw_faults(&mut dice.stream("faults"), &plan);
+        plan.faults = draw_faults(&dice, &plan);
         plan.faults.extend(draw_damaged_logs(&mut dice.stream("damaged logs"), nodes));
         plan.faults.sort_by_key(|scheduled| scheduled.at);
         plan
@@ -154,7 +161,7 @@ impl Load {
             clients: u16::try_from(dice.number(2, 4)).expect("is small"),
             sessions: u16::try_from(dice.number(2, 4)).expect("is small"),
             journals: if dice.chance(0.1) { dice.count(200, 400) } else { dice.count(4, 24) },
-            pause_max: Duration::from_millis(*dice.pick(&[200, 800, 2_000])),
+            pause_max: *dice.pick(&[Duration::from_millis(200), Duration::from_millis(800), PAUSE_LONG]),
             deadline: Duration::from_millis(*dice.pick(&[1_500, 4_000, 10_000])),
             attempt_timeout: Duration::from_millis(*dice.pick(&[400, 1_000, 3_000])),
             padding_max: *dice.weighted(&[(3, 16), (3, 300), (3, 4_000), (1, PADDING_LARGE)]),
@@ -162,8 +169,17 @@ impl Load {
     }
 }
 
+/// The faults of a world's own mixture.
+fn draw_faults(of_plan: &Dice, plan: &Plan) -> Vec<Scheduled> {
+    let dice = &mut of_plan.stream("faults");
+    let weights = draw_weights(dice, plan);
+    let mut faults = draw_sequence(dice, &weights, plan);
+    faults.extend(draw_aftershocks(&mut of_plan.stream("aftershocks"), &weights, &faults, plan));
+    faults
+}
+
 /// The kinds of faults, each with its weight; a plan keeps some of them.
-fn draw_faults(dice: &mut Dice, plan: &Plan) -> Vec<Scheduled> {
+fn draw_weights(dice: &mut Dice, plan: &Plan) -> Vec<Weighted> {
     let kinds = [
         "kill",
         "power",
@@ -196,8 +212,7 @@ fn draw_faults(dice: &mut Dice, plan: &Plan) -> Vec<Scheduled> {
         "death in a flush",
         "quorum",
     ];
-    let mut weights: Vec<(u32, &'static str)> =
-        kinds.iter().map(|kind| (*dice.weighted(&[(2, 0), (2, 1), (1, 4)]), *kind)).collect();
+    let mut weights: Vec<Weighted> = kinds.iter().map(|kind| (*dice.weighted(&[(2, 0), (2, 1), (1, 4)]), *kind)).collect();
     for (weight, kind) in &mut weights {
         match *kind {
             "add" | "replace" | "loss" if plan.spares == 0 => *weight = 0,
@@ -210,16 +225,6 @@ fn draw_faults(dice: &mut Dice, plan: &Plan) -> Vec<Scheduled> {
             _ => {}
         }
     }
-    // Whether these strike depends on what went before, and on the calls that come: see `Fault::is_sure`.
-    let is_sure = |kind: &str| {
-        !matches!(
-            kind,
-            "add" | "remove" | "replace" | "loss" | "disk error" | "filling disk" | "death in a call" | "death in a flush"
-        )
-    };
-    let sure = |weights: &[(u32, &'static str)]| -> Vec<&'static str> {
-        weights.iter().filter(|(weight, kind)| *weight > 0 && is_sure(kind)).map(|(_, kind)| *kind).collect()
-    };
     // Too narrow a world proves little: kinds that it lacks come in.
     while sure(&weights).len() < KINDS_MIN {
         let at = dice.count(0, weights.len() - 1);
@@ -228,14 +233,32 @@ fn draw_faults(dice: &mut Dice, plan: &Plan) -> Vec<Scheduled> {
         }
         weights[at].0 = weights[at].0.max(1);
     }
-    let mut unused = sure(&weights);
+    weights
+}
+
+/// Whether the others strike depends on what went before, and on the calls that come: see `Fault::is_sure`.
+fn is_sure(kind: &str) -> bool {
+    !matches!(
+        kind,
+        "add" | "remove" | "replace" | "loss" | "disk error" | "filling disk" | "death in a call" | "death in a flush"
+    )
+}
+
+/// The kinds of a mixture that strike for certain.
+fn sure(weights: &[Weighted]) -> Vec<&'static str> {
+    weights.iter().filter(|(weight, kind)| *weight > 0 && is_sure(kind)).map(|(_, kind)| *kind).collect()
+}
+
+/// One fault after the other, every few seconds.
+fn draw_sequence(dice: &mut Dice, weights: &[Weighted], plan: &Plan) -> Vec<Scheduled> {
+    let mut unused = sure(weights);
     let mut faults = Vec::new();
     let mut at = FAULTS_FROM;
     while at < FAULTS_FROM + FAULTS_FOR {
         let lasts = dice.time(Duration::from_millis(300), Duration::from_secs(4));
         // Some kinds come for certain, and early; then it is as the weights have it.
         let is_certain = faults.len() < KINDS_MIN;
-        let kind = if is_certain { unused.swap_remove(dice.count(0, unused.len() - 1)) } else { *dice.weighted(&weights) };
+        let kind = if is_certain { unused.swap_remove(dice.count(0, unused.len() - 1)) } else { *dice.weighted(weights) };
         faults.push(Scheduled { at, lasts, fault: draw_fault(dice, kind, plan) });
         at += dice.time(Duration::from_millis(500), Duration::from_secs(6));
     }
@@ -249,6 +272,23 @@ fn draw_faults(dice: &mut Dice, plan: &Plan) -> Vec<Scheduled> {
         }
     }
     faults
+}
+
+/// Short faults that come hard on the begin or the end of another: during the election, the recovery or the catching up that it has set off,
+/// which faults that are seconds apart seldom meet. None where clients do so little that the world might be void for them.
+fn draw_aftershocks(dice: &mut Dice, weights: &[Weighted], sequence: &[Scheduled], plan: &Plan) -> Vec<Scheduled> {
+    let share = if plan.load.pause_max < PAUSE_LONG { *dice.pick(&[0.3, 1.0]) } else { 0.0 };
+    let mut aftershocks = Vec::new();
+    // Those that come for certain stay undisturbed.
+    for first in sequence.iter().skip(KINDS_MIN) {
+        let moment = *dice.pick(&[first.at, first.at + first.lasts]);
+        let at = moment + dice.time(Duration::ZERO, AFTERSHOCK_WITHIN);
+        if dice.chance(share) && at < plan.faults_end {
+            let (lasts, kind) = (dice.time(Duration::from_millis(100), Duration::from_secs(1)), *dice.weighted(weights));
+            aftershocks.push(Scheduled { at, lasts, fault: draw_fault(dice, kind, plan) });
+        }
+    }
+    aftershocks
 }
 
 /// In some worlds logs are damaged at once: of a minority, or of one more, so that nobody is served meanwhile. By then they hold something.
@@ -373,6 +413,13 @@ mod tests {
         let hits_disks = |plan: &&Plan| plan.faults.iter().any(|scheduled| scheduled.fault.is_of_disk());
         let count = plans.iter().filter(hits_disks).count();
         assert!(count >= 40, "{count} of 200");
+    }
+
+    #[test]
+    fn in_half_of_the_worlds_a_fault_begins_within_a_moment_of_another() {
+        let is_hard_on = |pair: &[Scheduled]| pair[0].at < pair[1].at && pair[1].at - pair[0].at < AFTERSHOCK_WITHIN;
+        let count = (1..=200).map(Plan::draw).filter(|plan| plan.faults.windows(2).any(is_hard_on)).count();
+        assert!(count >= 100, "{count} of 200");
     }
 
     #[test]
