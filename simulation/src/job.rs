@@ -23,7 +23,7 @@ pub(crate) struct Shape {
     #[arg(long)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<u64>,
-    /// Worlds in which the steps of this scenario happen, and nothing else
+    /// Worlds in which the steps of this scenario happen, in place of drawn faults
     #[arg(long, value_parser = PossibleValuesParser::new(scenarios::ALL.iter().map(|scenario| scenario.name)))]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scenario: Option<String>,

@@ -86,7 +86,8 @@ pub struct Report {
 /// A promise that was broken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which one: J1 to J15, S1 to S7, R1 to R18, L1 to L3, H1, or `panic`.
+    /// Which one: J1 to J15, S1 to S7, R1 to R18, L1 to L3, H1; `refusals`, `positions`, `follows` or `freshness`; `the workload`, if a
+    /// user's closure failed; or `panic`.
     pub property: &'static str,
     /// When it was seen.
     pub at: Duration,

@@ -2,7 +2,8 @@
 //!
 //! Little's law, L = λW: however much is done in a second, everybody's wait grows with what is let in. So overload is refused early, and not
 //! kept waiting. Replays and follows are told as the places that they take of a fixed number: of them it is seen that this number is the one
-//! of the settings. That all of it comes to nothing once nobody asks, so that no place is ever lost, is seen at the end of a world.
+//! of the settings. That all of it comes to nothing once nobody asks, so that no place is ever lost, is seen at the end of a world. No world
+//! writes enough to come to the bound of bytes: a test of the node does (`node/tests/all/bad_input.rs`).
 
 use super::{Broken, Seen, broken};
 
