@@ -141,7 +141,7 @@ async fn a_start_that_fails_leaves_no_voter_and_no_writer_behind() {
 async fn an_older_copy_that_is_found_while_another_shard_opens_is_condemned_though_the_start_fails() {
     // A journal of the shard that opens.
     const JOURNAL: &str = "a";
-    let mut cluster = Cluster::of_founders(3, 2).await;
+    let mut cluster = Cluster::of_calm_founders(3, 2).await;
     cluster.write(JOURNAL, 1, b"one").await;
     let old = cluster.follower(0).await;
     eventually("it has the event", async || (cluster.payloads(old, JOURNAL).await.len() == 1).then_some(())).await;
@@ -150,6 +150,7 @@ async fn an_older_copy_that_is_found_while_another_shard_opens_is_condemned_thou
     for number in 2..=10 {
         cluster.write(JOURNAL, number, b"more").await;
     }
+    cluster.until_known_to_have_all(old, 0).await;
     cluster.kill(old);
 
     let (torn, settings) = (Torn::new(tables), cluster.members[&old].settings.clone());

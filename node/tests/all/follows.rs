@@ -53,7 +53,7 @@ async fn a_follower_of_a_journal_gets_what_is_there_and_then_what_comes() {
 
 #[tokio::test]
 async fn a_follower_of_a_shard_gets_every_event_in_commit_order_and_filters_by_tag_and_slice() {
-    let cluster = Cluster::of_founders(3, 1).await;
+    let cluster = Cluster::of_calm_founders(3, 1).await;
     let leader = cluster.leader(0).await;
     for number in 1..=10 {
         for journal in ["a", "b"] {

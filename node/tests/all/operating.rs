@@ -20,16 +20,11 @@ async fn cluster_of_three() -> Cluster {
 }
 
 async fn cluster_of_three_with(change: impl Fn(&mut Settings)) -> Cluster {
-    let mut cluster = Cluster::of_nobody();
-    for id in 1..=3 {
-        let mut settings = founder_settings(id, 3, 1);
+    let change = |settings: &mut Settings| {
         settings.disk.check_interval_ms = 20;
-        change(&mut settings);
-        cluster.enlist(settings, Disk::memory());
-        cluster.start(id).await;
-    }
-    cluster.all_ready().await;
-    cluster
+        change(settings);
+    };
+    Cluster::of_founders_with(3, 1, |_| Disk::memory(), change).await
 }
 
 fn set_room(cluster: &Cluster, id: u64, bytes: u64) {
@@ -94,7 +89,11 @@ async fn a_node_that_applies_its_log_again_says_how_far_it_is() {
 #[tokio::test]
 async fn a_replica_that_is_far_behind_says_by_how_much() {
     const LAG_MAX: u64 = 50;
-    let cluster = cluster_of_three_with(|settings| settings.raft.lag_entries_max = LAG_MAX).await;
+    let cluster = cluster_of_three_with(|settings| {
+        common::calm(settings);
+        settings.raft.lag_entries_max = LAG_MAX;
+    })
+    .await;
     let (leader, follower) = (cluster.leader(0).await, cluster.follower(0).await);
     let allowed = &cluster.members[&follower].jobs_allowed;
     let held = allowed.forget_permits(Semaphore::MAX_PERMITS);
@@ -353,7 +352,8 @@ async fn a_failed_sync_ends_the_node_and_the_others_go_on() {
 
 #[tokio::test]
 async fn a_node_on_an_older_copy_of_its_files_fails_and_its_directory_is_refused_from_then_on() {
-    let mut cluster = cluster_of_three().await;
+    // Only the leader that heard it acknowledge more knows better.
+    let mut cluster = cluster_of_three_with(common::calm).await;
     cluster.write("account-1", 1, b"one").await;
     let old = cluster.follower(0).await;
     eventually("it has the event", async || (cluster.payloads(old, "account-1").await.len() == 1).then_some(())).await;
@@ -362,6 +362,7 @@ async fn a_node_on_an_older_copy_of_its_files_fails_and_its_directory_is_refused
     for number in 2..=10 {
         cluster.write("account-1", number, b"more").await;
     }
+    cluster.until_known_to_have_all(old, 0).await;
     cluster.kill(old);
     let Disk::Memory { fs, .. } = &mut cluster.members.get_mut(&old).expect("is enlisted").disk else { panic!("in memory") };
     *fs = copy;

@@ -1,7 +1,10 @@
 //! Three nodes in one process serve writes, reads and failover.
 
+use std::sync::Arc;
+
 use cairn_api::v1::{self, Reason};
 use cairn_machine::limits::UPLOADS_MAX;
+use cairn_node::{DuplexNetwork, Node, Parts};
 
 use crate::common::{
     self, Cluster, at_least, eventually, is_passing, local, payload, reason, stored, stored_event, strong, timed, write_request,
@@ -28,7 +31,7 @@ async fn what_is_written_at_the_leader_is_replayed_by_every_node() {
 
 #[tokio::test]
 async fn the_same_write_again_gets_its_first_answer_and_another_one_conflicts() {
-    let cluster = Cluster::of_founders(3, 1).await;
+    let cluster = Cluster::of_calm_founders(3, 1).await;
     let first = cluster.write("account-1", 1, b"one").await;
     assert_eq!(cluster.write("account-1", 1, b"one").await, first);
     let leader = cluster.leader(0).await;
@@ -100,18 +103,25 @@ async fn strong_reads_of_a_follower_see_every_acknowledged_write() {
 }
 
 #[tokio::test]
-async fn a_read_waits_for_the_number_that_its_caller_has_seen_and_not_longer_than_its_deadline() {
+async fn a_read_waits_for_the_number_that_its_caller_has_seen() {
     let cluster = Cluster::of_founders(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     for id in [1, 2, 3] {
         let request = v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(at_least(1)) };
         assert_eq!(cluster.journal(id).highest(request).await.expect("is read").into_inner().highest, 1);
     }
-    let mut request =
-        tonic::Request::new(v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(at_least(2)) });
-    // The node answers a twentieth of this before the caller gives up: enough for a busy machine.
-    request.set_timeout(std::time::Duration::from_secs(2));
-    assert_eq!(reason(cluster.journal(1).highest(request).await), Reason::Behind);
+}
+
+/// The node answers a twentieth of the time before its caller gives up: on the real clock a busy machine may take longer than that.
+#[tokio::test(start_paused = true)]
+async fn a_read_of_a_number_that_does_not_come_is_answered_before_its_caller_gives_up() {
+    let network = DuplexNetwork::new();
+    let parts = Parts { network: Arc::new(network.clone()), ..Parts::memory().expect("randomness") };
+    let node = Node::start(common::founder_settings(1, 1, 1), parts).await.expect("starts");
+    node.ready().await;
+    let mut journal = v1::journal_client::JournalClient::new(common::channel(&network, &common::client_address(1)));
+    let request = v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(at_least(1)) };
+    assert_eq!(reason(journal.highest(timed(request)).await), Reason::Behind);
 }
 
 #[tokio::test]
@@ -176,10 +186,11 @@ async fn a_leader_that_stops_hands_over_and_no_write_fails_for_good() {
     let leader = cluster.leader(0).await;
     let (channel_of_others, others): (Vec<_>, Vec<_>) = cluster.running().into_iter().map(|id| (cluster.channel(id), id)).unzip();
     assert!(others.contains(&leader));
-    let written = std::cell::Cell::new(0);
+    let (written, last) = (std::cell::Cell::new(1), std::cell::Cell::new(i64::MAX));
     let writer = async {
         let mut longest = std::time::Duration::ZERO;
-        for number in 2..=300 {
+        while written.get() < last.get() {
+            let number = written.get() + 1;
             let begun = tokio::time::Instant::now();
             eventually("is acknowledged", async || {
                 for channel in &channel_of_others {
@@ -201,18 +212,21 @@ async fn a_leader_that_stops_hands_over_and_no_write_fails_for_good() {
     let stop = async {
         eventually("writes are on their way", async || (written.get() >= 50).then_some(())).await;
         cluster.stop(leader).await;
-        assert!(written.get() < 300, "the stop came in the middle");
+        // So the stop comes in the middle, however long it takes.
+        last.set(written.get() + 50);
     };
     let (longest, ()) = tokio::join!(writer, stop);
     assert!(longest < std::time::Duration::from_secs(2), "a write took {longest:?}");
     let follower = cluster.running()[0];
     let (events, end) = cluster.replay(follower, "account-1", strong()).await;
-    assert_eq!((events.len(), end.highest), (300, 300));
+    assert_eq!((events.len(), end.highest), (last.get() as usize, last.get()));
 }
 
 #[tokio::test]
 async fn a_minority_answers_no_strong_read_and_takes_no_write() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    // The deadline is the node's, so that its answer races no timer of the caller.
+    let hasty = |settings: &mut cairn_node::Settings| settings.limits.request_deadline_ms = 2_000;
+    let mut cluster = Cluster::of_founders_with(3, 1, |_| common::Disk::memory(), hasty).await;
     cluster.write("account-1", 1, b"x").await;
     let follower = cluster.follower(0).await;
     // Who is alone later shows what it has applied, and it hears of a commit a little after the writer does.
@@ -223,9 +237,9 @@ async fn a_minority_answers_no_strong_read_and_takes_no_write() {
         }
     }
     let read = v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(strong()) };
-    let reasons = [reason(cluster.journal(follower).highest(timed(read)).await)];
+    let reasons = [reason(cluster.journal(follower).highest(read).await)];
     assert!(matches!(reasons[0], Reason::NoLeader | Reason::NotLeader | Reason::Behind), "{reasons:?}");
-    let write = cluster.journal(follower).write(timed(write_request("account-1", 2, b"x"))).await;
+    let write = cluster.journal(follower).write(write_request("account-1", 2, b"x")).await;
     assert!(matches!(reason(write), Reason::NoLeader | Reason::NotLeader | Reason::Unknown));
     let (events, _) = cluster.replay(follower, "account-1", local()).await;
     assert_eq!(events.len(), 1, "local reads still work");

@@ -55,7 +55,7 @@ impl Pipeline {
 
 #[tokio::test]
 async fn hundreds_in_flight_for_many_journals_are_stored_in_order_and_each_is_answered_once() {
-    let cluster = Cluster::of_founders(3, 1).await;
+    let cluster = Cluster::of_calm_founders(3, 1).await;
     let leader = cluster.leader(0).await;
     let mut pipeline = Pipeline::open(&cluster, leader).await;
     const JOURNALS: u64 = 10;
@@ -101,7 +101,7 @@ async fn positions_are_dense_and_in_the_order_of_commits() {
 
 #[tokio::test]
 async fn one_message_mixes_writes_claims_and_reads_and_what_is_wrong_is_answered_alone() {
-    let cluster = Cluster::of_founders(3, 2).await;
+    let cluster = Cluster::of_calm_founders(3, 2).await;
     for shard in [0, 1] {
         cluster.leader(shard).await;
     }
@@ -190,7 +190,7 @@ async fn a_pipeline_ends_when_its_caller_has_asked_everything() {
 
 #[tokio::test]
 async fn deleted_events_are_hidden_and_shown_to_who_asks_and_removed_ones_are_gone() {
-    let cluster = Cluster::of_founders(3, 1).await;
+    let cluster = Cluster::of_calm_founders(3, 1).await;
     for number in 1..=10 {
         cluster.write("account-1", number, &[number as u8]).await;
     }
@@ -258,7 +258,7 @@ fn latest() -> v1::SnapshotCriteria {
 
 #[tokio::test]
 async fn a_large_snapshot_travels_in_chunks_and_recovery_offers_it_with_the_events_after_it() {
-    let cluster = Cluster::of_founders(3, 1).await;
+    let cluster = Cluster::of_calm_founders(3, 1).await;
     for number in 1..=10 {
         cluster.write("account-1", number, &[number as u8]).await;
     }

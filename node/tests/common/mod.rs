@@ -2,11 +2,12 @@
 
 #![allow(dead_code, reason = "each program uses a part of it")]
 
+mod room;
+
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use cairn_api::v1;
@@ -14,18 +15,18 @@ use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_client::Cairn;
-use cairn_machine::StoredEvent;
-use cairn_node::{
-    DuplexNetwork, EngineFactory, FounderSettings, Io, Network, Node, Parts, Settings, StartError, StorageSettings,
-};
+use cairn_machine::{NodeId, StoredEvent};
+use cairn_node::{DuplexNetwork, FounderSettings, Io, Network, Node, Parts, Settings, StartError};
+use cairn_storage::MemoryDisk;
 use cairn_storage::blocking::{Blocking, Job, ThreadBlocking};
-use cairn_storage::fs::{DirLock, DiskSpace, File, Fs, MemoryFs, OpenMode, OsFs};
-use cairn_storage::{Engine, EngineError, FjallEngine, FjallSettings, MemoryDisk};
+use cairn_storage::fs::{MemoryFs, OsFs};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 use tonic::transport::{Channel, Endpoint, Uri};
+
+use room::{LimitedFs, Room, SizedFjall};
 
 /// What the nodes of a cluster know each other by.
 pub const SECRET: &str = "known to the nodes of this test";
@@ -92,6 +93,12 @@ pub fn founder_settings(id: u64, founders: u64, shards: u16) -> Settings {
     settings.listen.http = http_address(id);
     settings.storage.segment_bytes = 8 * 1024 * 1024;
     settings
+}
+
+/// Lets a leader stay one, and take writes, on a machine that is busy with other things: for tests that do not ask again.
+pub fn calm(settings: &mut Settings) {
+    settings.raft.election_timeout_ms_min = 2_000;
+    settings.raft.election_timeout_ms_max = 2_500;
 }
 
 /// Settings of a node that waits to be added.
@@ -165,9 +172,26 @@ impl Cluster {
 
     /// The same on disks of the test's choice.
     pub async fn of_founders_on(founders: u64, shards: u16, disk: impl Fn(u64) -> Disk) -> Self {
+        Self::of_founders_with(founders, shards, disk, |_| {}).await
+    }
+
+    /// As [`Cluster::of_founders`], with [`calm`] timers.
+    pub async fn of_calm_founders(founders: u64, shards: u16) -> Self {
+        Self::of_founders_with(founders, shards, |_| Disk::memory(), calm).await
+    }
+
+    /// On disks, and with settings, of the test's choice.
+    pub async fn of_founders_with(
+        founders: u64,
+        shards: u16,
+        disk: impl Fn(u64) -> Disk,
+        change: impl Fn(&mut Settings),
+    ) -> Self {
         let mut cluster = Self::of_nobody();
         for id in 1..=founders {
-            cluster.enlist(founder_settings(id, founders, shards), disk(id));
+            let mut settings = founder_settings(id, founders, shards);
+            change(&mut settings);
+            cluster.enlist(settings, disk(id));
         }
         for id in 1..=founders {
             cluster.start(id).await;
@@ -279,6 +303,13 @@ impl Cluster {
             (leaders.len() == 1).then(|| *leaders[0])
         })
         .await
+    }
+
+    /// Waits until the leader of a shard knows that a node has its whole log: a quorum does without that one.
+    pub async fn until_known_to_have_all(&self, id: u64, shard: u16) {
+        let leader = self.node(self.leader(shard).await);
+        let lag = || Some(leader.status()[usize::from(shard)].replication.get(&NodeId(id))?.lag_entries);
+        eventually("it is known to have all", async || (lag() == Some(0)).then_some(())).await;
     }
 
     pub async fn follower(&self, shard: u16) -> u64 {
@@ -495,92 +526,5 @@ pub fn stored(response: &v1::WriteResponse) -> v1::write_outcome::Stored {
     match response.outcomes.first().and_then(|outcome| outcome.kind.clone()) {
         Some(v1::write_outcome::Kind::Stored(stored)) => stored,
         other => panic!("stored: {other:?}"),
-    }
-}
-
-/// What is free on a disk whose size the test sets.
-#[derive(Clone, Debug)]
-struct Room {
-    bytes: Arc<AtomicU64>,
-    /// Where tables are that take some of it.
-    dir: Option<PathBuf>,
-}
-
-impl Room {
-    fn left(&self) -> u64 {
-        let taken = self.dir.as_ref().map_or(0, |dir| bytes_below(&dir.join("tables")));
-        self.bytes.load(Ordering::Relaxed).saturating_sub(taken)
-    }
-}
-
-/// What all files below a folder take; those that go meanwhile take nothing.
-fn bytes_below(dir: &Path) -> u64 {
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let bytes = entries.map(|entry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => bytes_below(&entry.path()),
-        // The engine's own journal is made large and never written to.
-        Ok(metadata) if entry.path().extension().is_none() => metadata.len(),
-        _ => 0,
-    });
-    bytes.sum()
-}
-
-/// The engine of production, which finds as much room as there is.
-struct SizedFjall {
-    room: Room,
-}
-
-impl EngineFactory for SizedFjall {
-    fn open(&self, dir: &Path, _: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
-        let (engine, _) = FjallEngine::open_or_renew(dir, FjallSettings::default())?;
-        let room = self.room.clone();
-        Ok(Arc::new(engine.with_free_bytes(move |_| Ok(room.left()))))
-    }
-}
-
-/// Files on a disk whose free space the test sets.
-#[derive(Debug)]
-struct LimitedFs {
-    inner: Arc<dyn Fs>,
-    room: Room,
-}
-
-#[async_trait::async_trait]
-impl Fs for LimitedFs {
-    async fn create_dir_all(&self, dir: &Path) -> std::io::Result<()> {
-        self.inner.create_dir_all(dir).await
-    }
-
-    async fn open(&self, path: &Path, mode: OpenMode) -> std::io::Result<Arc<dyn File>> {
-        self.inner.open(path, mode).await
-    }
-
-    async fn list(&self, dir: &Path) -> std::io::Result<Vec<String>> {
-        self.inner.list(dir).await
-    }
-
-    async fn remove(&self, path: &Path) -> std::io::Result<()> {
-        self.inner.remove(path).await
-    }
-
-    async fn rename(&self, from: &Path, to: &Path) -> std::io::Result<()> {
-        self.inner.rename(from, to).await
-    }
-
-    async fn sync_dir(&self, dir: &Path) -> std::io::Result<()> {
-        self.inner.sync_dir(dir).await
-    }
-
-    async fn exists(&self, path: &Path) -> std::io::Result<bool> {
-        self.inner.exists(path).await
-    }
-
-    async fn free_bytes(&self, path: &Path) -> std::io::Result<DiskSpace> {
-        let space = self.inner.free_bytes(path).await?;
-        Ok(DiskSpace { available: space.available.min(self.room.left()), ..space })
-    }
-
-    async fn lock_dir(&self, dir: &Path) -> std::io::Result<Box<dyn DirLock>> {
-        self.inner.lock_dir(dir).await
     }
 }

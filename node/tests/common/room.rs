@@ -1,0 +1,96 @@
+//! Disks whose free space a test sets.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use cairn_node::{EngineFactory, StorageSettings};
+use cairn_storage::fs::{DirLock, DiskSpace, File, Fs, OpenMode};
+use cairn_storage::{Engine, EngineError, FjallEngine, FjallSettings};
+
+/// What is free on a disk whose size the test sets.
+#[derive(Clone, Debug)]
+pub struct Room {
+    pub bytes: Arc<AtomicU64>,
+    /// Where tables are that take some of it.
+    pub dir: Option<PathBuf>,
+}
+
+impl Room {
+    fn left(&self) -> u64 {
+        let taken = self.dir.as_ref().map_or(0, |dir| bytes_below(&dir.join("tables")));
+        self.bytes.load(Ordering::Relaxed).saturating_sub(taken)
+    }
+}
+
+/// What all files below a folder take; those that go meanwhile take nothing.
+fn bytes_below(dir: &Path) -> u64 {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let bytes = entries.map(|entry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => bytes_below(&entry.path()),
+        // The engine's own journal is made large and never written to.
+        Ok(metadata) if entry.path().extension().is_none() => metadata.len(),
+        _ => 0,
+    });
+    bytes.sum()
+}
+
+/// The engine of production, which finds as much room as there is.
+pub struct SizedFjall {
+    pub room: Room,
+}
+
+impl EngineFactory for SizedFjall {
+    fn open(&self, dir: &Path, _: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
+        let (engine, _) = FjallEngine::open_or_renew(dir, FjallSettings::default())?;
+        let room = self.room.clone();
+        Ok(Arc::new(engine.with_free_bytes(move |_| Ok(room.left()))))
+    }
+}
+
+/// Files on a disk whose free space the test sets.
+#[derive(Debug)]
+pub struct LimitedFs {
+    pub inner: Arc<dyn Fs>,
+    pub room: Room,
+}
+
+#[async_trait::async_trait]
+impl Fs for LimitedFs {
+    async fn create_dir_all(&self, dir: &Path) -> std::io::Result<()> {
+        self.inner.create_dir_all(dir).await
+    }
+
+    async fn open(&self, path: &Path, mode: OpenMode) -> std::io::Result<Arc<dyn File>> {
+        self.inner.open(path, mode).await
+    }
+
+    async fn list(&self, dir: &Path) -> std::io::Result<Vec<String>> {
+        self.inner.list(dir).await
+    }
+
+    async fn remove(&self, path: &Path) -> std::io::Result<()> {
+        self.inner.remove(path).await
+    }
+
+    async fn rename(&self, from: &Path, to: &Path) -> std::io::Result<()> {
+        self.inner.rename(from, to).await
+    }
+
+    async fn sync_dir(&self, dir: &Path) -> std::io::Result<()> {
+        self.inner.sync_dir(dir).await
+    }
+
+    async fn exists(&self, path: &Path) -> std::io::Result<bool> {
+        self.inner.exists(path).await
+    }
+
+    async fn free_bytes(&self, path: &Path) -> std::io::Result<DiskSpace> {
+        let space = self.inner.free_bytes(path).await?;
+        Ok(DiskSpace { available: space.available.min(self.room.left()), ..space })
+    }
+
+    async fn lock_dir(&self, dir: &Path) -> std::io::Result<Box<dyn DirLock>> {
+        self.inner.lock_dir(dir).await
+    }
+}
