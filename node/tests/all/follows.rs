@@ -97,7 +97,7 @@ async fn a_follower_of_a_shard_gets_every_event_in_commit_order_and_filters_by_t
 
 #[tokio::test]
 async fn a_follower_of_beginnings_gets_each_journal_once_in_order_and_hears_nothing_of_what_old_ones_get() {
-    let cluster = Cluster::of_founders(3, 1).await;
+    let cluster = Cluster::of_calm_founders(3, 1).await;
     for (name, number) in [("b", 1), ("b", 2), ("a", 1)] {
         cluster.write(name, number, b"x").await;
     }

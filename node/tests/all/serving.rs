@@ -81,7 +81,7 @@ async fn a_snapshot_for_which_its_shard_has_no_place_is_refused_before_its_first
 
 #[tokio::test]
 async fn a_follower_names_the_leader() {
-    let cluster = Cluster::of_founders(3, 1).await;
+    let cluster = Cluster::of_calm_founders(3, 1).await;
     let (leader, follower) = (cluster.leader(0).await, cluster.follower(0).await);
     let status = cluster.journal(follower).write(write_request("account-1", 1, b"one")).await.expect_err("is refused");
     let failure = v1::Failure::from_status(&status).expect("a failure");
@@ -225,7 +225,7 @@ async fn a_leader_that_stops_hands_over_and_no_write_fails_for_good() {
 #[tokio::test]
 async fn a_minority_answers_no_strong_read_and_takes_no_write() {
     // The deadline is the node's, so that its answer races no timer of the caller.
-    let hasty = |settings: &mut cairn_node::Settings| settings.limits.request_deadline_ms = 2_000;
+    let hasty = |settings: &mut cairn_node::Settings| settings.limits.request_deadline_ms = 5_000;
     let mut cluster = Cluster::of_founders_with(3, 1, |_| common::Disk::memory(), hasty).await;
     cluster.write("account-1", 1, b"x").await;
     let follower = cluster.follower(0).await;
@@ -237,10 +237,12 @@ async fn a_minority_answers_no_strong_read_and_takes_no_write() {
         }
     }
     let read = v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(strong()) };
-    let reasons = [reason(cluster.journal(follower).highest(read).await)];
-    assert!(matches!(reasons[0], Reason::NoLeader | Reason::NotLeader | Reason::Behind), "{reasons:?}");
-    let write = cluster.journal(follower).write(write_request("account-1", 2, b"x")).await;
-    assert!(matches!(reason(write), Reason::NoLeader | Reason::NotLeader | Reason::Unknown));
+    let (mut reader, mut writer) = (cluster.journal(follower), cluster.journal(follower));
+    let both = async { tokio::join!(reader.highest(read), writer.write(write_request("account-1", 2, b"x"))) };
+    let (read, write) = tokio::time::timeout(common::WAIT_MAX, both).await.expect("both are answered");
+    let (read, write) = (reason(read), reason(write));
+    assert!(matches!(read, Reason::NoLeader | Reason::NotLeader | Reason::Behind), "{read:?}");
+    assert!(matches!(write, Reason::NoLeader | Reason::NotLeader | Reason::Unknown), "{write:?}");
     let (events, _) = cluster.replay(follower, "account-1", local()).await;
     assert_eq!(events.len(), 1, "local reads still work");
 }

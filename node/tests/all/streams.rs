@@ -101,22 +101,20 @@ async fn positions_are_dense_and_in_the_order_of_commits() {
 
 #[tokio::test]
 async fn one_message_mixes_writes_claims_and_reads_and_what_is_wrong_is_answered_alone() {
+    // Of the first shard, whose leadership is not moved to balance them.
+    const JOURNAL: &str = "a";
     let cluster = Cluster::of_calm_founders(3, 2).await;
-    for shard in [0, 1] {
-        cluster.leader(shard).await;
-    }
-    cluster.write("account-1", 1, b"x").await;
-    let shard = cluster_shard("account-1");
-    let leader = cluster.leader(shard).await;
+    cluster.write(JOURNAL, 1, b"x").await;
+    let leader = cluster.leader(cluster_shard(JOURNAL)).await;
     let mut pipeline = Pipeline::open(&cluster, leader).await;
-    let claim = v1::ClaimRequest { persistence_id: "account-1".into(), writer_id: "new writer".into(), epoch_read: 1 };
-    let highest = v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(strong()) };
-    let mut negative = write_request("account-1", 3, b"x");
+    let claim = v1::ClaimRequest { persistence_id: JOURNAL.into(), writer_id: "new writer".into(), epoch_read: 1 };
+    let highest = v1::HighestRequest { persistence_id: JOURNAL.into(), freshness: Some(strong()) };
+    let mut negative = write_request(JOURNAL, 3, b"x");
     negative.atomic_writes[0].events[0].sequence_number = -1;
-    let good = write_request("account-1", 3, b"x");
+    let good = write_request(JOURNAL, 3, b"x");
     pipeline
         .send(vec![
-            request(1, Kind::Write(write_request("account-1", 2, b"y").into())),
+            request(1, Kind::Write(write_request(JOURNAL, 2, b"y").into())),
             request(2, Kind::Write(negative.into())),
             pipeline_request::Request { request_id: 3, kind: None },
             request(4, Kind::Highest(highest)),
@@ -135,7 +133,7 @@ async fn one_message_mixes_writes_claims_and_reads_and_what_is_wrong_is_answered
     let Answer::Claim(claimed) = pipeline.answer(5).await else { panic!("is granted") };
     assert_eq!((claimed.epoch, claimed.highest), (2, 2));
     // The old writer is fenced.
-    pipeline.send(vec![request(7, Kind::Write(write_request("account-1", 3, b"z").into()))]).await;
+    pipeline.send(vec![request(7, Kind::Write(write_request(JOURNAL, 3, b"z").into()))]).await;
     let Answer::Write(write) = pipeline.answer(7).await else { panic!("is answered") };
     let Some(v1::write_outcome::Kind::Refused(failure)) = &write.outcomes[0].kind else { panic!("{write:?}") };
     assert_eq!((failure.reason(), failure.epoch), (Reason::Fenced, 2));

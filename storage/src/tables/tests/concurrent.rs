@@ -156,6 +156,7 @@ impl Blocking for OneThread {
 #[tokio::test(start_paused = true)]
 async fn what_is_applied_does_not_stand_behind_all_who_read() {
     const READERS: usize = 50;
+    const { assert!(READS_MAX < READERS / 2) };
     let opened = Tables::open(Place::memory().engine(), SHARD, Arc::new(OneThread::default()), None, small(usize::MAX)).await;
     let tables = opened.expect("opens");
     let read = |number| {
