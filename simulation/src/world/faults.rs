@@ -1,8 +1,9 @@
 //! Faults as they begin and end.
 //!
 //! Invariants
-//! - Machines and links are as the faults that go on ask for together: the end of one undoes no other.
-//! - A pause, or a disk that is stuck or full, goes on only as long as it has its effect, so that whoever counts as out of action is.
+//! - Machines and links are as the faults that go on ask for together: the end of one undoes no other. Of two alike on one machine the
+//!   later one holds while it lasts.
+//! - A pause, or a disk that is stuck, goes on only as long as it has its effect, so that whoever counts as out of action is.
 
 #[cfg(test)]
 mod tests;
@@ -159,9 +160,7 @@ impl World {
             Fault::RollingRestart => self.rolling = Rolling { nodes: self.present().into(), has_struck: false },
             Fault::Reset { bytes_sent_max, .. } => machine.network().reset_all(bytes_sent_max),
             Fault::LateDelivery { .. } => machine.network().keep_back(),
-            Fault::DiesIn { access, moment, calls_before, .. } => {
-                machine.disk().strike(Some(Deadly { access, moment, calls_before }));
-            }
+            Fault::DiesIn { .. } => machine.disk().strike(deadly_call_of(fault)),
             Fault::DiesInFlush { flushes, .. } => {
                 if let Tables::Memory(tables) = machine.tables() {
                     tables.crash_after(flushes);
@@ -299,11 +298,11 @@ impl World {
         let alike = self.faults_of(&machine).filter(|other| discriminant(other) == discriminant(&active.fault)).last();
         match active.fault {
             Fault::FullDisk { .. } => machine.disk().set_room(alike.and_then(room_of)),
+            Fault::DiesIn { .. } => machine.disk().strike(alike.and_then(deadly_call_of)),
             // What it has begun is the other one's by now.
             _ if alike.is_some() => {}
             Fault::DamagedLog { .. } => self.mend_log(&machine),
             Fault::LateDelivery { .. } => machine.network().deliver(),
-            Fault::DiesIn { .. } => machine.disk().strike(None),
             Fault::DiesInFlush { .. } => {
                 if let Tables::Memory(tables) = machine.tables() {
                     tables.restart();
@@ -384,7 +383,7 @@ impl World {
             if !machine.disk().is_struck() {
                 continue;
             }
-            let deadly = self.active.iter().find_map(|active| match active.fault {
+            let deadly = self.active.iter().rev().find_map(|active| match active.fault {
                 Fault::DiesIn { power_cut, .. } if active.node == machine.id() => Some((active.fault.kind(), power_cut)),
                 _ => None,
             });
@@ -464,6 +463,12 @@ impl World {
 /// How many bytes a fault leaves to a disk; none: all.
 fn room_of(fault: Fault) -> Option<u64> {
     if let Fault::FullDisk { bytes, .. } = fault { Some(bytes) } else { None }
+}
+
+/// The call in which a fault lets a node die, if it does.
+fn deadly_call_of(fault: Fault) -> Option<Deadly> {
+    let Fault::DiesIn { access, moment, calls_before, .. } = fault else { return None };
+    Some(Deadly { access, moment, calls_before })
 }
 
 fn cut_both(links: &mut Links, one: &str, other: &str) {

@@ -22,6 +22,11 @@ async fn takes_writes(cluster: &Cluster) -> bool {
     async { journal.claim().await?.append("event").await }.await.is_ok()
 }
 
+/// The node dies in a write, after so many.
+fn dies(calls_before: u64) -> Fault {
+    Fault::DiesIn { who: WHO, access: Access::Write, moment: Moment::Before, calls_before, power_cut: false }
+}
+
 #[test]
 fn the_end_of_one_fault_leaves_a_machine_as_another_one_keeps_it() {
     let (stuck, full, mute) =
@@ -72,15 +77,26 @@ fn a_pause_ends_with_the_process_that_was_paused() {
 }
 
 #[test]
-fn a_death_that_lay_in_wait_in_one_life_does_not_prolong_one_of_the_next() {
-    let dies =
-        |calls_before| Fault::DiesIn { who: WHO, access: Access::Write, moment: Moment::Before, calls_before, power_cut: false };
+fn a_death_that_lay_in_wait_ends_in_its_time_beside_another_one() {
     let report = Simulation::new(1).nodes(1).run(move |cluster| async move {
-        cluster.begin(dies(u64::MAX)).await;
+        overlap(&cluster, dies(u64::MAX), dies(10)).await;
+        for _ in 0..10 {
+            assert!(takes_writes(&cluster).await);
+        }
+        Ok(())
+    });
+    assert_eq!(report.faults.get(dies(0).kind()), None);
+}
+
+#[test]
+fn a_death_that_lay_in_wait_ends_with_the_life_that_it_was_meant_for() {
+    let report = Simulation::new(1).nodes(1).run(move |cluster| async move {
+        cluster.begin(dies(10)).await;
         cluster.restart(cluster.crash(WHO).await).await;
         cluster.ready().await;
-        cluster.begin_for(dies(10), SECOND / 100).await;
-        sleep(SECOND).await;
+        // At its end it would leave the disk to the first one, if that still went on.
+        cluster.begin_for(dies(u64::MAX), SECOND).await;
+        sleep(2 * SECOND).await;
         for _ in 0..10 {
             assert!(takes_writes(&cluster).await);
         }
