@@ -19,7 +19,7 @@ const FAULTS_FOR: Duration = Duration::from_secs(57);
 const PADDING_LARGE: u32 = 100_000;
 /// The longest that a fault goes on.
 const LASTS_MAX: Duration = Duration::from_secs(30);
-/// An aftershock comes so soon after the fault before it has begun or ended.
+/// An aftershock comes so soon after the planned begin or end of another fault.
 const AFTERSHOCK_WITHIN: Duration = Duration::from_millis(500);
 /// How long the idlest clients pause at most.
 const PAUSE_LONG: Duration = Duration::from_secs(2);
@@ -275,11 +275,11 @@ fn draw_sequence(dice: &mut Dice, weights: &[Weighted], plan: &Plan) -> Vec<Sche
 }
 
 /// Short faults that come hard on the begin or the end of another: during the election, the recovery or the catching up that it has set off,
-/// which faults that are seconds apart seldom meet. None where clients do so little that the world might be void for them.
+/// which faults that are seconds apart seldom meet. None where our own clients do so little that the world might be void for them.
 fn draw_aftershocks(dice: &mut Dice, weights: &[Weighted], sequence: &[Scheduled], plan: &Plan) -> Vec<Scheduled> {
     let share = if plan.load.pause_max < PAUSE_LONG { *dice.pick(&[0.3, 1.0]) } else { 0.0 };
     let mut aftershocks = Vec::new();
-    // Those that come for certain stay undisturbed.
+    // Those that come for certain begin undisturbed.
     for first in sequence.iter().skip(KINDS_MIN) {
         let moment = *dice.pick(&[first.at, first.at + first.lasts]);
         let at = moment + dice.time(Duration::ZERO, AFTERSHOCK_WITHIN);

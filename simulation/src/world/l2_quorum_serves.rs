@@ -151,7 +151,7 @@ impl World {
     /// Waits until nobody says that it takes no writes. No longer: who is ready and refuses them all the same breaks L2.
     fn wait_for_room(&mut self) -> Result<(), Violation> {
         let said = Cell::new(self.now());
-        self.step_until("L1", "whoever has room again takes writes", KNOWN_MAX, |world| {
+        self.step_until("L2", "whoever has room again takes writes", KNOWN_MAX, |world| {
             if world.is_read_only() {
                 said.set(world.now());
             }
