@@ -216,13 +216,14 @@ fn replay(arguments: &ReplayArguments) -> anyhow::Result<bool> {
     let detail = if arguments.trace { Detail::TracePrinted } else { Detail::Lines };
     let job = Job { seed: arguments.seed, shape: arguments.shape.clone() };
     let report = cairn_simulation::run(job.plan()?, detail)?;
+    // Written first, as nobody may read what is printed; told last, so that a bad path hides no verdict.
+    let written = arguments.history.as_ref().map_or(Ok(()), |file| {
+        std::fs::write(file, history_lines(&report.history)).with_context(|| format!("write {}", file.display()))
+    });
     let summary = Summary::of(&report);
     let mut tally = Tally::default();
     tally.add(&summary);
     println!("{}\n{}", tally.table(), summary.describe(&job.replay_command()));
-    // Last: a file that cannot be written hides no verdict.
-    if let Some(file) = &arguments.history {
-        std::fs::write(file, history_lines(&report.history)).with_context(|| format!("write {}", file.display()))?;
-    }
+    written?;
     Ok(tally.is_whole())
 }
