@@ -261,11 +261,7 @@ async fn follows_end_cleanly_when_their_node_stops() {
 /// A client whose connection broke counts the outage until the next message: that must not wait for its time.
 #[tokio::test(start_paused = true)]
 async fn whoever_follows_what_is_quiet_hears_at_once_that_all_is_well() {
-    let network = DuplexNetwork::new();
-    let parts = Parts { network: Arc::new(network.clone()), ..Parts::memory().expect("randomness") };
-    let node = Node::start(founder_settings(1, 1, 1), parts).await.expect("starts");
-    node.ready().await;
-    let mut journal = JournalClient::new(channel(&network, &client_address(1)));
+    let (_node, mut journal) = common::node_here().await;
     let follow = v1::FollowRequest { persistence_id: "account-1".into(), from: 1 };
     let mut of_journal = journal.follow(follow).await.expect("opens").into_inner();
     let mut of_shard = journal.follow_shard(v1::FollowShardRequest::default()).await.expect("opens").into_inner();

@@ -1,10 +1,7 @@
 //! Three nodes in one process serve writes, reads and failover.
 
-use std::sync::Arc;
-
 use cairn_api::v1::{self, Reason};
 use cairn_machine::limits::UPLOADS_MAX;
-use cairn_node::{DuplexNetwork, Node, Parts};
 
 use crate::common::{
     self, Cluster, at_least, eventually, is_passing, local, payload, reason, stored, stored_event, strong, timed, write_request,
@@ -115,11 +112,7 @@ async fn a_read_waits_for_the_number_that_its_caller_has_seen() {
 /// The node answers a twentieth of the time before its caller gives up: on the real clock a busy machine may take longer than that.
 #[tokio::test(start_paused = true)]
 async fn a_read_of_a_number_that_does_not_come_is_answered_before_its_caller_gives_up() {
-    let network = DuplexNetwork::new();
-    let parts = Parts { network: Arc::new(network.clone()), ..Parts::memory().expect("randomness") };
-    let node = Node::start(common::founder_settings(1, 1, 1), parts).await.expect("starts");
-    node.ready().await;
-    let mut journal = v1::journal_client::JournalClient::new(common::channel(&network, &common::client_address(1)));
+    let (_node, mut journal) = common::node_here().await;
     let request = v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(at_least(1)) };
     assert_eq!(reason(journal.highest(timed(request)).await), Reason::Behind);
 }

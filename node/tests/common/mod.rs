@@ -391,6 +391,15 @@ fn end(runtime: Runtime) {
     std::thread::spawn(move || runtime.shutdown_timeout(Duration::from_secs(5))).join().expect("the runtime ends");
 }
 
+/// A cluster of one on the test's own runtime, whose clock may be paused, and a client of its journals.
+pub async fn node_here() -> (Node, JournalClient<Channel>) {
+    let network = DuplexNetwork::new();
+    let parts = Parts { network: Arc::new(network.clone()), ..Parts::memory().expect("randomness") };
+    let node = Node::start(founder_settings(1, 1, 1), parts).await.expect("starts");
+    node.ready().await;
+    (node, JournalClient::new(channel(&network, &client_address(1))))
+}
+
 /// The client of an embedded node.
 pub async fn client_of(node: &Node) -> Cairn {
     let address = node.addresses().client.clone();

@@ -338,10 +338,8 @@ async fn a_leader_that_is_replaced_by_half_is_replaced_once() {
 
 /// A calm cluster of three in which nobody brings a half made change to its end by himself.
 async fn without_upkeep() -> World {
-    let mut world = World::new(3);
-    world.found();
+    let mut world = World::founders(3, 4);
     for node in &mut world.nodes {
-        node.settings.timing = node.settings.timing.slower(4);
         node.settings.upkeep_interval = Duration::from_secs(3600);
     }
     world.start_all().await;

@@ -27,6 +27,18 @@ fn dies(calls_before: u64) -> Fault {
     Fault::DiesIn { who: WHO, access: Access::Write, moment: Moment::Before, calls_before, power_cut: false }
 }
 
+/// After these steps a node makes more than ten writes, and dies in none.
+fn no_death_follows<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) -> Steps) {
+    let report = Simulation::new(1).nodes(1).run(move |cluster| async move {
+        steps(cluster.clone()).await;
+        for _ in 0..10 {
+            assert!(takes_writes(&cluster).await);
+        }
+        Ok(())
+    });
+    assert_eq!(report.faults.get(dies(0).kind()), None);
+}
+
 #[test]
 fn the_end_of_one_fault_leaves_a_machine_as_another_one_keeps_it() {
     let (stuck, full, mute) =
@@ -78,31 +90,21 @@ fn a_pause_ends_with_the_process_that_was_paused() {
 
 #[test]
 fn a_death_that_lay_in_wait_ends_in_its_time_beside_another_one() {
-    let report = Simulation::new(1).nodes(1).run(move |cluster| async move {
+    no_death_follows(|cluster| async move {
         overlap(&cluster, dies(u64::MAX), dies(10)).await;
-        for _ in 0..10 {
-            assert!(takes_writes(&cluster).await);
-        }
-        Ok(())
     });
-    assert_eq!(report.faults.get(dies(0).kind()), None);
 }
 
 #[test]
 fn a_death_that_lay_in_wait_ends_with_the_life_that_it_was_meant_for() {
-    let report = Simulation::new(1).nodes(1).run(move |cluster| async move {
+    no_death_follows(|cluster| async move {
         cluster.begin(dies(10)).await;
         cluster.restart(cluster.crash(WHO).await).await;
         cluster.ready().await;
         // At its end it would leave the disk to the first one, if that still went on.
         cluster.begin_for(dies(u64::MAX), SECOND).await;
         sleep(2 * SECOND).await;
-        for _ in 0..10 {
-            assert!(takes_writes(&cluster).await);
-        }
-        Ok(())
     });
-    assert_eq!(report.faults.get(dies(0).kind()), None);
 }
 
 #[test]
