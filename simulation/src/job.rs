@@ -48,7 +48,11 @@ impl Job {
                 scenarios::ALL.iter().map(|scenario| format!("  {}: {}", scenario.name, scenario.steps)).collect();
             format!("--scenario {name}: there is no such scenario. There are\n{}", names.join("\n"))
         })?;
-        Ok(scenario.plan(plan))
+        let plan = scenario.plan(plan);
+        match self.shape.nodes {
+            Some(nodes) if nodes != plan.nodes => anyhow::bail!("--nodes {nodes}: the steps of {name} need {} nodes", plan.nodes),
+            _ => Ok(plan),
+        }
     }
 
     /// The command that runs it again.
@@ -84,6 +88,9 @@ mod tests {
         let unknown = plan(Shape { scenario: Some("none".to_owned()), ..Shape::default() }).expect_err("is unknown");
         assert!(unknown.contains("leader-isolated"), "{unknown}");
         assert!(plan(Shape { nodes: Some(4), ..Shape::default() }).is_err());
+        let other =
+            plan(Shape { nodes: Some(3), scenario: Some("one-follower".to_owned()), bug: None }).expect_err("are too few");
+        assert!(other.contains("need 5 nodes"), "{other}");
         assert!(plan(Shape { bug: Some("none".to_owned()), ..Shape::default() }).is_err());
     }
 }

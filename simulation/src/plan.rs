@@ -16,11 +16,13 @@ pub(crate) const FAULTS_FROM: Duration = Duration::from_secs(3);
 /// For how long there are faults.
 const FAULTS_FOR: Duration = Duration::from_secs(57);
 /// Padding that fills several segments of the log.
-const PADDING_LARGE: u32 = 100_000;
+pub(crate) const PADDING_LARGE: u32 = 100_000;
 /// The longest that a fault goes on.
 const LASTS_MAX: Duration = Duration::from_secs(30);
 /// An aftershock comes so soon after the planned begin or end of another fault.
 const AFTERSHOCK_WITHIN: Duration = Duration::from_millis(500);
+/// How long the busiest clients pause at most.
+pub(crate) const PAUSE_SHORT: Duration = Duration::from_millis(200);
 /// How long the idlest clients pause at most.
 const PAUSE_LONG: Duration = Duration::from_secs(2);
 /// A plan has so many kinds of faults at least, and they must strike.
@@ -161,7 +163,7 @@ impl Load {
             clients: u16::try_from(dice.number(2, 4)).expect("is small"),
             sessions: u16::try_from(dice.number(2, 4)).expect("is small"),
             journals: if dice.chance(0.1) { dice.count(200, 400) } else { dice.count(4, 24) },
-            pause_max: *dice.pick(&[Duration::from_millis(200), Duration::from_millis(800), PAUSE_LONG]),
+            pause_max: *dice.pick(&[PAUSE_SHORT, Duration::from_millis(800), PAUSE_LONG]),
             deadline: Duration::from_millis(*dice.pick(&[1_500, 4_000, 10_000])),
             attempt_timeout: Duration::from_millis(*dice.pick(&[400, 1_000, 3_000])),
             padding_max: *dice.weighted(&[(3, 16), (3, 300), (3, 4_000), (1, PADDING_LARGE)]),

@@ -1,0 +1,36 @@
+//! A node stands still at the very end of its start, before its core has run for the first time. It must not look like one that never
+//! voted (R8, R9).
+
+use std::time::Duration;
+
+use super::{Scenario, step_millis};
+use crate::disk::DiskSpeed;
+use crate::fault::{Fault, Who};
+use crate::plan::Plan;
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "paused-start",
+    steps: "a follower is killed 40 times, and stands still from 10 ms after its start, 2 ms later each time",
+    shape: |plan| {
+        let (who, millis) = (Who::Node(2), Duration::from_millis);
+        let round = |round: u64| {
+            let at = 3_000 + 500 * round;
+            [
+                step_millis(at, 100, Fault::Crash { who, power_cut: false }),
+                step_millis(at + 110 + 2 * round, 100, Fault::Pause { who }),
+            ]
+        };
+        Plan {
+            nodes: 3,
+            shards: 1,
+            // One start takes about as long as another, and the pauses leave out no tick.
+            tick: millis(2),
+            disk_speed: DiskSpeed { access_max: millis(1), sync_min: millis(1), sync_max: millis(3) },
+            table_waits: 0.0,
+            fjall: false,
+            faults: (0..40).flat_map(round).collect(),
+            faults_end: Duration::from_secs(24),
+            ..plan
+        }
+    },
+};
