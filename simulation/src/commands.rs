@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cairn_simulation::{Detail, Summary, history_lines};
+use cairn_simulation::{Detail, Summary, history_lines, scenarios};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Subcommand};
 use quanta::Instant;
@@ -26,6 +26,8 @@ const FAILURES: &str = "target/simulation-failures";
 pub(crate) enum Command {
     /// Runs worlds, each with another mixture of faults; first those that broke something before.
     Run(RunArguments),
+    /// Lists the named scenarios with their steps, and runs each of them in some worlds.
+    Scenarios(ScenariosArguments),
     /// Runs one world again, to the letter.
     Replay(ReplayArguments),
     /// Runs worlds twice, alone and behind many others in one process, and compares their whole traces.
@@ -62,6 +64,13 @@ pub(crate) struct RunArguments {
     /// The file of seeds that are tried first; those that break nothing any more leave it.
     #[arg(long, default_value = FAILURES)]
     failures: PathBuf,
+}
+
+#[derive(Args)]
+pub(crate) struct ScenariosArguments {
+    /// How many seeds of each, from the first.
+    #[arg(long, default_value_t = 8, value_parser = at_least_one())]
+    seeds: u64,
 }
 
 #[derive(Args)]
@@ -130,6 +139,7 @@ pub(crate) struct HarnessArguments {
 pub(crate) fn run(command: Command) -> anyhow::Result<bool> {
     match command {
         Command::Run(arguments) => run_many(arguments),
+        Command::Scenarios(arguments) => run_scenarios(&arguments),
         Command::Replay(arguments) => replay(&arguments),
         Command::Determinism(arguments) => determinism::run(&arguments),
         Command::Soak(arguments) => soak(arguments),
@@ -140,15 +150,26 @@ pub(crate) fn run(command: Command) -> anyhow::Result<bool> {
 
 fn run_many(RunArguments { seeds, from, shape, failures }: RunArguments) -> anyhow::Result<bool> {
     Job { seed: from, shape: shape.clone() }.plan()?;
-    let failures = Failures::open(&failures)?;
+    let mut failures = Failures::open(&failures)?;
     let before: Vec<Job> = failures.jobs().cloned().collect();
     if !before.is_empty() {
         println!("first {} that broke something before", before.len());
     }
     let progress = Progress::new(Some(seeds + before.len() as u64))?;
     let jobs = (from..from + seeds).map(|seed| Job { seed, shape: shape.clone() });
-    Course::new(progress, failures, |failures, job, is_broken| if is_broken { Ok(()) } else { failures.note(job, false) })
+    Course::new(progress, Box::new(move |job, is_broken| if is_broken { Ok(()) } else { failures.note(job, false) }))
         .run(before.clone().into_iter().chain(jobs.filter(|job| !before.contains(job))))
+}
+
+fn run_scenarios(arguments: &ScenariosArguments) -> anyhow::Result<bool> {
+    let mut jobs = Vec::new();
+    for scenario in scenarios::ALL {
+        println!("{}: {}", scenario.name, scenario.steps);
+        let shape = Shape { scenario: Some(scenario.name.to_owned()), ..Shape::default() };
+        jobs.extend((1..=arguments.seeds).map(|seed| Job { seed, shape: shape.clone() }));
+    }
+    // The same worlds each time: none has to be kept.
+    Course::new(Progress::new(Some(jobs.len() as u64))?, Box::new(|_, _| Ok(()))).run(jobs.into_iter())
 }
 
 fn soak(SoakArguments { minutes, from, shape, failures }: SoakArguments) -> anyhow::Result<bool> {
@@ -157,24 +178,24 @@ fn soak(SoakArguments { minutes, from, shape, failures }: SoakArguments) -> anyh
     println!("from seed {from}");
     let end = Instant::now() + Duration::from_secs(60 * minutes);
     let jobs = (from..).map(|seed| Job { seed, shape: shape.clone() }).take_while(|_| Instant::now() < end);
-    Course::new(Progress::new(None)?, Failures::open(&failures)?, Failures::note).run(jobs)
+    let mut failures = Failures::open(&failures)?;
+    Course::new(Progress::new(None)?, Box::new(move |job, is_broken| failures.note(job, is_broken))).run(jobs)
 }
 
-/// How the file of failures is kept.
-type Keep = fn(&mut Failures, &Job, bool) -> anyhow::Result<()>;
+/// Keeps the file of failures: is told of each world, and whether it broke something.
+type Keep = Box<dyn FnMut(&Job, bool) -> anyhow::Result<()> + Send>;
 
 /// Many worlds under way.
 struct Course {
     progress: Progress,
     tally: Tally,
-    failures: Failures,
     keep: Keep,
     broken: Vec<Job>,
 }
 
 impl Course {
-    fn new(progress: Progress, failures: Failures, keep: Keep) -> Self {
-        Self { progress, tally: Tally::default(), failures, keep, broken: Vec::new() }
+    fn new(progress: Progress, keep: Keep) -> Self {
+        Self { progress, tally: Tally::default(), keep, broken: Vec::new() }
     }
 
     /// Whether nothing broke.
@@ -203,7 +224,7 @@ impl Course {
         self.progress.advance(self.tally.line());
         let is_broken = summary.broken.is_some();
         // Kept first: nobody may read what is printed.
-        (self.keep)(&mut self.failures, job, is_broken)?;
+        (self.keep)(job, is_broken)?;
         if is_broken {
             self.progress.print(&summary.describe(&job.replay_command()));
             self.broken.push(job.clone());
