@@ -26,9 +26,9 @@ fn a_run_tries_the_worlds_of_the_file_first_and_forgets_those_that_are_whole() {
 /// A leader learns some seconds later than the others' disks that they have room again, and refuses writes until then.
 #[test]
 fn a_cluster_whose_disks_were_freed_at_last_takes_writes_as_soon_as_nobody_says_otherwise() {
-    let output = simulate(&["replay", "--seed", "1", "--nodes", "3", "--scenario", "freed-at-last"]);
+    let output = simulate(&["replay", "--seed", "1", "--scenario", "freed-at-last"]);
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && text.contains("full disk 2"), "{text}");
+    assert!(output.status.success() && text.contains("full disk 3"), "{text}");
 }
 
 #[test]
