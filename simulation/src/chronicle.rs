@@ -34,6 +34,7 @@ const MARKS: &[(&str, &str)] = &[
     ("handed over by a full disk", "handed over: the disk is nearly full"),
     ("handed over by a disk that hangs", "handed over: the disk hangs"),
     ("silent behind slow links", "so that a nearer one can be elected"),
+    ("silent beside a fickle quorum", "so that a steadier one can be elected"),
     ("disk nearly full", "the disk's state has changed nearly_full=true"),
     ("no room for a segment", "no room for the log's next segment"),
     ("node gave up", "the node cannot go on"),

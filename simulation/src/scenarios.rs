@@ -13,6 +13,7 @@
 
 mod all_down;
 mod broken_replays;
+mod flapping_leader;
 mod freed_at_last;
 mod full_leader;
 mod hung_before_sending;
@@ -56,6 +57,7 @@ pub const ALL: &[Scenario] = &[
     all_down::SCENARIO,
     one_follower::SCENARIO,
     slow_leader::SCENARIO,
+    flapping_leader::SCENARIO,
     full_leader::SCENARIO,
     hung_before_sending::SCENARIO,
     hung_tables::SCENARIO,

@@ -7,13 +7,15 @@
 //!
 //! An answer that does not come is no sign of such links by itself: followers answer when what they have is synced, and heartbeats are given up
 //! when the next ones are due. An election would wait for the same disks and links. So the voters are asked who they are, which waits for no
-//! disk, before the leader falls silent. One whose own links stay slow makes way all the same: see [`slow_links`].
+//! disk, before the leader falls silent. One whose own links stay slow makes way all the same: see [`slow_links`]; and so does one
+//! whose quorum comes and goes: see [`fickle`].
 //!
 //! Invariants
 //! - Silence is of one term: whoever is elected again speaks at once.
 //! - It ends when a quorum is back: nobody but this leader may be able to lead it.
 //! - Nothing is given up by it: what was proposed waits, until this leader commits it or the next one cuts it off.
 
+mod fickle;
 mod slow_links;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +24,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_machine::NodeId;
+use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -52,13 +55,14 @@ pub(super) enum Cause {
     LostQuorum,
     HungDisk,
     SlowLinks,
+    FickleQuorum,
 }
 
 impl Cause {
     /// How often the time of a silence is doubled at least.
     fn longer_min(self) -> u32 {
         match self {
-            Self::LostQuorum | Self::HungDisk => 0,
+            Self::LostQuorum | Self::HungDisk | Self::FickleQuorum => 0,
             // What was said before still arrives for a while.
             Self::SlowLinks => 1,
         }
@@ -69,7 +73,7 @@ impl Cause {
 #[derive(Default)]
 pub(crate) struct Silence {
     /// For each cause the term in which it is, as each has an end of its own; 0: none.
-    terms: [AtomicU64; 3],
+    terms: [AtomicU64; 4],
     /// The last such term, and how often it was silent in it before.
     before: Mutex<(u64, u32)>,
 }
@@ -117,6 +121,7 @@ impl QuorumWatch {
             () = stop.cancelled() => {}
             () = self.watch() => {}
             () = self.watch_links() => {}
+            () = self.watch_fickle() => {}
         }
     }
 
@@ -194,6 +199,13 @@ impl QuorumWatch {
     fn has_uncommitted(&self) -> bool {
         let metrics = self.raft.metrics().borrow_watched().clone();
         metrics.last_log_index > metrics.local_committed.map(|id| id.index)
+    }
+
+    /// Whether it leads without a lease.
+    fn refuses_writes(&self, term: u64) -> bool {
+        self.leads_in(term)
+            && !self.is_alone()
+            && self.answered().is_none_or(|answered| answered.elapsed() >= self.timing.election_max)
     }
 
     /// When the newest request was sent that a quorum has answered.

@@ -73,13 +73,6 @@ impl QuorumWatch {
             && !self.receivers.are_sent_checkpoints()
     }
 
-    /// Whether it leads without a lease.
-    fn refuses_writes(&self, term: u64) -> bool {
-        self.leads_in(term)
-            && !self.is_alone()
-            && self.answered().is_none_or(|answered| answered.elapsed() >= self.timing.election_max)
-    }
-
     /// Whether a quorum answers within a heartbeat, whatever its disks do.
     async fn is_quorum_near(&self) -> bool {
         self.is_quorum(Some(self.me()), |others| self.peers.greet_near(others, self.timing.heartbeat)).await
