@@ -293,6 +293,12 @@ impl Group {
         self.inner.silence.covers(&Ballot::new_committed(self.term(), 0))
     }
 
+    /// Whether it is so as its quorum is gone.
+    #[cfg(test)]
+    pub(crate) fn is_silent_for_lost_quorum(&self) -> bool {
+        self.inner.silence.is_for_lost_quorum()
+    }
+
     /// openraft's handle, to be called within [`Self::life`].
     pub(crate) fn raft(&self) -> &RaftGroup {
         &self.inner.raft

@@ -12,7 +12,7 @@
 //!
 //! Invariants
 //! - Silence is of one term: whoever is elected again speaks at once.
-//! - It ends when a quorum is back: nobody but this leader may be able to lead it.
+//! - It ends when a quorum is back, unless that comes and goes: nobody but this leader may be able to lead it.
 //! - Nothing is given up by it: what was proposed waits, until this leader commits it or the next one cuts it off.
 
 mod fickle;
@@ -82,6 +82,12 @@ impl Silence {
     /// Whether nothing is to be said under this ballot.
     pub fn covers(&self, ballot: &Ballot) -> bool {
         self.terms.iter().any(|term| term.load(Ordering::Relaxed) == ballot.leader_id.term)
+    }
+
+    /// Whether it is silent as its quorum is gone, whatever else is the matter.
+    #[cfg(test)]
+    pub fn is_for_lost_quorum(&self) -> bool {
+        self.terms[Cause::LostQuorum as usize].load(Ordering::Relaxed) != 0
     }
 
     /// Says nothing in a term for as long as an election takes, or until `over`; for longer each time that nobody was elected meanwhile.

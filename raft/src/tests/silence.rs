@@ -310,7 +310,7 @@ async fn a_quorum_that_comes_and_goes_and_does_not_store_is_not_believed_in_for_
             // It is there some times in a row when it is asked, and once it is not.
             tokio::time::sleep(election_max * 20).await;
             world.network.part(address(leader), address(leader + 1));
-            until("the leader falls silent", || group.is_silent()).await;
+            until("the leader falls silent", || group.is_silent_for_lost_quorum()).await;
             world.network.heal();
             world.network.isolate(address(leader + 2));
         }

@@ -6,7 +6,7 @@
 //! Invariants
 //! - One outage is no reason, however long: nor is its end.
 //! - Nor are slow disks: the quorum is asked a question that waits for none.
-//! - An answer does not end this silence, so it lasts for one election and never longer.
+//! - An answer does not end this silence, so it is never longer than the shortest of the others.
 
 use super::{Cause, QuorumWatch, SILENT_ELECTIONS};
 use crate::runtime;
