@@ -110,6 +110,22 @@ fn read(bytes: impl Into<Bytes>) -> Result<StoredEvent, String> {
     StoredEvent::try_from(wire).map_err(|invalid| invalid.to_string())
 }
 
+/// What generated code makes of them. An event always has a payload: one that is left out is an empty one.
+fn read_by_generated_code(bytes: &[u8]) -> Result<Generated, prost::DecodeError> {
+    let mut generated = Generated::decode(bytes)?;
+    if let Some(event) = &mut generated.event {
+        event.payload.get_or_insert_default();
+    }
+    Ok(generated)
+}
+
+#[test]
+fn a_payload_that_is_left_out_is_an_empty_one() {
+    let event = v1::Event { sequence_number: 1, payload: None, ..v1::Event::default() };
+    let bytes = Generated { event: Some(event), ..Generated::default() }.encode_to_vec();
+    assert_eq!(Ok(Generated::from(read(bytes.clone()).unwrap())), read_by_generated_code(&bytes));
+}
+
 proptest! {
     #[test]
     fn the_bytes_are_those_of_generated_code_in_both_directions(stored in stored()) {
@@ -147,11 +163,11 @@ proptest! {
         let at = at.index(bytes.len());
         bytes[at] = byte;
         if let Ok(read) = read(bytes.clone()) {
-            prop_assert_eq!(Ok(Generated::from(read)), Generated::decode(&bytes[..]));
+            prop_assert_eq!(Ok(Generated::from(read)), read_by_generated_code(&bytes));
         }
         bytes.truncate(at);
         if let Ok(read) = read(bytes.clone()) {
-            prop_assert_eq!(Ok(Generated::from(read)), Generated::decode(&bytes[..]));
+            prop_assert_eq!(Ok(Generated::from(read)), read_by_generated_code(&bytes));
         }
     }
 
