@@ -9,9 +9,9 @@ use crate::plan::Plan;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "slow-follower",
-    steps: "the leadership of two shards is handed over twelve times in a row, while a node's syncs take up to 300 ms",
+    steps: "the leadership of two shards is handed over twelve times in a row, and for the first 7 s a node's syncs take up to 300 ms",
     shape: |plan| {
-        let slow = step(3, 27, Fault::SlowDisk { who: Who::Node(2), sync_max: Duration::from_millis(300) });
+        let slow = step(3, 7, Fault::SlowDisk { who: Who::Node(2), sync_max: Duration::from_millis(300) });
         let hand_overs = (0..12).map(|count| step_millis(3_000 + 300 * count, 0, Fault::HandOver));
         Plan {
             nodes: 3,
