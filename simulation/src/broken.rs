@@ -202,7 +202,7 @@ mod tests {
                 let plan = Plan { bug: Some(bug), faults_end: Duration::from_secs(20), ..Plan::draw(seed) };
                 let violation = crate::run(plan, Detail::Lines).expect("worlds repeat here").violation;
                 // A world that short may be void by itself, or too slow for what it was drawn to do.
-                violation.is_some_and(|broken| !["H1", "panic", "L1", "L2", "L3"].contains(&broken.property))
+                violation.is_some_and(|broken| !["H1", "panic", "L1", "L2", "L3", "giving up"].contains(&broken.property))
             };
             assert!((1..=10).any(is_caught), "{}", bug.name());
         }

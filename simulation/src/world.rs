@@ -5,6 +5,7 @@
 
 mod damaged_logs;
 mod faults;
+mod giving_up;
 mod guests;
 mod judging;
 mod l1_healed_comes_back;
@@ -86,8 +87,8 @@ pub struct Report {
 /// A promise that was broken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which one: J1 to J15, S1 to S7, R1 to R18, L1 to L3, H1; `refusals`, `positions`, `follows` or `freshness`; `the workload`, if a
-    /// user's closure failed; or `panic`.
+    /// Which one: J1 to J15, S1 to S7, R1 to R18, L1 to L3, H1; `refusals`, `positions`, `follows`, `freshness` or `giving up`;
+    /// `the workload`, if a user's closure failed; or `panic`.
     pub property: &'static str,
     /// When it was seen.
     pub at: Duration,
@@ -356,6 +357,7 @@ impl World {
             if let Some(ended) = machine.take_ended() {
                 self.note(format!("{} ended: {ended:?}", machine.host()));
                 self.hear_ended(&machine, &ended)?;
+                self.check_reason(&machine, &ended)?;
                 self.count_flush(&machine, &ended);
                 let after = self.dice.time(Duration::from_millis(100), RESTART_MAX);
                 self.take_down(&machine, false, after);

@@ -79,7 +79,7 @@ fn sample(count: u64, drawn_from: &str) -> Vec<Bug> {
 fn counts(bug: Bug, broken: &Broken) -> bool {
     match broken.property.as_str() {
         "panic" | "H1" => false,
-        "L1" | "L2" | "L3" => bug.is_of_liveness(),
+        "L1" | "L2" | "L3" | "giving up" => bug.is_of_liveness(),
         _ => true,
     }
 }

@@ -105,6 +105,11 @@ impl World {
         self.losing.as_ref().is_some_and(|losing| losing.victim == id)
     }
 
+    /// Whether a machine has come back with other files than it left.
+    pub(super) fn has_other_files(&self, id: u64) -> bool {
+        self.losing.as_ref().is_some_and(|losing| losing.victim == id && losing.has_come_back())
+    }
+
     /// Moves the loss along.
     pub(super) fn attend_loss(&mut self) -> Result<(), Violation> {
         let Some(mut losing) = self.losing.take() else { return Ok(()) };
@@ -319,7 +324,8 @@ impl World {
     }
 }
 
-fn names_damage(why: &str) -> bool {
+/// Whether a node that ends says that its files are damaged, or an older copy.
+pub(super) fn names_damage(why: &str) -> bool {
     NAMES_OF_DAMAGE.iter().any(|name| why.contains(name))
 }
 

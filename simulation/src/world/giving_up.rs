@@ -1,0 +1,38 @@
+//! Giving up: a node ends by itself only where the world has given it a reason, and it names that reason.
+//!
+//! The third kind of error (ARCHITECTURE.md): what is broken stops the node. A supervisor starts it again, so that no other property would
+//! notice a node that stops where nothing is broken.
+
+use crate::machine::{Ended, Machine};
+
+use super::losses::names_damage;
+use super::{Violation, World};
+
+/// What the calls say that the world makes fail: of a disk, of a full one, and of tables in a flush.
+const NAMES_OF_FAILED_CALLS: [&str; 3] = ["injected", "no storage space", "the power is off"];
+
+impl World {
+    /// Hears why a node has ended. Whether it is right about damage is R18.
+    pub(super) fn check_reason(&self, machine: &Machine, ended: &Ended) -> Result<(), Violation> {
+        let (Ended::NotStarted(why) | Ended::Failed(why)) = ended else { return Ok(()) };
+        let names_failed_call = NAMES_OF_FAILED_CALLS.iter().any(|name| why.contains(name));
+        if names_failed_call || names_damage(why) || self.has_other_files(machine.id()) {
+            return Ok(());
+        }
+        Err(self.violation("giving up", format!("{} ends for a reason that no fault gave it: {why}", machine.host())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Detail, Plan};
+
+    #[test]
+    fn a_node_that_ends_where_nothing_has_failed_breaks_it() {
+        // No node starts with such settings.
+        let plan = Plan { memtable_bytes: 0, ..Plan::draw_of(1, 3) };
+        let violation = crate::run(plan, Detail::Lines).expect("worlds repeat here").violation.expect("is broken");
+        assert_eq!(violation.property, "giving up");
+        assert!(violation.what.contains("memtable_bytes"), "{}", violation.what);
+    }
+}
