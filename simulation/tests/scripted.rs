@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_client::{Deletion, Error, JournalWriter, SequenceNumber};
-use cairn_simulation::{Cluster, Cut, Detail, Fault, Loss, Report, Simulation, Who};
+use cairn_simulation::{Cluster, Cut, Detail, Fault, Loss, Plan, Report, Simulation, Who};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -466,6 +466,18 @@ fn the_same_seed_gives_the_same_run_and_another_one_another() {
     let trace = |seed| Simulation::new(seed).detail(Detail::TraceHash).run(work).chronicle.trace;
     assert_eq!(trace(5), trace(5));
     assert_ne!(trace(5), trace(6));
+}
+
+#[test]
+fn a_world_goes_the_same_way_whether_it_is_traced_or_not() {
+    let seen = |detail| {
+        let plan = Plan { faults_end: Duration::from_secs(15), ..Plan::draw_of(1, 3) };
+        let report = cairn_simulation::run(plan, detail).expect("worlds repeat here");
+        (report.history, report.faults, report.elapsed)
+    };
+    let (untraced, traced) = (seen(Detail::Lines), seen(Detail::TraceHash));
+    assert!(!untraced.0.is_empty());
+    assert!(untraced == traced, "a trace has changed its world");
 }
 
 #[test]
