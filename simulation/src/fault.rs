@@ -39,6 +39,9 @@ pub enum Cut {
     Bridge,
     /// The machine is isolated from the other nodes, but clients reach it.
     FromNodes,
+    /// The machine and those after it, as many in all as a quorum can do without, reach each other and no other node: two of five, three
+    /// of seven. Clients reach both sides.
+    Minority,
 }
 
 /// What a machine comes back with.
@@ -315,6 +318,7 @@ impl Fault {
             Self::Partition { cut: Cut::Mute | Cut::Deaf, .. } => "one-way partition",
             Self::Partition { cut: Cut::Pair | Cut::Link(_) | Cut::FromNodes, .. } => "partial partition",
             Self::Partition { cut: Cut::Bridge, .. } => "bridge",
+            Self::Partition { cut: Cut::Minority, .. } => "minority apart",
             Self::ClientCutOff { .. } => "client cut off",
             Self::Flap { .. } => "flapping",
             Self::Hold { .. } => "hold",

@@ -25,6 +25,8 @@ const AFTERSHOCK_WITHIN: Duration = Duration::from_millis(500);
 pub(crate) const PAUSE_SHORT: Duration = Duration::from_millis(200);
 /// How long the idlest clients pause at most.
 const PAUSE_LONG: Duration = Duration::from_secs(2);
+/// Of fewer nodes a minority is one machine.
+const MINORITY_FROM_NODES: u64 = 5;
 /// A plan has so many kinds of faults at least, and they must strike.
 pub(crate) const KINDS_MIN: usize = 4;
 
@@ -307,6 +309,11 @@ fn draw_damaged_logs(dice: &mut Dice, nodes: u64) -> Vec<Scheduled> {
 fn draw_remainder(dice: &mut Dice, nodes: u64, shards: u16, attempt_timeout: Duration) -> Vec<Fault> {
     let shard = u16::try_from(dice.number(0, u64::from(shards) - 1)).expect("is small");
     let first = if dice.chance(0.6) { Who::Leader(shard) } else { Who::Node(dice.number(1, nodes)) };
+    let mut apart = dice.aside("minority");
+    if nodes >= MINORITY_FROM_NODES && apart.chance(0.2) {
+        let (who, cut) = (first, Cut::Minority);
+        return vec![*apart.pick(&[Fault::Partition { who, cut }, Fault::Flap { who, cut }])];
+    }
     if dice.chance(0.3) {
         return vec![Fault::Partition { who: first, cut: *dice.pick(&[Cut::Pair, Cut::Bridge]) }];
     }
@@ -341,6 +348,7 @@ fn draw_fault(dice: &mut Dice, kind: &str, plan: &Plan) -> Fault {
         _ => Who::Node(dice.number(1, plan.nodes)),
     };
     let cut = *dice.pick(&[Cut::Isolate, Cut::Isolate, Cut::Mute, Cut::Deaf, Cut::Pair, Cut::Bridge, Cut::FromNodes]);
+    let cut = if plan.nodes >= MINORITY_FROM_NODES && dice.aside("minority").chance(0.4) { Cut::Minority } else { cut };
     match kind {
         "kill" => Fault::Crash { who, power_cut: false },
         "power" => Fault::Crash { who, power_cut: true },
@@ -433,6 +441,17 @@ mod tests {
             };
             let counts: BTreeSet<_> = (1..=200).map(damaged).collect();
             assert!(counts.into_iter().eq(0..=nodes / 2 + 1), "of {nodes} nodes");
+        }
+    }
+
+    #[test]
+    fn in_some_worlds_of_five_and_of_seven_a_minority_is_apart_amid_other_faults_and_in_some_while_a_quorum_must_serve() {
+        let parts = |fault: &Fault| matches!(fault, Fault::Partition { cut: Cut::Minority, .. });
+        for nodes in [5, 7] {
+            let plans: Vec<_> = (1..=200).map(|seed| Plan::draw_of(seed, nodes)).collect();
+            let amid = plans.iter().filter(|plan| plan.faults.iter().any(|scheduled| parts(&scheduled.fault))).count();
+            let at_last = plans.iter().filter(|plan| plan.remainder.iter().any(parts)).count();
+            assert!(amid >= 20 && at_last >= 10, "of {nodes} nodes: {amid} and {at_last} of 200");
         }
     }
 

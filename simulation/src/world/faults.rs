@@ -33,6 +33,8 @@ const CUT_WAITS_MAX: Duration = Duration::from_millis(500);
 pub(super) struct Active {
     fault: Fault,
     node: u64,
+    /// That machine, and those that are on its side of a cut around a minority.
+    side: BTreeSet<u64>,
     /// Whether it is yet to strike: as soon as the node is up or, if it fills the disk, as soon as a write meets the end.
     waits: bool,
     began: Duration,
@@ -54,14 +56,14 @@ impl Active {
         self.node == node && matches!(self.fault, Fault::StuckDisk { .. } | Fault::Pause { .. })
     }
 
-    /// Whether the node and all others do not hear each other, or only one way or now and then, as long as it goes on.
+    /// Whether the node and a quorum of the others do not hear each other, or only one way or now and then, as long as it goes on.
     pub(super) fn cuts_off(&self, node: u64) -> bool {
         let is_cut_off = match self.fault {
             Fault::Pause { .. } | Fault::Hold { .. } => true,
             Fault::Partition { cut, .. } | Fault::Flap { cut, .. } => !matches!(cut, Cut::Pair | Cut::Link(_) | Cut::Bridge),
             _ => false,
         };
-        self.node == node && is_cut_off
+        self.side.contains(&node) && is_cut_off
     }
 
     /// Whether the node is of no use to the others as long as it goes on.
@@ -175,10 +177,21 @@ impl World {
             Fault::SlowLinks { .. } | Fault::Spikes { .. } => {}
         }
         let waits = fault.fills_disk() || (!has_struck && fault.goes_on());
-        self.active.push(Active { fault, node: machine.id(), waits, began: self.now(), ends: self.now() + lasts });
+        let (node, began) = (machine.id(), self.now());
+        self.active.push(Active { fault, node, side: self.side_of(node, fault), waits, began, ends: began + lasts });
         self.set_state(&machine);
         self.set_links();
         Some(machine.id())
+    }
+
+    /// The machines that a fault around this one takes with it. They are found once: who comes later is on the other side.
+    fn side_of(&self, node: u64, fault: Fault) -> BTreeSet<u64> {
+        let mut side = BTreeSet::from([node]);
+        if matches!(fault, Fault::Partition { cut: Cut::Minority, .. } | Fault::Flap { cut: Cut::Minority, .. }) {
+            let present = self.present();
+            side.extend(present.iter().cycle().skip_while(|id| **id != node).take((present.len() - 1) / 2));
+        }
+        side
     }
 
     /// A fault of this kind did something.
@@ -275,12 +288,12 @@ impl World {
         self.heal_all_but(&BTreeSet::new());
     }
 
-    /// As [`World::heal`], but what takes these machines out of action goes on until then.
+    /// As [`World::heal`], but what takes these machines out of action, and no other, goes on until then.
     pub(super) fn heal_all_but(&mut self, out: &BTreeSet<u64>) {
         self.note("heal");
         self.rolling.nodes.clear();
         self.stop_losing();
-        self.end_those(|active| !out.iter().any(|id| active.takes_out(*id)));
+        self.end_those(|active| !(active.side.is_subset(out) && active.takes_out(active.node)));
         self.active.iter_mut().for_each(|active| active.ends = Duration::MAX);
         // Those that met no call wait beyond the time of their faults.
         self.machines.iter().for_each(|machine| machine.disk().fail_none());
@@ -400,8 +413,8 @@ impl World {
         let mut links = Links::default();
         for active in &self.active {
             match active.fault {
-                Fault::Partition { cut, .. } => self.cut(&mut links, active.node, cut),
-                Fault::Flap { cut, .. } if is_first_phase(active.began, self.now()) => self.cut(&mut links, active.node, cut),
+                Fault::Partition { cut, .. } => self.cut(&mut links, active, cut),
+                Fault::Flap { cut, .. } if is_first_phase(active.began, self.now()) => self.cut(&mut links, active, cut),
                 Fault::Hold { .. } | Fault::Pause { .. } => self.each_link(active.node, |one, other| links.hold(one, other)),
                 Fault::Spikes { .. } if !is_first_phase(active.began, self.now()) => {}
                 Fault::SlowLinks { latency_max, .. } | Fault::Spikes { latency_max, .. } => {
@@ -429,14 +442,18 @@ impl World {
         }
     }
 
-    fn cut(&self, links: &mut Links, node: u64, cut: Cut) {
-        let (nodes, _) = self.hosts();
+    fn cut(&self, links: &mut Links, active: &Active, cut: Cut) {
+        let (node, (nodes, _)) = (active.node, self.hosts());
         let host = self.machine(node).host();
         match cut {
             Cut::Isolate => self.each_link(node, |host, other| cut_both(links, host, other)),
             Cut::Mute => self.each_link(node, |host, other| links.cut(host, other)),
             Cut::Deaf => self.each_link(node, |host, other| links.cut(other, host)),
-            Cut::FromNodes => nodes.iter().for_each(|other| cut_both(links, &host, other)),
+            Cut::FromNodes | Cut::Minority => {
+                for other in self.present().into_iter().filter(|other| !active.side.contains(other)) {
+                    active.side.iter().for_each(|one| cut_both(links, &host_name(*one), &host_name(other)));
+                }
+            }
             Cut::Pair => {
                 let present = self.present();
                 if let Some(next) = present.iter().find(|id| **id > node).or(present.first()) {

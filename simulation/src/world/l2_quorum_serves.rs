@@ -5,7 +5,10 @@
 //! in such trouble, or the cluster is being changed, all are healed first, and then some get trouble as the plan has it, perhaps behind
 //! links of which only one machine has all. Every shard must then take writes and answer reads within a bound, beside clients that go on
 //! with their work, and a majority must come to what was committed, under one leader. That they decide the same on the way is R14.
-//! Where a node takes one command at a time those clients go on for ten seconds only: to serve everybody while it is full is not promised.
+//!
+//! Two things are not promised. That everybody is served while a node is full: where it takes one command at a time the other clients go on
+//! for ten seconds only. And that a client is served which alone cannot reach a leader that its peers do reach: no follower forwards, and
+//! no leader is replaced for that (decision 26), so what a leader answers is not lost any more when faults have ended.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -166,7 +169,7 @@ impl World {
         self.reached().filter(|id| !self.active.iter().any(|active| active.limits_disk_of(*id))).any(says_so)
     }
 
-    /// The machines that are not cut off from all others.
+    /// The machines that are not cut off from a quorum.
     fn reached(&self) -> impl Iterator<Item = u64> {
         self.present().into_iter().filter(|id| !self.active.iter().any(|active| active.cuts_off(*id)))
     }
@@ -176,6 +179,7 @@ impl World {
 mod tests {
     use super::*;
     use crate::disk::DiskSpeed;
+    use crate::fault::Cut;
     use crate::plan::{Load, Plan};
 
     #[test]
@@ -188,6 +192,21 @@ mod tests {
         let when = |text: &str| report.chronicle.lines.iter().find(|line| line.text.starts_with(text)).map(|line| line.at);
         let (served, started) = (when("a quorum served").expect("said"), when("node-3 starts").expect("said"));
         assert!(served <= started, "{served:?}, {started:?}");
+    }
+
+    #[test]
+    fn a_minority_stays_apart_only_where_a_quorum_can_do_without_all_of_it() {
+        let second = Duration::from_secs;
+        let apart = Fault::Partition { who: Who::Node(2), cut: Cut::Minority };
+        let down = Fault::Crash { who: Who::Node(1), power_cut: false };
+        for (faults, is_healed) in [(&[apart][..], false), (&[apart, down], true)] {
+            let faults = faults.iter().map(|fault| Scheduled { at: second(4), lasts: second(60), fault: *fault }).collect();
+            let plan = Plan { fjall: false, faults, faults_end: second(8), ..Plan::draw_of(1, 5) };
+            let report = crate::run(plan, crate::Detail::Lines).expect("worlds repeat here");
+            assert_eq!(report.violation, None);
+            let out = if is_healed { "out of action as before: {1, 2}" } else { "out of action as before: {2, 3}" };
+            assert!(report.chronicle.lines.iter().any(|line| line.text == out), "{out}");
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::{Access, Cluster, Detail, Fault, Moment, Plan, Scheduled, Simulation, Who};
+use crate::{Access, Cluster, Cut, Detail, Fault, Moment, Plan, Scheduled, Simulation, Who};
 
 const WHO: Who = Who::Node(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -76,6 +76,21 @@ fn a_link_stays_slow_when_other_trouble_on_it_is_over() {
         assert!(begun.elapsed() > SECOND / 5 * READS, "{:?}", begun.elapsed());
         Ok(())
     });
+}
+
+#[test]
+fn beside_a_minority_that_is_apart_the_others_serve_and_can_do_without_nobody() {
+    for (nodes, of_the_others) in [(5, 2), (7, 3)] {
+        Simulation::new(1).nodes(nodes).run(move |cluster| async move {
+            // Those after the last one are the first ones.
+            cluster.partition(Who::Node(nodes), Cut::Minority).await;
+            sleep(5 * SECOND).await;
+            assert!(takes_writes(&cluster).await);
+            cluster.crash(Who::Node(of_the_others)).await;
+            assert!(!takes_writes(&cluster).await);
+            Ok(())
+        });
+    }
 }
 
 #[test]
