@@ -157,8 +157,12 @@ async fn who_handed_over_from_a_full_disk_names_the_new_leader_to_pipelined_writ
     })
     .await;
     // It looks at its disk again only in two seconds, and would answer by what it saw last.
-    pipeline.send(vec![request(1, Kind::Write(write_request("account-1", 1, b"x").into()))]).await;
-    let Answer::Failure(failure) = pipeline.answer(1).await else { panic!("it does not lead") };
+    let failure = eventually("its answers know what its status does, some turns of its tasks later", async || {
+        pipeline.send(vec![request(1, Kind::Write(write_request("account-1", 1, b"x").into()))]).await;
+        let Answer::Failure(failure) = pipeline.answer(1).await else { panic!("it does not lead") };
+        (failure.reason() != Reason::NoLeader).then_some(failure)
+    })
+    .await;
     assert_eq!(failure.reason(), Reason::NotLeader, "{failure:?}");
     assert!(failure.leader.is_some_and(|leader| leader.node_id != old));
 }
