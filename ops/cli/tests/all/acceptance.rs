@@ -16,12 +16,21 @@ use crate::support::{Cluster, Ended, now, pause, read_to_end, wait_for};
 const IMPORT_TIME: Duration = Duration::from_secs(8);
 /// Events of the large atomic write: as many as the largest commit of the history that the sample is taken from has in one folder.
 const LARGE_WRITE_EVENTS: u64 = 4_151;
-/// A leader is killed when this share of the events is stored; lines beyond the other share, of their bytes, wait until it is back.
-const KILLS: [(f64, f64); 2] = [(0.1, 0.3), (0.8, 0.97)];
+/// A leader is killed when the first of these is stored, and started again when the second is, which is beyond what the import had before.
+const KILLS: [[Stage; 2]; 2] = [
+    [Stage { fed: 0.17, stored: 0.1 }, Stage { fed: 0.3, stored: 0.2 }],
+    [Stage { fed: 0.87, stored: 0.8 }, Stage { fed: 0.97, stored: 0.9 }],
+];
 /// Behind which share of the sample's lines the large atomic write comes: between the kills.
 const LARGE_WRITE_BEHIND: f64 = 0.6;
 /// How often lines are handed to the import.
 const FEED_INTERVAL: Duration = Duration::from_millis(5);
+
+/// How far an import may come, and how far it must, as shares of all events. More is fed: an atomic write waits for its end.
+struct Stage {
+    fed: f64,
+    stored: f64,
+}
 
 #[test]
 fn every_imported_event_is_exported_once_though_two_leaders_and_then_all_nodes_are_killed() {
@@ -41,13 +50,16 @@ fn every_imported_event_is_exported_once_though_two_leaders_and_then_all_nodes_a
 
     let allowed = Arc::new(AtomicUsize::new(0));
     let mut import = spawn_import(&cluster, &text, allowed.clone());
-    for (share, held_at) in KILLS {
-        allowed.store((held_at * text.len() as f64) as usize, Ordering::SeqCst);
-        let stored = wait_for_position(&cluster, &mut import, (share * total as f64) as u64);
+    let events = |share: f64| (share * total as f64) as u64;
+    let bytes = |share| text.split_inclusive('\n').take(events(share) as usize).map(str::len).sum();
+    for [before, without] in KILLS {
+        allowed.store(bytes(before.fed), Ordering::SeqCst);
+        wait_for_position(&cluster, &mut import, events(before.stored));
         let leader = leader_of_most(&cluster);
         assert!(import.try_wait().expect("it is our child").is_none(), "the import still runs when a leader is killed");
+        allowed.store(bytes(without.fed), Ordering::SeqCst);
         cluster.kill_node(leader);
-        wait_for_position(&cluster, &mut import, stored + total / 10);
+        wait_for_position(&cluster, &mut import, events(without.stored));
         cluster.start_node(leader);
         cluster.ready();
     }
@@ -113,8 +125,8 @@ fn spawn_import(cluster: &Cluster, text: &str, allowed: Arc<AtomicUsize>) -> Chi
     import
 }
 
-/// Waits until so many events are stored; returns how many are.
-fn wait_for_position(cluster: &Cluster, import: &mut Child, events: u64) -> u64 {
+/// Waits until so many events are stored.
+fn wait_for_position(cluster: &Cluster, import: &mut Child, events: u64) {
     wait_for(&format!("{events} events are stored"), || {
         if let Some(ended) = import.try_wait().expect("it is our child") {
             let said = import.stderr.take().map(read_to_end);
@@ -122,9 +134,9 @@ fn wait_for_position(cluster: &Cluster, import: &mut Child, events: u64) -> u64 
         }
         let status = cluster.status()?;
         let shards = status["shards"].as_array().expect("shards is a list");
-        let stored = shards.iter().filter_map(|shard| shard["position"].as_u64()).sum();
-        (stored >= events).then_some(stored)
-    })
+        let stored: u64 = shards.iter().filter_map(|shard| shard["position"].as_u64()).sum();
+        (stored >= events).then_some(())
+    });
 }
 
 fn leader_of_most(cluster: &Cluster) -> usize {
