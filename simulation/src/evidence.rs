@@ -366,7 +366,7 @@ impl<'a> Evidence<'a> {
 
 /// The slice in which a journal lives.
 pub(crate) fn slice_of(persistence_id: &str) -> Slice {
-    Slice::of(&PersistenceId::new(persistence_id.to_owned()).expect("the workload's names are legal"))
+    Slice::of(&PersistenceId::new(persistence_id).expect("the workload's names are legal"))
 }
 
 /// What was tried under each stamp: the same write may have been sent by several operations.

@@ -151,23 +151,19 @@ impl Memtable {
             self.bytes += ROW_BYTES;
         }
         let next_part = self.parts.len();
-        let persistence_id = if let Some(known) = self.heads.get_mut(persistence_id) {
+        if let Some(known) = self.heads.get_mut(persistence_id) {
             known.head = head;
             if let Some(part) = known.part {
                 self.newest_part = part;
                 return;
             }
             known.part = Some(next_part);
-            self.heads.get_key_value(persistence_id).expect("it was found above").0.clone()
         } else {
-            // The id outlives the entry that it came with.
-            let persistence_id = persistence_id.detached();
             self.bytes += HEAD_BYTES + persistence_id.as_bytes().len();
             self.heads.insert(persistence_id.clone(), MemoryHead { head, part: Some(next_part) });
-            persistence_id
-        };
+        }
         self.newest_part = next_part;
-        self.parts.push(JournalPart { journal, persistence_id, is_new, writes: Vec::new() });
+        self.parts.push(JournalPart { journal, persistence_id: persistence_id.clone(), is_new, writes: Vec::new() });
         self.journals.insert(journal, next_part);
     }
 
@@ -182,7 +178,7 @@ impl Memtable {
             return;
         }
         self.bytes += HEAD_BYTES + persistence_id.as_bytes().len();
-        self.heads.insert(persistence_id.detached(), MemoryHead { head: head.clone(), part: None });
+        self.heads.insert(persistence_id.clone(), MemoryHead { head: head.clone(), part: None });
     }
 
     /// Appends a write whose journal's head was changed before.

@@ -1,6 +1,5 @@
 //! Events and payloads, and the names that stand in nearly every message.
 
-use bytes::Bytes;
 use cairn_machine::limits::{MANIFEST_BYTES_MAX, METADATA_BYTES_MAX, PERSISTENCE_ID_BYTES_MAX, WRITER_ID_BYTES_MAX};
 use cairn_machine::{Event, Invalid, Payload, PersistenceId, WriterId};
 
@@ -10,8 +9,8 @@ use crate::v1;
 ///
 /// # Errors
 /// [`Invalid::TooLarge`] with size and limit, or [`Invalid::PersistenceId`] if it is blank.
-pub fn persistence_id(text: impl Into<Bytes>) -> Result<PersistenceId, Invalid> {
-    let text = text.into();
+pub fn persistence_id(text: impl AsRef<[u8]>) -> Result<PersistenceId, Invalid> {
+    let text = text.as_ref();
     within("persistence_id bytes", text.len(), PERSISTENCE_ID_BYTES_MAX)?;
     PersistenceId::new(text)
 }
@@ -20,8 +19,8 @@ pub fn persistence_id(text: impl Into<Bytes>) -> Result<PersistenceId, Invalid> 
 ///
 /// # Errors
 /// [`Invalid::TooLarge`] with size and limit, or [`Invalid::WriterId`] if it is not UTF-8.
-pub fn writer_id(text: impl Into<Bytes>) -> Result<WriterId, Invalid> {
-    let text = text.into();
+pub fn writer_id(text: impl AsRef<[u8]>) -> Result<WriterId, Invalid> {
+    let text = text.as_ref();
     within("writer_id bytes", text.len(), WRITER_ID_BYTES_MAX)?;
     WriterId::new(text)
 }

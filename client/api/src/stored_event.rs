@@ -6,7 +6,7 @@
 //!
 //! Invariants
 //! - The bytes are those that generated code writes, and any order and any unknown field is read that generated code reads.
-//! - Payloads and the writer's id share the memory of the message that they came with.
+//! - Payloads share the memory of the message that they came with.
 //! - What is not a legal event is told when the event is taken out, with the field's name; nothing is guessed.
 
 use bytes::{Buf, BufMut, Bytes};

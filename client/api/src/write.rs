@@ -24,9 +24,8 @@ impl TryFrom<PipelinedWrite> for Write {
 
     fn try_from(wire: PipelinedWrite) -> Result<Self, Invalid> {
         check_count(wire.atomic_writes.len())?;
-        // A command may wait longer than the other requests of its message, and would keep the memory of all of them.
-        let persistence_id = persistence_id(wire.persistence_id)?.detached();
-        let writer = writer_id(wire.writer_id)?.detached();
+        let persistence_id = persistence_id(wire.persistence_id)?;
+        let writer = writer_id(wire.writer_id)?;
         let epoch = wire.epoch.map(|number| epoch("epoch", number)).transpose()?;
         let after = wire.after.map(SequenceNumber::from_wire).transpose()?;
         let mut atomic_writes = Vec::with_capacity(wire.atomic_writes.len());

@@ -192,7 +192,7 @@ impl Journal for JournalService {
         self.world.check_freshness(list.freshness)?;
         let after = match list.after.as_str() {
             "" => None,
-            after => Some(PersistenceId::new(after.to_owned()).map_err(Failure::from)?),
+            after => Some(PersistenceId::new(after).map_err(Failure::from)?),
         };
         let limit = list.limit as usize;
         let mut journals = Vec::new();

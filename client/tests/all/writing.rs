@@ -60,7 +60,7 @@ async fn a_write_of_hundreds_of_thousands_of_events_is_stored_beside_others() {
     let cairn = MemoryCairn::new().client();
     let event = |number| NewEvent::default().numbered(SequenceNumber(number));
     let write = |persistence_id: &str, atomic_writes| Write {
-        persistence_id: cairn_machine::PersistenceId::new(persistence_id.to_owned()).unwrap(),
+        persistence_id: cairn_machine::PersistenceId::new(persistence_id).unwrap(),
         writer: WriterId::default(),
         epoch: None,
         after: None,

@@ -141,7 +141,7 @@ async fn one_message_mixes_writes_claims_and_reads_and_what_is_wrong_is_answered
 
 /// The shard of a journal in a cluster of two.
 fn cluster_shard(persistence_id: &str) -> u16 {
-    let persistence_id = cairn_machine::PersistenceId::new(persistence_id.to_owned()).expect("valid");
+    let persistence_id = cairn_machine::PersistenceId::new(persistence_id).expect("valid");
     cairn_machine::Slice::of(&persistence_id).shard(2).0
 }
 

@@ -108,11 +108,11 @@ pub enum ImportError<E: std::error::Error + 'static> {
 
 /// A refusal in words.
 #[derive(Debug)]
-pub struct RefusalText(Refusal);
+pub struct RefusalText(Box<Refusal>);
 
 impl std::fmt::Display for RefusalText {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&cairn_api::v1::Failure::from(self.0.clone()).message)
+        f.write_str(&cairn_api::v1::Failure::from(Refusal::clone(&self.0)).message)
     }
 }
 
@@ -247,7 +247,7 @@ fn settle<E: std::error::Error + 'static>(
                 line: write.line,
                 persistence_id: write.persistence_id.clone(),
                 first: write.atomic_write.first(),
-                refusal: RefusalText(refusal.clone()),
+                refusal: RefusalText(Box::new(refusal.clone())),
             });
         }
     }

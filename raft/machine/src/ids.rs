@@ -2,50 +2,50 @@
 
 use std::fmt;
 
-use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::event::Invalid;
 use crate::limits::{PERSISTENCE_ID_BYTES_MAX, WRITER_ID_BYTES_MAX};
+use crate::name::Name;
+
+/// A persistence id of up to so many bytes needs no allocation: the name of a type and a UUID fit, and the whole is 64 bytes.
+const PERSISTENCE_ID_IN_PLACE_BYTES: usize = 62;
+/// The same of a writer id: a UUID fits, and the whole is 40 bytes.
+const WRITER_ID_IN_PLACE_BYTES: usize = 38;
 
 /// Names one journal: UTF-8, not blank, at most [`PERSISTENCE_ID_BYTES_MAX`] bytes; compared bytewise, never normalised
 /// (contract 1.3). NUL and any other character is legal.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PersistenceId(Bytes);
+pub struct PersistenceId(Name<PERSISTENCE_ID_IN_PLACE_BYTES>);
 
 impl PersistenceId {
     /// Parses a persistence id.
     ///
     /// # Errors
     /// [`Invalid::PersistenceId`] if it is blank, too long or not UTF-8.
-    pub fn new(text: impl Into<Bytes>) -> Result<Self, Invalid> {
-        let bytes: Bytes = text.into();
+    pub fn new(text: impl AsRef<[u8]>) -> Result<Self, Invalid> {
+        let bytes = text.as_ref();
         if bytes.len() > PERSISTENCE_ID_BYTES_MAX {
             return Err(Invalid::PersistenceId { reason: "longer than 1024 bytes" });
         }
-        match std::str::from_utf8(&bytes) {
+        match std::str::from_utf8(bytes) {
             Err(_) => Err(Invalid::PersistenceId { reason: "not UTF-8" }),
             Ok(text) if text.trim().is_empty() => Err(Invalid::PersistenceId { reason: "blank" }),
-            Ok(_) => Ok(Self(bytes)),
+            Ok(_) => Ok(Self(Name::new(bytes))),
         }
     }
 
     /// The id as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        std::str::from_utf8(&self.0).expect("checked when it was parsed")
+        std::str::from_utf8(self.as_bytes()).expect("checked when it was parsed")
     }
 
     /// The id as bytes of UTF-8.
     #[must_use]
-    pub fn as_bytes(&self) -> &Bytes {
-        &self.0
-    }
-
-    /// A copy that owns its memory, so that keeping it does not keep the message it was parsed from.
-    #[must_use]
-    pub fn detached(&self) -> Self {
-        Self(Bytes::copy_from_slice(&self.0))
+    #[inline]
+    pub fn as_bytes(&self) -> &[u8] {
+        self.0.as_bytes()
     }
 }
 
@@ -63,52 +63,47 @@ impl fmt::Debug for PersistenceId {
 
 /// One incarnation of a persistent actor: a UUID of our client, any text of a foreign plugin, empty if unknown (contract 1.3).
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct WriterId(Bytes);
+pub struct WriterId(Name<WRITER_ID_IN_PLACE_BYTES>);
 
 impl WriterId {
     /// Parses a writer id.
     ///
     /// # Errors
     /// [`Invalid::WriterId`] if it is too long or not UTF-8.
-    pub fn new(text: impl Into<Bytes>) -> Result<Self, Invalid> {
-        let bytes: Bytes = text.into();
+    pub fn new(text: impl AsRef<[u8]>) -> Result<Self, Invalid> {
+        let bytes = text.as_ref();
         if bytes.len() > WRITER_ID_BYTES_MAX {
             return Err(Invalid::WriterId { reason: "longer than 128 bytes" });
         }
-        if std::str::from_utf8(&bytes).is_err() {
+        if std::str::from_utf8(bytes).is_err() {
             return Err(Invalid::WriterId { reason: "not UTF-8" });
         }
-        Ok(Self(bytes))
+        Ok(Self(Name::new(bytes)))
     }
 
     /// The id as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        std::str::from_utf8(&self.0).expect("checked when it was parsed")
+        std::str::from_utf8(self.as_bytes()).expect("checked when it was parsed")
     }
 
     /// The id as bytes of UTF-8.
     #[must_use]
-    pub fn as_bytes(&self) -> &Bytes {
-        &self.0
+    #[inline]
+    pub fn as_bytes(&self) -> &[u8] {
+        self.0.as_bytes()
     }
 
     /// Whether it is the empty id, which stands for an unknown writer.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// A copy that owns its memory.
-    #[must_use]
-    pub fn detached(&self) -> Self {
-        Self(Bytes::copy_from_slice(&self.0))
+        self.as_bytes().is_empty()
     }
 }
 
 impl From<Uuid> for WriterId {
     fn from(uuid: Uuid) -> Self {
-        Self(Bytes::from(uuid.to_string()))
+        Self(Name::new(uuid.hyphenated().encode_lower(&mut Uuid::encode_buffer()).as_bytes()))
     }
 }
 

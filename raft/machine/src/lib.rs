@@ -20,6 +20,7 @@ mod event;
 mod ids;
 pub mod limits;
 mod memory;
+mod name;
 mod newest;
 mod reply;
 mod slice;

@@ -231,9 +231,8 @@ impl MemoryStore {
                 }
             }
             None => {
-                let name = persistence_id.detached();
-                self.names.insert(journal, name.clone());
-                self.heads.insert(name, head);
+                self.names.insert(journal, persistence_id.clone());
+                self.heads.insert(persistence_id.clone(), head);
             }
         }
     }

@@ -42,7 +42,7 @@ async fn leader_with_held_tables() -> (World, usize, Duration) {
 
 /// Looks for a journal that is in no memory, as a claim does first.
 fn read_unknown_journal(group: &Group) {
-    let (tables, name) = (group.tables().clone(), PersistenceId::new("b".to_owned()).expect("is legal"));
+    let (tables, name) = (group.tables().clone(), PersistenceId::new("b").expect("is legal"));
     tokio::spawn(async move { tables.head(&name).await });
 }
 

@@ -492,7 +492,7 @@ pub fn batch(name: &str, number: u64, bytes: Bytes) -> Batch {
         tags: Vec::new(),
     };
     let command = Command::Write(Write {
-        persistence_id: PersistenceId::new(name.to_owned()).unwrap(),
+        persistence_id: PersistenceId::new(name).unwrap(),
         writer: WriterId::new("test").unwrap(),
         epoch: None,
         after: None,
@@ -507,7 +507,7 @@ pub fn assert_stored(replies: &[Reply]) {
 }
 
 pub async fn replay(tables: &Tables, name: &str) -> Vec<StoredEvent> {
-    let name = PersistenceId::new(name.to_owned()).unwrap();
+    let name = PersistenceId::new(name).unwrap();
     let (mut events, mut from, mut captured) = (Vec::new(), SequenceNumber(1), None);
     loop {
         let replay =

@@ -22,8 +22,8 @@ pub fn prefix(prefix: &[u8]) -> Bytes {
 /// # Errors
 /// Malformed.
 pub fn decode_key(key: &Bytes) -> Result<PersistenceId, DecodeError> {
-    let length = KeyReader::new(key, Family::Head, "head key")?.rest().len();
-    PersistenceId::new(key.slice(key.len() - length..)).map_err(|_| malformed("persistence id in a head key"))
+    PersistenceId::new(KeyReader::new(key, Family::Head, "head key")?.rest())
+        .map_err(|_| malformed("persistence id in a head key"))
 }
 
 /// The value for a head.

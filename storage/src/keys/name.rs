@@ -33,7 +33,7 @@ pub fn encode(persistence_id: &PersistenceId) -> Bytes {
 /// # Errors
 /// Malformed.
 pub fn decode(value: &Bytes) -> Result<PersistenceId, DecodeError> {
-    PersistenceId::new(value.clone()).map_err(|_| malformed("persistence id in a name"))
+    PersistenceId::new(value).map_err(|_| malformed("persistence id in a name"))
 }
 
 #[cfg(test)]

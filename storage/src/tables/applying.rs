@@ -47,9 +47,8 @@ pub(crate) struct Loaded {
 }
 
 /// A record without what its sender put into it: payload, metadata, and the writer's name. The rules look at none of them, and one
-/// command may look at all snapshots of a journal, each with tens of thousands of bytes of metadata; a writer's name alone would keep
-/// the whole row that it is a slice of. It is done for records from memory too: what rules can see must not depend on when a replica
-/// flushes.
+/// command may look at all snapshots of a journal, each with tens of thousands of bytes of metadata. It is done for records from
+/// memory too: what rules can see must not depend on when a replica flushes.
 fn bare(record: &SnapshotRecord) -> SnapshotRecord {
     let SnapshotRecord { journal, sequence_number, timestamp, save_id, save_number, chunks, bytes_total, .. } = *record;
     let (payload, metadata, writer) = (Payload::default(), None, WriterId::default());
@@ -60,7 +59,7 @@ fn bare(record: &SnapshotRecord) -> SnapshotRecord {
 /// command may name a thousand writes of megabytes, with a few bytes to be compared with each.
 fn comparable(write: StoredWrite, body_bytes: usize) -> StoredWrite {
     let body = if write.body.len() == body_bytes { Bytes::copy_from_slice(&write.body) } else { Bytes::new() };
-    StoredWrite { writer: write.writer.detached(), body, ..write }
+    StoredWrite { body, ..write }
 }
 
 /// What memory knows of a journal's snapshots; none: no longer visible.

@@ -85,7 +85,7 @@ impl Observers {
         if journals.len() >= self.subscriptions_max && !journals.contains_key(persistence_id) {
             return Err(TablesError::TooMany { what: "followed journals" });
         }
-        let persistence_id = persistence_id.detached();
+        let persistence_id = persistence_id.clone();
         let nobody = || Followers { highest: watch::Sender::new(SequenceNumber(0)), subscriptions: 0 };
         let followers = journals.entry(persistence_id.clone()).or_insert_with(nobody);
         followers.subscriptions += 1;

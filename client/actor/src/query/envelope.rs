@@ -44,7 +44,7 @@ pub enum QueryError {
         /// Its number.
         sequence_number: SequenceNumber,
         /// What is wrong with it.
-        error: FormatError,
+        error: Box<FormatError>,
     },
 }
 
@@ -84,7 +84,7 @@ fn decoded<E: 'static>(envelope: Envelope<StoredEvent>, format: &dyn EventFormat
     let events = format.from_journal(&event).map_err(|error| QueryError::Format {
         persistence_id: persistence_id.clone(),
         sequence_number,
-        error,
+        error: Box::new(error),
     })?;
     // Nearly always there is one, for which nothing is cloned.
     let places = std::iter::repeat_n((persistence_id, tags, offset), events.len());

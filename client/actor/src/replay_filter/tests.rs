@@ -18,7 +18,7 @@ fn event(number: u64, writer: &str, position: usize) -> StoredEvent {
         event: Event { sequence_number: SequenceNumber(number), ..Event::default() },
         position: Position(position as u64),
         timestamp: Timestamp(0),
-        writer: WriterId::new(writer.to_owned()).unwrap(),
+        writer: WriterId::new(writer).unwrap(),
         write_first: SequenceNumber(number),
         deleted: false,
     }

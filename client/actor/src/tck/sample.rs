@@ -121,7 +121,7 @@ pub(super) async fn settled<'a, T>(mut attempt: impl FnMut() -> Answer<'a, T>) -
 impl<'a> Sample<'a> {
     /// The same journal by another way, or with another writer.
     pub(super) fn by(&self, store: &'a dyn Store, writer: &str) -> Self {
-        let writer = WriterId::new(writer.to_owned()).expect("a name");
+        let writer = WriterId::new(writer).expect("a name");
         Self { store, persistence_id: self.persistence_id.clone(), writer, takes_several: self.takes_several }
     }
 

@@ -31,7 +31,7 @@ fn world() -> World {
 }
 
 fn id(name: &str) -> PersistenceId {
-    PersistenceId::new(name.to_owned()).expect("a name")
+    PersistenceId::new(name).expect("a name")
 }
 
 /// Names that live in one shard, whatever the number of shards is.

@@ -45,7 +45,7 @@ impl Rules {
     /// An actor starts: it has the journal from now on.
     fn claim(&self, persistence_id: &PersistenceId, actor: &str) {
         let epoch_read = self.store.borrow().journal(persistence_id).expect("it was written").epoch;
-        let writer = WriterId::new(actor.to_owned()).expect("short ASCII");
+        let writer = WriterId::new(actor).expect("short ASCII");
         let claim = Claim { persistence_id: persistence_id.clone(), writer, epoch_read };
         assert!(matches!(self.execute(Command::Claim(claim)), Reply::Claim(Ok(_))));
     }

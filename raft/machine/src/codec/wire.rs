@@ -265,12 +265,12 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn persistence_id(&mut self) -> Result<PersistenceId, DecodeError> {
-        let bytes = self.bytes()?;
-        PersistenceId::new(bytes).map_err(|_| self.malformed())
+        let range = self.bytes_range()?;
+        PersistenceId::new(&self.bytes[range]).map_err(|_| self.malformed())
     }
 
     pub(super) fn writer(&mut self) -> Result<WriterId, DecodeError> {
-        let bytes = self.bytes()?;
-        WriterId::new(bytes).map_err(|_| self.malformed())
+        let range = self.bytes_range()?;
+        WriterId::new(&self.bytes[range]).map_err(|_| self.malformed())
     }
 }

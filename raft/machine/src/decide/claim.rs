@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn claim_that_follows_an_epoch_waits_for_no_head_and_is_refused_only_where_others_have_claimed() {
-        let writer = |name: &str| WriterId::new(name.to_owned()).expect("a name");
+        let writer = |name: &str| WriterId::new(name).expect("a name");
         let mut head = Head::default();
         supersede(&mut head, &writer("first"));
         let follow = |head: &Head, epoch| head.epoch_to_claim(&writer("second"), Some(WriterEpoch(epoch)));

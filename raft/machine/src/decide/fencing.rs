@@ -51,8 +51,7 @@ fn fence_epoch(head: &Head, writer: &WriterId, epoch: WriterEpoch) -> Result<(),
 /// Makes `writer` the journal's writer and remembers the one before it.
 pub(super) fn supersede(head: &mut Head, writer: &WriterId) {
     let had_writer = !head.writer.is_empty() || head.epoch.0 > 0 || head.highest.0 > 0;
-    // The head outlives the message that named the writer.
-    let former = std::mem::replace(&mut head.writer, writer.detached());
+    let former = std::mem::replace(&mut head.writer, writer.clone());
     if had_writer {
         head.former_writers.push(FormerWriter { writer: former, epoch: head.epoch }, FORMER_WRITERS_MAX);
     }

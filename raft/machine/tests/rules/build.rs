@@ -8,11 +8,11 @@ use cairn_machine::{
 use uuid::Uuid;
 
 pub fn name(text: &str) -> PersistenceId {
-    PersistenceId::new(text.to_owned()).expect("a legal name")
+    PersistenceId::new(text).expect("a legal name")
 }
 
 pub fn writer(text: &str) -> WriterId {
-    WriterId::new(text.to_owned()).expect("a legal writer")
+    WriterId::new(text).expect("a legal writer")
 }
 
 pub fn save_id(number: u64) -> SaveId {

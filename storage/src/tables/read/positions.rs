@@ -422,7 +422,7 @@ fn detached(found: &StoredEvent) -> StoredEvent {
         tags: event.tags.clone(),
         ..*event
     };
-    StoredEvent { event, writer: writer.detached(), ..*found }
+    StoredEvent { event, writer: writer.clone(), ..*found }
 }
 
 fn current_head(inner: &Inner, table: &dyn Table, persistence_id: &PersistenceId) -> Result<Option<Head>, TablesError> {

@@ -208,7 +208,7 @@ async fn what_a_page_by_position_shows_keeps_nothing_else_in_memory() {
             let events = page.expect("reads").events;
             assert_eq!(events.len(), 2);
             for found in events.iter().map(|found| &found.event) {
-                assert!(found.event.payload.bytes.is_unique() && found.writer.as_bytes().is_unique(), "{found:?}");
+                assert!(found.event.payload.bytes.is_unique(), "{found:?}");
             }
         }
         world.flush().await;

@@ -425,11 +425,11 @@ pub(crate) async fn furnished(place: Place, settings: TablesSettings) -> World {
 }
 
 pub(crate) fn id(name: &str) -> PersistenceId {
-    PersistenceId::new(name.to_owned()).expect("a name")
+    PersistenceId::new(name).expect("a name")
 }
 
 pub(crate) fn writer(name: &str) -> WriterId {
-    WriterId::new(name.to_owned()).expect("a name")
+    WriterId::new(name).expect("a name")
 }
 
 pub(crate) fn event(number: u64, tags: &[&str]) -> Event {
