@@ -1,6 +1,6 @@
 //! What is written, as users say it, and as it goes over the wire.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use cairn_api::event::persistence_id;
 use cairn_api::event_codec::{encode_event, event_len, length_delimited_len};
 use cairn_api::v1;
@@ -110,8 +110,9 @@ impl Write {
             }
             last = event.sequence_number;
         }
-        let prefix = prefix(&self.persistence_id, &self.writer, self.epoch);
-        let error = match encode_write(&prefix, self.after, &self.atomic_writes) {
+        let heading =
+            Heading { persistence_id: &self.persistence_id, writer: &self.writer, epoch: self.epoch, after: self.after };
+        let error = match encode_write(&heading, &self.atomic_writes) {
             Ok(body) => return Ok((body, Vec::new())),
             Err(error) => error,
         };
@@ -126,22 +127,49 @@ impl Write {
         if self.after.is_some() || storable.is_empty() {
             return Err(error);
         }
-        Ok((encode_write(&prefix, None, &storable)?, left_out))
+        Ok((encode_write(&heading, &storable)?, left_out))
     }
 }
 
-/// The fields that are the same in every write of a writer, encoded: protobuf fields may stand in any pieces.
-pub(crate) fn prefix(persistence_id: &PersistenceId, writer: &WriterId, epoch: Option<WriterEpoch>) -> BytesMut {
-    let (persistence_id, writer) = (persistence_id.as_bytes(), writer.as_bytes());
-    let mut buffer = BytesMut::with_capacity(persistence_id.len() + writer.len() + PREFIX_BYTES_MAX);
-    encoding::bytes::encode(PERSISTENCE_ID, persistence_id, &mut buffer);
-    if !writer.is_empty() {
-        encoding::bytes::encode(WRITER_ID, writer, &mut buffer);
+/// What a write says before its events.
+pub(crate) struct Heading<'a> {
+    pub(crate) persistence_id: &'a PersistenceId,
+    pub(crate) writer: &'a WriterId,
+    pub(crate) epoch: Option<WriterEpoch>,
+    pub(crate) after: Option<SequenceNumber>,
+}
+
+impl Heading<'_> {
+    /// Its texts with the numbers of their fields; one that is empty is left out.
+    fn texts(&self) -> impl Iterator<Item = (u32, &[u8])> {
+        let texts = [(PERSISTENCE_ID, self.persistence_id.as_bytes()), (WRITER_ID, self.writer.as_bytes())];
+        texts.into_iter().filter(|(_, text)| !text.is_empty())
     }
-    if let Some(epoch) = epoch {
-        encoding::int64::encode(EPOCH, &epoch.0.cast_signed(), &mut buffer);
+
+    /// The numbers that it has, with those of their fields.
+    fn numbers(&self) -> impl Iterator<Item = (u32, i64)> {
+        let epoch = self.epoch.map(|epoch| (EPOCH, epoch.0.cast_signed()));
+        epoch.into_iter().chain(self.after.map(|after| (AFTER, after.to_wire())))
     }
-    buffer
+
+    fn encoded_len(&self) -> usize {
+        let texts = self.texts().map(|(_, text)| length_delimited_len(text.len()));
+        texts.chain(self.numbers().map(|(field, number)| encoding::int64::encoded_len(field, &number))).sum()
+    }
+
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        for (field, text) in self.texts() {
+            open_field(field, text.len(), buffer);
+            buffer.extend_from_slice(text);
+        }
+        self.numbers().for_each(|(field, number)| encoding::int64::encode(field, &number, buffer));
+    }
+}
+
+/// Opens a field of so many bytes.
+fn open_field(field: u32, len: usize, buffer: &mut Vec<u8>) {
+    encoding::encode_key(field, WireType::LengthDelimited, buffer);
+    encoding::encode_varint(len as u64, buffer);
 }
 
 /// Checks events that are stored all or none against every limit, as each writer does before it sends them: for callers that want to know
@@ -162,32 +190,23 @@ pub fn check_atomic_write(events: &[Event]) -> Result<usize, Invalid> {
 }
 
 /// Checks a write against every limit, and encodes it; each of the atomic writes is stored all or none.
-pub(crate) fn encode_write(
-    prefix: &[u8],
-    after: Option<SequenceNumber>,
-    atomic_writes: &[impl AsRef<[Event]>],
-) -> Result<Bytes, Error> {
+pub(crate) fn encode_write(heading: &Heading<'_>, atomic_writes: &[impl AsRef<[Event]>]) -> Result<Bytes, Error> {
     check_count("atomic writes of a write", atomic_writes.len(), WRITE_ATOMIC_WRITES_MAX)?;
-    let after = after.map(SequenceNumber::to_wire);
-    let mut len = prefix.len() + after.map_or(0, |after| encoding::int64::encoded_len(AFTER, &after));
+    let mut len = heading.encoded_len();
     for events in atomic_writes {
         len += length_delimited_len(check_atomic_write(events.as_ref())?);
     }
     check_count("bytes of a write", len, WRITE_BYTES_MAX)?;
-    let mut buffer = BytesMut::with_capacity(len);
-    buffer.extend_from_slice(prefix);
-    if let Some(after) = after {
-        encoding::int64::encode(AFTER, &after, &mut buffer);
-    }
+    let mut buffer = Vec::with_capacity(len);
+    heading.encode(&mut buffer);
     for events in atomic_writes.iter().map(AsRef::as_ref) {
-        encoding::encode_key(ATOMIC_WRITES, WireType::LengthDelimited, &mut buffer);
-        encoding::encode_varint(atomic_write_len(events) as u64, &mut buffer);
+        open_field(ATOMIC_WRITES, atomic_write_len(events), &mut buffer);
         for event in events {
             encode_event(EVENTS, event, &mut buffer);
         }
     }
     debug_assert_eq!(buffer.len(), len, "an event is as long as it says");
-    Ok(buffer.freeze())
+    Ok(buffer.into())
 }
 
 // Numbers of fields, as the schema has them: of `cairn.v1.WriteRequest`, and of `cairn.v1.AtomicWrite`.
@@ -197,9 +216,6 @@ const EPOCH: u32 = 3;
 const AFTER: u32 = 4;
 const ATOMIC_WRITES: u32 = 5;
 const EVENTS: u32 = 1;
-
-/// What a prefix needs beside the names in it, in bytes: two keys with lengths, and a key with a number.
-const PREFIX_BYTES_MAX: usize = 2 * (1 + 2) + 1 + 10;
 
 /// What an event needs beside its contents, in bytes: its key and length, its number, and the fields of its payload and metadata.
 const EVENT_FRAMING_BYTES_MAX: usize = 64;

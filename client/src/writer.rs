@@ -22,7 +22,7 @@ use crate::node::Node;
 use crate::pipeline::{Answer, Hears, Pipeline, RequestKind, Submission, Waiter};
 use crate::retry::Retry;
 use crate::router::Target;
-use crate::write::{Appended, NewEvent, appended, encode_write, prefix, write_reply};
+use crate::write::{Appended, Heading, NewEvent, appended, encode_write, write_reply};
 use window::{Entry, Lasts, Outcome, Problem, Receipt, Step, Window};
 
 pub(crate) use window::Knowledge;
@@ -48,8 +48,6 @@ struct Core {
     /// The journal's highest number when it was made.
     highest: SequenceNumber,
     target: Target,
-    /// The fields that every write of this writer shares, encoded.
-    prefix: Bytes,
     state: Mutex<State>,
 }
 
@@ -71,15 +69,10 @@ impl JournalWriter {
         knowledge: Knowledge,
     ) -> Self {
         let target = journal.target();
-        let prefix = prefix(journal.persistence_id(), &writer, epoch).freeze();
         let window = Window::new(SequenceNumber(highest.min(SequenceNumber::MAX).0 + 1), knowledge);
         let state = Mutex::new(State { window, route: None, is_recovering: false, retry: None });
         let resuming = journal.new_writer_id();
-        Self {
-            core: Arc::new(Core { journal, writer, epoch, highest, target, prefix, state }),
-            resuming,
-            timer: LazyTimer::default(),
-        }
+        Self { core: Arc::new(Core { journal, writer, epoch, highest, target, state }), resuming, timer: LazyTimer::default() }
     }
 
     /// The journal.
@@ -137,9 +130,9 @@ impl JournalWriter {
     /// [`Error::Invalid`] if it is over a limit; the error with which the writer ended, if it did.
     pub async fn submit(&mut self, event: impl Into<NewEvent>) -> Result<Submitted, Error> {
         let event = event.into();
-        let submitting = self.core.submit(event.encoded_len_max(), |first, prefix| {
+        let submitting = self.core.submit(event.encoded_len_max(), |first, heading| {
             check_numbers_left(first, 1)?;
-            Ok((encode_write(prefix, Some(before(first)), &[[event.numbered(first)]])?, Lasts::One(first)))
+            Ok((encode_write(heading, &[[event.numbered(first)]])?, Lasts::One(first)))
         });
         submitting.await
     }
@@ -150,10 +143,10 @@ impl JournalWriter {
     /// As [`JournalWriter::submit`].
     pub async fn submit_all<E: Into<NewEvent>>(&mut self, events: impl IntoIterator<Item = E>) -> Result<Submitted, Error> {
         let events: Vec<NewEvent> = events.into_iter().map(Into::into).collect();
-        let submitting = self.core.submit(size_of(&events), |first, prefix| {
+        let submitting = self.core.submit(size_of(&events), |first, heading| {
             let mut next = first;
             let events = number(events, &mut next)?;
-            Ok((encode_write(prefix, Some(before(first)), &[events])?, Lasts::One(before(next))))
+            Ok((encode_write(heading, &[events])?, Lasts::One(before(next))))
         });
         submitting.await
     }
@@ -205,14 +198,14 @@ impl JournalWriter {
 
     async fn submit_many(&mut self, atomic_writes: Vec<Vec<NewEvent>>) -> Result<Submitted, Error> {
         let size = atomic_writes.iter().map(|events| size_of(events)).sum();
-        let submitting = self.core.submit(size, |first, prefix| {
+        let submitting = self.core.submit(size, |first, heading| {
             let mut next = first;
             let (mut numbered, mut lasts) = (Vec::with_capacity(atomic_writes.len()), Vec::with_capacity(atomic_writes.len()));
             for events in atomic_writes {
                 numbered.push(number(events, &mut next)?);
                 lasts.push(before(next));
             }
-            Ok((encode_write(prefix, Some(before(first)), &numbered)?, Lasts::Many(lasts)))
+            Ok((encode_write(heading, &numbered)?, Lasts::Many(lasts)))
         });
         submitting.await
     }
@@ -294,14 +287,15 @@ impl Core {
     async fn submit(
         self: &Arc<Self>,
         bytes: usize,
-        encode: impl FnOnce(SequenceNumber, &Bytes) -> Result<(Bytes, Lasts), Error>,
+        encode: impl FnOnce(SequenceNumber, &Heading<'_>) -> Result<(Bytes, Lasts), Error>,
     ) -> Result<Submitted, Error> {
         let deadline = self.journal.deadline();
         let permit = self.journal.client().admit(bytes, deadline).await?;
         let (waiter, outcome) = oneshot::channel();
         let mut state = self.lock();
         let first = state.window.next()?;
-        let (body, lasts) = encode(first, &self.prefix)?;
+        let (persistence_id, after) = (self.journal.persistence_id(), Some(before(first)));
+        let (body, lasts) = encode(first, &Heading { persistence_id, writer: &self.writer, epoch: self.epoch, after })?;
         let mut entry = Entry::new(first, lasts, body.clone(), deadline, waiter);
         entry.permit = Some(permit);
         let ticket = state.window.push(entry);
