@@ -90,7 +90,12 @@ impl<T: Serialize + DeserializeOwned> Encoding<T> for Cbor {
     }
 
     fn read(&self, mut bytes: &[u8]) -> Result<T, Refusal> {
-        let value = ciborium::from_reader(&mut bytes)?;
+        // The decoder clears 4 KiB for texts unless it is given a place; no text is longer than the value that holds it.
+        let value = if bytes.len() <= WRITTEN_BYTES {
+            ciborium::de::from_reader_with_buffer(&mut bytes, &mut [0; WRITTEN_BYTES])?
+        } else {
+            ciborium::from_reader(&mut bytes)?
+        };
         if bytes.is_empty() { Ok(value) } else { Err(format!("{} bytes are left over", bytes.len()).into()) }
     }
 }

@@ -1,7 +1,5 @@
 //! A codec, adapters and a tagger as one format.
 
-use std::collections::BTreeSet;
-
 use cairn_client::{NewEvent, StoredEvent};
 
 use super::EventAdapters;
@@ -58,8 +56,9 @@ impl<E: 'static, J: 'static, C: Codec<J>> EventFormat<E> for Format<E, J, C> {
         let mut events = self.adapters.to_journal(event, &self.codec)?;
         let of_event = self.tagger.as_ref().map(|tagger| tagger.tags(event)).unwrap_or_default();
         for new_event in &mut events {
-            let tags: BTreeSet<String> = new_event.tags.drain(..).chain(of_event.iter().cloned()).collect();
-            new_event.tags = tags.into_iter().collect();
+            new_event.tags.extend(of_event.iter().cloned());
+            new_event.tags.sort_unstable();
+            new_event.tags.dedup();
         }
         Ok(events)
     }

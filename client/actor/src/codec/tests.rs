@@ -9,7 +9,7 @@ use proptest::option;
 use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
 
-use super::{Cbor, Json, Prost, Versioned};
+use super::{Cbor, Encoding, Json, Prost, Versioned, WRITTEN_BYTES};
 use crate::format::Codec;
 
 /// A bit of everything that serde has.
@@ -245,4 +245,18 @@ fn old_versions_can_be_retired() {
     assert_eq!(codec.decode(&second).unwrap(), Second { cents: 1, currency: "EUR".to_owned() });
     let first = Versioned::new("deposited", Json).encode(&First { cents: 1 }).unwrap();
     assert_eq!(codec.decode(&first).unwrap_err().message, "no version of deposited, nor anything else that is known");
+}
+
+/// Names of fields go through the place that the decoder is given.
+#[test]
+fn cbor_reads_names_of_any_length_on_both_sides_of_what_is_small() {
+    #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
+    struct Known {
+        number: u8,
+    }
+    for length in WRITTEN_BYTES - 20..WRITTEN_BYTES + 20 {
+        let fields = BTreeMap::from([("number".to_owned(), 7u8), ("x".repeat(length), 0)]);
+        let bytes = Cbor.write(&fields).unwrap();
+        assert_eq!(Encoding::<Known>::read(&Cbor, &bytes).unwrap(), Known { number: 7 }, "a name of {length} bytes");
+    }
 }
