@@ -29,10 +29,12 @@ pub trait Sink {
 }
 
 impl Sink for Vec<u8> {
+    #[inline]
     fn put(&mut self, bytes: &[u8]) {
         self.extend_from_slice(bytes);
     }
 
+    #[inline]
     fn put_byte(&mut self, byte: u8) {
         self.push(byte);
     }
@@ -57,6 +59,7 @@ impl<'a, B: BufMut> Gathered<'a, B> {
         Self { buffer, waiting: [0; GATHERED_BYTES], len: 0 }
     }
 
+    #[inline(never)]
     fn flush(&mut self) {
         self.buffer.put_slice(&self.waiting[..self.len]);
         self.len = 0;
@@ -64,6 +67,7 @@ impl<'a, B: BufMut> Gathered<'a, B> {
 }
 
 impl<B: BufMut> Sink for Gathered<'_, B> {
+    #[inline]
     fn put(&mut self, bytes: &[u8]) {
         if bytes.len() > GATHERED_BYTES - self.len {
             self.flush();
@@ -74,6 +78,16 @@ impl<B: BufMut> Sink for Gathered<'_, B> {
         self.len += bytes.len();
     }
 
+    #[inline]
+    fn put_byte(&mut self, byte: u8) {
+        if self.len == GATHERED_BYTES {
+            self.flush();
+        }
+        self.waiting[self.len] = byte;
+        self.len += 1;
+    }
+
+    #[inline]
     fn put_varint(&mut self, mut value: u64) {
         if self.len + VARINT_BYTES_MAX > GATHERED_BYTES {
             self.flush();
@@ -100,25 +114,30 @@ impl<B: BufMut> Drop for Gathered<'_, B> {
 pub(super) struct Length(pub(super) usize);
 
 impl Sink for Length {
+    #[inline]
     fn put(&mut self, bytes: &[u8]) {
         self.0 += bytes.len();
     }
 }
 
+#[inline]
 pub(crate) fn varint(sink: &mut impl Sink, value: u64) {
     sink.put_varint(value);
 }
 
+#[inline]
 pub(crate) fn signed(sink: &mut impl Sink, value: i64) {
     varint(sink, ((value << 1) ^ (value >> 63)) as u64);
 }
 
+#[inline]
 pub(crate) fn bytes_field(sink: &mut impl Sink, bytes: &[u8]) {
     varint(sink, bytes.len() as u64);
     sink.put(bytes);
 }
 
 /// A byte that says whether there is a value, and the value.
+#[inline]
 pub(crate) fn option<S: Sink, T>(sink: &mut S, value: Option<T>, put: impl FnOnce(&mut S, T)) {
     match value {
         None => sink.put_byte(0),
