@@ -215,12 +215,10 @@ impl Cursor for ReplayCursor {
             let end = ReplayEnd { highest: number(state.highest)?, deleted_to: number(state.deleted_to)? };
             self.opened(State { end, removed_to: number(state.removed_to)? })?;
         }
-        let mut events = Vec::with_capacity(message.events.len());
-        for event in message.events {
-            let stored = stored_event(event)?;
+        let mut events = message.events.decode().map_err(Error::unreadable)?;
+        for stored in &mut events {
             // As it was in the state that is replayed, whatever has been deleted since.
-            let deleted = self.state.is_some_and(|state| stored.event.sequence_number <= state.end.deleted_to);
-            events.push(StoredEvent { deleted, ..stored });
+            stored.deleted = self.state.is_some_and(|state| stored.event.sequence_number <= state.end.deleted_to);
         }
         if let Some(last) = events.last() {
             if events[0].event.sequence_number < self.request.from || events.len() as u64 > self.request.max {

@@ -135,19 +135,19 @@ fn replaying(criterion: &mut Criterion) {
             event,
         });
         let stored: Vec<StoredEvent> = stored.collect();
-        let to_wire = |events: Vec<StoredEvent>| v1::ReplayResponse {
-            events: events.into_iter().map(v1::StoredEvent::from).collect(),
-            ..Default::default()
-        };
+        let to_wire =
+            |events: Vec<StoredEvent>| v1::ReplayResponse { events: events.into_iter().collect(), ..Default::default() };
+        let from_wire = |wire: Bytes| v1::ReplayResponse::decode(wire).expect("is whole").events.decode().expect("is legal");
         let page = to_wire(stored.clone());
-        let back: Vec<StoredEvent> =
-            page.events.iter().cloned().map(|event| event.try_into().expect("it was converted just now")).collect();
+        let wire = Bytes::from(page.encode_to_vec());
+        let back = from_wire(wire.clone());
         assert_eq!(back, stored, "it comes back as it was");
         group.throughput(throughput(count, page.encoded_len()));
         group.bench_function(BenchmarkId::new("from_rules", count), |bencher| {
             bencher.iter_batched(|| stored.clone(), to_wire, BatchSize::SmallInput);
         });
         group.bench_function(BenchmarkId::new("encode", count), |bencher| bencher.iter(|| black_box(&page).encode_to_vec()));
+        group.bench_function(BenchmarkId::new("to_rules", count), |bencher| bencher.iter(|| from_wire(black_box(wire.clone()))));
     }
     group.finish();
 }

@@ -32,17 +32,18 @@ pub fn encode_event(field: u32, event: &Event, buf: &mut impl BufMut) {
 }
 
 /// One field of a message that is read along its bytes.
-enum Field<'a> {
+pub(crate) enum Field<'a> {
     Number(u32, i64),
     Bytes(u32, &'a [u8]),
     /// Of a kind that no field of ours has.
     Other(u32),
 }
 
-const MALFORMED: Invalid = Invalid::Field { field: "event", reason: "malformed" };
+pub(crate) const MALFORMED: Invalid = Invalid::Field { field: "event", reason: "malformed" };
 
 /// Takes the next field off a message.
-fn field<'a>(message: &mut &'a [u8]) -> Result<Field<'a>, Invalid> {
+#[inline]
+pub(crate) fn field<'a>(message: &mut &'a [u8]) -> Result<Field<'a>, Invalid> {
     let (tag, wire_type) = decode_key(message).map_err(|_| MALFORMED)?;
     match wire_type {
         WireType::Varint => Ok(Field::Number(tag, decode_varint(message).map_err(|_| MALFORMED)?.cast_signed())),

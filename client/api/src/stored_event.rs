@@ -10,13 +10,14 @@
 //! - What is not a legal event is told when the event is taken out, with the field's name; nothing is guessed.
 
 use bytes::{Buf, BufMut, Bytes};
-use cairn_machine::{Event, Gathered, Invalid, SequenceNumber, StoredEvent as Stored, Timestamp, WriterId};
+use cairn_machine::{Event, Gathered, Invalid, SequenceNumber, Sink, StoredEvent as Stored, Timestamp, WriterId};
 use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, int64, skip_field};
 
 use crate::event::writer_id;
 use crate::event_codec::{
-    bytes_len, event_len, length_delimited_len, number_len, put_bytes, put_event, put_length, put_number, take_event,
+    Field, MALFORMED, bytes_len, event_len, field, length_delimited_len, number_len, put_bytes, put_event, put_length,
+    put_number, take_event,
 };
 use crate::number::position;
 
@@ -29,17 +30,24 @@ pub struct StoredEvent {
     problem: Option<Box<Invalid>>,
 }
 
+const NO_EVENT: Invalid = Invalid::Field { field: "event", reason: "missing" };
+
+/// An event of which no field was read yet.
+#[inline]
+pub(crate) fn blank() -> Stored {
+    Stored {
+        event: Event::default(),
+        position: cairn_machine::Position(0),
+        timestamp: Timestamp(0),
+        writer: WriterId::default(),
+        write_first: SequenceNumber(0),
+        deleted: false,
+    }
+}
+
 impl Default for StoredEvent {
     fn default() -> Self {
-        let stored = Stored {
-            event: Event::default(),
-            position: cairn_machine::Position(0),
-            timestamp: Timestamp(0),
-            writer: WriterId::default(),
-            write_first: SequenceNumber(0),
-            deleted: false,
-        };
-        Self { stored, has_event: false, problem: None }
+        Self { stored: blank(), has_event: false, problem: None }
     }
 }
 
@@ -62,7 +70,7 @@ impl TryFrom<StoredEvent> for Stored {
     fn try_from(wire: StoredEvent) -> Result<Self, Invalid> {
         match wire.problem {
             Some(problem) => Err(*problem),
-            None if !wire.has_event => Err(Invalid::Field { field: "event", reason: "missing" }),
+            None if !wire.has_event => Err(NO_EVENT),
             None => Ok(wire.stored),
         }
     }
@@ -76,28 +84,71 @@ const WRITER: u32 = 4;
 const WRITE_FIRST: u32 = 5;
 const DELETED: u32 = 6;
 
+/// Writes the fields of an event.
+pub(crate) fn put_stored(out: &mut impl Sink, stored: &Stored) {
+    put_length(out, EVENT, event_len(&stored.event));
+    put_event(out, &stored.event);
+    put_place(out, stored);
+}
+
+/// How many bytes the fields of an event take.
+pub(crate) fn stored_len(stored: &Stored) -> usize {
+    length_delimited_len(event_len(&stored.event)) + place_len(stored)
+}
+
+/// Writes all fields but what the writer sent.
+fn put_place(out: &mut impl Sink, stored: &Stored) {
+    put_number(out, POSITION, stored.position.to_wire());
+    put_number(out, TIMESTAMP, stored.timestamp.0);
+    put_bytes(out, WRITER, stored.writer.as_bytes());
+    put_number(out, WRITE_FIRST, stored.write_first.to_wire());
+    put_number(out, DELETED, i64::from(stored.deleted));
+}
+
+fn place_len(stored: &Stored) -> usize {
+    number_len(stored.position.to_wire())
+        + number_len(stored.timestamp.0)
+        + bytes_len(stored.writer.as_bytes().len())
+        + number_len(stored.write_first.to_wire())
+        + number_len(i64::from(stored.deleted))
+}
+
+/// Reads an event along its fields, which lie within `message`, into a [`blank`] one.
+pub(crate) fn take_stored(stored: &mut Stored, message: &Bytes, mut fields: &[u8]) -> Result<(), Invalid> {
+    let mut has_event = false;
+    while !fields.is_empty() {
+        let field = field(&mut fields)?;
+        has_event |= matches!(field, Field::Bytes(EVENT, _));
+        take_field(stored, message, field)?;
+    }
+    if has_event { Ok(()) } else { Err(NO_EVENT) }
+}
+
+#[inline]
+fn take_field(stored: &mut Stored, message: &Bytes, field: Field<'_>) -> Result<(), Invalid> {
+    match field {
+        Field::Bytes(EVENT, event) => take_event(&mut stored.event, message, event)?,
+        Field::Number(POSITION, number) => stored.position = position("position", number)?,
+        Field::Number(TIMESTAMP, number) => stored.timestamp = Timestamp(number),
+        Field::Bytes(WRITER, writer) => stored.writer = writer_id(writer)?,
+        Field::Number(WRITE_FIRST, number) => stored.write_first = SequenceNumber::from_wire(number)?,
+        Field::Number(DELETED, number) => stored.deleted = number != 0,
+        Field::Number(EVENT..=DELETED, _) | Field::Bytes(EVENT..=DELETED, _) | Field::Other(EVENT..=DELETED) => {
+            return Err(MALFORMED);
+        }
+        Field::Number(..) | Field::Bytes(..) | Field::Other(_) => {}
+    }
+    Ok(())
+}
+
 impl prost::Message for StoredEvent {
     fn encode_raw(&self, buf: &mut impl BufMut) {
         let out = &mut Gathered::into(buf);
-        if self.has_event {
-            put_length(out, EVENT, event_len(&self.stored.event));
-            put_event(out, &self.stored.event);
-        }
-        put_number(out, POSITION, self.stored.position.to_wire());
-        put_number(out, TIMESTAMP, self.stored.timestamp.0);
-        put_bytes(out, WRITER, self.stored.writer.as_bytes());
-        put_number(out, WRITE_FIRST, self.stored.write_first.to_wire());
-        put_number(out, DELETED, i64::from(self.stored.deleted));
+        if self.has_event { put_stored(out, &self.stored) } else { put_place(out, &self.stored) }
     }
 
     fn encoded_len(&self) -> usize {
-        let event = if self.has_event { length_delimited_len(event_len(&self.stored.event)) } else { 0 };
-        event
-            + number_len(self.stored.position.to_wire())
-            + number_len(self.stored.timestamp.0)
-            + bytes_len(self.stored.writer.as_bytes().len())
-            + number_len(self.stored.write_first.to_wire())
-            + number_len(i64::from(self.stored.deleted))
+        if self.has_event { stored_len(&self.stored) } else { place_len(&self.stored) }
     }
 
     fn merge_field(
@@ -107,23 +158,14 @@ impl prost::Message for StoredEvent {
         buf: &mut impl Buf,
         context: DecodeContext,
     ) -> Result<(), DecodeError> {
-        let stored = &mut self.stored;
         let read = match tag {
-            EVENT => {
-                self.has_event = true;
-                let event = bytes(wire_type, buf, context)?;
-                take_event(&mut stored.event, &event, &event)
+            EVENT | WRITER => {
+                let bytes = bytes(wire_type, buf, context)?;
+                self.has_event |= tag == EVENT;
+                take_field(&mut self.stored, &bytes, Field::Bytes(tag, &bytes))
             }
-            POSITION => position("position", number(wire_type, buf, context)?).map(|position| stored.position = position),
-            TIMESTAMP => {
-                stored.timestamp = Timestamp(number(wire_type, buf, context)?);
-                Ok(())
-            }
-            WRITER => writer_id(bytes(wire_type, buf, context)?).map(|writer| stored.writer = writer),
-            WRITE_FIRST => SequenceNumber::from_wire(number(wire_type, buf, context)?).map(|first| stored.write_first = first),
-            DELETED => {
-                stored.deleted = number(wire_type, buf, context)? != 0;
-                Ok(())
+            POSITION | TIMESTAMP | WRITE_FIRST | DELETED => {
+                take_field(&mut self.stored, &Bytes::new(), Field::Number(tag, number(wire_type, buf, context)?))
             }
             _ => return skip_field(wire_type, tag, buf, context),
         };
@@ -144,7 +186,7 @@ fn number(wire_type: WireType, buf: &mut impl Buf, context: DecodeContext) -> Re
     Ok(number)
 }
 
-fn bytes(wire_type: WireType, buf: &mut impl Buf, context: DecodeContext) -> Result<Bytes, DecodeError> {
+pub(crate) fn bytes(wire_type: WireType, buf: &mut impl Buf, context: DecodeContext) -> Result<Bytes, DecodeError> {
     let mut bytes = Bytes::new();
     prost::encoding::bytes::merge(wire_type, &mut bytes, buf, context)?;
     Ok(bytes)

@@ -430,6 +430,10 @@ impl Replaying {
         let state =
             v1::ReplayEnd { highest: highest.to_wire(), deleted_to: deleted_to.to_wire(), removed_to: removed_to.to_wire() };
         let is_first = std::mem::take(&mut self.is_first);
-        Ok(v1::ReplayResponse { events: wire(events), end: is_last.then_some(state), state: is_first.then_some(state) })
+        Ok(v1::ReplayResponse {
+            events: events.into_iter().collect(),
+            end: is_last.then_some(state),
+            state: is_first.then_some(state),
+        })
     }
 }

@@ -73,7 +73,8 @@ pub(super) async fn events<T>(
             include_deleted: range.include_deleted,
             captured,
         };
-        let page = shard.tables().read_events(&range.persistence_id, read).await.map_err(|error| failure::of_tables(&error))?;
+        let page = shard.tables().read_events_into(&range.persistence_id, read, v1::EncodedEvents::expecting).await;
+        let page = page.map_err(|error| failure::of_tables(&error))?;
         let watermarks = page.watermarks;
         captured = Some(watermarks);
         left = left.saturating_sub(page.events.len() as u64);
@@ -84,11 +85,8 @@ pub(super) async fn events<T>(
             deleted_to: watermarks.deleted_to.to_wire(),
             removed_to: watermarks.removed_to.to_wire(),
         };
-        let message = v1::ReplayResponse {
-            events: page.events.into_iter().map(Into::into).collect(),
-            end: next.is_none().then_some(state),
-            state: is_first.then_some(state),
-        };
+        let message =
+            v1::ReplayResponse { events: page.events, end: next.is_none().then_some(state), state: is_first.then_some(state) };
         sink.send(wrap(message)).await?;
         is_first = false;
         match next {

@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::common::{self, Cluster, eventually, reason, replay_request, stored, stored_event, strong, write_request};
+use crate::common::{self, Cluster, eventually, reason, replay_request, stored, strong, write_request};
 
 type Kind = pipeline_request::request::Kind;
 type Answer = pipeline_response::response::Kind;
@@ -216,10 +216,8 @@ async fn deleted_events_are_hidden_and_shown_to_who_asks_and_removed_ones_are_go
         let mut stream = cluster.journal(leader).replay(request).await.expect("opens").into_inner();
         let mut numbers = Vec::new();
         while let Some(message) = stream.message().await.expect("goes on") {
-            let events = message.events.into_iter();
-            numbers.extend(
-                events.map(|event| stored_event(&event)).map(|event| (event.event.sequence_number.to_wire(), event.deleted)),
-            );
+            let events = message.events.decode().expect("are legal").into_iter();
+            numbers.extend(events.map(|event| (event.event.sequence_number.to_wire(), event.deleted)));
         }
         numbers
     };
@@ -456,7 +454,7 @@ async fn events_behind_a_snapshot_are_of_the_state_in_which_it_was_found_however
     let mut numbers = Vec::new();
     while let Some(message) = stream.message().await.expect("goes on") {
         if let Some(v1::recover_response::Kind::Events(events)) = message.kind {
-            numbers.extend(events.events.iter().map(|event| stored_event(event).event.sequence_number.0));
+            numbers.extend(events.events.decode().expect("are legal").iter().map(|event| event.event.sequence_number.0));
         }
     }
     assert_eq!(numbers, [6, 7, 8, 9, 10]);
@@ -533,8 +531,8 @@ async fn recovered(cluster: &Cluster, id: u64, request: v1::RecoverRequest) -> (
             v1::recover_response::Kind::Snapshot(_) => {}
             v1::recover_response::Kind::SnapshotData(data) => snapshot_bytes += data.len(),
             v1::recover_response::Kind::Events(events) => {
-                let events_of = events.events.iter();
-                numbers.extend(events_of.map(|event| stored_event(event).event.sequence_number.to_wire()));
+                let events_of = events.events.decode().expect("are legal").into_iter();
+                numbers.extend(events_of.map(|event| event.event.sequence_number.to_wire()));
                 if let Some(end) = events.end {
                     highest = end.highest;
                 }

@@ -360,7 +360,7 @@ impl Cluster {
         let mut events = Vec::new();
         loop {
             let message = stream.message().await.expect("replay goes on").expect("replay ends with an end");
-            events.extend(message.events);
+            events.extend(message.events.decode().expect("are legal").into_iter().map(v1::StoredEvent::from));
             if let Some(end) = message.end {
                 assert!(stream.message().await.expect("the end").is_none());
                 return (events, end);

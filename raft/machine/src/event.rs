@@ -168,25 +168,21 @@ impl StoredWrite {
     ) -> impl Iterator<Item = Result<StoredEvent, DecodeError>> + use<> {
         let mut events = Events::new(self.first, self.count, &self.body);
         let skipped = if from > self.first { events.skip_below(from) } else { Ok(0) };
-        let (mut position, failure) = match skipped {
-            Ok(skipped) => (self.position.0.saturating_add(u64::from(skipped)), None),
-            Err(error) => (self.position.0, Some(Err(error))),
-        };
+        let mut position = self.position.0.saturating_add(skipped.as_ref().map_or(0, |skipped| u64::from(*skipped)));
+        let mut events = skipped.map(|_| events).map_err(Some);
         let (timestamp, writer, write_first) = (self.timestamp, self.writer.clone(), self.first);
-        let events = if failure.is_some() { None } else { Some(events) };
-        failure.into_iter().chain(events.into_iter().flatten().map(move |event| {
-            let event = event?;
-            let stored = StoredEvent {
-                deleted: event.sequence_number <= deleted_to,
-                event,
-                position: Position(position),
-                timestamp,
-                writer: writer.clone(),
-                write_first,
+        // Not of adapters: each of them would move every event once more.
+        std::iter::from_fn(move || {
+            let event = match events.as_mut().map(Events::next) {
+                Ok(Some(Ok(event))) => event,
+                Ok(Some(Err(error))) => return Some(Err(error)),
+                Ok(None) => return None,
+                Err(failure) => return failure.take().map(Err),
             };
+            let (deleted, place) = (event.sequence_number <= deleted_to, Position(position));
             position = position.saturating_add(1);
-            Ok(stored)
-        }))
+            Some(Ok(StoredEvent { event, position: place, timestamp, writer: writer.clone(), write_first, deleted }))
+        })
     }
 
     /// Whether its journal never had an event before it, deleted ones included.

@@ -106,8 +106,34 @@ fn stored() -> impl Strategy<Value = StoredEvent> {
 
 /// What the bytes of a message say.
 fn read(bytes: impl Into<Bytes>) -> Result<StoredEvent, String> {
-    let wire = v1::StoredEvent::decode(bytes.into()).map_err(|error| error.to_string())?;
-    StoredEvent::try_from(wire).map_err(|invalid| invalid.to_string())
+    let bytes = bytes.into();
+    let wire = v1::StoredEvent::decode(bytes.clone()).map_err(|error| error.to_string());
+    let alone = wire.and_then(|wire| StoredEvent::try_from(wire).map_err(|invalid| invalid.to_string()));
+    // Whatever a test holds of an event by itself holds of one in a page.
+    let page = GeneratedPage { events: vec![bytes], ..GeneratedPage::default() };
+    assert_eq!(read_page(page.encode_to_vec()).ok(), alone.clone().ok().map(|event| vec![event]));
+    alone
+}
+
+/// `cairn.v1.ReplayResponse` as it is generated, but for its events, which may be any bytes.
+#[derive(Clone, PartialEq, Message)]
+struct GeneratedPage {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    events: Vec<Bytes>,
+    #[prost(message, optional, tag = "2")]
+    end: Option<v1::ReplayEnd>,
+    #[prost(message, optional, tag = "3")]
+    state: Option<v1::ReplayEnd>,
+}
+
+/// The events that the bytes of a page hold.
+fn read_page(bytes: Vec<u8>) -> Result<Vec<StoredEvent>, String> {
+    let page = v1::ReplayResponse::decode(Bytes::from(bytes)).map_err(|error| error.to_string())?;
+    page.events.decode().map_err(|invalid| invalid.to_string())
+}
+
+fn state() -> impl Strategy<Value = Option<v1::ReplayEnd>> {
+    option::of(any::<[i64; 3]>().prop_map(|[highest, deleted_to, removed_to]| v1::ReplayEnd { highest, deleted_to, removed_to }))
 }
 
 /// What generated code makes of them. An event always has a payload: one that is left out is an empty one.
@@ -134,6 +160,19 @@ proptest! {
         prop_assert_eq!(wire.encoded_len(), generated.len());
         prop_assert_eq!(&wire.encode_to_vec(), &generated);
         prop_assert_eq!(read(generated), Ok(stored));
+    }
+
+    #[test]
+    fn a_page_is_the_bytes_of_generated_code_whole_and_in_parts(events in vec(stored(), 0..4), end in state(), state in state()) {
+        let page = v1::ReplayResponse { events: events.iter().cloned().collect(), end, state };
+        let encoded = events.iter().map(|event| Generated::from(event.clone()).encode_to_vec().into());
+        let generated = GeneratedPage { events: encoded.collect(), end, state }.encode_to_vec();
+        prop_assert_eq!((page.events.len(), page.encoded_len()), (events.len(), generated.len()));
+        prop_assert_eq!(&page.encode_to_vec(), &generated);
+        prop_assert_eq!(v1::ReplayResponse::decode(&generated[..]), Ok(page));
+        // Events behind other fields, one of a later version among them.
+        let twice = [&generated[..], &[0x78, 1], &generated].concat();
+        prop_assert_eq!(read_page(twice), Ok([events.clone(), events].concat()));
     }
 
     #[test]
@@ -173,7 +212,8 @@ proptest! {
 
     #[test]
     fn any_bytes_are_read_or_refused_without_a_panic(bytes in vec(any::<u8>(), 0..64)) {
-        let _ = read(bytes);
+        let _ = read(bytes.clone());
+        let _ = read_page(bytes);
     }
 }
 

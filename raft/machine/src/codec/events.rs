@@ -197,6 +197,7 @@ impl Events {
         Ok(tagged)
     }
 
+    #[inline]
     fn build(&self, raw: RawEvent) -> Result<Event, DecodeError> {
         Ok(Event {
             sequence_number: raw.sequence_number,
@@ -210,6 +211,7 @@ impl Events {
         })
     }
 
+    #[inline]
     fn payload(&self, raw: &RawPayload) -> Result<Payload, DecodeError> {
         Ok(Payload {
             serializer_id: raw.serializer_id,
@@ -218,6 +220,7 @@ impl Events {
         })
     }
 
+    #[inline]
     fn text(&self, range: &Range<usize>) -> Result<String, DecodeError> {
         if range.is_empty() {
             return Ok(String::new());
@@ -232,6 +235,7 @@ impl Events {
 impl Iterator for Events {
     type Item = Result<Event, DecodeError>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.left == 0 {
             return None;

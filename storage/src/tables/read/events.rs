@@ -19,6 +19,8 @@ use crate::tables::{Inner, Tables, TablesError};
 const CHUNK_ROWS: usize = 64;
 /// Bytes of chunks of one read of the engine.
 const CHUNK_BYTES: usize = 1024 * 1024;
+/// A page has room for at most so many events before they are found.
+const EVENTS_EXPECTED_MAX: usize = 512;
 
 /// What a replay asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,9 +65,9 @@ impl Watermarks {
 
 /// One page of a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReplayPage {
+pub struct ReplayPage<Events = Vec<StoredEvent>> {
     /// The events, in order.
-    pub events: Vec<StoredEvent>,
+    pub events: Events,
     /// Where the next page begins; none: there is nothing more up to `to` and to the captured highest number.
     pub next: Option<SequenceNumber>,
     /// To be handed in with the next page.
@@ -79,10 +81,25 @@ impl Tables {
     /// [`TablesError::Gone`] if a permanent deletion has overtaken a replay; [`TablesError::Damaged`] if a write is missing or
     /// malformed; [`TablesError::Broken`].
     pub async fn read_events(&self, persistence_id: &PersistenceId, replay: Replay) -> Result<ReplayPage, TablesError> {
+        self.read_events_into(persistence_id, replay, Vec::with_capacity).await
+    }
+
+    /// As [`Tables::read_events`], but each event goes into what `expecting` makes, on the thread that has read it. That is told how many
+    /// will probably come.
+    ///
+    /// # Errors
+    /// As [`Tables::read_events`].
+    pub async fn read_events_into<Events: Extend<StoredEvent> + Send + 'static>(
+        &self,
+        persistence_id: &PersistenceId,
+        replay: Replay,
+        expecting: fn(usize) -> Events,
+    ) -> Result<ReplayPage<Events>, TablesError> {
         let inner = &*self.inner;
         loop {
             let mut removed_to = SequenceNumber(0);
-            let what = match inner.read_events(persistence_id, replay, &mut removed_to).await {
+            let memory = inner.replay_memory(persistence_id, replay);
+            let what = match inner.read_events(memory, persistence_id, replay, expecting, &mut removed_to).await {
                 Err(TablesError::Damaged { what }) => what,
                 outcome => return outcome.map_err(|error| inner.note(error)),
             };
@@ -107,23 +124,14 @@ struct Memory {
 
 impl Inner {
     /// Sets `removed_to` to what was removed when it looked.
-    async fn read_events(
-        &self,
-        persistence_id: &PersistenceId,
-        replay: Replay,
-        removed_to: &mut SequenceNumber,
-    ) -> Result<ReplayPage, TablesError> {
-        let memory = self.replay_memory(persistence_id, replay);
-        self.read_events_with(memory, persistence_id, replay, removed_to).await
-    }
-
-    async fn read_events_with(
+    async fn read_events<Events: Extend<StoredEvent> + Send + 'static>(
         &self,
         memory: Memory,
         persistence_id: &PersistenceId,
         replay: Replay,
+        expecting: fn(usize) -> Events,
         removed_to: &mut SequenceNumber,
-    ) -> Result<ReplayPage, TablesError> {
+    ) -> Result<ReplayPage<Events>, TablesError> {
         let head = match memory.head {
             Some(head) => Some(head),
             // From the engine, and not from memory as it is now: that may have got the journal's next writes meanwhile, which were
@@ -134,14 +142,14 @@ impl Inner {
             }
         };
         let Some(head) = head else {
-            return Ok(ReplayPage { events: Vec::new(), next: None, watermarks: replay.captured.unwrap_or_default() });
+            return Ok(ReplayPage { events: expecting(0), next: None, watermarks: replay.captured.unwrap_or_default() });
         };
         *removed_to = head.removed_to;
         let watermarks = replay.captured.unwrap_or_else(|| Watermarks::from(&head));
         if head.removed_to > watermarks.removed_to && replay.from <= head.removed_to {
             return Err(TablesError::Gone { removed_to: head.removed_to });
         }
-        let mut page = Page::new(replay, watermarks);
+        let mut page = Page::new(replay, watermarks, expecting);
         if page.start > page.end || replay.events_max == 0 {
             return Ok(page.finish_empty());
         }
@@ -187,7 +195,12 @@ impl Inner {
 }
 
 /// Feeds the page from the engine with writes up to `to`, until it is done.
-fn scan(table: &dyn Table, journal: cairn_machine::JournalId, to: SequenceNumber, page: &mut Page) -> Result<(), TablesError> {
+fn scan(
+    table: &dyn Table,
+    journal: cairn_machine::JournalId,
+    to: SequenceNumber,
+    page: &mut Page<impl Extend<StoredEvent>>,
+) -> Result<(), TablesError> {
     let end = chunk::end(journal);
     let mut from = page.start;
     loop {
@@ -218,7 +231,7 @@ fn start(replay: Replay, watermarks: Watermarks) -> SequenceNumber {
 }
 
 /// A page while it is filled.
-struct Page {
+struct Page<Events> {
     replay: Replay,
     watermarks: Watermarks,
     /// The first number that is answered.
@@ -227,21 +240,25 @@ struct Page {
     end: SequenceNumber,
     /// The last number of the last write seen.
     linked_to: Option<SequenceNumber>,
-    events: Vec<StoredEvent>,
+    events: Events,
+    count: usize,
     bytes: usize,
     next: Option<SequenceNumber>,
     is_done: bool,
 }
 
-impl Page {
-    fn new(replay: Replay, watermarks: Watermarks) -> Self {
+impl<Events: Extend<StoredEvent>> Page<Events> {
+    fn new(replay: Replay, watermarks: Watermarks, expecting: fn(usize) -> Events) -> Self {
+        let (start, end) = (start(replay, watermarks), replay.to.min(watermarks.highest));
+        let numbers = usize::try_from(after(end).0.saturating_sub(start.0)).unwrap_or(usize::MAX);
         Self {
-            start: start(replay, watermarks),
-            end: replay.to.min(watermarks.highest),
+            start,
+            end,
             replay,
             watermarks,
             linked_to: None,
-            events: Vec::new(),
+            events: expecting(numbers.min(replay.events_max).min(EVENTS_EXPECTED_MAX)),
+            count: 0,
             bytes: 0,
             next: None,
             is_done: false,
@@ -278,13 +295,14 @@ impl Page {
             if event.event.sequence_number > self.end {
                 break;
             }
-            if self.events.len() >= self.replay.events_max || self.bytes >= self.replay.bytes_max.max(1) {
+            if self.count >= self.replay.events_max || self.bytes >= self.replay.bytes_max.max(1) {
                 self.next = Some(event.event.sequence_number);
                 self.is_done = true;
                 return Ok(ControlFlow::Break(()));
             }
             self.bytes += weight(&event);
-            self.events.push(event);
+            self.count += 1;
+            self.events.extend(Some(event));
         }
         if write.last >= self.end {
             self.is_done = true;
@@ -293,19 +311,19 @@ impl Page {
         Ok(ControlFlow::Continue(()))
     }
 
-    fn finish_empty(self) -> ReplayPage {
+    fn finish_empty(self) -> ReplayPage<Events> {
         ReplayPage { events: self.events, next: None, watermarks: self.watermarks }
     }
 
     /// The page, if what was seen reaches to where it ends.
-    fn finish(self) -> Result<ReplayPage, TablesError> {
+    fn finish(self) -> Result<ReplayPage<Events>, TablesError> {
         let is_whole = self.is_done || self.linked_to == Some(self.watermarks.highest);
         if is_whole {
             return Ok(ReplayPage { events: self.events, next: self.next, watermarks: self.watermarks });
         }
         // The limits may have cut memory's part short; what was taken is linked, and the next page goes on behind it.
         match self.linked_to {
-            Some(linked_to) if !self.events.is_empty() => {
+            Some(linked_to) if self.count > 0 => {
                 Ok(ReplayPage { events: self.events, next: Some(after(linked_to)), watermarks: self.watermarks })
             }
             _ => Err(TablesError::damaged(format!("the writes from {} to {} are missing", self.start, self.end))),
@@ -332,7 +350,7 @@ mod tests {
         let memory = inner.replay_memory(&id("a"), replay);
         assert!(memory.head.is_none(), "the engine is asked for it");
         world.append("a", 2).await;
-        let page = inner.read_events_with(memory, &id("a"), replay, &mut SequenceNumber(0)).await;
+        let page = inner.read_events(memory, &id("a"), replay, Vec::with_capacity, &mut SequenceNumber(0)).await;
         let page = page.expect("nothing is missing");
         assert_eq!((page.events, page.next, page.watermarks.highest), (Vec::new(), None, SequenceNumber(3)));
     }
