@@ -38,7 +38,6 @@ use arguments::{Arguments, Command};
 use clap::Parser;
 
 fn main() -> ExitCode {
-    allocator::give_memory_back();
     let arguments = Arguments::parse();
     match start(&arguments) {
         Ok(()) => exit::Exit::Done.into(),
