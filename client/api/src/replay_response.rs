@@ -21,7 +21,7 @@ const EVENTS: u32 = 1;
 const END: u32 = 2;
 const STATE: u32 = 3;
 
-/// Room that is made for events before they are there, in bytes: a node's page fits.
+/// Most room that is made for events before they are there, in bytes: a node's page of small ones fits.
 const EXPECTED_BYTES_MAX: usize = 160 * 1024;
 
 /// One page of a replay.
@@ -97,6 +97,8 @@ impl Extend<StoredEvent> for EncodedEvents {
                 let each = length_delimited_len(len) + size_of::<u64>();
                 self.fields.reserve(self.expected.saturating_mul(each).min(EXPECTED_BYTES_MAX));
             }
+            // At once: a large payload would get room for itself alone, and as much again for the few bytes behind it.
+            self.fields.reserve(length_delimited_len(len));
             self.open(len);
             put_stored(&mut self.fields, &event);
         }
@@ -169,5 +171,19 @@ impl prost::Message for ReplayResponse {
 
     fn clear(&mut self) {
         *self = Self::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_of_one_large_event_takes_no_more_memory_than_it_has_bytes() {
+        let mut event = blank();
+        event.event.payload.bytes = vec![7; 4 * EXPECTED_BYTES_MAX].into();
+        event.position.0 = 1;
+        let EncodedEvents { fields, .. } = [event].into_iter().collect();
+        assert_eq!(fields.capacity(), fields.len());
     }
 }

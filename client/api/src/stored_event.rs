@@ -1,8 +1,8 @@
 //! `cairn.v1.StoredEvent`, written and read without anything in between.
 //!
-//! Replays are made of nothing else, so what one costs decides how fast an actor recovers. The generated type would be a second copy of
-//! every event on both sides, and would ask for the length of each nested message once for every level above it. This one is the event of
-//! the rules itself, with the same bytes on the wire as the schema says.
+//! Follows carry it, and pages of replays its fields: what one costs decides how fast an actor recovers. The generated type would be a second
+//! copy of every event on both sides, and would ask for the length of each nested message once for every level above it. This one is the
+//! event of the rules itself, with the same bytes on the wire as the schema says.
 //!
 //! Invariants
 //! - The bytes are those that generated code writes, and any order and any unknown field is read that generated code reads.
