@@ -20,7 +20,7 @@ pub use versioned::Versioned;
 
 use crate::format::{Codec, FormatError, Refusal};
 
-/// Room for a value that is being written, in bytes: most events fit, and need no other allocation.
+/// Room for a value that is being written, in bytes: most events fit, and need no other allocation. Those are read with as much, too.
 const WRITTEN_BYTES: usize = 512;
 
 /// Values of a type as plain bytes: what a [`Codec`] is made of.

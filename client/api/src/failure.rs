@@ -111,7 +111,7 @@ impl Failure {
     pub fn refusal(&self) -> Option<Refusal> {
         let number = |number: i64| u64::try_from(number).unwrap_or(0);
         let (highest, epoch) = (SequenceNumber(number(self.highest)), WriterEpoch(number(self.epoch)));
-        let writer = writer_id(self.writer_id.clone()).unwrap_or_default();
+        let writer = writer_id(&self.writer_id).unwrap_or_default();
         Some(match self.reason() {
             Reason::Conflict => Refusal::Conflict { highest, writer, epoch },
             Reason::Fenced => Refusal::Fenced { epoch, writer, highest },

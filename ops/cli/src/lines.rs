@@ -152,7 +152,7 @@ impl Line {
             tags: text.tags,
         };
         let write = SequenceNumber(text.write.unwrap_or(text.sequence_number));
-        Ok(Self { persistence_id: PersistenceId::new(text.persistence_id.into_owned())?, write, event })
+        Ok(Self { persistence_id: PersistenceId::new(&*text.persistence_id)?, write, event })
     }
 
     /// A stored event as a line tells it.

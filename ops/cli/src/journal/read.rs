@@ -68,7 +68,7 @@ impl FromNode {
 /// # Errors
 /// Why the journal cannot be read.
 pub async fn read(arguments: &ReadArguments, shared: &Shared) -> anyhow::Result<()> {
-    let persistence_id = PersistenceId::new(arguments.persistence_id.clone())?;
+    let persistence_id = PersistenceId::new(&arguments.persistence_id)?;
     let source = arguments.node.source(shared).await?;
     let range = Range {
         from: number("--from", arguments.from)?,
