@@ -17,7 +17,7 @@ use crate::flow::{Cursor, Flow, Messages, stream_of};
 use crate::journal::Journal;
 use crate::limits::FOLLOW_SILENCE_MAX;
 use crate::node::Node;
-use crate::replay::{number, stored_event};
+use crate::replay::number;
 use crate::router::Target;
 
 /// The events of a journal from a number on, and then those to come; goes on by itself after a broken connection, and elsewhere if its node
@@ -292,4 +292,8 @@ impl<T: InShard> Cursor for ShardCursor<T> {
 
 fn position(position: i64) -> Result<Position, Error> {
     u64::try_from(position).map(Position).map_err(|_| Error::protocol("a negative position"))
+}
+
+fn stored_event(event: v1::StoredEvent) -> Result<StoredEvent, Error> {
+    StoredEvent::try_from(event).map_err(Error::unreadable)
 }

@@ -259,10 +259,6 @@ impl Cursor for ReplayCursor {
     }
 }
 
-pub(crate) fn stored_event(event: v1::StoredEvent) -> Result<StoredEvent, Error> {
-    StoredEvent::try_from(event).map_err(Error::unreadable)
-}
-
 pub(crate) fn number(number: i64) -> Result<SequenceNumber, Error> {
     SequenceNumber::from_wire(number).map_err(Error::unreadable)
 }

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use cairn_api::event::persistence_id;
-use cairn_api::event_codec::{encode_event, event_len, length_delimited_len};
+use cairn_api::event_codec::{encode_event, event_len, length_delimited_len, open_field};
 use cairn_api::v1;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
 use cairn_machine::{
     Event, Invalid, Payload, PersistenceId, Position, SequenceNumber, Timestamp, WriteOutcome, WriteReply, WriterEpoch, WriterId,
     check_event,
 };
-use prost::encoding::{self, WireType};
+use prost::encoding;
 
 use crate::error::Error;
 
@@ -164,12 +164,6 @@ impl Heading<'_> {
         }
         self.numbers().for_each(|(field, number)| encoding::int64::encode(field, &number, buffer));
     }
-}
-
-/// Opens a field of so many bytes.
-fn open_field(field: u32, len: usize, buffer: &mut Vec<u8>) {
-    encoding::encode_key(field, WireType::LengthDelimited, buffer);
-    encoding::encode_varint(len as u64, buffer);
 }
 
 /// Checks events that are stored all or none against every limit, as each writer does before it sends them: for callers that want to know

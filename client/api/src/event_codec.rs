@@ -31,6 +31,11 @@ pub fn encode_event(field: u32, event: &Event, buf: &mut impl BufMut) {
     put_event(out, event);
 }
 
+/// Opens the field `field`, below 16, of a message, whose contents take so many bytes.
+pub fn open_field(field: u32, len: usize, out: &mut Vec<u8>) {
+    put_length(out, field, len);
+}
+
 /// One field of a message that is read along its bytes.
 pub(crate) enum Field<'a> {
     Number(u32, i64),
