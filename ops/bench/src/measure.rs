@@ -1,6 +1,7 @@
 //! The clock, the histogram and the gauges of one point.
 
 use std::future::Future;
+use std::ops::AddAssign;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -70,6 +71,21 @@ pub struct Counts {
     pub latency_micros: Histogram<u64>,
 }
 
+impl Default for Counts {
+    /// Nothing yet.
+    fn default() -> Self {
+        Self { operations: 0, events: 0, latency_micros: Histogram::new_with_max(LATENCY_MICROS_MAX, 3).expect("fixed bounds") }
+    }
+}
+
+impl AddAssign for Counts {
+    fn add_assign(&mut self, other: Self) {
+        self.operations += other.operations;
+        self.events += other.events;
+        self.latency_micros += other.latency_micros;
+    }
+}
+
 impl Meter {
     /// Measures from `warm_up` from now on, for `duration`.
     #[must_use]
@@ -85,9 +101,7 @@ impl Meter {
     }
 
     fn between(begin: Instant, end: Instant) -> Self {
-        let latency_micros = Histogram::new_with_max(LATENCY_MICROS_MAX, 3).expect("fixed bounds");
-        let counts = Mutex::new(Counts { operations: 0, events: 0, latency_micros });
-        Self { shared: Arc::new(Shared { begin, end, counts }) }
+        Self { shared: Arc::new(Shared { begin, end, counts: Mutex::default() }) }
     }
 
     /// When the measured time begins.
@@ -117,10 +131,19 @@ impl Meter {
     /// One operation is done.
     pub fn done(&self, begun: Instant, events: u64) {
         let now = Instant::now();
-        if now < self.shared.begin || now >= self.shared.end {
+        self.count(now, now - begun, events);
+    }
+
+    /// One operation is done that was due at a moment. It counts if that was within the measured time, however late it has ended.
+    pub fn done_since_due(&self, due: Instant, events: u64) {
+        self.count(due, due.elapsed(), events);
+    }
+
+    fn count(&self, moment: Instant, latency: Duration, events: u64) {
+        if moment < self.shared.begin || moment >= self.shared.end {
             return;
         }
-        let micros = u64::try_from((now - begun).as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         let mut counts = self.shared.counts.lock().unwrap_or_else(PoisonError::into_inner);
         counts.operations += 1;
         counts.events += events;

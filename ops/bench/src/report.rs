@@ -79,6 +79,9 @@ pub struct Latency {
     pub p99_micros: u64,
     /// 999 of 1000 are at or below.
     pub p999_micros: u64,
+    /// 9,999 of 10,000 are at or below.
+    #[serde(default)]
+    pub p9999_micros: u64,
     /// The longest.
     pub max_micros: u64,
 }
@@ -93,6 +96,7 @@ impl Latency {
             p90_micros: at(0.9),
             p99_micros: at(0.99),
             p999_micros: at(0.999),
+            p9999_micros: at(0.9999),
             max_micros: histogram.max(),
         }
     }

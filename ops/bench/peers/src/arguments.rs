@@ -29,9 +29,12 @@ pub struct Arguments {
     /// Which systems [default: all].
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME,..")]
     pub systems: Vec<SystemName>,
-    /// Which points [default: all].
+    /// Which points [default: all but the long ones].
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME,..")]
     points: Vec<Point>,
+    /// How long the steady writes last.
+    #[arg(long, default_value_t = Sizes::default().steady_seconds, value_parser = seconds)]
+    steady_seconds: f64,
     /// Cairn's binary [default: beside this one; under cargo it is built].
     #[arg(long, value_name = "PATH")]
     pub cairn: Option<PathBuf>,
@@ -66,12 +69,12 @@ impl Arguments {
     /// What is measured.
     pub fn plan(&self) -> Plan {
         Plan {
-            points: or_all(&self.points),
+            points: or_all(&self.points).into_iter().filter(|point| !point.is_long() || self.points.contains(point)).collect(),
             rounds: self.rounds.into(),
             warm_up: Duration::from_secs_f64(self.warm_up_seconds),
             duration: Duration::from_secs_f64(self.seconds),
             calm: CALM,
-            sizes: Sizes::default(),
+            sizes: Sizes { steady_seconds: self.steady_seconds, ..Sizes::default() },
         }
     }
 
@@ -94,25 +97,25 @@ mod tests {
     }
 
     #[test]
-    fn without_a_word_everything_is_measured_three_times() {
+    fn without_a_word_everything_that_is_not_long_is_measured_three_times() {
         let arguments = parse("peers").expect("the defaults");
         let plan = arguments.plan();
         assert_eq!((plan.rounds, plan.duration, plan.warm_up), (3, Duration::from_secs(5), Duration::from_secs(1)));
         assert_eq!(
             (plan.points.len(), arguments.systems().len()),
-            (Point::value_variants().len(), SystemName::value_variants().len())
+            (Point::value_variants().len() - 3, SystemName::value_variants().len())
         );
     }
 
     #[test]
     fn points_and_systems_are_chosen_by_name() {
         let arguments =
-            parse("peers --systems etcd,jetstream-synced --points append-1,storm --rounds 2 --seconds 0.5").expect("names");
+            parse("peers --systems etcd,jetstream-synced --points append-1,growth --rounds 2 --seconds 0.5").expect("names");
         assert_eq!(arguments.systems(), [SystemName::Etcd, SystemName::JetstreamSynced]);
         let plan = arguments.plan();
         assert_eq!(
             (plan.points, plan.rounds, plan.duration),
-            (vec![Point::Append1, Point::Storm], 2, Duration::from_millis(500))
+            (vec![Point::Append1, Point::Growth], 2, Duration::from_millis(500))
         );
     }
 

@@ -35,6 +35,18 @@ impl Measure {
     pub const P50: Self = lower("p50 ms", |sample| flow(sample).map(|flow| flow.latency.p50_micros as f64 / 1_000.0));
     /// What 99 of 100 latencies are at or below.
     pub const P99: Self = lower("p99 ms", |sample| flow(sample).map(|flow| flow.latency.p99_micros as f64 / 1_000.0));
+    /// What 9,999 of 10,000 latencies are at or below.
+    pub const P9999: Self = lower("p99.99 ms", |sample| flow(sample).map(|flow| flow.latency.p9999_micros as f64 / 1_000.0));
+    /// The longest latency.
+    pub const LONGEST: Self = lower("longest ms", |sample| flow(sample).map(|flow| flow.latency.max_micros as f64 / 1_000.0));
+    /// The rate of writes over that of the baseline.
+    pub const EVENTS_OF_BASELINE: Self =
+        higher("times the events/s without", |sample| of_baseline(sample, |flow| flow.events_per_second));
+    /// The p99 of writes over that of the baseline.
+    pub const P99_OF_BASELINE: Self =
+        lower("times the p99 without", |sample| of_baseline(sample, |flow| flow.latency.p99_micros as f64));
+    /// How fast a new node is filled.
+    pub const FILLED: Self = higher("MB/s filled", |sample| Some(sample.filled_bytes_per_second? / 1e6));
     /// Processor time of the servers for a thousand events.
     pub const SERVERS_PROCESSOR: Self =
         lower("servers' CPU s per 1000", |sample| per_thousand(sample, sample.usage?.servers_processor_seconds?));
@@ -68,6 +80,9 @@ impl Measure {
             Point::Restart => Self::RESTART,
             Point::Storm => Self::STORM,
             Point::Failover => Self::WAIT,
+            Point::Steady => Self::P9999,
+            Point::Growth => Self::EVENTS_OF_BASELINE,
+            Point::Replace => Self::FILLED,
             _ => Self::EVENTS,
         }
     }
@@ -89,6 +104,10 @@ const fn lower(title: &'static str, get: fn(&Sample) -> Option<f64>) -> Measure 
 
 fn flow(sample: &Sample) -> Option<&Flow> {
     sample.writes.as_ref().or(sample.reads.as_ref())
+}
+
+fn of_baseline(sample: &Sample, figure: fn(&Flow) -> f64) -> Option<f64> {
+    Some(figure(sample.writes.as_ref()?) / figure(sample.baseline.as_ref()?)).filter(|ratio| ratio.is_finite())
 }
 
 fn per_thousand(sample: &Sample, seconds: f64) -> Option<f64> {
@@ -161,7 +180,14 @@ pub(crate) mod tests {
 
     /// A sample that stores so many events a second.
     fn appended(events_per_second: f64) -> Option<Sample> {
-        let latency = Latency { p50_micros: 500, p90_micros: 700, p99_micros: 2_000, p999_micros: 3_000, max_micros: 4_000 };
+        let latency = Latency {
+            p50_micros: 500,
+            p90_micros: 700,
+            p99_micros: 2_000,
+            p999_micros: 3_000,
+            p9999_micros: 3_500,
+            max_micros: 4_000,
+        };
         let latency_buckets =
             vec![LatencyBucket { to_micros: 1_000.0, count: 90 }, LatencyBucket { to_micros: 2_000.0, count: 10 }];
         let events = events_per_second as u64 * 2;
@@ -250,6 +276,17 @@ pub(crate) mod tests {
         // 1.5 s for 1,000 and for 200 events, beside 2,000 and 1,000 of ours.
         check(Point::Append1, Measure::SERVERS_PROCESSOR, Some(4.5), Some(3.5));
         check(Point::Failover, Measure::WAIT, None, None);
+    }
+
+    #[test]
+    fn writes_are_held_against_their_baseline_where_that_has_stored_something() {
+        let beside = |baseline: f64| Sample {
+            baseline: appended(baseline).and_then(|sample| sample.writes),
+            ..appended(900.0).expect("a sample")
+        };
+        assert_eq!(Measure::EVENTS_OF_BASELINE.of(&beside(1_000.0)), Some(0.9));
+        assert_eq!(Measure::EVENTS_OF_BASELINE.of(&beside(0.0)), None);
+        assert_eq!(Measure::P99_OF_BASELINE.of(&appended(900.0).expect("a sample")), None);
     }
 
     #[test]

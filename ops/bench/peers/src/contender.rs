@@ -11,8 +11,8 @@ use bytes::Bytes;
 
 use crate::plan::Point;
 
-/// Of others nobody says when exactly a node serves again.
-pub(crate) const NOT_RESTARTED: &str = "not measured";
+/// Why others lack what [`Point::is_ours_alone`].
+pub(crate) const NOT_MEASURED: &str = "not measured";
 
 /// Why a system takes no part: for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub trait Contender: Send + Sync {
 
     /// Why it does not do this work; none if it does.
     fn lacks(&self, point: Point) -> Option<&'static str> {
-        (point == Point::Restart).then_some(NOT_RESTARTED)
+        point.is_ours_alone().then_some(NOT_MEASURED)
     }
 
     /// Starts a cluster with its data in an empty folder, and waits until it serves.
@@ -84,7 +84,13 @@ pub trait System: Send + Sync {
 
     /// Kills a node with SIGKILL, starts it again, and waits until it serves; how long that took from its start on.
     async fn restart_node(&self) -> Result<Duration> {
-        bail!(NOT_RESTARTED)
+        bail!(NOT_MEASURED)
+    }
+
+    /// Kills the node that leads least with SIGKILL, starts one with a new identity and an empty disk, and waits until that votes in its
+    /// place; how long that took from its start on. The new node is killed then: nothing more is measured on this cluster.
+    async fn replace_node(&self) -> Result<Duration> {
+        bail!(NOT_MEASURED)
     }
 
     /// Stops every process and waits for it.

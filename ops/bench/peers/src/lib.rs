@@ -9,13 +9,16 @@
 //!
 //! Invariants
 //! - The runner knows no system, and a system knows no point.
-//! - The loop is closed: each writer waits for its acknowledgement before it sends the next.
-//! - Only what was acknowledged within the measured time counts.
+//! - The loop is closed: each writer waits for its acknowledgement before it sends the next. Where writes are due at a pace, one
+//!   that is late for that is timed from when it was due.
+//! - Only what was acknowledged within the measured time counts; of writes at a pace, all that was due within it.
 //! - A server's process ends with its handle, in whatever way the run ends.
 
 mod comparison;
 mod contender;
+mod cost;
 mod document;
+mod endurance;
 mod failover;
 mod machine;
 mod plan;

@@ -51,8 +51,14 @@ pub enum Point {
     Storm,
     /// A node of a million events is killed and started again, five times: how long until it serves, in the median.
     Restart,
-    /// The leader is killed under load. Last: the killed node stays dead.
+    /// The leader is killed under load. Last on its cluster: the killed node stays dead.
     Failover,
+    /// Long: ten minutes of 30,000 writes a second, each timed from when it was due.
+    Steady,
+    /// Long: 128 writers on a cluster that holds 20 million events, in turn with the same on an empty one.
+    Growth,
+    /// Long: a node of four million events is lost, and a new one is filled by its peers beside 128 writers.
+    Replace,
 }
 
 /// What a point that only appends does.
@@ -91,6 +97,18 @@ impl Point {
         Append { writers: 128, payload_bytes: SMALL_BYTES, batch: 1 }
     }
 
+    /// Whether it takes minutes and gigabytes. Such a point runs only if it is named, and on a cluster of its own.
+    #[must_use]
+    pub fn is_long(self) -> bool {
+        matches!(self, Self::Steady | Self::Growth | Self::Replace)
+    }
+
+    /// Whether other systems are not asked to do it: none of them says when exactly a node serves again, and at their rates the long
+    /// points would take hours, or ask for more writes than they take.
+    pub(crate) fn is_ours_alone(self) -> bool {
+        self == Self::Restart || self.is_long()
+    }
+
     /// How it is called on the command line and in the report.
     #[must_use]
     pub fn name(self) -> String {
@@ -119,6 +137,9 @@ impl fmt::Display for Point {
             Self::ReplayMany => "replay of many journals",
             Self::Mixed => "mixed: 128 writers beside 16 readers",
             Self::Storm => "recovery storm beside 128 writers",
+            Self::Steady => "steady writes",
+            Self::Growth => "128 writers on a grown cluster",
+            Self::Replace => "a node replaced beside 128 writers",
             _ => "leader killed, 128 writers",
         })
     }
@@ -126,6 +147,7 @@ impl fmt::Display for Point {
 
 /// How much there is to read, and what the disk is judged by.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Sizes {
     /// Events of the one long journal.
     pub long_events: usize,
@@ -141,6 +163,14 @@ pub struct Sizes {
     pub restart_events: usize,
     /// How long the servers are left alone to see what they take at rest, in seconds.
     pub idle_seconds: f64,
+    /// How many steady writes are due each second.
+    pub steady_events_per_second: u32,
+    /// For how long, in seconds.
+    pub steady_seconds: f64,
+    /// Events that a grown cluster holds.
+    pub grown_events: usize,
+    /// Events that are stored when a node is lost and replaced.
+    pub replaced_events: usize,
 }
 
 impl Default for Sizes {
@@ -153,6 +183,10 @@ impl Default for Sizes {
             highest_clients: 128,
             restart_events: 1_000_000,
             idle_seconds: 15.0,
+            steady_events_per_second: 30_000,
+            steady_seconds: 600.0,
+            grown_events: 20_000_000,
+            replaced_events: 4_000_000,
         }
     }
 }
@@ -186,9 +220,9 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_an_empty_cluster_is_first_and_the_kill_is_last() {
+    fn what_needs_an_empty_cluster_is_first_and_the_kill_is_last_on_its_cluster() {
         let points = Point::value_variants();
-        assert_eq!((points.first(), points.last()), (Some(&Point::Idle), Some(&Point::Failover)));
+        assert_eq!((points.first(), points.iter().rfind(|point| !point.is_long())), (Some(&Point::Idle), Some(&Point::Failover)));
         assert!(points.is_sorted(), "points are sorted before they run");
     }
 }

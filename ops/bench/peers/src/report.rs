@@ -76,6 +76,8 @@ pub struct Sample {
     pub writes: Option<Flow>,
     /// Events read; for highest numbers, the reads.
     pub reads: Option<Flow>,
+    /// Events that the same writers stored without what the point is about: on an empty cluster, or before the node was lost.
+    pub baseline: Option<Flow>,
     /// What it cost.
     pub usage: Option<Usage>,
     /// Bytes on disk of one event on one node.
@@ -86,6 +88,8 @@ pub struct Sample {
     pub restart_seconds: Option<f64>,
     /// From the first read of the storm to the last event of the last journal, in seconds.
     pub storm_seconds: Option<f64>,
+    /// Payload that was stored when a node was lost, over the time until the new one voted, in bytes a second.
+    pub filled_bytes_per_second: Option<f64>,
     /// The loss of the leader.
     pub failover: Option<Failover>,
 }

@@ -6,20 +6,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cairn_bench::Meter;
+use tempfile::TempDir;
 use tokio::time::Instant;
 
 use crate::contender::{Contender, System};
+use crate::cost::{disk_bytes_per_event, measured};
 use crate::failover::Record;
-use crate::machine::{Machine, ProcessorTime, disk_bytes, memory_bytes};
+use crate::machine::{Machine, ProcessorTime};
 use crate::plan::{Append, Plan, Point};
-use crate::report::{ContenderReport, ContenderSamples, Flow, PointReport, Report, Sample, Usage};
-use crate::statistics;
+use crate::report::{ContenderReport, ContenderSamples, PointReport, Report, Sample};
 use crate::work::{self, Appenders, Library};
+use crate::{endurance, statistics};
 
-/// How long data may take to settle.
-const SETTLE_DEADLINE: Duration = Duration::from_secs(20);
-/// How often its size is looked at.
-const SIZE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a leader is under load before it is killed, beside the warm-up.
 const BEFORE_KILL: Duration = Duration::from_secs(1);
 
@@ -85,10 +83,7 @@ pub async fn run(contenders: &[Box<dyn Contender>], plan: &Plan, dir: &Path, obs
             // Another one begins each round, so that a drift of the machine favours nobody.
             let place = (turn + round) % takers.len();
             observer.turn(takers[place].title(), round, plan.rounds);
-            let data =
-                tempfile::Builder::new().prefix(takers[place].name()).tempdir_in(dir).context("make a folder for the data")?;
-            let mut turn = Turn { plan, round, place, observer, report: &mut report };
-            turn.take(takers[place], data.path()).await;
+            Turn { plan, contender: takers[place], dir, round, place, observer, report: &mut report }.take().await?;
         }
     }
     Ok(report)
@@ -97,6 +92,9 @@ pub async fn run(contenders: &[Box<dyn Contender>], plan: &Plan, dir: &Path, obs
 /// One system in one round.
 struct Turn<'a> {
     plan: &'a Plan,
+    contender: &'a dyn Contender,
+    /// Where folders for data are made.
+    dir: &'a Path,
     round: usize,
     place: usize,
     observer: &'a dyn Observer,
@@ -104,22 +102,36 @@ struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    async fn take(&mut self, contender: &dyn Contender, dir: &Path) {
-        let mine = |report: &PointReport| report.contenders[self.place].lacks.is_none();
-        let mine: Vec<_> = (0..self.report.points.len()).filter(|place| mine(&self.report.points[*place])).collect();
-        if mine.is_empty() {
-            return;
+    async fn take(&mut self) -> Result<()> {
+        let mine = self.report.points.iter().enumerate().filter(|(_, report)| report.contenders[self.place].lacks.is_none());
+        let mine: Vec<_> = mine.map(|(place, report)| (place, report.point)).collect();
+        for together in mine.chunk_by(|(_, one), (_, next)| !one.is_long() && !next.is_long()) {
+            let data = self.folder()?;
+            self.measure_on_one_cluster(together.iter().map(|(place, _)| *place), data.path()).await;
         }
-        let system = match contender.start(dir).await.with_context(|| format!("start {}", contender.title())) {
+        Ok(())
+    }
+
+    fn folder(&self) -> Result<TempDir> {
+        tempfile::Builder::new().prefix(self.contender.name()).tempdir_in(self.dir).context("make a folder for the data")
+    }
+
+    async fn start(&self, dir: &Path) -> Result<Arc<dyn System>> {
+        self.contender.start(dir).await.with_context(|| format!("start {}", self.contender.title()))
+    }
+
+    /// Measures the points at these places of the report.
+    async fn measure_on_one_cluster(&mut self, places: impl Iterator<Item = usize>, dir: &Path) {
+        let system = match self.start(dir).await {
             Ok(system) => system,
             Err(error) => {
                 self.observer.failed(None, &error);
-                mine.into_iter().for_each(|place| self.fail(place, &error));
+                places.for_each(|place| self.fail(place, &error));
                 return;
             }
         };
         let mut library = None;
-        for place in mine {
+        for place in places {
             let point = self.report.points[place].point;
             match self.measure(&system, &mut library, point).await.with_context(|| point.to_string()) {
                 Ok(sample) => {
@@ -188,6 +200,9 @@ impl Turn<'_> {
             (Point::Idle, _) => self.measure_idle(system).await,
             (Point::Disk, _) => self.measure_disk(system).await,
             (Point::Restart, _) => self.measure_restart(system).await,
+            (Point::Steady, _) => endurance::steady(system, self.plan).await,
+            (Point::Growth, _) => self.measure_growth(system).await,
+            (Point::Replace, _) => endurance::replace(system, self.plan).await,
             _ => {
                 let record: Record = work::lose_leader(system, &point.name(), warm_up + BEFORE_KILL, duration).await?;
                 Ok(Sample { failover: Some(record.outcome()), ..Sample::default() })
@@ -221,89 +236,19 @@ impl Turn<'_> {
         Ok(Sample { restart_seconds: statistics::median(&seconds), ..Sample::default() })
     }
 
+    async fn measure_growth(&self, system: &Arc<dyn System>) -> Result<Sample> {
+        let data = self.folder()?;
+        let empty = self.start(data.path()).await?;
+        let sample = endurance::growth(system, &empty, self.plan).await;
+        empty.stop().await;
+        sample
+    }
+
     async fn measure_disk(&self, system: &Arc<dyn System>) -> Result<Sample> {
-        let before = settled_bytes(system, self.plan.calm).await?;
-        let events = work::append_events(system, &Point::Disk.name(), self.plan.sizes.disk_events).await?;
-        let after = settled_bytes(system, self.plan.calm).await?;
-        let nodes = system.data_dirs().len();
-        let bytes = after.saturating_sub(before) as f64 / events as f64 / nodes as f64;
+        let prefix = Point::Disk.name();
+        let bytes =
+            disk_bytes_per_event(system, self.plan.calm, work::append_events(system, &prefix, self.plan.sizes.disk_events))
+                .await?;
         Ok(Sample { disk_bytes_per_event: Some(bytes), ..Sample::default() })
-    }
-}
-
-/// Puts load on a system and reads what it costs. `load` must end by itself once the meters are over.
-async fn measured(
-    system: &Arc<dyn System>,
-    writes: Option<&Meter>,
-    reads: Option<&Meter>,
-    load: impl Future<Output = Result<()>>,
-) -> Result<Sample> {
-    let meter = writes.or(reads).context("nothing is counted")?;
-    let servers = system.servers();
-    let gauges = async {
-        tokio::time::sleep_until(meter.begin()).await;
-        let (before, begun) = (ProcessorTime::read(&servers)?, Instant::now());
-        tokio::time::sleep_until(meter.end()).await;
-        let (after, ended) = (ProcessorTime::read(&servers)?, Instant::now());
-        let memory = if servers.is_empty() { None } else { Some(memory_bytes(&servers)?) };
-        Ok(usage(before, after, (ended - begun).as_secs_f64(), memory))
-    };
-    let ((), usage) = tokio::try_join!(load, gauges)?;
-    let seconds = (meter.end() - meter.begin()).as_secs_f64();
-    let flow = |meter: &Meter| Flow::of(&meter.counts(), seconds);
-    Ok(Sample { writes: writes.map(flow), reads: reads.map(flow), usage: Some(usage), ..Sample::default() })
-}
-
-fn usage(before: ProcessorTime, after: ProcessorTime, seconds: f64, servers_memory_bytes: Option<u64>) -> Usage {
-    // A server that ended in between takes its time with it.
-    let servers = (after.servers - before.servers).max(0.0);
-    let own = after.own - before.own;
-    let others = (after.everybody - before.everybody - servers - own).max(0.0);
-    Usage {
-        servers_processor_seconds: servers_memory_bytes.map(|_| servers),
-        client_processor_seconds: own,
-        others_processors: others / seconds,
-        servers_memory_bytes,
-    }
-}
-
-/// What all data occupies once it does not change any more.
-async fn settled_bytes(system: &Arc<dyn System>, calm: Duration) -> Result<u64> {
-    system.settle().await.context("settle")?;
-    let dirs = system.data_dirs();
-    let size = || dirs.iter().map(|dir| disk_bytes(dir)).sum::<u64>();
-    let end = Instant::now() + SETTLE_DEADLINE;
-    let (mut last, mut since) = (size(), Instant::now());
-    while since.elapsed() < calm && Instant::now() < end {
-        tokio::time::sleep(SIZE_INTERVAL).await;
-        let now = size();
-        if now != last {
-            (last, since) = (now, Instant::now());
-        }
-    }
-    Ok(last)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_is_neither_the_servers_nor_ours_is_others() {
-        let before = ProcessorTime { everybody: 100.0, servers: 10.0, own: 5.0 };
-        let after = ProcessorTime { everybody: 104.0, servers: 12.0, own: 6.0 };
-        let usage = usage(before, after, 2.0, Some(7));
-        assert_eq!(
-            (usage.servers_processor_seconds, usage.client_processor_seconds, usage.others_processors),
-            (Some(2.0), 1.0, 0.5)
-        );
-    }
-
-    #[test]
-    fn floors_have_no_servers_time_of_their_own() {
-        let before = ProcessorTime { everybody: 1.0, servers: 0.0, own: 1.0 };
-        let after = ProcessorTime { everybody: 2.0, servers: 0.0, own: 2.5 };
-        let usage = usage(before, after, 1.0, None);
-        assert_eq!((usage.servers_processor_seconds, usage.others_processors), (None, 0.0));
     }
 }

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use comfy_table::{ContentArrangement, Table, presets};
 
 use crate::comparison::{Comparison, Figure, Measure};
-use crate::plan::Point;
+use crate::plan::{Point, Sizes};
 use crate::report::{ContenderReport, Report};
 
 /// What stands where there is no figure.
@@ -16,18 +16,21 @@ const NOTHING: &str = "-";
 
 /// A group of rows.
 struct Section {
-    title: &'static str,
+    title: String,
     rows: Vec<(String, Point, Measure)>,
 }
 
 /// What the tables say, in order.
-fn sections() -> Vec<Section> {
+fn sections(sizes: &Sizes) -> Vec<Section> {
     let appends = [Point::Append1, Point::Append16, Point::Append128, Point::Append1024, Point::AppendBatch, Point::AppendLarge];
     let reads = [Point::Highest, Point::ReplayOne, Point::ReplayMany];
     let plain =
         |points: &[Point], measure: Measure| points.iter().map(|point| (point.to_string(), *point, measure)).collect::<Vec<_>>();
     let told = |points: &[Point], measure: Measure| {
         points.iter().map(|point| (format!("{point}: {}", measure.title), *point, measure)).collect::<Vec<_>>()
+    };
+    let each = |point: Point, measures: &[Measure]| {
+        measures.iter().map(|measure| (measure.title.to_owned(), point, *measure)).collect::<Vec<_>>()
     };
     let latencies = appends.iter().flat_map(|point| [told(&[*point], Measure::P50), told(&[*point], Measure::P99)].concat());
     let cost = [
@@ -36,11 +39,11 @@ fn sections() -> Vec<Section> {
         told(&appends, Measure::CLIENT_PROCESSOR),
     ];
     vec![
-        Section { title: "Appends, events a second", rows: plain(&appends, Measure::EVENTS) },
-        Section { title: "Appends, latency", rows: latencies.collect() },
-        Section { title: "Reads, events or answers a second", rows: plain(&reads, Measure::EVENTS) },
+        Section { title: "Appends, events a second".to_owned(), rows: plain(&appends, Measure::EVENTS) },
+        Section { title: "Appends, latency".to_owned(), rows: latencies.collect() },
+        Section { title: "Reads, events or answers a second".to_owned(), rows: plain(&reads, Measure::EVENTS) },
         Section {
-            title: "Writers and readers together",
+            title: "Writers and readers together".to_owned(),
             rows: vec![
                 ("mixed: events written/s".to_owned(), Point::Mixed, Measure::EVENTS),
                 ("mixed: events replayed/s".to_owned(), Point::Mixed, Measure::READS),
@@ -49,28 +52,66 @@ fn sections() -> Vec<Section> {
             ],
         },
         Section {
-            title: "The leader is killed, 128 writers",
+            title: "The leader is killed, 128 writers".to_owned(),
             rows: vec![
                 ("longest wait of a writer, ms".to_owned(), Point::Failover, Measure::WAIT),
                 ("longest time without any acknowledgement, ms".to_owned(), Point::Failover, Measure::SILENCE),
             ],
         },
         Section {
-            title: "A node is killed and started again",
+            title: "A node is killed and started again".to_owned(),
             rows: vec![("s until it serves, after SIGKILL".to_owned(), Point::Restart, Measure::RESTART)],
         },
-        Section { title: "CPU seconds for a thousand events", rows: cost.concat() },
-        Section { title: "CPU at rest", rows: vec![("all servers, % of one processor".to_owned(), Point::Idle, Measure::IDLE)] },
         Section {
-            title: "Space",
+            title: format!(
+                "{} writes a second for {} s, timed from when each was due",
+                number(sizes.steady_events_per_second.into()),
+                sizes.steady_seconds
+            ),
+            rows: each(
+                Point::Steady,
+                &[Measure::EVENTS, Measure::P50, Measure::P99, Measure::P9999, Measure::LONGEST, Measure::MEMORY],
+            ),
+        },
+        Section {
+            title: format!("128 writers with {} events stored, and without", number(sizes.grown_events as f64)),
+            rows: each(
+                Point::Growth,
+                &[Measure::EVENTS, Measure::EVENTS_OF_BASELINE, Measure::P99, Measure::P99_OF_BASELINE, Measure::DISK],
+            ),
+        },
+        Section {
+            title: format!(
+                "128 writers while a node of {} events is replaced, and without",
+                number(sizes.replaced_events as f64)
+            ),
+            rows: each(
+                Point::Replace,
+                &[
+                    Measure::FILLED,
+                    Measure::EVENTS,
+                    Measure::EVENTS_OF_BASELINE,
+                    Measure::P99,
+                    Measure::P99_OF_BASELINE,
+                    Measure::LONGEST,
+                ],
+            ),
+        },
+        Section { title: "CPU seconds for a thousand events".to_owned(), rows: cost.concat() },
+        Section {
+            title: "CPU at rest".to_owned(),
+            rows: vec![("all servers, % of one processor".to_owned(), Point::Idle, Measure::IDLE)],
+        },
+        Section {
+            title: "Space".to_owned(),
             rows: vec![
                 ("disk per 256 B event and node, settled, B".to_owned(), Point::Disk, Measure::DISK),
                 ("memory of the servers, 128 writers, MiB (PSS)".to_owned(), Point::Append128, Measure::MEMORY),
             ],
         },
         Section {
-            title: "Processors that everything else kept busy meanwhile",
-            rows: plain(&[&appends[..], &reads[..], &[Point::Mixed, Point::Storm]].concat(), Measure::OTHERS),
+            title: "Processors that everything else kept busy meanwhile".to_owned(),
+            rows: plain(&[&appends[..], &reads[..], &[Point::Mixed, Point::Storm, Point::Steady]].concat(), Measure::OTHERS),
         },
     ]
 }
@@ -173,7 +214,7 @@ fn legend(report: &Report, ours: &str) -> String {
 #[must_use]
 pub fn figures_text(report: &Report, ours: &str) -> String {
     let mut text = String::new();
-    for section in sections() {
+    for section in sections(&report.sizes) {
         let Some((header, rows)) = section_cells(report, &section, ours) else { continue };
         let mut table = Table::new();
         table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled).set_header(header);
@@ -192,7 +233,7 @@ pub fn figures_markdown(report: &Report, ours: &str) -> String {
         let _ = writeln!(text, "- {}", escape(&line));
     }
     let _ = writeln!(text, "\n{}", legend(report, ours));
-    for section in sections() {
+    for section in sections(&report.sizes) {
         let Some((header, rows)) = section_cells(report, &section, ours) else { continue };
         let _ = writeln!(text, "\n### {}\n", section.title);
         let line = |cells: &[String]| format!("| {} |", cells.iter().map(|cell| escape(cell)).collect::<Vec<_>>().join(" | "));

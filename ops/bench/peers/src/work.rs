@@ -21,7 +21,7 @@ const READERS: usize = 16;
 /// Events of one atomic write while journals are filled.
 const FILL_BATCH: usize = 100;
 /// Payload of an event that is read, in bytes.
-const FILL_BYTES: usize = 256;
+pub(crate) const FILL_BYTES: usize = 256;
 /// How long the outcome of an append may stay unknown before the run fails.
 const OUTCOME_DEADLINE: Duration = Duration::from_secs(60);
 /// Between two tries: long enough for a leader to be elected meanwhile, short beside the time that takes.
@@ -92,20 +92,47 @@ impl Appenders {
 
     /// Appends until the meter is over.
     pub async fn append(self, append: Append, meter: &Meter) -> Result<()> {
+        self.each(append, meter, |_, mut writer, payload, meter| async move {
+            while !meter.is_over() {
+                let begun = Instant::now();
+                writer.store(&payload, append.batch).await?;
+                meter.done(begun, append.batch as u64);
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Makes every write that is due until the meter is over, so many a second of all writers together, who take turns. A write is timed
+    /// from when it was due: a stall counts for every write that it has held up, not only for those that were under way.
+    pub async fn append_steadily(self, append: Append, writes_per_second: u32, meter: &Meter) -> Result<()> {
+        let (begin, writers) = (Instant::now(), self.0.len());
+        let due_of = move |turn: usize| begin + Duration::from_secs_f64(turn as f64 / f64::from(writes_per_second));
+        self.each(append, meter, |ordinal, mut writer, payload, meter| async move {
+            for due in (ordinal..).step_by(writers).map(due_of).take_while(|due| *due < meter.end()) {
+                tokio::time::sleep_until(due).await;
+                writer.store(&payload, append.batch).await?;
+                meter.done_since_due(due, append.batch as u64);
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Runs a task for each writer, which is given its ordinal.
+    async fn each<Task>(self, append: Append, meter: &Meter, task: impl Fn(usize, Persistent, Bytes, Meter) -> Task) -> Result<()>
+    where
+        Task: Future<Output = Result<()>> + Send + 'static,
+    {
         let payload = cairn_bench::payload(append.payload_bytes);
-        let mut tasks = JoinSet::new();
-        for mut writer in self.0 {
-            let (payload, meter) = (payload.clone(), meter.clone());
-            tasks.spawn(async move {
-                while !meter.is_over() {
-                    let begun = Instant::now();
-                    writer.store(&payload, append.batch).await?;
-                    meter.done(begun, append.batch as u64);
-                }
-                Ok(())
-            });
-        }
-        finish(tasks).await
+        finish(
+            self.0
+                .into_iter()
+                .enumerate()
+                .map(|(ordinal, writer)| task(ordinal, writer, payload.clone(), meter.clone()))
+                .collect(),
+        )
+        .await
     }
 }
 
@@ -114,6 +141,13 @@ pub(crate) async fn append_events(system: &Arc<dyn System>, prefix: &str, events
     let each = events.div_ceil(JOURNALS_IN_FLIGHT);
     fill(system, (0..JOURNALS_IN_FLIGHT).map(|ordinal| (journal(prefix, ordinal), each)).collect()).await?;
     Ok((each * JOURNALS_IN_FLIGHT) as u64)
+}
+
+/// Writes so many events as actors leave them: many journals of `journal_events` each. Returns how many it has written.
+pub(crate) async fn populate(system: &Arc<dyn System>, events: usize, journal_events: usize) -> Result<u64> {
+    let journals = events.div_ceil(journal_events);
+    fill(system, (0..journals).map(|ordinal| (journal("past", ordinal), journal_events)).collect()).await?;
+    Ok((journals * journal_events) as u64)
 }
 
 /// The journals that are read.

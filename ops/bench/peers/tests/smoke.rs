@@ -17,6 +17,10 @@ const SIZES: Sizes = Sizes {
     highest_clients: 8,
     restart_events: 320,
     idle_seconds: 0.3,
+    steady_events_per_second: 200,
+    steady_seconds: 0.5,
+    grown_events: 320,
+    replaced_events: 320,
 };
 
 /// One cluster at a time: together they would only wait for each other.
@@ -89,6 +93,14 @@ async fn check(name: SystemName) {
         }
         if point.point == Point::Restart {
             assert!(sample.restart_seconds.is_some_and(|seconds| seconds > 0.0), "{sample:?}");
+        }
+        if point.point == Point::Steady {
+            let events = sample.writes.as_ref().expect("it is measured").events;
+            assert!((99..=101).contains(&events), "{events} writes: 100 are due, and each counts however late it is");
+        }
+        assert_eq!(sample.baseline.is_some(), matches!(point.point, Point::Growth | Point::Replace), "{}", point.point);
+        if point.point == Point::Replace {
+            assert!(sample.filled_bytes_per_second.is_some_and(|bytes| bytes > 0.0), "{sample:?}");
         }
         if let Some(usage) = sample.usage.filter(|_| report.contenders[0].is_system) {
             assert!(usage.servers_memory_bytes.is_some_and(|bytes| bytes > 1_000_000), "{usage:?}");

@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_bench::free_ports;
 use cairn_client::v1::StatusResponse;
-use cairn_client::{JournalWriter, NewEvent};
+use cairn_client::{JournalWriter, NewEvent, NodeId};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -65,26 +65,16 @@ impl Contender for Cairn {
     }
 
     async fn start(&self, dir: &Path) -> Result<Arc<dyn System>> {
-        let binary = self.binary.as_ref().context("no binary")?;
-        let ports = free_ports(9)?;
-        let nodes: Vec<_> =
-            ports.chunks_exact(3).enumerate().map(|(index, ports)| Addresses::new(index as u64 + 1, ports)).collect();
-        let cluster_id = Uuid::new_v4();
-        let mut cluster = Cluster { servers: Vec::new(), data_dirs: Vec::new(), addresses: Vec::new(), client: None };
-        for node in &nodes {
-            let data_dir = dir.join(format!("node-{}", node.id));
-            let settings = dir.join(format!("node-{}.toml", node.id));
-            fs::write(&settings, node.settings(cluster_id, &nodes, &data_dir)?).context("write a node's settings")?;
-            let mut command = Command::new(binary);
-            for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with(VARIABLE_PREFIX)) {
-                command.env_remove(name);
-            }
-            command.args(["node", "--config"]).arg(&settings);
-            let log = dir.join(format!("node-{}.log", node.id));
-            cluster.servers.push(Server::start(format!("Cairn node {}", node.id), command, log)?);
-            cluster.data_dirs.push(data_dir);
-            cluster.addresses.push(node.client.clone());
-        }
+        let binary = self.binary.clone().context("no binary")?;
+        let launcher = Launcher { binary, dir: dir.to_owned(), cluster_id: Uuid::new_v4() };
+        let nodes: Vec<_> = (1..).zip(free_ports(6)?.chunks_exact(2)).map(|(id, ports)| Addresses::new(id, ports)).collect();
+        let mut cluster = Cluster {
+            servers: nodes.iter().map(|node| launcher.start(node, &nodes)).collect::<Result<_>>()?,
+            data_dirs: nodes.iter().map(|node| launcher.data_dir(node)).collect(),
+            addresses: nodes.into_iter().map(|node| node.client).collect(),
+            launcher,
+            client: None,
+        };
         let servers: Vec<_> = cluster.servers.iter().collect();
         let addresses = &cluster.addresses;
         let client = until_ready("Cairn serves", &servers, async || {
@@ -100,6 +90,32 @@ impl Contender for Cairn {
     }
 }
 
+/// Starts the nodes of one cluster.
+struct Launcher {
+    binary: PathBuf,
+    dir: PathBuf,
+    cluster_id: Uuid,
+}
+
+impl Launcher {
+    fn data_dir(&self, node: &Addresses) -> PathBuf {
+        self.dir.join(format!("node-{}", node.id))
+    }
+
+    /// Without founders it waits to be taken in.
+    fn start(&self, node: &Addresses, founders: &[Addresses]) -> Result<Server> {
+        let data_dir = self.data_dir(node);
+        let settings = data_dir.with_extension("toml");
+        fs::write(&settings, node.settings(self.cluster_id, founders, &data_dir)?).context("write a node's settings")?;
+        let mut command = Command::new(&self.binary);
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with(VARIABLE_PREFIX)) {
+            command.env_remove(name);
+        }
+        command.args(["node", "--config"]).arg(&settings);
+        Server::start(format!("Cairn node {}", node.id), command, data_dir.with_extension("log"))
+    }
+}
+
 struct Addresses {
     id: u64,
     client: String,
@@ -112,14 +128,15 @@ impl Addresses {
     }
 
     /// A settings file as a person writes it.
-    fn settings(&self, cluster_id: Uuid, nodes: &[Self], data_dir: &Path) -> Result<String> {
+    fn settings(&self, cluster_id: Uuid, founders: &[Self], data_dir: &Path) -> Result<String> {
         let data_dir = data_dir.to_str().context("the folder's path is not UTF-8")?;
         let Self { id, client, peer } = self;
         let mut text = format!(
             "data_dir = {data_dir:?}\n[node]\nid = {id}\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\nhttp = \"\"\n[cluster]\n\
-             id = \"{cluster_id}\"\n"
+             id = \"{cluster_id}\"\njoin = {}\n",
+            founders.is_empty()
         );
-        for Self { id, client, peer } in nodes {
+        for Self { id, client, peer } in founders {
             let founder = format!("node_id = {id}\npeer_address = \"{peer}\"\nclient_address = \"{client}\"\n");
             write!(text, "[[cluster.founders]]\n{founder}")?;
         }
@@ -128,6 +145,7 @@ impl Addresses {
 }
 
 struct Cluster {
+    launcher: Launcher,
     servers: Vec<Server>,
     data_dirs: Vec<PathBuf>,
     addresses: Vec<String>,
@@ -139,8 +157,12 @@ impl Cluster {
         self.client.as_ref().context("the cluster is not ready yet")
     }
 
-    async fn status(&self, address: &str) -> Result<StatusResponse> {
-        Ok(self.client()?.cluster().at(address).status().await?)
+    /// The places of the servers, from the one that leads the fewest shards to the one that leads the most.
+    async fn by_shards_led(&self) -> Result<Vec<usize>> {
+        let status = self.client()?.cluster().at(&self.addresses[0]).status().await?;
+        let mut places: Vec<_> = (0..self.servers.len()).collect();
+        places.sort_by_key(|place| status.shard_states.iter().filter(|shard| shard.leader == *place as u64 + 1).count());
+        Ok(places)
     }
 }
 
@@ -176,9 +198,7 @@ impl System for Cluster {
     }
 
     async fn kill_leader(&self) -> Result<()> {
-        let status = self.status(&self.addresses[0]).await?;
-        let led = |index: &usize| status.shard_states.iter().filter(|shard| shard.leader == *index as u64 + 1).count();
-        let leader = (0..self.servers.len()).max_by_key(led).context("no nodes")?;
+        let leader = *self.by_shards_led().await?.last().context("no nodes")?;
         self.servers[leader].kill()
     }
 
@@ -196,6 +216,17 @@ impl System for Cluster {
             Ok(started.elapsed())
         };
         tokio::time::timeout(READY_DEADLINE, served).await.context("the node does not serve again")?
+    }
+
+    async fn replace_node(&self) -> Result<Duration> {
+        let lost = *self.by_shards_led().await?.first().context("no nodes")?;
+        self.servers[lost].kill()?;
+        let (started, node) = (Instant::now(), Addresses::new(self.servers.len() as u64 + 1, &free_ports(2)?));
+        let server = self.launcher.start(&node, &[])?;
+        self.client()?.cluster().replace(NodeId(lost as u64 + 1), node.peer).await.context("replace the node")?;
+        let took = started.elapsed();
+        server.still_runs()?;
+        Ok(took)
     }
 
     async fn stop(&self) {

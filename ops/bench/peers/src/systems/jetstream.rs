@@ -25,7 +25,7 @@ use cairn_bench::free_ports;
 use futures::{StreamExt, TryStreamExt};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
-use crate::contender::{Contender, NOT_RESTARTED, Skipped, System, Writer};
+use crate::contender::{Contender, NOT_MEASURED, Skipped, System, Writer};
 use crate::plan::Point;
 use crate::process::{Server, find_program, stop_all, until_ready, version_of};
 
@@ -108,8 +108,8 @@ impl Contender for Jetstream {
     }
 
     fn lacks(&self, point: Point) -> Option<&'static str> {
-        if point == Point::Restart {
-            return Some(NOT_RESTARTED);
+        if point.is_ours_alone() {
+            return Some(NOT_MEASURED);
         }
         // It reads as the other one does, and to fill its journals would take minutes.
         (self.sync == Sync::BeforeTheAnswer && point.append().is_none()).then_some("as unsynced")

@@ -76,10 +76,12 @@ mod tests {
     }
 
     #[test]
-    fn cairn_does_everything_and_floors_only_grow() {
+    fn cairn_does_everything_and_floors_only_append() {
         for point in Point::value_variants() {
             assert_eq!(SystemName::Cairn.contender(None).lacks(*point), None);
-            assert_eq!(SystemName::SyncFloor.contender(None).lacks(*point).is_none(), Point::GROWING.contains(point));
+            let grows = Point::GROWING.contains(point);
+            assert_eq!(SystemName::EchoStream.contender(None).lacks(*point).is_none(), grows);
+            assert_eq!(SystemName::SyncFloor.contender(None).lacks(*point).is_none(), grows || *point == Point::Steady);
         }
     }
 }

@@ -22,7 +22,7 @@ use rustix::process::Signal;
 use tokio::sync::Mutex;
 use tokio_postgres::{Client, Config, NoTls, Statement};
 
-use crate::contender::{Contender, NOT_RESTARTED, Skipped, System, Writer};
+use crate::contender::{Contender, NOT_MEASURED, Skipped, System, Writer};
 use crate::plan::Point;
 use crate::process::{Server, find_program, run, stop_all, until_ready, version_of};
 
@@ -86,8 +86,7 @@ impl Contender for Postgresql {
     fn lacks(&self, point: Point) -> Option<&'static str> {
         match point {
             Point::Failover => Some("no automatic failover"),
-            Point::Restart => Some(NOT_RESTARTED),
-            _ => None,
+            _ => point.is_ours_alone().then_some(NOT_MEASURED),
         }
     }
 

@@ -47,7 +47,8 @@ impl Contender for SyncFloor {
     }
 
     fn lacks(&self, point: Point) -> Option<&'static str> {
-        super::floor_lacks(point)
+        // How long the disk itself stalls is what the stalls of a system are held against.
+        super::floor_lacks(point).filter(|_| point != Point::Steady)
     }
 
     async fn start(&self, dir: &Path) -> Result<Arc<dyn System>> {

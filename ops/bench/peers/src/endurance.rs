@@ -1,0 +1,84 @@
+//! The long points: what shows only after minutes, or with gigabytes stored.
+//!
+//! Merges of the tables, purges of the log and a node that is filled all work beside the writers. A point of some seconds on an empty
+//! cluster sees none of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use cairn_bench::{Counts, Meter};
+use tokio::time::Instant;
+
+use crate::contender::System;
+use crate::cost::{disk_bytes_per_event, measured};
+use crate::plan::{Append, Plan, Point};
+use crate::report::{Flow, Sample};
+use crate::work::{self, Appenders, FILL_BYTES};
+
+/// Writers that share the steady writes: so many that none is due again before its last write is answered, unless something stalls.
+const STEADY_WRITERS: usize = 1024;
+/// How often a grown cluster and an empty one take turns: a machine's speed drifts by more than they differ.
+const GROWTH_TURNS: usize = 4;
+/// How long a node may take to be replaced.
+const REPLACE_DEADLINE: Duration = Duration::from_secs(10 * 60);
+
+/// Writes at a steady pace.
+pub(crate) async fn steady(system: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
+    let pace = plan.sizes.steady_events_per_second;
+    let append = Append { writers: STEADY_WRITERS.min(pace as usize), ..Point::background() };
+    let appenders = Appenders::new(system, &Point::Steady.name(), append).await?;
+    let meter = Meter::start(plan.warm_up, Duration::from_secs_f64(plan.sizes.steady_seconds));
+    measured(system, Some(&meter), None, appenders.append_steadily(append, pace, &meter)).await
+}
+
+/// Fills `grown`, and lets the same writers write to it and to `empty` in turn.
+pub(crate) async fn growth(grown: &Arc<dyn System>, empty: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
+    let fill = work::populate(grown, plan.sizes.grown_events, plan.sizes.journal_events);
+    let disk_bytes_per_event = Some(disk_bytes_per_event(grown, plan.calm, fill).await?);
+    let mut counts = [Counts::default(), Counts::default()];
+    for turn in 0..GROWTH_TURNS {
+        // Each begins as often as the other.
+        for place in [turn % 2, 1 - turn % 2] {
+            // What the other one has still to merge would count against this one.
+            tokio::time::sleep(plan.calm).await;
+            counts[place] += append_for_a_while([grown, empty][place], &format!("growth-{turn}"), plan).await?;
+        }
+    }
+    let [writes, baseline] = counts.map(|counts| Some(Flow::of(&counts, plan.duration.as_secs_f64() * GROWTH_TURNS as f64)));
+    Ok(Sample { writes, baseline, disk_bytes_per_event, ..Sample::default() })
+}
+
+/// Fills a cluster, and replaces one of its nodes while it is written to.
+pub(crate) async fn replace(system: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
+    let past = work::populate(system, plan.sizes.replaced_events, plan.sizes.journal_events).await.context("fill journals")?;
+    let before = append_for_a_while(system, "before", plan).await?;
+    let appenders = Appenders::new(system, "meanwhile", Point::background()).await?;
+    let meter = Meter::start(plan.warm_up, REPLACE_DEADLINE);
+    let replaced = async {
+        tokio::time::sleep_until(meter.begin()).await;
+        system.replace_node().await
+    };
+    let took = tokio::select! {
+        biased;
+        took = replaced => took?,
+        appended = appenders.append(Point::background(), &meter) => {
+            appended?;
+            bail!("the node is not replaced after {REPLACE_DEADLINE:?}");
+        }
+    };
+    Ok(Sample {
+        writes: Some(Flow::of(&meter.counts(), (Instant::now() - meter.begin()).as_secs_f64())),
+        baseline: Some(Flow::of(&before, plan.duration.as_secs_f64())),
+        // What is written meanwhile is sent too, and is not counted.
+        filled_bytes_per_second: Some((past + before.events) as f64 * FILL_BYTES as f64 / took.as_secs_f64()),
+        ..Sample::default()
+    })
+}
+
+async fn append_for_a_while(system: &Arc<dyn System>, prefix: &str, plan: &Plan) -> Result<Counts> {
+    let appenders = Appenders::new(system, prefix, Point::background()).await?;
+    let meter = Meter::start(plan.warm_up, plan.duration);
+    appenders.append(Point::background(), &meter).await?;
+    Ok(meter.counts())
+}
