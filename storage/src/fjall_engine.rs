@@ -4,7 +4,7 @@
 //! writes together with a single worker thread would also stop it for ever.
 //!
 //! Values of some size are separated from keys: merging then moves keys and leaves the values where they are, which is what
-//! makes the tables cheap to write.
+//! makes the tables cheap to write. What is merged when is our choice: see `levels`.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -20,12 +20,15 @@ use fjall::{
 use crate::engine::{Ascending, Compaction, Engine, EngineError, Order, Row, RunRow, Scan, Table, TableView};
 use crate::fs::parent;
 use compacting::{FREE_BYTES_MIN, FreeBytes, is_full_disk};
+use merging::Merger;
 use suspicion::Suspicion;
 use unread::{Obstacle, is_bad_sector};
 
 mod compacting;
 mod contents;
 mod counting;
+mod levels;
+mod merging;
 mod runs;
 mod suspicion;
 mod unread;
@@ -88,6 +91,7 @@ pub struct FjallEngine {
     database: Database,
     settings: FjallSettings,
     shared: Arc<Shared>,
+    merger: Arc<Merger>,
     is_renewed: bool,
 }
 
@@ -151,7 +155,9 @@ impl FjallEngine {
         sync_dir(parent(dir))?;
         suspicion.clear();
         let shared = Shared::new(tables_dir, Box::new(compacting::free_bytes_of_disk), suspicion);
-        Ok(Self { database, settings, shared, is_renewed: false })
+        let merger = Merger::start(database.clone());
+        let merger = Arc::new(merger.map_err(|error| EngineError::Unopenable { place: place(), reason: error.to_string() })?);
+        Ok(Self { database, settings, shared, merger, is_renewed: false })
     }
 
     /// Asks `free_bytes` how many bytes may still be written beside a path, instead of the operating system. Tables that are open
@@ -194,6 +200,7 @@ impl FjallEngine {
             .age_cutoff(1.0);
         KeyspaceCreateOptions::default()
             .manual_journal_persist(true)
+            .compaction_strategy(Arc::new(merging::idle_strategy()))
             .filter_policy(FilterPolicy::all(FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0))))
             // Data blocks hold keys, and of larger values only where they are: compressed they take as much room, and reads more time.
             .data_block_compression_policy(CompressionPolicy::disabled())
@@ -254,8 +261,9 @@ impl Engine for FjallEngine {
         sync_dir(&keyspace.path().join(RUNS_DIR))?;
         sync_dir(keyspace.path())?;
         sync_dir(&self.shared.tables_dir)?;
-        let (database, shared) = (self.database.clone(), Arc::clone(&self.shared));
-        Ok(Arc::new(FjallTable { database, keyspace, shared, staleness: self.settings.staleness }))
+        self.merger.look_at(&keyspace);
+        let (database, shared, merger) = (self.database.clone(), Arc::clone(&self.shared), Arc::clone(&self.merger));
+        Ok(Arc::new(FjallTable { database, keyspace, shared, merger, staleness: self.settings.staleness }))
     }
 
     fn drop_table(&self, name: &str) -> Result<(), EngineError> {
@@ -263,6 +271,7 @@ impl Engine for FjallEngine {
             return Ok(());
         }
         let keyspace = self.database.keyspace(name, || self.options()).map_err(self.shared.failed("open a table"))?;
+        self.merger.forget(&keyspace);
         self.database.delete_keyspace(keyspace).map_err(self.shared.failed("drop a table"))
     }
 
@@ -284,14 +293,18 @@ struct FjallTable {
     database: Database,
     keyspace: Keyspace,
     shared: Arc<Shared>,
+    merger: Arc<Merger>,
     /// Files of values are written anew when this part of them is removed.
     staleness: f32,
 }
 
 impl FjallTable {
-    /// Fails if a background merge has failed before: fjall stops merging then, and says so only to its own writes.
+    /// Fails if a background merge has failed before, one of ours or of fjall's worker: nothing is merged then, and fjall says so only to
+    /// its own writes.
     fn check(&self) -> Result<(), EngineError> {
-        self.database.persist(PersistMode::Buffer).map_err(self.shared.failed("merge in the background"))
+        let checked =
+            if self.merger.has_failed() { Err(fjall::Error::Poisoned) } else { self.database.persist(PersistMode::Buffer) };
+        checked.map_err(self.shared.failed("merge in the background"))
     }
 
     fn values_dir(&self) -> PathBuf {
@@ -337,7 +350,9 @@ impl Table for FjallTable {
         }
         // fjall syncs the files of values, but not the names of them.
         sync_dir(&self.values_dir())?;
-        ingestion.finish().map_err(self.shared.failed("finish an ingestion"))
+        ingestion.finish().map_err(self.shared.failed("finish an ingestion"))?;
+        self.merger.look_at(&self.keyspace);
+        Ok(())
     }
 
     fn view(&self) -> Box<dyn TableView> {
@@ -372,7 +387,7 @@ impl Table for FjallTable {
     }
 
     fn is_merging_held_up(&self) -> bool {
-        // fjall's only worker waits until the table is compacted, whichever it was to merge next.
+        // The only thread that merges waits until the table is compacted, whichever it was to merge next.
         matches!(self.shared.compacting.try_lock(), Err(TryLockError::WouldBlock))
     }
 }
@@ -479,113 +494,4 @@ impl WriteBack {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-    use crate::conformance::{self, Reopen};
-
-    struct OnDisk {
-        dir: tempfile::TempDir,
-    }
-
-    impl Reopen for OnDisk {
-        fn open(&self) -> Arc<dyn Engine> {
-            Arc::new(FjallEngine::open(self.dir.path(), FjallSettings::default()).expect("opens"))
-        }
-    }
-
-    #[test]
-    fn fjall_is_an_engine() {
-        conformance::run(&|| OnDisk { dir: tempfile::tempdir().expect("a directory") });
-    }
-
-    #[test]
-    fn a_small_value_keeps_nothing_of_its_block() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let table = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens").open("t").expect("opens");
-        let run = ["a", "b"].map(|key| (Bytes::from_static(key.as_bytes()), Some(Bytes::from_static(b"value"))));
-        table.ingest(&mut run.into_iter()).expect("ingests");
-        let view = table.view();
-        // Slices of one block, which is in the cache, would lie at the same place.
-        let got = [&*table as &dyn TableView, &*view].map(|table| {
-            let scanned = table.scan(Scan::ascending(b"a", b"b", 1, usize::MAX)).expect("reads").remove(0).1;
-            [table.get(b"a").expect("reads").expect("is there"), scanned]
-        });
-        let places: BTreeSet<_> = got.iter().flatten().map(|value| value.as_ptr()).collect();
-        assert_eq!(places.len(), 4);
-    }
-
-    #[test]
-    fn a_directory_is_opened_once() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let _first = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
-        let second = FjallEngine::open(dir.path(), FjallSettings::default());
-        assert!(matches!(second, Err(EngineError::Unopenable { .. })));
-        let held = dir.path().join("held");
-        let _first = FjallEngine::open(&held, FjallSettings::default()).expect("opens");
-        let second = FjallEngine::open_or_renew(&held, FjallSettings::default());
-        assert!(matches!(second, Err(EngineError::Unopenable { .. })));
-        assert!(!dir.path().join("held.damaged-1").exists(), "what another process holds is no damage");
-    }
-
-    #[test]
-    fn files_that_do_not_open_go_aside_and_a_new_database_takes_their_place() {
-        type Damage = fn(&Path) -> std::io::Result<()>;
-        let damages: [(&str, Damage); 3] = [
-            ("a version's pointer is cut", |dir| File::create(dir.join(TABLES_DIR).join("0").join("current")).map(drop)),
-            ("the marker is gone", |dir| std::fs::remove_file(dir.join("version"))),
-            ("the creation was interrupted", |dir| {
-                std::fs::remove_file(dir.join("version"))?;
-                std::fs::remove_dir_all(dir.join(TABLES_DIR))
-            }),
-        ];
-        for (what, damage) in damages {
-            let parent = tempfile::tempdir().expect("a directory");
-            let dir = parent.path().join("tables");
-            let break_it = || {
-                let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens");
-                engine.open("t").expect("opens");
-                drop(engine);
-                damage(&dir).unwrap_or_else(|error| panic!("{what}: {error}"));
-            };
-            for number in 1..=ASIDE_MAX {
-                break_it();
-                let opened = FjallEngine::open(&dir, FjallSettings::default());
-                assert!(matches!(opened, Err(EngineError::Damaged { .. })), "{what}: {:?}", opened.err());
-                let (engine, renewed) = FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("is renewed");
-                let renewed = renewed.unwrap_or_else(|| panic!("{what}: says so"));
-                assert!(matches!(renewed.damage, EngineError::Damaged { .. }), "{what}");
-                assert_eq!(renewed.aside, parent.path().join(format!("tables.damaged-{number}")), "{what}");
-                assert!(engine.tables().expect("lists").is_empty() && renewed.aside.exists(), "{what}");
-            }
-            break_it();
-            let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default());
-            assert!(matches!(refused, Err(EngineError::Unopenable { .. })), "{what}");
-            assert!(dir.exists() && parent.path().join("tables.damaged-1").exists(), "{what}: nothing is removed");
-        }
-    }
-
-    #[test]
-    fn a_database_of_which_the_disk_gives_something_not_back_is_damaged_and_one_that_may_not_be_read_is_not() {
-        for (code, expected) in [(libc::EIO, true), (libc::EACCES, false), (libc::EMFILE, false), (libc::ENOSPC, false)] {
-            let error = || std::io::Error::from_raw_os_error(code);
-            for error in [fjall::Error::Io(error()), fjall::Error::Storage(fjall::LsmError::Io(error()))] {
-                let found = not_opened(Path::new("tables"), &error);
-                assert_eq!(matches!(found, EngineError::Damaged { .. }), expected, "{found}");
-            }
-        }
-    }
-
-    #[test]
-    fn a_merge_that_stopped_is_taken_for_damage_unless_the_disk_is_full() {
-        for (free_bytes, expected) in [(0, false), (FREE_BYTES_MIN - 1, false), (FREE_BYTES_MIN, true)] {
-            let parent = tempfile::tempdir().expect("a directory");
-            let dir = parent.path().join("tables");
-            let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens");
-            let engine = engine.with_free_bytes(move |_| Ok(free_bytes));
-            let _ = engine.shared.failed("merge in the background")(fjall::Error::Poisoned);
-            assert_eq!(Suspicion::of(&dir).is_raised(), expected, "{free_bytes} bytes are free");
-        }
-    }
-}
+mod tests;

@@ -1,7 +1,7 @@
 //! A bound on the runs of a table, whoever writes them.
 //!
-//! fjall writes down their number as one byte: a table that had 256 of them does not open again, although its checksums are right. Its
-//! worker merges long before that, unless something holds it up: it waits as long as a table is compacted, for all others too.
+//! fjall writes down their number as one byte: a table that had 256 of them does not open again, although its checksums are right. They are
+//! merged long before that, unless something holds up the thread for it: it waits as long as a table is compacted, for all others too.
 
 use std::sync::PoisonError;
 
@@ -44,12 +44,13 @@ mod tests {
         table.ingest(&mut run.into_iter()).expect("ingests");
     }
 
-    /// Hands over a table that has as many runs as it may, while fjall's worker does nothing.
+    /// Hands over a table that has as many runs as it may, while nothing is merged.
     fn with_full_table(test: impl FnOnce(&FjallEngine, &dyn Table)) {
         let dir = tempfile::tempdir().expect("a directory");
         let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
         let table = engine.open("t").expect("opens");
-        // The worker waits for a flush of another table, which waits for this test.
+        engine.merger.stop();
+        // fjall's worker would move the first run down: it waits for a flush of another table, which waits for this test.
         let other = engine.database.keyspace("other", || engine.options()).expect("opens");
         let flush_lock = other.tree.get_flush_lock();
         other.insert("key", "value").expect("writes");
@@ -63,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_never_has_more_runs_than_fjall_can_count_although_its_worker_does_nothing() {
+    fn a_table_never_has_more_runs_than_fjall_can_count_although_nothing_is_merged() {
         with_full_table(|_, table| {
             ingest(table);
             assert_eq!(table.runs(), 1, "they were merged for the last one");

@@ -9,6 +9,7 @@ const ONE_IMPORTER: &[(&str, &str)] = &[
     ("openraft", "cairn-raft"),
     ("openraft-rt-tokio", "cairn-raft"),
     ("fjall", "cairn-storage"),
+    ("lsm-tree", "cairn-storage"),
     ("turmoil", "cairn-simulation"),
     ("kameo", "cairn-kameo"),
     ("ractor", "cairn-ractor"),

@@ -1,0 +1,184 @@
+//! Which merge of a table is due. Pure.
+//!
+//! fjall's own strategy merges each fourth run with all of the first level, which may take 256 MiB. That suits runs of 64 MiB. Ours hold
+//! the keys of one flush, some 100 KiB where the values are kept apart, and each reaches over all keys: the work for each flush grew with
+//! all that was stored, until it took the whole machine (decision 36).
+//!
+//! Here levels are a stack whose top is as small as the runs are, and something is merged into a level only if it is worth an eighth of it.
+//! So a key is written some eight times for each level, and eight times as many keys take one level more.
+//!
+//! Invariants
+//! - Nothing is merged past a level that holds something: of two rows with one key the newer one is further up.
+//! - Empty levels within the stack are closed before anything else is merged. A merge that has waited for a compaction leaves some, and
+//!   they are missing above it.
+
+/// How many levels fjall has. The first takes the runs of ingestions; each other one is a single run.
+pub(super) const LEVELS: usize = 7;
+/// The size of the files that a level is cut into, in bytes, about.
+pub(super) const FILE_BYTES: u64 = 64 * 1024 * 1024;
+/// So many runs of ingestions are merged.
+const RUNS_MERGED_MIN: usize = 4;
+/// A level is merged with what takes at least this part of its size.
+const RATIO: u64 = 8;
+/// Less than so many bytes count as so many: a merge costs its syncs, however small it is.
+const BYTES_MIN: u64 = 64 * 1024;
+/// Two levels that take more than so many bytes together are merged file by file: the disk must have room for what a merge writes, and no
+/// other one begins meanwhile.
+const WHOLE_BYTES_MAX: u64 = 4 * FILE_BYTES;
+
+/// What a table's levels hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Levels {
+    /// Runs in the first one.
+    pub runs: usize,
+    /// Of each, without values that are kept apart.
+    pub bytes: [u64; LEVELS],
+}
+
+/// One merge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Merge {
+    /// All of one level with all of a lower one.
+    Whole { from: usize, into: usize },
+    /// A file of a level below the top with those of the next level that it overlaps.
+    Part { from: usize },
+}
+
+impl Levels {
+    /// The uppermost level below the first that holds something.
+    pub fn top(&self) -> Option<usize> {
+        self.below(0)
+    }
+
+    /// The merges that are due, the most pressing one first. Each is due only as long as no other one was made.
+    pub fn due(&self) -> impl Iterator<Item = Merge> {
+        let below_the_top = self.top().map_or(LEVELS, |top| top + 1)..LEVELS;
+        let parts = below_the_top.filter(|from| self.bytes[*from] >= 2 * FILE_BYTES && self.worth_merging(*from).is_some());
+        let parts = parts.filter(|from| self.below(*from) == Some(from + 1)).map(|from| Merge::Part { from });
+        // The top before the runs: once they have begun a level above it, it is the top no more.
+        self.of_a_gap().or_else(|| self.of_the_top()).or_else(|| self.of_the_runs()).into_iter().chain(parts)
+    }
+
+    fn of_a_gap(&self) -> Option<Merge> {
+        let from = (1..LEVELS - 1).rfind(|level| self.bytes[*level] > 0 && self.bytes[level + 1] == 0)?;
+        Some(Merge::Whole { from, into: self.below(from).unwrap_or(LEVELS) - 1 })
+    }
+
+    fn of_the_top(&self) -> Option<Merge> {
+        let from = self.top()?;
+        // No level can be begun above the second, so that it would never be merged file by file.
+        let into = self.worth_merging(from).filter(|into| from == 1 || self.fit(from, *into))?;
+        Some(Merge::Whole { from, into })
+    }
+
+    fn of_the_runs(&self) -> Option<Merge> {
+        let above_the_top = || (self.top().unwrap_or(LEVELS) - 1).max(1);
+        let into = self.worth_merging(0).filter(|top| self.fit(0, *top)).unwrap_or_else(above_the_top);
+        (self.runs >= RUNS_MERGED_MIN).then_some(Merge::Whole { from: 0, into })
+    }
+
+    /// The next level below one that holds something.
+    fn below(&self, level: usize) -> Option<usize> {
+        (level + 1..LEVELS).find(|below| self.bytes[*below] > 0)
+    }
+
+    /// The same, if the upper one is worth writing it anew.
+    fn worth_merging(&self, level: usize) -> Option<usize> {
+        self.below(level).filter(|below| self.bytes[level].max(BYTES_MIN) * RATIO >= self.bytes[*below])
+    }
+
+    fn fit(&self, from: usize, into: usize) -> bool {
+        self.bytes[from] + self.bytes[into] <= WHOLE_BYTES_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KIB: u64 = 1024;
+    const MIB: u64 = 1024 * KIB;
+
+    /// Levels into which runs of keys that are all new are ingested, and what their merges write.
+    #[derive(Default)]
+    struct Model {
+        levels: Levels,
+        written_bytes: u64,
+        largest_merge_bytes: u64,
+    }
+
+    impl Model {
+        fn after(runs: u64, run_bytes: u64) -> Self {
+            Self::from_levels([0; LEVELS], runs, run_bytes)
+        }
+
+        fn from_levels(bytes: [u64; LEVELS], runs: u64, run_bytes: u64) -> Self {
+            let mut model = Self { levels: Levels { runs: 0, bytes }, ..Self::default() };
+            for _ in 0..runs {
+                model.levels.runs += 1;
+                model.levels.bytes[0] += run_bytes;
+                while let Some(merge) = { model.levels }.due().next() {
+                    model.make(merge);
+                }
+                assert!(model.levels.runs < RUNS_MERGED_MIN, "{:?}", model.levels);
+            }
+            model
+        }
+
+        fn make(&mut self, merge: Merge) {
+            let Levels { runs, bytes } = &mut self.levels;
+            let (from, into, moved) = match merge {
+                Merge::Whole { from, into } => (from, into, bytes[from]),
+                Merge::Part { from } => (from, from + 1, FILE_BYTES),
+            };
+            assert!(bytes[from + 1..into].iter().all(|between| *between == 0), "{merge:?} passes a level of {bytes:?}");
+            let overlapped = u128::from(bytes[into]) * u128::from(moved) / u128::from(bytes[from]);
+            let written = moved + u64::try_from(overlapped).expect("a part of a level");
+            bytes[from] -= moved;
+            bytes[into] += moved;
+            if from == 0 {
+                *runs = 0;
+            }
+            self.written_bytes += written;
+            self.largest_merge_bytes = self.largest_merge_bytes.max(written);
+        }
+    }
+
+    #[test]
+    fn a_key_is_written_a_few_dozen_times_however_much_is_stored() {
+        // Merged with all that is there, the keys of the first three would be written 125, 1,250 and 125,000 times.
+        for (runs, run_bytes, times_max) in [
+            (1_000, 25 * KIB, 25),
+            (10_000, 25 * KIB, 35),
+            (1_000_000, 25 * KIB, 70),
+            (1_000, 4 * MIB, 25),
+            (100_000, 4 * MIB, 50),
+        ] {
+            let model = Model::after(runs, run_bytes);
+            let times = model.written_bytes / (runs * run_bytes);
+            assert!(times <= times_max, "{times} times with {runs} runs of {run_bytes} bytes: {:?}", model.levels);
+            assert!(model.largest_merge_bytes <= (RATIO + 1) * FILE_BYTES, "{} bytes at once", model.largest_merge_bytes);
+        }
+    }
+
+    #[test]
+    fn a_level_that_a_compaction_has_left_far_above_the_others_is_no_end_of_the_stack() {
+        let model = Model::from_levels([0, 100 * KIB, 0, 0, 0, 0, 4096 * MIB], 40_000, 25 * KIB);
+        assert!(model.written_bytes / (40_000 * 25 * KIB) <= 50, "{} bytes", model.written_bytes);
+        assert!(model.largest_merge_bytes < 4096 * MIB, "the whole table was written at once");
+    }
+
+    #[test]
+    fn a_small_table_is_one_level() {
+        assert_eq!(Model::after(400, KIB).levels, Levels { runs: 0, bytes: [0, 0, 0, 0, 0, 0, 400 * KIB] });
+    }
+
+    #[test]
+    fn runs_begin_a_level_above_one_that_they_are_not_worth() {
+        let due = |bytes| Levels { runs: RUNS_MERGED_MIN, bytes }.due().collect::<Vec<_>>();
+        assert_eq!(due([MIB, 0, 0, 0, 0, 0, 8 * MIB]), [Merge::Whole { from: 0, into: 6 }]);
+        assert_eq!(due([MIB, 0, 0, 0, 0, 0, 9 * MIB]), [Merge::Whole { from: 0, into: 5 }]);
+        assert_eq!(due([MIB, 0, 0, 0, 0, 2 * MIB, 9 * MIB]), [Merge::Whole { from: 5, into: 6 }], "the top goes first");
+        assert_eq!(due([KIB, MIB, 9 * MIB, MIB, MIB, MIB, MIB]), [Merge::Whole { from: 0, into: 1 }], "there is none above");
+    }
+}

@@ -1,0 +1,189 @@
+//! Merges on real files.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use fjall::KeyspaceCreateOptions;
+
+use super::*;
+use crate::engine::{Compaction, Engine, Scan, Table};
+use crate::fjall_engine::{FjallEngine, FjallSettings, RUNS_DIR};
+
+const NAME: &str = "t";
+/// The most that stands beside its key.
+const VALUE_BYTES: usize = 500;
+
+/// A table, and what it should hold.
+struct Bench {
+    table: Arc<dyn Table>,
+    keyspace: Keyspace,
+    engine: FjallEngine,
+    rows: BTreeMap<Bytes, Bytes>,
+    runs: u8,
+    dir: tempfile::TempDir,
+}
+
+impl Bench {
+    fn new() -> Self {
+        Self::made_with(FjallEngine::options)
+    }
+
+    fn made_with(options: impl FnOnce(&FjallEngine) -> KeyspaceCreateOptions) -> Self {
+        Self::within(tempfile::tempdir().expect("a directory"), options)
+    }
+
+    fn reopened(self) -> Self {
+        let Self { table, keyspace, engine, rows, runs, dir } = self;
+        drop((table, keyspace, engine));
+        Self { rows, runs, ..Self::within(dir, FjallEngine::options) }
+    }
+
+    fn within(dir: tempfile::TempDir, options: impl FnOnce(&FjallEngine) -> KeyspaceCreateOptions) -> Self {
+        let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
+        let keyspace = engine.database.keyspace(NAME, || options(&engine)).expect("opens");
+        Self { table: engine.open(NAME).expect("opens"), keyspace, engine, rows: BTreeMap::new(), runs: 0, dir }
+    }
+
+    /// Ingests a run that writes each key that is given, or removes it if `is_removed` says so.
+    fn ingest(&mut self, keys: impl Iterator<Item = u32>, is_removed: impl Fn(u32) -> bool) {
+        self.runs += 1;
+        let value = Bytes::from(vec![self.runs; VALUE_BYTES]);
+        let row = |key: u32| (Bytes::from([*b"keys", key.to_be_bytes()].concat()), (!is_removed(key)).then(|| value.clone()));
+        let run: Vec<_> = keys.map(row).collect();
+        self.table.ingest(&mut run.iter().cloned()).expect("ingests");
+        for (key, value) in run {
+            match value {
+                Some(value) => self.rows.insert(key, value),
+                None => self.rows.remove(&key),
+            };
+        }
+    }
+
+    async fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
+        let waited = tokio::time::timeout(Duration::from_secs(120), async {
+            while !holds(self) {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        });
+        waited.await.unwrap_or_else(|_| panic!("{what}: not with {:?}", self.levels()));
+    }
+
+    async fn merged(&self) {
+        self.until("all is merged", |bench| bench.levels().due().next().is_none()).await;
+    }
+
+    fn levels(&self) -> Levels {
+        levels_of(&self.keyspace)
+    }
+
+    fn files_of_the_last_level(&self) -> Vec<u64> {
+        self.keyspace.tree.current_version().level(LEVELS - 1).expect("is there").list_ids().into_iter().collect()
+    }
+
+    fn check(&self) {
+        let scanned = self.table.scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX)).expect("reads");
+        assert!(scanned.iter().map(|(key, value)| (key, value)).eq(&self.rows), "a scan differs: {:?}", self.levels());
+        // A look-up takes the first row that it meets on its way down.
+        for (key, value) in self.rows.iter().step_by(7) {
+            assert_eq!(self.table.get(key).expect("reads").as_ref(), Some(value), "{:?}", self.levels());
+        }
+    }
+}
+
+#[tokio::test]
+async fn small_runs_are_merged_without_writing_all_that_is_stored() {
+    let mut bench = Bench::new();
+    bench.ingest(0..8_000, |_| false);
+    bench.until("it is moved down", |bench| bench.levels().runs == 0).await;
+    let files = bench.files_of_the_last_level();
+    for run in 0..12 {
+        bench.ingest((run..8_000).step_by(400), |key| key % 3 == 0);
+        bench.merged().await;
+    }
+    assert_eq!((bench.levels().runs, bench.files_of_the_last_level()), (0, files));
+    bench.check();
+}
+
+#[tokio::test]
+async fn the_newest_row_is_read_through_all_levels_and_a_compaction() {
+    let mut bench = Bench::new();
+    bench.ingest(0..16_000, |_| false);
+    let mut top_min = LEVELS;
+    for run in 0..60 {
+        bench.ingest((run * 37 % 100..16_000).step_by(300), |key| (key + run) % 5 == 0);
+        bench.merged().await;
+        top_min = top_min.min(bench.levels().top().unwrap_or(LEVELS));
+        if run % 20 == 19 {
+            bench.check();
+        }
+    }
+    assert!(top_min <= LEVELS - 3, "three levels were in use");
+    assert_eq!(bench.table.compact(), Ok(Compaction::Done));
+    assert_eq!(bench.levels().top(), Some(LEVELS - 1));
+    bench.check();
+}
+
+#[tokio::test]
+async fn what_merges_leave_that_waited_for_a_compaction_is_put_right_after_a_restart_too() {
+    let mut bench = Bench::new();
+    bench.engine.merger.stop();
+    for (keys, from, into) in [(0..8_000, 0, 6), (0..0, 4, 5), (5..10, 0, 1)] {
+        bench.ingest(keys, |key| key == 7);
+        bench.keyspace.tree.compact(Arc::new(PullDown(from, into)), 0).expect("merges");
+    }
+    assert_eq!(bench.levels().top(), Some(1));
+    let bench = bench.reopened();
+    bench.merged().await;
+    assert_eq!(bench.levels().top(), Some(LEVELS - 2));
+    bench.check();
+}
+
+#[test]
+fn of_a_level_that_is_full_fjall_merges_a_part_and_leaves_the_others_alone() {
+    let mut bench = Bench::new();
+    bench.engine.merger.stop();
+    for (level, keys) in [(6, 0..300), (5, 100..200), (4, 140..160), (3, 149..151)] {
+        bench.ingest(keys, |_| false);
+        bench.keyspace.tree.compact(Arc::new(PullDown(0, level)), 0).expect("merges");
+    }
+    let before = bench.levels();
+    // Full are levels of more than a file; here a file takes two kilobytes.
+    let merge = |strategy: Leveled| {
+        bench.keyspace.tree.compact(Arc::new(strategy.with_table_target_size(2048)), 0).expect("merges");
+        bench.levels().bytes
+    };
+    assert_eq!(merge(idle_strategy()), before.bytes);
+    let after = merge(strategy_for(Some(1)));
+    assert_eq!((after[3], after[4], after[6]), (before.bytes[3], 0, before.bytes[6]));
+    bench.check();
+}
+
+#[tokio::test]
+async fn a_table_that_was_made_with_fjalls_own_strategy_is_merged_by_that() {
+    let mut bench = Bench::made_with(|engine| engine.options().compaction_strategy(Arc::new(Leveled::default())));
+    bench.ingest(0..8_000, |_| false);
+    for run in 0..12 {
+        bench.ingest((run..8_000).step_by(400), |_| false);
+        bench.until("runs are merged", |bench| bench.levels().runs < 4).await;
+        assert!(bench.levels().top().is_none_or(|top| top == LEVELS - 1), "{:?}", bench.levels());
+    }
+    bench.check();
+}
+
+#[tokio::test]
+async fn after_a_merge_that_failed_nothing_is_ingested() {
+    let mut bench = Bench::new();
+    while bench.levels().runs < 3 {
+        bench.ingest(0..10, |_| false);
+        // The first run is moved down, whenever fjall's worker comes to it.
+        bench.until("there is a level", |bench| bench.levels().top().is_some()).await;
+    }
+    for file in std::fs::read_dir(bench.keyspace.path().join(RUNS_DIR)).expect("lists") {
+        std::fs::remove_file(file.expect("lists").path()).expect("is removed");
+    }
+    bench.ingest(0..10, |_| false);
+    bench.until("it fails", |bench| bench.engine.merger.has_failed()).await;
+    let refused = bench.table.ingest(&mut std::iter::empty()).expect_err("it is refused");
+    assert!(refused.to_string().contains("merge in the background"), "{refused}");
+}

@@ -1,0 +1,110 @@
+//! The engine on real files.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::conformance::{self, Reopen};
+
+struct OnDisk {
+    dir: tempfile::TempDir,
+}
+
+impl Reopen for OnDisk {
+    fn open(&self) -> Arc<dyn Engine> {
+        Arc::new(FjallEngine::open(self.dir.path(), FjallSettings::default()).expect("opens"))
+    }
+}
+
+#[test]
+fn fjall_is_an_engine() {
+    conformance::run(&|| OnDisk { dir: tempfile::tempdir().expect("a directory") });
+}
+
+#[test]
+fn a_small_value_keeps_nothing_of_its_block() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let table = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens").open("t").expect("opens");
+    let run = ["a", "b"].map(|key| (Bytes::from_static(key.as_bytes()), Some(Bytes::from_static(b"value"))));
+    table.ingest(&mut run.into_iter()).expect("ingests");
+    let view = table.view();
+    // Slices of one block, which is in the cache, would lie at the same place.
+    let got = [&*table as &dyn TableView, &*view].map(|table| {
+        let scanned = table.scan(Scan::ascending(b"a", b"b", 1, usize::MAX)).expect("reads").remove(0).1;
+        [table.get(b"a").expect("reads").expect("is there"), scanned]
+    });
+    let places: BTreeSet<_> = got.iter().flatten().map(|value| value.as_ptr()).collect();
+    assert_eq!(places.len(), 4);
+}
+
+#[test]
+fn a_directory_is_opened_once() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let _first = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
+    let second = FjallEngine::open(dir.path(), FjallSettings::default());
+    assert!(matches!(second, Err(EngineError::Unopenable { .. })));
+    let held = dir.path().join("held");
+    let _first = FjallEngine::open(&held, FjallSettings::default()).expect("opens");
+    let second = FjallEngine::open_or_renew(&held, FjallSettings::default());
+    assert!(matches!(second, Err(EngineError::Unopenable { .. })));
+    assert!(!dir.path().join("held.damaged-1").exists(), "what another process holds is no damage");
+}
+
+#[test]
+fn files_that_do_not_open_go_aside_and_a_new_database_takes_their_place() {
+    type Damage = fn(&Path) -> std::io::Result<()>;
+    let damages: [(&str, Damage); 3] = [
+        ("a version's pointer is cut", |dir| File::create(dir.join(TABLES_DIR).join("0").join("current")).map(drop)),
+        ("the marker is gone", |dir| std::fs::remove_file(dir.join("version"))),
+        ("the creation was interrupted", |dir| {
+            std::fs::remove_file(dir.join("version"))?;
+            std::fs::remove_dir_all(dir.join(TABLES_DIR))
+        }),
+    ];
+    for (what, damage) in damages {
+        let parent = tempfile::tempdir().expect("a directory");
+        let dir = parent.path().join("tables");
+        let break_it = || {
+            let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens");
+            engine.open("t").expect("opens");
+            drop(engine);
+            damage(&dir).unwrap_or_else(|error| panic!("{what}: {error}"));
+        };
+        for number in 1..=ASIDE_MAX {
+            break_it();
+            let opened = FjallEngine::open(&dir, FjallSettings::default());
+            assert!(matches!(opened, Err(EngineError::Damaged { .. })), "{what}: {:?}", opened.err());
+            let (engine, renewed) = FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("is renewed");
+            let renewed = renewed.unwrap_or_else(|| panic!("{what}: says so"));
+            assert!(matches!(renewed.damage, EngineError::Damaged { .. }), "{what}");
+            assert_eq!(renewed.aside, parent.path().join(format!("tables.damaged-{number}")), "{what}");
+            assert!(engine.tables().expect("lists").is_empty() && renewed.aside.exists(), "{what}");
+        }
+        break_it();
+        let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default());
+        assert!(matches!(refused, Err(EngineError::Unopenable { .. })), "{what}");
+        assert!(dir.exists() && parent.path().join("tables.damaged-1").exists(), "{what}: nothing is removed");
+    }
+}
+
+#[test]
+fn a_database_of_which_the_disk_gives_something_not_back_is_damaged_and_one_that_may_not_be_read_is_not() {
+    for (code, expected) in [(libc::EIO, true), (libc::EACCES, false), (libc::EMFILE, false), (libc::ENOSPC, false)] {
+        let error = || std::io::Error::from_raw_os_error(code);
+        for error in [fjall::Error::Io(error()), fjall::Error::Storage(fjall::LsmError::Io(error()))] {
+            let found = not_opened(Path::new("tables"), &error);
+            assert_eq!(matches!(found, EngineError::Damaged { .. }), expected, "{found}");
+        }
+    }
+}
+
+#[test]
+fn a_merge_that_stopped_is_taken_for_damage_unless_the_disk_is_full() {
+    for (free_bytes, expected) in [(0, false), (FREE_BYTES_MIN - 1, false), (FREE_BYTES_MIN, true)] {
+        let parent = tempfile::tempdir().expect("a directory");
+        let dir = parent.path().join("tables");
+        let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens");
+        let engine = engine.with_free_bytes(move |_| Ok(free_bytes));
+        let _ = engine.shared.failed("merge in the background")(fjall::Error::Poisoned);
+        assert_eq!(Suspicion::of(&dir).is_raised(), expected, "{free_bytes} bytes are free");
+    }
+}
