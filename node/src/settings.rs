@@ -177,7 +177,7 @@ pub struct StorageSettings {
     pub segment_bytes: u32,
     /// Recent log entries kept in memory over all shards, in bytes. Default: 8 MiB.
     pub log_cache_bytes_max: usize,
-    /// Size at which one shard's events in memory are written to the tables, in bytes; up to three times as much is
+    /// Size at which one shard's events in memory are written to the tables at the latest, in bytes; up to three times as much is
     /// in memory while it is written. Default: 8 MiB.
     pub memtable_bytes: usize,
     /// Memory of the tables for blocks read from disk, in bytes. Default: 16 MiB.

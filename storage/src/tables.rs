@@ -71,7 +71,8 @@ const READS_MAX: usize = 2;
 /// How tables behave.
 #[derive(Clone)]
 pub struct TablesSettings {
-    /// The memtable is flushed when it takes this many bytes, with the commands that were refused; up to three are in memory.
+    /// A memtable is flushed at the latest when it takes this many bytes, with the commands that were refused, and up to a quarter
+    /// earlier, as it is drawn; up to three are in memory.
     pub memtable_bytes_max: usize,
     /// Heads kept in memory after their flush, so that journals in use never touch the engine.
     pub cached_heads_max: usize,
@@ -93,7 +94,7 @@ pub struct TablesSettings {
     /// What the installation of a checkpoint leaves free on the disk at least, in bytes: the log and flushes go on beside it, and a full
     /// disk stops the node.
     pub install_free_bytes_min: u64,
-    /// Seeds the hash maps, so that nobody outside can choose what collides.
+    /// Seeds the hash maps, so that nobody outside can choose what collides, and draws the sizes of memtables.
     pub hash_seed: u64,
     /// What decides commands. Replicas that do not have the same diverge.
     pub rules: Arc<dyn Rules>,
@@ -478,7 +479,7 @@ impl Inner {
             progress.mark_unchanged();
             {
                 let mut state = self.state_mut();
-                if state.active.bytes < self.settings.memtable_bytes_max {
+                if state.has_room(self.settings.memtable_bytes_max) {
                     return Ok(());
                 }
                 if state.frozen.len() < FROZEN_MAX {

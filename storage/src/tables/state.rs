@@ -6,6 +6,7 @@
 //!   head never shows.
 
 use std::collections::VecDeque;
+use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,8 @@ pub(crate) struct State {
     pub(crate) generation: u64,
     pub(crate) seed: Seeded,
     pub(crate) active: Memtable,
+    /// What was drawn for its size.
+    draw: u64,
     /// Oldest first.
     pub(crate) frozen: VecDeque<Arc<Frozen>>,
     /// Newest first.
@@ -50,7 +53,7 @@ impl State {
         let flushed = meta.applied;
         let active = Memtable::new(seed);
         let (frozen, cached) = (VecDeque::new(), VecDeque::new());
-        Self { table, generation, seed, active, frozen, cached, cached_heads_max, meta, flushed, removals: None }
+        Self { table, generation, seed, active, draw: seed.0, frozen, cached, cached_heads_max, meta, flushed, removals: None }
     }
 
     pub(crate) fn shard(&self) -> &ShardState {
@@ -128,9 +131,16 @@ impl State {
         self.removals.map(|(since, last)| (last + rest).min(since + rest_max))
     }
 
+    /// Whether the active memtable takes another entry. Its size is drawn, from three quarters of `bytes_max` to all of it: replicas
+    /// apply the same entries, and with one size all would flush and merge at the same moment, so that no quorum is ever undisturbed.
+    pub(crate) fn has_room(&self, bytes_max: usize) -> bool {
+        self.active.bytes < bytes_max - self.draw as usize % (bytes_max / 4 + 1)
+    }
+
     /// Freezes the active memtable as it is now.
     pub(crate) fn freeze(&mut self) {
         self.removals = None;
+        self.draw = self.seed.hash_one(self.draw.to_be_bytes());
         let memtable = std::mem::replace(&mut self.active, Memtable::new(self.seed));
         self.frozen.push_back(Arc::new(Frozen { memtable, meta: self.meta.clone() }));
     }
@@ -176,6 +186,27 @@ mod tests {
     use crate::engine::Engine;
     use crate::memory_engine::{MemoryDisk, MemoryEngine};
     use crate::tables::tests::world::id;
+
+    #[test]
+    fn replicas_that_apply_the_same_entries_seldom_flush_at_the_same_one() {
+        const BYTES_MAX: usize = 1_000;
+        let full_at = |seed| {
+            let table = MemoryEngine::open(MemoryDisk::new()).open("t").expect("opens");
+            let mut state = State::new(table, 1, Meta::default(), Seeded(seed), 1);
+            let is_full = move |_: &usize| {
+                state.active.bytes += 1;
+                if state.has_room(BYTES_MAX) {
+                    return false;
+                }
+                assert!((BYTES_MAX * 3 / 4..=BYTES_MAX).contains(&state.active.bytes), "{}", state.active.bytes);
+                state.freeze();
+                true
+            };
+            (0..100 * BYTES_MAX).filter(is_full).collect::<Vec<_>>()
+        };
+        let (one, other) = (full_at(1), full_at(2));
+        assert!(one.iter().filter(|entry| other.contains(entry)).count() < 5, "{one:?} and {other:?}");
+    }
 
     #[test]
     fn heads_that_cannot_be_cached_leave_no_older_ones_in_the_cache() {
