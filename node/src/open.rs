@@ -111,7 +111,8 @@ pub(crate) fn log_dir(dir: &Path) -> PathBuf {
 async fn open_engine(settings: &Settings, parts: &Parts, dir: &Path) -> Result<Arc<dyn Engine>, StartError> {
     let factory = Arc::clone(&parts.engine);
     let (dir, settings) = (dir.join("tables"), settings.storage.clone());
-    Ok(parts.blocking.run(move || factory.open(&dir, &settings)).await?)
+    // The thread on which an engine merges has the priority of the one that opens it.
+    Ok(parts.blocking.run_in_background(move || factory.open(&dir, &settings)).await?)
 }
 
 /// What one shard gets of the node's dice.

@@ -19,7 +19,7 @@ use crate::network::{DuplexNetwork, Network, TcpNetwork};
 use crate::process::{OwnProcess, Process};
 use crate::settings::{Settings, StorageSettings};
 
-/// Threads for reads and flushes of the tables: one flushes while others read.
+/// Threads that read the tables, and as many in the background: one flushes while one compacts and one moves a checkpoint.
 const BLOCKING_THREADS: usize = 3;
 
 /// What a node works with.

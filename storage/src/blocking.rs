@@ -5,6 +5,7 @@
 //! Invariants
 //! - A job that was handed over runs exactly once, even when the caller stops waiting for it.
 //! - The queue has a bound: a caller waits for room.
+//! - On threads no job stands in a queue behind one of the background. It may wait for a lock of the engine that such a one holds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,12 +18,21 @@ pub type Job = Box<dyn FnOnce() + Send>;
 
 /// How many jobs wait for a thread before callers wait for room.
 const QUEUE_JOBS_MAX: usize = 256;
+/// By how much threads of the background are nicer than their process: beside one that never rests they get a third of its time. With less
+/// a busy neighbour would hold up flushes, and whoever waits for a lock that they have.
+#[cfg(target_os = "linux")]
+const BACKGROUND_NICENESS: i32 = 5;
 
 /// Runs jobs that block; see [`BlockingExt::run`] for the comfortable form.
 #[async_trait]
 pub trait Blocking: Send + Sync + 'static {
     /// Runs the job and returns when it is done.
     async fn run_boxed(&self, job: Job);
+
+    /// The same for a long job that writers and readers do not wait for as long as it keeps up. A part that has threads lets all others go first.
+    async fn run_boxed_in_background(&self, job: Job) {
+        self.run_boxed(job).await;
+    }
 }
 
 /// The comfortable form of [`Blocking`].
@@ -33,23 +43,35 @@ pub trait BlockingExt: Blocking {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        let (sender, receiver) = oneshot::channel();
-        let job: Job = Box::new(move || {
-            let outcome = catch_unwind(AssertUnwindSafe(work));
-            // The caller may have stopped waiting; the work is done all the same.
-            drop(sender.send(outcome));
-        });
-        async move {
-            self.run_boxed(job).await;
-            match receiver.await.expect("a job that ran has sent its outcome") {
-                Ok(value) => value,
-                Err(panic) => resume_unwind(panic),
-            }
-        }
+        outcome_of(work, |job| self.run_boxed(job))
+    }
+
+    /// As [`BlockingExt::run`], for what moves megabytes: flushes, compactions, checkpoints.
+    fn run_in_background<T, F>(&self, work: F) -> impl Future<Output = T> + Send
+    where
+        T: Send + 'static,
+        F: FnOnce() -> T + Send + 'static,
+    {
+        outcome_of(work, |job| self.run_boxed_in_background(job))
     }
 }
 
 impl<B: Blocking + ?Sized> BlockingExt for B {}
+
+/// Lets `run` run `work` as a job.
+async fn outcome_of<T: Send + 'static, Running: Future<Output = ()>>(
+    work: impl FnOnce() -> T + Send + 'static,
+    run: impl FnOnce(Job) -> Running,
+) -> T {
+    let (sender, receiver) = oneshot::channel();
+    let job: Job = Box::new(move || {
+        let outcome = catch_unwind(AssertUnwindSafe(work));
+        // The caller may have stopped waiting; the work is done all the same.
+        drop(sender.send(outcome));
+    });
+    run(job).await;
+    receiver.await.expect("a job that ran has sent its outcome").unwrap_or_else(|panic| resume_unwind(panic))
+}
 
 /// Runs every job at once on the caller's thread: for memory engines and simulations.
 #[derive(Clone, Copy, Debug, Default)]
@@ -63,22 +85,62 @@ impl Blocking for InlineBlocking {
 }
 
 /// Runs jobs on threads of its own, first come first served; the threads end with the last handle.
+///
+/// The background has threads of its own. On Linux, where a thread has a priority, theirs is lower, and so is that of threads which
+/// their jobs start.
 #[derive(Clone, Debug)]
 pub struct ThreadBlocking {
-    jobs: mpsc::Sender<(Job, oneshot::Sender<()>)>,
+    foreground: Threads,
+    background: Threads,
 }
 
 impl ThreadBlocking {
-    /// Starts `threads` threads (at least one) named `name`.
+    /// Starts `threads` threads (at least one) named `name-0` and so on, and as many for the background, named `name-b0` and so on.
     ///
     /// # Errors
     /// If the operating system gives no thread.
     pub fn start(name: &str, threads: usize) -> std::io::Result<Self> {
+        Ok(Self {
+            foreground: Threads::start(&format!("{name}-"), threads, || ())?,
+            background: Threads::start(&format!("{name}-b"), threads, let_others_go_first)?,
+        })
+    }
+}
+
+#[async_trait]
+impl Blocking for ThreadBlocking {
+    async fn run_boxed(&self, job: Job) {
+        self.foreground.run(job).await;
+    }
+
+    async fn run_boxed_in_background(&self, job: Job) {
+        self.background.run(job).await;
+    }
+}
+
+/// Lowers the priority of this thread. Elsewhere than on Linux that would be the whole process's.
+fn let_others_go_first() {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::process::nice(BACKGROUND_NICENESS) {
+        tracing::debug!(%error, "work in the background has the priority of all other work");
+    }
+}
+
+/// Threads that share one queue.
+#[derive(Clone, Debug)]
+struct Threads {
+    jobs: mpsc::Sender<(Job, oneshot::Sender<()>)>,
+}
+
+impl Threads {
+    /// Each is named by the prefix and its number, and calls `begin` first.
+    fn start(prefix: &str, threads: usize, begin: fn()) -> std::io::Result<Self> {
         let (jobs, waiting) = mpsc::channel::<(Job, oneshot::Sender<()>)>(QUEUE_JOBS_MAX);
         let waiting = Arc::new(Mutex::new(waiting));
         for number in 0..threads.max(1) {
             let waiting = waiting.clone();
-            std::thread::Builder::new().name(format!("{name}-{number}")).spawn(move || {
+            std::thread::Builder::new().name(format!("{prefix}{number}")).spawn(move || {
+                begin();
                 loop {
                     // One thread waits inside the channel, the others behind the lock for their turn to wait.
                     let next = waiting.lock().unwrap_or_else(PoisonError::into_inner).blocking_recv();
@@ -90,11 +152,8 @@ impl ThreadBlocking {
         }
         Ok(Self { jobs })
     }
-}
 
-#[async_trait]
-impl Blocking for ThreadBlocking {
-    async fn run_boxed(&self, job: Job) {
+    async fn run(&self, job: Job) {
         let (done, finished) = oneshot::channel();
         self.jobs.send((job, done)).await.expect("the threads live as long as a handle");
         finished.await.expect("a job sends when it is done");
@@ -110,8 +169,28 @@ mod tests {
         let parts: [Arc<dyn Blocking>; 2] =
             [Arc::new(InlineBlocking), Arc::new(ThreadBlocking::start("blocking-test", 2).expect("threads"))];
         for part in parts {
-            assert_eq!(part.run(|| 6 * 7).await, 42);
+            assert_eq!((part.run(|| 6 * 7).await, part.run_in_background(|| 6 * 9).await), (42, 54));
         }
+    }
+
+    #[tokio::test]
+    async fn a_job_does_not_wait_for_one_of_the_background() {
+        let part = ThreadBlocking::start("blocking-test", 1).expect("threads");
+        let (go_on, told) = std::sync::mpsc::channel();
+        let long = part.run_in_background(move || told.recv_timeout(std::time::Duration::from_secs(60)));
+        let (long, _) = tokio::join!(biased; long, part.run(move || go_on.send(())));
+        assert_eq!(long, Ok(()), "the later job was done first");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn the_background_alone_is_nicer_and_hands_that_on_to_threads_that_it_starts() {
+        let niceness = || rustix::process::getpriority_process(None).expect("it is told");
+        let own = niceness();
+        let part = ThreadBlocking::start("blocking-test", 1).expect("threads");
+        let started = part.run_in_background(move || std::thread::scope(|scope| scope.spawn(niceness).join())).await;
+        assert_eq!(started.expect("no panic"), (own + BACKGROUND_NICENESS).min(19));
+        assert_eq!((part.run(niceness).await, niceness()), (own, own));
     }
 
     #[tokio::test]

@@ -132,7 +132,7 @@ impl Checkpoint {
     /// [`TablesError`]
     pub async fn read(&self, cursor: CheckpointCursor) -> Result<(Bytes, Option<CheckpointCursor>), TablesError> {
         let (view, shard) = (Arc::clone(&self.view), self.shard);
-        let read = self.inner.blocking.run(move || next_frame(&*view, shard, cursor));
+        let read = self.inner.blocking.run_in_background(move || next_frame(&*view, shard, cursor));
         read.await.map_err(|error| self.inner.note(error))
     }
 }

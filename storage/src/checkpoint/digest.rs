@@ -49,7 +49,7 @@ impl Checkpoint {
                 }
                 Ok::<_, TablesError>((digest, rows.last().map(|(last, _)| keys::after(last))))
             };
-            (digest, next_key) = self.inner.blocking.run(step).await.map_err(|error| self.inner.note(error))?;
+            (digest, next_key) = self.inner.blocking.run_in_background(step).await.map_err(|error| self.inner.note(error))?;
         }
         Ok(digest.hash.digest128())
     }

@@ -155,7 +155,7 @@ impl CheckpointInstall {
     /// [`CheckpointError::Refused`] if it is not the next frame, or damaged; after an error the installation is over.
     pub async fn write(&mut self, frame: Bytes) -> Result<(), CheckpointError> {
         let mut builder = self.builder.take().ok_or_else(|| refused("the installation has failed before"))?;
-        let written = self.inner.blocking.run(move || {
+        let written = self.inner.blocking.run_in_background(move || {
             builder.add(&frame)?;
             Ok::<_, CheckpointError>(builder)
         });
@@ -169,7 +169,7 @@ impl CheckpointInstall {
     /// [`CheckpointError::Refused`] if the last frame has not come.
     pub async fn finish(mut self) -> Result<CompleteCheckpoint, CheckpointError> {
         let builder = self.builder.take().ok_or_else(|| refused("the installation has failed before"))?;
-        self.inner.blocking.run(move || builder.finish()).await
+        self.inner.blocking.run_in_background(move || builder.finish()).await
     }
 }
 

@@ -224,12 +224,12 @@ impl Inner {
             (Arc::clone(frozen), Arc::clone(&state.table))
         };
         let turn = self.turn_among_shards().await;
-        let outcome = self.blocking.run(move || write(&frozen, &*table)).await;
+        let outcome = self.blocking.run_in_background(move || write(&frozen, &*table)).await;
         drop(turn);
         match outcome {
             Ok(written) => {
                 let rest = self.state_mut().thaw();
-                self.blocking.run(move || drop(rest)).await;
+                self.blocking.run_in_background(move || drop(rest)).await;
                 self.flushes.fetch_add(1, Ordering::Relaxed);
                 {
                     let mut queue = self.reclaim();
@@ -267,7 +267,7 @@ impl Inner {
             return;
         }
         let (engine, kept) = (Arc::clone(&self.engine), Generation { shard: self.shard, number: self.state().generation });
-        let dropped = self.blocking.run(move || {
+        let dropped = self.blocking.run_in_background(move || {
             let _turn = turn;
             drop_others(&*engine, kept)
         });
@@ -286,7 +286,7 @@ impl Inner {
             return true;
         }
         let (table, rows_max) = (self.table(), self.settings.reclaim_rows_max);
-        match self.blocking.run(move || reclaiming::step(&*table, removals, rows_max)).await {
+        match self.blocking.run_in_background(move || reclaiming::step(&*table, removals, rows_max)).await {
             Ok(step) => {
                 self.reclaim().done(&step);
                 true
@@ -361,7 +361,7 @@ async fn compact(inner: &Inner) -> Option<Duration> {
     let table = inner.table();
     let removed = std::mem::take(&mut inner.reclaim().rows_removed);
     let began = Instant::now();
-    let outcome = inner.blocking.run(move || table.compact()).await;
+    let outcome = inner.blocking.run_in_background(move || table.compact()).await;
     let took = began.elapsed();
     match outcome {
         Ok(Compaction::Done) => {

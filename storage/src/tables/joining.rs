@@ -172,7 +172,7 @@ impl Inner {
             let outcome = joining.step(&*table);
             (joining, outcome)
         };
-        let (joining, outcome) = self.blocking.run(step).await;
+        let (joining, outcome) = self.blocking.run_in_background(step).await;
         self.reclaim().joining = joining;
         match outcome {
             Ok(rows_removed) => self.reclaim().rows_removed += rows_removed,
