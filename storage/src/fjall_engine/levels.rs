@@ -2,7 +2,7 @@
 //!
 //! fjall's own strategy merges each fourth run with all of the first level, which may take 256 MiB. That suits runs of 64 MiB. Ours hold
 //! the keys of one flush, some 100 KiB where the values are kept apart, and each reaches over all keys: the work for each flush grew with
-//! all that was stored, until it took the whole machine (decision 36).
+//! all that was stored, until steady writers fell behind (decision 36).
 //!
 //! Here levels are a stack whose top is as small as the runs are, and something is merged into a level only if it is worth an eighth of it.
 //! So a key is written some eight times for each level, and eight times as many keys take one level more.
