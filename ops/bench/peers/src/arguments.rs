@@ -32,6 +32,9 @@ pub struct Arguments {
     /// Which points [default: all but the long ones].
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME,..")]
     points: Vec<Point>,
+    /// How long the scattered writes last.
+    #[arg(long, default_value_t = Sizes::default().scattered_seconds, value_parser = seconds)]
+    scattered_seconds: f64,
     /// How long the steady writes last.
     #[arg(long, default_value_t = Sizes::default().steady_seconds, value_parser = seconds)]
     steady_seconds: f64,
@@ -74,7 +77,7 @@ impl Arguments {
             warm_up: Duration::from_secs_f64(self.warm_up_seconds),
             duration: Duration::from_secs_f64(self.seconds),
             calm: CALM,
-            sizes: Sizes { steady_seconds: self.steady_seconds, ..Sizes::default() },
+            sizes: Sizes { scattered_seconds: self.scattered_seconds, steady_seconds: self.steady_seconds, ..Sizes::default() },
         }
     }
 
@@ -103,7 +106,7 @@ mod tests {
         assert_eq!((plan.rounds, plan.duration, plan.warm_up), (3, Duration::from_secs(5), Duration::from_secs(1)));
         assert_eq!(
             (plan.points.len(), arguments.systems().len()),
-            (Point::value_variants().len() - 3, SystemName::value_variants().len())
+            (Point::value_variants().len() - 4, SystemName::value_variants().len())
         );
     }
 

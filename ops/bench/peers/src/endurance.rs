@@ -23,6 +23,15 @@ const GROWTH_TURNS: usize = 4;
 /// How long a node may take to be replaced.
 const REPLACE_DEADLINE: Duration = Duration::from_secs(10 * 60);
 
+/// Writes to so many journals that each gets a write in seconds: a flush finds one event of each. Their writers are made before, as live
+/// actors have recovered.
+pub(crate) async fn scattered(system: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
+    let all = Append { writers: plan.sizes.scattered_journals, ..Point::background() };
+    let appenders = Appenders::new(system, &Point::Scattered.name(), all).await?;
+    let meter = Meter::start(plan.warm_up, Duration::from_secs_f64(plan.sizes.scattered_seconds));
+    measured(system, Some(&meter), None, appenders.append_scattered(Point::background(), &meter)).await
+}
+
 /// Writes at a steady pace.
 pub(crate) async fn steady(system: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
     let pace = plan.sizes.steady_events_per_second;

@@ -53,6 +53,8 @@ pub enum Point {
     Restart,
     /// The leader is killed under load. Last on its cluster: the killed node stays dead.
     Failover,
+    /// Long: for a minute 128 writers at a time append to 100,000 journals, in no order, as actors do.
+    Scattered,
     /// Long: ten minutes of 30,000 writes a second, each timed from when it was due.
     Steady,
     /// Long: 128 writers on a cluster that holds 20 million events, in turn with the same on an empty one.
@@ -100,13 +102,13 @@ impl Point {
     /// Whether it takes minutes and gigabytes. Such a point runs only if it is named, and on a cluster of its own.
     #[must_use]
     pub fn is_long(self) -> bool {
-        matches!(self, Self::Steady | Self::Growth | Self::Replace)
+        matches!(self, Self::Scattered | Self::Steady | Self::Growth | Self::Replace)
     }
 
-    /// Whether other systems are not asked to do it: none of them says when exactly a node serves again, and at their rates the long
-    /// points would take hours, or ask for more writes than they take.
+    /// Whether other systems are not asked to do it: none of them says when exactly a node serves again, and at their rates these
+    /// long points would take hours, or ask for more writes than they take.
     pub(crate) fn is_ours_alone(self) -> bool {
-        self == Self::Restart || self.is_long()
+        matches!(self, Self::Restart | Self::Steady | Self::Growth | Self::Replace)
     }
 
     /// How it is called on the command line and in the report.
@@ -137,6 +139,7 @@ impl fmt::Display for Point {
             Self::ReplayMany => "replay of many journals",
             Self::Mixed => "mixed: 128 writers beside 16 readers",
             Self::Storm => "recovery storm beside 128 writers",
+            Self::Scattered => "writes scattered over many journals",
             Self::Steady => "steady writes",
             Self::Growth => "128 writers on a grown cluster",
             Self::Replace => "a node replaced beside 128 writers",
@@ -163,6 +166,10 @@ pub struct Sizes {
     pub restart_events: usize,
     /// How long the servers are left alone to see what they take at rest, in seconds.
     pub idle_seconds: f64,
+    /// Journals that the scattered writes go to.
+    pub scattered_journals: usize,
+    /// For how long, in seconds.
+    pub scattered_seconds: f64,
     /// How many steady writes are due each second.
     pub steady_events_per_second: u32,
     /// For how long, in seconds.
@@ -183,6 +190,8 @@ impl Default for Sizes {
             highest_clients: 128,
             restart_events: 1_000_000,
             idle_seconds: 15.0,
+            scattered_journals: 100_000,
+            scattered_seconds: 60.0,
             steady_events_per_second: 30_000,
             steady_seconds: 600.0,
             grown_events: 20_000_000,

@@ -200,6 +200,7 @@ impl Turn<'_> {
             (Point::Idle, _) => self.measure_idle(system).await,
             (Point::Disk, _) => self.measure_disk(system).await,
             (Point::Restart, _) => self.measure_restart(system).await,
+            (Point::Scattered, _) => endurance::scattered(system, self.plan).await,
             (Point::Steady, _) => endurance::steady(system, self.plan).await,
             (Point::Growth, _) => self.measure_growth(system).await,
             (Point::Replace, _) => endurance::replace(system, self.plan).await,

@@ -64,6 +64,17 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
         },
         Section {
             title: format!(
+                "128 writers at a time of {} journals, for {} s",
+                number(sizes.scattered_journals as f64),
+                sizes.scattered_seconds
+            ),
+            rows: each(
+                Point::Scattered,
+                &[Measure::EVENTS, Measure::P50, Measure::P99, Measure::SERVERS_PROCESSOR, Measure::MEMORY],
+            ),
+        },
+        Section {
+            title: format!(
                 "{} writes a second for {} s, timed from when each was due",
                 number(sizes.steady_events_per_second.into()),
                 sizes.steady_seconds
@@ -111,7 +122,10 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
         },
         Section {
             title: "Processors that everything else kept busy meanwhile".to_owned(),
-            rows: plain(&[&appends[..], &reads[..], &[Point::Mixed, Point::Storm, Point::Steady]].concat(), Measure::OTHERS),
+            rows: plain(
+                &[&appends[..], &reads[..], &[Point::Mixed, Point::Storm, Point::Scattered, Point::Steady]].concat(),
+                Measure::OTHERS,
+            ),
         },
     ]
 }

@@ -1,5 +1,6 @@
 //! The work itself, the same on every system: closed loops of writers and readers.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -75,7 +76,8 @@ impl Persistent {
 async fn writers(system: &Arc<dyn System>, prefix: &str, count: usize, patience: Duration) -> Result<Vec<Persistent>> {
     let made = futures::stream::iter(0..count);
     let made = made.map(|ordinal| async move { Persistent::new(system, &journal(prefix, ordinal), patience).await });
-    made.buffer_unordered(JOURNALS_IN_FLIGHT).try_collect().await
+    // In order: where a system hands its connections out in turn, writers that are as many apart share one.
+    made.buffered(JOURNALS_IN_FLIGHT).try_collect().await
 }
 
 fn journal(prefix: &str, ordinal: usize) -> String {
@@ -92,7 +94,7 @@ impl Appenders {
 
     /// Appends until the meter is over.
     pub async fn append(self, append: Append, meter: &Meter) -> Result<()> {
-        self.each(append, meter, |_, mut writer, payload, meter| async move {
+        each(self.0, append, meter, |_, mut writer, payload, meter| async move {
             while !meter.is_over() {
                 let begun = Instant::now();
                 writer.store(&payload, append.batch).await?;
@@ -108,7 +110,7 @@ impl Appenders {
     pub async fn append_steadily(self, append: Append, writes_per_second: u32, meter: &Meter) -> Result<()> {
         let (begin, writers) = (Instant::now(), self.0.len());
         let due_of = move |turn: usize| begin + Duration::from_secs_f64(turn as f64 / f64::from(writes_per_second));
-        self.each(append, meter, |ordinal, mut writer, payload, meter| async move {
+        each(self.0, append, meter, |ordinal, mut writer, payload, meter| async move {
             for due in (ordinal..).step_by(writers).map(due_of).take_while(|due| *due < meter.end()) {
                 tokio::time::sleep_until(due).await;
                 writer.store(&payload, append.batch).await?;
@@ -119,21 +121,38 @@ impl Appenders {
         .await
     }
 
-    /// Runs a task for each writer, which is given its ordinal.
-    async fn each<Task>(self, append: Append, meter: &Meter, task: impl Fn(usize, Persistent, Bytes, Meter) -> Task) -> Result<()>
-    where
-        Task: Future<Output = Result<()>> + Send + 'static,
-    {
-        let payload = cairn_bench::payload(append.payload_bytes);
-        finish(
-            self.0
-                .into_iter()
-                .enumerate()
-                .map(|(ordinal, writer)| task(ordinal, writer, payload.clone(), meter.clone()))
-                .collect(),
-        )
+    /// Appends until the meter is over, `append.writers` at a time. Each of them has its share of these journals, and draws one for each write.
+    pub async fn append_scattered(self, append: Append, meter: &Meter) -> Result<()> {
+        let mut shares: Vec<Vec<Persistent>> = std::iter::repeat_with(Vec::new).take(append.writers.min(self.0.len())).collect();
+        for (writer, share) in self.0.into_iter().zip((0..shares.len()).cycle()) {
+            shares[share].push(writer);
+        }
+        each(shares, append, meter, |ordinal, mut share, payload, meter| async move {
+            for turn in (0_u64..).take_while(|_| !meter.is_over()) {
+                let drawn = BuildHasherDefault::<DefaultHasher>::new().hash_one((ordinal, turn)) as usize % share.len();
+                let begun = Instant::now();
+                share[drawn].store(&payload, append.batch).await?;
+                meter.done(begun, append.batch as u64);
+            }
+            Ok(())
+        })
         .await
     }
+}
+
+/// Runs a task for each writer, which is given its ordinal.
+async fn each<W, Task>(
+    writers: Vec<W>,
+    append: Append,
+    meter: &Meter,
+    task: impl Fn(usize, W, Bytes, Meter) -> Task,
+) -> Result<()>
+where
+    Task: Future<Output = Result<()>> + Send + 'static,
+{
+    let payload = cairn_bench::payload(append.payload_bytes);
+    let tasks = writers.into_iter().enumerate().map(|(ordinal, writer)| task(ordinal, writer, payload.clone(), meter.clone()));
+    finish(tasks.collect()).await
 }
 
 /// Writes so many events as batches of as many journals as are written at once.

@@ -17,6 +17,8 @@ const SIZES: Sizes = Sizes {
     highest_clients: 8,
     restart_events: 320,
     idle_seconds: 0.3,
+    scattered_journals: 300,
+    scattered_seconds: 0.3,
     steady_events_per_second: 200,
     steady_seconds: 0.5,
     grown_events: 320,
