@@ -182,7 +182,7 @@ pub struct StorageSettings {
     pub memtable_bytes: usize,
     /// Memory of the tables for blocks read from disk, in bytes. Default: 16 MiB.
     pub table_cache_bytes: u64,
-    /// Heads of journals kept in memory, for each shard. Default: 16384.
+    /// Heads of journals kept in memory, for each shard: 300 bytes each, 2 KiB after many writers and snapshots. Default: 65536.
     pub heads_cached_max: usize,
 }
 
@@ -308,7 +308,7 @@ impl Default for StorageSettings {
             log_cache_bytes_max: 8 * 1024 * 1024,
             memtable_bytes: 8 * 1024 * 1024,
             table_cache_bytes: 16 * 1024 * 1024,
-            heads_cached_max: 16_384,
+            heads_cached_max: 65_536,
         }
     }
 }

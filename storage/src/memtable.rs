@@ -4,7 +4,7 @@
 //! the active memtable; a frozen one never changes again until it is flushed and let go.
 //!
 //! Invariants
-//! - A journal that has a write here has its head here.
+//! - A journal that has a write here has its head here, and a head is here only if it changed.
 //! - A journal's writes lie in order, each one's `previous` the `last` of the one before it.
 //! - Positions of write references are dense.
 //! - Maps with hashed order are sorted before anything is written or answered from them.
@@ -17,6 +17,7 @@ use cairn_machine::{
     Batch, Beginning, Command, DecodeError, Head, JournalId, PersistenceId, Position, SaveId, SequenceNumber, SnapshotRecord,
     StoredWrite,
 };
+use indexmap::IndexMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::keys::position::WriteRef;
@@ -63,27 +64,10 @@ impl Hasher for SeededHasher {
     }
 }
 
-/// A head in memory.
-#[derive(Clone, Debug)]
-pub(crate) struct MemoryHead {
-    pub(crate) head: Head,
-    /// Where the journal's part is, if the head changed while this memtable was active; else it was only read from the engine.
-    part: Option<usize>,
-}
-
-impl MemoryHead {
-    pub(crate) fn is_changed(&self) -> bool {
-        self.part.is_some()
-    }
-}
-
-pub(crate) type Heads = HashMap<PersistenceId, MemoryHead, Seeded>;
-
 /// What one journal got.
 #[derive(Debug)]
 pub(crate) struct JournalPart {
-    pub(crate) journal: JournalId,
-    pub(crate) persistence_id: PersistenceId,
+    pub(crate) head: Head,
     /// Whether the journal began here.
     pub(crate) is_new: bool,
     pub(crate) writes: Vec<StoredWrite>,
@@ -92,9 +76,8 @@ pub(crate) struct JournalPart {
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Memtable {
-    pub(crate) heads: Heads,
     /// In the order in which they came.
-    pub(crate) parts: Vec<JournalPart>,
+    pub(crate) parts: IndexMap<PersistenceId, JournalPart, Seeded>,
     /// Where each journal's part is.
     journals: HashMap<JournalId, usize, Seeded>,
     /// The part whose head changed last: the next write is nearly always its.
@@ -121,8 +104,7 @@ pub(crate) struct Memtable {
 impl Memtable {
     pub(crate) fn new(seed: Seeded) -> Self {
         Self {
-            heads: HashMap::with_hasher(seed),
-            parts: Vec::new(),
+            parts: IndexMap::with_hasher(seed),
             journals: HashMap::with_hasher(seed),
             newest_part: 0,
             refs: Vec::new(),
@@ -135,6 +117,15 @@ impl Memtable {
             numbers_removed: 0,
             bytes: 0,
         }
+    }
+
+    /// An empty one with room for as much as this one has got: to grow is to move all that is there, while entries wait.
+    pub(crate) fn successor(&self) -> Self {
+        let mut next = Self::new(*self.parts.hasher());
+        next.parts.reserve(self.parts.len());
+        next.journals.reserve(self.journals.len());
+        next.refs.reserve(self.refs.len());
+        next
     }
 
     /// Counts an entry's commands, stored or refused: a slice of one keeps the whole entry, and the log keeps all of them until the flush.
@@ -150,21 +141,14 @@ impl Memtable {
             self.numbers_removed = self.numbers_removed.saturating_add(removed_to.0 - removed_before.0);
             self.bytes += ROW_BYTES;
         }
-        let next_part = self.parts.len();
-        if let Some(known) = self.heads.get_mut(persistence_id) {
-            known.head = head;
-            if let Some(part) = known.part {
-                self.newest_part = part;
-                return;
-            }
-            known.part = Some(next_part);
-        } else {
-            self.bytes += HEAD_BYTES + persistence_id.as_bytes().len();
-            self.heads.insert(persistence_id.clone(), MemoryHead { head, part: Some(next_part) });
+        if let Some((place, _, part)) = self.parts.get_full_mut(persistence_id) {
+            (self.newest_part, part.head) = (place, head);
+            return;
         }
-        self.newest_part = next_part;
-        self.parts.push(JournalPart { journal, persistence_id: persistence_id.clone(), is_new, writes: Vec::new() });
-        self.journals.insert(journal, next_part);
+        self.bytes += HEAD_BYTES + persistence_id.as_bytes().len();
+        self.newest_part = self.parts.len();
+        self.parts.insert(persistence_id.clone(), JournalPart { head, is_new, writes: Vec::new() });
+        self.journals.insert(journal, self.newest_part);
     }
 
     /// What a journal got.
@@ -172,13 +156,9 @@ impl Memtable {
         Some(&self.parts[*self.journals.get(&journal)?])
     }
 
-    /// Keeps a head that was read from the engine, so that it is found here the next time.
-    pub(crate) fn keep_head(&mut self, persistence_id: &PersistenceId, head: &Head) {
-        if self.heads.contains_key(persistence_id) {
-            return;
-        }
-        self.bytes += HEAD_BYTES + persistence_id.as_bytes().len();
-        self.heads.insert(persistence_id.clone(), MemoryHead { head: head.clone(), part: None });
+    /// The name of a journal that got something.
+    pub(crate) fn name(&self, journal: JournalId) -> Option<&PersistenceId> {
+        self.parts.get_index(*self.journals.get(&journal)?).map(|(persistence_id, _)| persistence_id)
     }
 
     /// Appends a write whose journal's head was changed before.
@@ -191,14 +171,18 @@ impl Memtable {
             self.put_tags(&write)?;
         }
         self.refs.push(WriteRef::from(&write));
-        let place = match self.parts.get(self.newest_part) {
-            Some(part) if part.journal == write.journal => self.newest_part,
+        let place = match self.parts.get_index(self.newest_part) {
+            Some((_, part)) if part.head.journal == write.journal => self.newest_part,
             _ => *self.journals.get(&write.journal).expect("a write's head is changed before it is appended"),
         };
-        let part = &mut self.parts[place];
+        let (persistence_id, part) = self.parts.get_index_mut(place).expect("parts stay where they are");
         if write.begins_journal() {
             self.bytes += ROW_BYTES;
-            self.beginnings.push(Beginning { persistence_id: part.persistence_id.clone(), position: write.position });
+            self.beginnings.push(Beginning { persistence_id: persistence_id.clone(), position: write.position });
+        }
+        // Of many journals most get one write, and a vector would begin with room for four.
+        if part.writes.is_empty() {
+            part.writes.reserve_exact(1);
         }
         part.writes.push(write);
         Ok(())

@@ -18,6 +18,7 @@ mod damage;
 mod error;
 mod flushing;
 mod generations;
+mod head_cache;
 mod joining;
 mod observers;
 mod read;
@@ -74,7 +75,7 @@ pub struct TablesSettings {
     /// A memtable is flushed at the latest when it takes this many bytes, with the commands that were refused, and up to a quarter
     /// earlier, as it is drawn; up to three are in memory.
     pub memtable_bytes_max: usize,
-    /// Heads kept in memory after their flush, so that journals in use never touch the engine.
+    /// Heads kept in memory after they were flushed or looked up, so that journals in use never touch the engine.
     pub cached_heads_max: usize,
     /// Memory for chunks that readers by position come back to, in bytes; used only while somebody reads what was flushed.
     pub chunk_cache_bytes_max: usize,
@@ -106,7 +107,7 @@ impl Default for TablesSettings {
     fn default() -> Self {
         Self {
             memtable_bytes_max: 16 * 1024 * 1024,
-            cached_heads_max: 32 * 1024,
+            cached_heads_max: 64 * 1024,
             chunk_cache_bytes_max: 16 * 1024 * 1024,
             subscriptions_max: 100_000,
             reclaim_rows_max: 8 * 1024,
@@ -163,7 +164,7 @@ pub struct TablesStatistics {
     pub memtable_bytes: usize,
     /// Memtables that wait for their flush.
     pub frozen_memtables: usize,
-    /// Heads kept after their flush.
+    /// Heads kept after they were flushed or looked up.
     pub cached_heads: usize,
     /// Bytes on disk.
     pub disk_bytes: u64,
@@ -357,7 +358,7 @@ impl Tables {
         TablesStatistics {
             memtable_bytes: state.bytes(),
             frozen_memtables: state.frozen.len(),
-            cached_heads: state.cached_heads(),
+            cached_heads: state.cached.len(),
             disk_bytes,
             runs,
             flushes: self.inner.flushes.load(Ordering::Relaxed),
@@ -560,7 +561,7 @@ impl Inner {
         }
         state.meta.applied = Some(entry);
         for (persistence_id, head) in loaded.heads() {
-            state.active.keep_head(persistence_id, head);
+            state.cached.put(persistence_id, head);
         }
         if state.note_removals() {
             self.wake_flusher.notify_one();

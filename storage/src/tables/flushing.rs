@@ -28,6 +28,8 @@ const RUNS_PAUSES_MAX: usize = 500;
 /// How long a shard waits at most while others of its node flush. Then it flushes beside them: its writers must not wait for a neighbour
 /// that comes to no end.
 pub(crate) const FLUSH_TURN_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Heads that are cached while the runtime does nothing else: each is a miss of the processor's cache.
+pub(crate) const HEADS_CACHED_AT_ONCE: usize = 512;
 /// A memtable with removals waits at most this many times as long as it would at rest: beside steady writes each flush of a little would be
 /// one run more to merge.
 const REMOVALS_RESTS_MAX: u32 = 10;
@@ -224,10 +226,12 @@ impl Inner {
             (Arc::clone(frozen), Arc::clone(&state.table))
         };
         let turn = self.turn_among_shards().await;
-        let outcome = self.blocking.run_in_background(move || write(&frozen, &*table)).await;
+        let flushed = Arc::clone(&frozen);
+        let outcome = self.blocking.run_in_background(move || write(&flushed, &*table)).await;
         drop(turn);
         match outcome {
             Ok(written) => {
+                self.cache_heads(frozen).await;
                 let rest = self.state_mut().thaw();
                 self.blocking.run_in_background(move || drop(rest)).await;
                 self.flushes.fetch_add(1, Ordering::Relaxed);
@@ -244,6 +248,20 @@ impl Inner {
             Err(error) => {
                 self.fail(error);
                 false
+            }
+        }
+    }
+
+    /// Caches the heads of a memtable that was flushed, a few at a time: entries are applied in between.
+    async fn cache_heads(&self, flushed: Arc<Frozen>) {
+        let parts = &flushed.memtable.parts;
+        for start in (0..parts.len()).step_by(HEADS_CACHED_AT_ONCE) {
+            if start > 0 {
+                tokio::task::yield_now().await;
+            }
+            let mut state = self.state_mut();
+            for (persistence_id, part) in parts[start..].iter().take(HEADS_CACHED_AT_ONCE) {
+                state.cached.put(persistence_id, &part.head);
             }
         }
     }

@@ -10,7 +10,7 @@ use super::state::Frozen;
 use crate::engine::{RunRow, Scan, TableView};
 use crate::keys::chunk::ChunkKey;
 use crate::keys::{self, beginning, chunk, head, meta, name, position, removal, snapshot, snapshot_chunk, tag};
-use crate::memtable::{JournalPart, MemoryHead, Memtable};
+use crate::memtable::{JournalPart, Memtable};
 
 /// A save with up to this many chunks is removed without looking which of them are there.
 const BLIND_REMOVALS_MAX: u32 = 64;
@@ -20,8 +20,8 @@ const CHUNK_KEYS: usize = 4096;
 /// The rows of one flush, ascending.
 pub(crate) struct Run<'a> {
     frozen: &'a Frozen,
-    heads: Vec<(&'a PersistenceId, &'a MemoryHead)>,
-    journals: Vec<&'a JournalPart>,
+    by_name: Vec<(&'a PersistenceId, &'a JournalPart)>,
+    by_journal: Vec<(&'a PersistenceId, &'a JournalPart)>,
     snapshot_chunks: BTreeMap<Bytes, Option<Bytes>>,
 }
 
@@ -29,11 +29,11 @@ impl<'a> Run<'a> {
     /// Sorts what a memtable holds. Blocks: chunks that go are looked up in the table.
     pub(crate) fn new(frozen: &'a Frozen, table: &dyn TableView) -> Result<Self, TablesError> {
         let memtable = &frozen.memtable;
-        let mut heads: Vec<_> = memtable.heads.iter().filter(|(_, head)| head.is_changed()).collect();
-        heads.sort_unstable_by_key(|(persistence_id, _)| *persistence_id);
-        let mut journals: Vec<_> = memtable.parts.iter().collect();
-        journals.sort_unstable_by_key(|part| part.journal);
-        Ok(Self { frozen, heads, journals, snapshot_chunks: snapshot_chunks(memtable, table)? })
+        let mut by_name: Vec<_> = memtable.parts.iter().collect();
+        let mut by_journal = by_name.clone();
+        by_name.sort_unstable_by_key(|(persistence_id, _)| *persistence_id);
+        by_journal.sort_by_cached_key(|(_, part)| part.head.journal);
+        Ok(Self { frozen, by_name, by_journal, snapshot_chunks: snapshot_chunks(memtable, table)? })
     }
 
     /// Journals with events that were flushed before and are now removed.
@@ -55,10 +55,10 @@ impl<'a> Run<'a> {
     pub(crate) fn rows(&self) -> impl Iterator<Item = RunRow> + '_ {
         let memtable = &self.frozen.memtable;
         let metas = std::iter::once((meta::key(), Some(meta::encode(&self.frozen.meta))));
-        let heads = self.heads.iter().map(|(persistence_id, known)| (head::key(persistence_id), Some(head::encode(&known.head))));
-        let names = self.journals.iter().filter(|part| part.is_new);
-        let names = names.map(|part| (name::key(part.journal), Some(name::encode(&part.persistence_id))));
-        let chunks = self.journals.iter().flat_map(|part| chunk_rows(part.journal, live(memtable, part)));
+        let heads = self.by_name.iter().map(|(persistence_id, part)| (head::key(persistence_id), Some(head::encode(&part.head))));
+        let names = self.by_journal.iter().filter(|(_, part)| part.is_new);
+        let names = names.map(|(persistence_id, part)| (name::key(part.head.journal), Some(name::encode(persistence_id))));
+        let chunks = self.by_journal.iter().flat_map(|(_, part)| chunk_rows(part.head.journal, live(memtable, part)));
         let positions = memtable.refs.chunks(position::WRITES_MAX).map(|writes| {
             let (key, value) = position::encode(writes);
             (key, Some(value))
@@ -100,7 +100,7 @@ pub(crate) fn chunk_rows(journal: JournalId, writes: &[StoredWrite]) -> impl Ite
 
 /// The writes that were not removed before they were ever flushed.
 fn live<'a>(memtable: &Memtable, part: &'a JournalPart) -> &'a [StoredWrite] {
-    match memtable.removals.get(&part.journal) {
+    match memtable.removals.get(&part.head.journal) {
         Some(removed_to) => &part.writes[part.writes.partition_point(|write| write.last <= *removed_to)..],
         None => &part.writes,
     }

@@ -2,8 +2,7 @@
 //!
 //! Invariants
 //! - What is in no memtable is in the engine; a flushed memtable is let go only after its ingestion returned.
-//! - Heads of flushed memtables stay for a while as a cache, newest generation first; the oldest goes first, so that an older
-//!   head never shows.
+//! - A cached head is the engine's, unless a memtable has a newer one: a memtable's heads are cached before it is let go.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -14,13 +13,11 @@ use bytes::Bytes;
 use cairn_machine::{Head, JournalId, PersistenceId, Position, SaveId, SequenceNumber, ShardState, SnapshotRecord, StoredWrite};
 use tokio::time::Instant;
 
+use super::head_cache::HeadCache;
 use crate::engine::Table;
 use crate::entry::EntryId;
 use crate::keys::meta::{Membership, Meta};
-use crate::memtable::{Heads, Memtable, Seeded};
-
-/// Most generations of cached heads: each is one more map to look in.
-const GENERATIONS_MAX: usize = 4;
+use crate::memtable::{Memtable, Seeded};
 
 /// A memtable that waits for its flush, with what was true at its end.
 #[derive(Debug)]
@@ -39,9 +36,7 @@ pub(crate) struct State {
     draw: u64,
     /// Oldest first.
     pub(crate) frozen: VecDeque<Arc<Frozen>>,
-    /// Newest first.
-    cached: VecDeque<Heads>,
-    cached_heads_max: usize,
+    pub(crate) cached: HeadCache,
     pub(crate) meta: Meta,
     pub(crate) flushed: Option<EntryId>,
     /// When the active memtable got something to give back, and when an entry was applied last since then.
@@ -52,8 +47,8 @@ impl State {
     pub(crate) fn new(table: Arc<dyn Table>, generation: u64, meta: Meta, seed: Seeded, cached_heads_max: usize) -> Self {
         let flushed = meta.applied;
         let active = Memtable::new(seed);
-        let (frozen, cached) = (VecDeque::new(), VecDeque::new());
-        Self { table, generation, seed, active, draw: seed.0, frozen, cached, cached_heads_max, meta, flushed, removals: None }
+        let (frozen, cached) = (VecDeque::new(), HeadCache::new(seed, cached_heads_max));
+        Self { table, generation, seed, active, draw: seed.0, frozen, cached, meta, flushed, removals: None }
     }
 
     pub(crate) fn shard(&self) -> &ShardState {
@@ -71,8 +66,8 @@ impl State {
 
     /// A journal's head, if it is in memory.
     pub(crate) fn head(&self, persistence_id: &PersistenceId) -> Option<&Head> {
-        let maps = self.memtables().map(|memtable| &memtable.heads).chain(&self.cached);
-        maps.into_iter().find_map(|heads| heads.get(persistence_id)).map(|known| &known.head)
+        let changed = self.memtables().find_map(|memtable| memtable.parts.get(persistence_id));
+        changed.map(|part| &part.head).or_else(|| self.cached.get(persistence_id))
     }
 
     /// The write that begins at a number, if it is in memory.
@@ -106,7 +101,7 @@ impl State {
 
     /// The name of a journal that got something since the last flush.
     pub(crate) fn name(&self, journal: JournalId) -> Option<&PersistenceId> {
-        self.memtables().find_map(|memtable| memtable.part(journal)).map(|part| &part.persistence_id)
+        self.memtables().find_map(|memtable| memtable.name(journal))
     }
 
     /// What counts towards flushes in all memtables.
@@ -141,42 +136,14 @@ impl State {
     pub(crate) fn freeze(&mut self) {
         self.removals = None;
         self.draw = self.seed.hash_one(self.draw.to_be_bytes());
-        let memtable = std::mem::replace(&mut self.active, Memtable::new(self.seed));
+        let successor = self.active.successor();
+        let memtable = std::mem::replace(&mut self.active, successor);
         self.frozen.push_back(Arc::new(Frozen { memtable, meta: self.meta.clone() }));
     }
 
-    /// Lets the oldest frozen memtable go after it was flushed; its heads become the newest generation of the cache. What is left
-    /// of it, and heads that the cache has no room for, are returned, to be dropped where nobody waits.
-    pub(crate) fn thaw(&mut self) -> (Option<Frozen>, VecDeque<Heads>) {
-        let Some(frozen) = self.frozen.pop_front() else { return (None, VecDeque::new()) };
-        self.flushed = frozen.meta.applied;
-        let Ok(mut frozen) = Arc::try_unwrap(frozen) else {
-            // Somebody else still reads it, so its heads cannot be kept; older ones must not show in their place.
-            return (None, std::mem::take(&mut self.cached));
-        };
-        let heads = std::mem::replace(&mut frozen.memtable.heads, Heads::with_hasher(self.seed));
-        let dropped = self.cache(heads);
-        (Some(frozen), dropped)
-    }
-
-    /// Gives back what does not fit.
-    fn cache(&mut self, heads: Heads) -> VecDeque<Heads> {
-        if heads.is_empty() {
-            return VecDeque::new();
-        }
-        self.cached.push_front(heads);
-        let mut kept = 0;
-        let fitting = self.cached.iter().take(GENERATIONS_MAX).take_while(|heads| {
-            kept += heads.len();
-            kept <= self.cached_heads_max
-        });
-        let fitting = fitting.count();
-        self.cached.split_off(fitting)
-    }
-
-    /// How many heads the cache holds.
-    pub(crate) fn cached_heads(&self) -> usize {
-        self.cached.iter().map(Heads::len).sum()
+    /// Lets the oldest frozen memtable go after it was flushed and its heads were cached. It is returned, to be dropped where nobody waits.
+    pub(crate) fn thaw(&mut self) -> Option<Arc<Frozen>> {
+        self.frozen.pop_front().inspect(|frozen| self.flushed = frozen.meta.applied)
     }
 }
 
@@ -185,7 +152,6 @@ mod tests {
     use super::*;
     use crate::engine::Engine;
     use crate::memory_engine::{MemoryDisk, MemoryEngine};
-    use crate::tables::tests::world::id;
 
     #[test]
     fn replicas_that_apply_the_same_entries_seldom_flush_at_the_same_one() {
@@ -206,28 +172,5 @@ mod tests {
         };
         let (one, other) = (full_at(1), full_at(2));
         assert!(one.iter().filter(|entry| other.contains(entry)).count() < 5, "{one:?} and {other:?}");
-    }
-
-    #[test]
-    fn heads_that_cannot_be_cached_leave_no_older_ones_in_the_cache() {
-        let table = MemoryEngine::open(MemoryDisk::new()).open("t").expect("opens");
-        let mut state = State::new(table, 1, Meta::default(), Seeded(0), 1);
-        let write = |state: &mut State, highest| {
-            let head = Head { highest: SequenceNumber(highest), ..Head::default() };
-            state.active.put_head(&id("a"), head, SequenceNumber(0), false);
-            state.freeze();
-        };
-        let highest = |state: &State| state.head(&id("a")).map(|head| head.highest.0);
-        for (number, heads_dropped) in [(1, 0), (2, 1)] {
-            write(&mut state, number);
-            let (rest, dropped) = state.thaw();
-            assert_eq!((rest.is_some(), dropped.len()), (true, heads_dropped));
-            assert_eq!(highest(&state), Some(number), "it is cached");
-        }
-        write(&mut state, 3);
-        let reader = state.frozen.back().map(Arc::clone);
-        assert!(state.thaw().0.is_none());
-        assert_eq!(highest(&state), None, "the engine is asked");
-        drop(reader);
     }
 }

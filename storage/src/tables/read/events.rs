@@ -334,17 +334,13 @@ impl<Events: Extend<StoredEvent>> Page<Events> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tables::TablesSettings;
     use crate::tables::tests::world::{Place, World, id, replay_from, small};
 
     #[tokio::test]
     async fn a_write_that_is_applied_while_a_replay_begins_is_no_hole() {
-        let mut world = World::new(Place::memory(), small(1_000_000)).await;
+        let mut world = World::new(Place::memory(), TablesSettings { cached_heads_max: 0, ..small(1_000_000) }).await;
         world.append("a", 3).await;
-        world.flush().await;
-        // The head of `a` leaves the cache.
-        for name in ["b", "c", "d"] {
-            world.append(name, 1).await;
-        }
         world.flush().await;
         let (inner, replay) = (world.tables().inner.clone(), replay_from(4));
         let memory = inner.replay_memory(&id("a"), replay);

@@ -47,12 +47,12 @@ impl Inner {
     ) -> Result<JournalsPage, TablesError> {
         let (memory, table) = {
             let state = self.state();
-            let matching = state.memtables().rev().flat_map(|memtable| &memtable.heads).filter(|(name, known)| {
-                known.is_changed() && name.as_bytes().starts_with(prefix) && after.is_none_or(|after| *name > after)
-            });
+            let changed = state.memtables().rev().flat_map(|memtable| &memtable.parts);
+            let matching =
+                changed.filter(|(name, _)| name.as_bytes().starts_with(prefix) && after.is_none_or(|after| *name > after));
             let mut first: BTreeMap<&PersistenceId, &Head> = BTreeMap::new();
-            for (name, known) in matching {
-                first.insert(name, &known.head);
+            for (name, part) in matching {
+                first.insert(name, &part.head);
                 // Only the first ones can be on this page.
                 if first.len() > limit {
                     first.pop_last();

@@ -6,8 +6,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::world::{Place, World, delete, event, small, write};
+use crate::memory_engine::MemoryDisk;
 use crate::tables::TablesSettings;
-use crate::tables::flushing::FLUSH_TURN_WAIT_MAX;
+use crate::tables::flushing::{FLUSH_TURN_WAIT_MAX, HEADS_CACHED_AT_ONCE};
 
 #[tokio::test(start_paused = true)]
 async fn deletions_are_flushed_now_and_then_beside_writes_and_soon_after_the_last_one() {
@@ -58,4 +59,27 @@ async fn shards_of_a_node_flush_in_turn_and_none_waits_for_ever() {
         drop(neighbour);
     }
     assert!(took[0] >= FLUSH_TURN_WAIT_MAX && took[1] < FLUSH_TURN_WAIT_MAX, "{took:?}");
+}
+
+#[tokio::test]
+async fn as_many_journals_as_heads_are_cached_are_written_to_in_any_order_without_a_read_of_the_engine() {
+    const JOURNALS: usize = 2 * HEADS_CACHED_AT_ONCE + 1;
+    let disk = MemoryDisk::new();
+    let settings = TablesSettings { cached_heads_max: JOURNALS, ..small(1 << 24) };
+    let mut world = World::new(Place::Memory(disk.clone()), settings).await;
+    // All in one flush, which is more than is cached at once; then a few for many flushes, which must not push out the others.
+    let mut highest = [0; JOURNALS];
+    for (round, journals) in [JOURNALS, 5, 5, 5, 5, 5, JOURNALS, JOURNALS].into_iter().enumerate() {
+        let reads = disk.reads();
+        let writes = highest[..journals].iter_mut().enumerate().map(|(journal, highest)| {
+            *highest += 1;
+            write(&format!("j{journal}"), &[event(*highest, &[])])
+        });
+        for writes in writes.collect::<Vec<_>>().chunks(HEADS_CACHED_AT_ONCE) {
+            world.apply(writes.to_vec()).await;
+        }
+        assert!(round == 0 || disk.reads() == reads, "round {round} has read the engine");
+        world.flush().await;
+    }
+    assert_eq!(world.tables().statistics().await.cached_heads, JOURNALS);
 }
