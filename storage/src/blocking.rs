@@ -8,10 +8,9 @@
 //! - On threads no job stands in a queue behind one of the background. It may wait for a lock of the engine that such a one holds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 /// Work that may stop its thread for a while.
 pub type Job = Box<dyn FnOnce() + Send>;
@@ -129,22 +128,18 @@ fn let_others_go_first() {
 /// Threads that share one queue.
 #[derive(Clone, Debug)]
 struct Threads {
-    jobs: mpsc::Sender<(Job, oneshot::Sender<()>)>,
+    jobs: flume::Sender<(Job, oneshot::Sender<()>)>,
 }
 
 impl Threads {
     /// Each is named by the prefix and its number, and calls `begin` first.
     fn start(prefix: &str, threads: usize, begin: fn()) -> std::io::Result<Self> {
-        let (jobs, waiting) = mpsc::channel::<(Job, oneshot::Sender<()>)>(QUEUE_JOBS_MAX);
-        let waiting = Arc::new(Mutex::new(waiting));
+        let (jobs, waiting) = flume::bounded::<(Job, oneshot::Sender<()>)>(QUEUE_JOBS_MAX);
         for number in 0..threads.max(1) {
             let waiting = waiting.clone();
             std::thread::Builder::new().name(format!("{prefix}{number}")).spawn(move || {
                 begin();
-                loop {
-                    // One thread waits inside the channel, the others behind the lock for their turn to wait.
-                    let next = waiting.lock().unwrap_or_else(PoisonError::into_inner).blocking_recv();
-                    let Some((job, done)) = next else { return };
+                for (job, done) in waiting {
                     job();
                     let _: Result<(), ()> = done.send(());
                 }
@@ -155,13 +150,15 @@ impl Threads {
 
     async fn run(&self, job: Job) {
         let (done, finished) = oneshot::channel();
-        self.jobs.send((job, done)).await.expect("the threads live as long as a handle");
+        self.jobs.send_async((job, done)).await.expect("the threads live as long as a handle");
         finished.await.expect("a job sends when it is done");
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     #[tokio::test]
