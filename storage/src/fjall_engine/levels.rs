@@ -4,8 +4,9 @@
 //! the keys of one flush, some 100 KiB where the values are kept apart, and each reaches over all keys: the work for each flush grew with
 //! all that was stored, until steady writers fell behind (decision 36).
 //!
-//! Here levels are a stack whose top is as small as the runs are, and something is merged into a level only if it is worth an eighth of it.
-//! So a key is written some eight times for each level, and eight times as many keys take one level more.
+//! Here levels are a stack whose top is as small as the runs are, and something is merged into a level only if it is worth a part of it.
+//! The smaller that part, the more often a key is written, and the fewer levels a read looks into. It is large as long as levels are to
+//! spare: the events of many journals stand beside their keys, and are written with them (decision 37).
 //!
 //! Invariants
 //! - Nothing is merged past a level that holds something: of two rows with one key the newer one is further up.
@@ -18,8 +19,10 @@ pub(super) const LEVELS: usize = 7;
 pub(super) const FILE_BYTES: u64 = 64 * 1024 * 1024;
 /// So many runs of ingestions are merged.
 const RUNS_MERGED_MIN: usize = 4;
-/// A level is merged with what takes at least this part of its size.
-const RATIO: u64 = 8;
+/// A large level is merged with what takes at least this part of its size: else a large table would run out of levels.
+const RATIO_MAX: u64 = 8;
+/// A level of more than so many bytes is a large one.
+const LARGE_BYTES: u64 = 32 * FILE_BYTES;
 /// Less than so many bytes count as so many: a merge costs its syncs, however small it is.
 const BYTES_MIN: u64 = 64 * 1024;
 /// Two levels that take more than so many bytes together are merged file by file: the disk must have room for what a merge writes, and no
@@ -84,7 +87,12 @@ impl Levels {
 
     /// The same, if the upper one is worth writing it anew.
     fn worth_merging(&self, level: usize) -> Option<usize> {
-        self.below(level).filter(|below| self.bytes[level].max(BYTES_MIN) * RATIO >= self.bytes[*below])
+        self.below(level).filter(|below| self.bytes[level].max(BYTES_MIN) * self.ratio(*below) >= self.bytes[*below])
+    }
+
+    /// Which part of a level is worth writing it anew: a half of the last one, a third of the one above, and so on.
+    fn ratio(&self, level: usize) -> u64 {
+        if self.bytes[level] > LARGE_BYTES { RATIO_MAX } else { (LEVELS + 1 - level) as u64 }
     }
 
     fn fit(&self, from: usize, into: usize) -> bool {
@@ -148,16 +156,17 @@ mod tests {
     fn a_key_is_written_a_few_dozen_times_however_much_is_stored() {
         // Merged with all that is there, the keys of the first three would be written 125, 1,250 and 125,000 times.
         for (runs, run_bytes, times_max) in [
-            (1_000, 25 * KIB, 25),
-            (10_000, 25 * KIB, 35),
-            (1_000_000, 25 * KIB, 70),
-            (1_000, 4 * MIB, 25),
-            (100_000, 4 * MIB, 50),
+            (1_000, 25 * KIB, 9),
+            (10_000, 25 * KIB, 14),
+            (1_000_000, 25 * KIB, 40),
+            (200, 4 * MIB, 6),
+            (1_000, 4 * MIB, 14),
+            (100_000, 4 * MIB, 40),
         ] {
             let model = Model::after(runs, run_bytes);
             let times = model.written_bytes / (runs * run_bytes);
             assert!(times <= times_max, "{times} times with {runs} runs of {run_bytes} bytes: {:?}", model.levels);
-            assert!(model.largest_merge_bytes <= (RATIO + 1) * FILE_BYTES, "{} bytes at once", model.largest_merge_bytes);
+            assert!(model.largest_merge_bytes <= (RATIO_MAX + 1) * FILE_BYTES, "{} bytes at once", model.largest_merge_bytes);
         }
     }
 
@@ -170,15 +179,15 @@ mod tests {
 
     #[test]
     fn a_small_table_is_one_level() {
-        assert_eq!(Model::after(400, KIB).levels, Levels { runs: 0, bytes: [0, 0, 0, 0, 0, 0, 400 * KIB] });
+        assert_eq!(Model::after(120, KIB).levels, Levels { runs: 0, bytes: [0, 0, 0, 0, 0, 0, 120 * KIB] });
     }
 
     #[test]
     fn runs_begin_a_level_above_one_that_they_are_not_worth() {
         let due = |bytes| Levels { runs: RUNS_MERGED_MIN, bytes }.due().collect::<Vec<_>>();
-        assert_eq!(due([MIB, 0, 0, 0, 0, 0, 8 * MIB]), [Merge::Whole { from: 0, into: 6 }]);
-        assert_eq!(due([MIB, 0, 0, 0, 0, 0, 9 * MIB]), [Merge::Whole { from: 0, into: 5 }]);
-        assert_eq!(due([MIB, 0, 0, 0, 0, 2 * MIB, 9 * MIB]), [Merge::Whole { from: 5, into: 6 }], "the top goes first");
+        assert_eq!(due([MIB, 0, 0, 0, 0, 0, 2 * MIB]), [Merge::Whole { from: 0, into: 6 }]);
+        assert_eq!(due([MIB, 0, 0, 0, 0, 0, 3 * MIB]), [Merge::Whole { from: 0, into: 5 }]);
+        assert_eq!(due([MIB, 0, 0, 0, 0, 2 * MIB, 4 * MIB]), [Merge::Whole { from: 5, into: 6 }], "the top goes first");
         assert_eq!(due([KIB, MIB, 9 * MIB, MIB, MIB, MIB, MIB]), [Merge::Whole { from: 0, into: 1 }], "there is none above");
     }
 }
