@@ -6,11 +6,10 @@
 //!
 //! Invariants
 //! - Positions stay dense: a stretch has as many as its events had.
-//! - Only writes that are gone as a whole are joined, as the durable head of their journal says. Where that is missing, or a write that must
-//!   be there, all stays listed, and whoever reads finds the damage.
+//! - Only writes that are gone as a whole are joined, as the durable head of their journal says. Where that is missing, or the write that tells
+//!   where one of several events ends, all stays listed, and whoever reads finds the damage.
 //! - Each step gets on, also where it finds damage.
 
-use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
@@ -35,8 +34,24 @@ const LOOK_UP_BYTES_MAX: usize = 16 * 1024 * 1024;
 const LOOK_UP_BYTES: usize = 16 * 1024;
 /// Journals that are remembered from step to step.
 const REMEMBERED_MAX: usize = 64 * 1024;
-/// Of a journal from whose beginning on all is kept.
-const ALL: SequenceNumber = SequenceNumber(0);
+
+/// What is known of where a journal's writes begin that are kept.
+#[derive(Clone, Copy, Debug)]
+struct Kept {
+    /// Events below this number are gone.
+    from: SequenceNumber,
+    /// Whether the writes that begin below it are gone as a whole. Else that is known of single events alone.
+    is_between_writes: bool,
+}
+
+impl Kept {
+    const ALL: Self = Self { from: SequenceNumber(0), is_between_writes: true };
+
+    /// Whether it says what has become of a write.
+    fn tells_of(self, write: &WriteRef) -> bool {
+        self.is_between_writes || write.count == 1 || write.first >= self.from
+    }
+}
 
 /// How far the round is, and what pays for it.
 #[derive(Debug, Default)]
@@ -44,7 +59,7 @@ pub(crate) struct Joining {
     /// The key behind the last record that was looked at; empty: a round begins.
     next: Bytes,
     /// Of journals that were met in this round, where what is kept begins.
-    kept_from: HashMap<JournalId, SequenceNumber, Seeded>,
+    kept: HashMap<JournalId, Kept, Seeded>,
     /// Events removed since the tables were opened.
     removed: u64,
     /// How many of them have paid for steps.
@@ -82,8 +97,8 @@ impl Joining {
             *self = Self { removed, paid, removed_before: removed, ..Self::default() };
             return Ok(0);
         }
-        if self.kept_from.len() > REMEMBERED_MAX {
-            self.kept_from.clear();
+        if self.kept.len() > REMEMBERED_MAX {
+            self.kept.clear();
         }
         let (mut writes, mut rows_known, mut read_bytes) = (Vec::new(), 0, 0);
         for (key, value) in &rows {
@@ -115,17 +130,18 @@ impl Joining {
         Ok(rows_removed as u64)
     }
 
-    /// Looks up the journals of these writes that are not known yet, and tells what that took.
+    /// Looks up the journals of these writes where too little is known, and tells what that took.
     fn look_up_all(&mut self, table: &dyn Table, writes: &[WriteRef]) -> Result<usize, TablesError> {
         let mut read_bytes = 0;
         for write in writes.iter().filter(|write| !write.is_removed()) {
-            if let Entry::Vacant(unknown) = self.kept_from.entry(write.journal) {
-                // Where that ends in damage, this is what is known: it is told once a round.
-                let kept_from = unknown.insert(ALL);
-                let (found, chunk_bytes) = look_up(table, write.journal)?;
-                *kept_from = found;
-                read_bytes += chunk_bytes.max(LOOK_UP_BYTES);
+            if self.kept.get(&write.journal).is_some_and(|kept| kept.tells_of(write)) {
+                continue;
             }
+            // Where that ends in damage, this is what is known: it is told once a round.
+            self.kept.insert(write.journal, Kept::ALL);
+            let (kept, chunk_bytes) = look_up(table, write)?;
+            self.kept.insert(write.journal, kept);
+            read_bytes += chunk_bytes.max(LOOK_UP_BYTES);
         }
         Ok(read_bytes)
     }
@@ -134,7 +150,7 @@ impl Joining {
     fn join(&self, writes: &[WriteRef]) -> Vec<WriteRef> {
         let mut joined: Vec<WriteRef> = Vec::new();
         for write in writes {
-            if !write.is_removed() && write.first >= self.kept_from[&write.journal] {
+            if !write.is_removed() && write.first >= self.kept[&write.journal].from {
                 joined.push(*write);
             } else if let Some(before) = joined.last_mut().filter(|before| before.is_removed())
                 && let Some(count) = before.count.checked_add(write.count)
@@ -148,12 +164,17 @@ impl Joining {
     }
 }
 
-/// Where a journal's writes begin that are kept, as those that begin below are gone as a whole; and the bytes of the chunk that says so.
-fn look_up(table: &dyn TableView, journal: JournalId) -> Result<(SequenceNumber, usize), TablesError> {
-    let Some(name) = table.get(&name::key(journal))? else { return Ok((ALL, 0)) };
-    let head = read_head(table, &name::decode(&name)?)?;
-    let Some(head) = head.filter(|head| head.removed_to > ALL) else { return Ok((ALL, 0)) };
+/// What is kept of a write's journal, as far as that write needs to know; and the bytes of the chunk that was read for it. Head and chunk
+/// are read together: between two steps more may be removed.
+fn look_up(table: &dyn TableView, write: &WriteRef) -> Result<(Kept, usize), TablesError> {
+    let journal = write.journal;
+    let Some(name) = table.get(&name::key(journal))? else { return Ok((Kept::ALL, 0)) };
+    let Some(head) = read_head(table, &name::decode(&name)?)? else { return Ok((Kept::ALL, 0)) };
     let behind = SequenceNumber(head.removed_to.0 + 1);
+    let by_the_head = Kept { from: behind, is_between_writes: false };
+    if by_the_head.tells_of(write) {
+        return Ok((by_the_head, 0));
+    }
     // The write that holds the last removed number may reach beyond it.
     let chunk = read_chunk(table, journal, behind)?.unwrap_or_default();
     let kept = chunk.iter().find(|write| write.last >= behind);
@@ -161,7 +182,8 @@ fn look_up(table: &dyn TableView, journal: JournalId) -> Result<(SequenceNumber,
     if gone_to > head.removed_to {
         return Err(TablesError::damaged(format!("event {gone_to} of journal {journal} is missing")));
     }
-    Ok((kept.map_or(behind, |write| write.first.min(behind)), bytes_of(&chunk)))
+    let from = kept.map_or(behind, |write| write.first.min(behind));
+    Ok((Kept { from, is_between_writes: true }, bytes_of(&chunk)))
 }
 
 impl Inner {

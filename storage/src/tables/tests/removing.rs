@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::reading::{is_damaged, take_away};
 use super::world::{Place, World, delete, event, id, save, small, write};
 use crate::engine::{Compaction, Scan};
-use crate::keys::Family;
+use crate::keys::{Family, position};
 use crate::memory_engine::MemoryDisk;
 use crate::tables::flushing::{COMPACTED_BYTES_FOR_EACH_REMOVED_MAX, RUNS_MAX};
 use crate::tables::joining::{Joining, REMOVED_FOR_STEP};
@@ -116,6 +116,56 @@ async fn a_step_through_positions_looks_up_a_bounded_number_of_journals_and_join
     }
     let page = world.tables().read_positions(PositionsRead::ALL).await.expect("reads");
     assert_eq!((page.events.len(), page.next, page.is_at_end), (0, Position(1_101), true));
+}
+
+#[tokio::test]
+async fn the_chunks_of_a_journal_are_not_read_to_join_the_positions_of_its_single_events() {
+    let disk = MemoryDisk::new();
+    let mut world = World::new(Place::Memory(disk.clone()), small(1_000_000)).await;
+    for number in 1..=9 {
+        world.write("a", &[event(number, &[])]).await;
+    }
+    world.apply(vec![delete("a", 8, true)]).await;
+    world.flush().await;
+    let (table, reads) = (world.tables().inner.table(), disk.reads());
+    Joining::default().step(&*table).expect("joins");
+    assert_eq!(disk.reads() - reads, 3, "the records, the name and the head");
+    assert_eq!(listed(&world), [(true, 8), (false, 1)]);
+    world.check().await;
+}
+
+#[tokio::test]
+async fn a_deletion_between_two_steps_through_positions_is_no_damage() {
+    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    let mut joining = Joining::default();
+    world.write("a", &[event(1, &[])]).await;
+    world.flush().await;
+    world.write("a", &[event(2, &[]), event(3, &[])]).await;
+    world.write("a", &[event(4, &[]), event(5, &[])]).await;
+    world.apply(vec![delete("a", 3, true)]).await;
+    world.flush().await;
+    // The first step sees the record of the single event alone, as if it had been the last that it had time for.
+    let table = world.tables().inner.table();
+    let later = position::key(Position(5));
+    let record = table.get(&later).expect("reads");
+    table.ingest(&mut std::iter::once((later.clone(), None))).expect("removes");
+    joining.step(&*table).expect("joins");
+    table.ingest(&mut std::iter::once((later, record))).expect("puts it back");
+    world.apply(vec![delete("a", 5, true)]).await;
+    world.flush().await;
+    world.reclaimed().await;
+    joining.step(&*table).expect("nothing is missing");
+    assert_eq!(listed(&world), [(false, 1), (true, 4)]);
+    world.check().await;
+}
+
+/// What the position records list: whether it is a stretch of removed events, and how many positions it has.
+fn listed(world: &World) -> Vec<(bool, u32)> {
+    let (start, end, mut writes) = (Family::Position.start(), Family::Position.end(), Vec::new());
+    for (key, value) in world.tables().inner.table().scan(Scan::ascending(&start, &end, usize::MAX, usize::MAX)).expect("reads") {
+        position::decode_behind(&mut writes, &key, &value).expect("decodes");
+    }
+    writes.iter().map(|write| (write.is_removed(), write.count)).collect()
 }
 
 #[tokio::test]
