@@ -58,6 +58,8 @@ pub struct Plan {
     pub fjall: bool,
     /// Size at which tables are flushed, in bytes.
     pub memtable_bytes: usize,
+    /// Heads of journals that a shard keeps after their flush; the others are looked up in its tables. None: the default.
+    pub heads_cached: Option<usize>,
     /// Entries that stay in the log.
     pub log_keep_entries: u64,
     /// Bytes of them at most, in each shard.
@@ -137,6 +139,7 @@ impl Plan {
             table_waits: *dice.stream("table waits").weighted(&[(2, 0.1), (1, 1.0)]),
             fjall: shape.chance(0.1),
             memtable_bytes: *shape.pick(&[64 * 1024, 256 * 1024, 8 * 1024 * 1024]),
+            heads_cached: *dice.stream("heads").weighted(&[(1, Some(1)), (2, None)]),
             log_keep_entries: *shape.pick(&[20, 200, 20_000]),
             log_keep_bytes: *log.pick(&[64 * 1024, 1024 * 1024, 64 * 1024 * 1024]),
             log_cache_bytes: *log.pick(&[32 * 1024, 8 * 1024 * 1024]),

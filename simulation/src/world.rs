@@ -476,6 +476,7 @@ fn settings(plan: &Plan, id: u64) -> Settings {
     settings.listen.http = String::new();
     settings.storage.segment_bytes = SEGMENT_BYTES;
     settings.storage.memtable_bytes = plan.memtable_bytes;
+    settings.storage.heads_cached_max = plan.heads_cached.unwrap_or(settings.storage.heads_cached_max);
     settings.storage.log_cache_bytes_max = plan.log_cache_bytes;
     settings.raft.log_keep_entries = plan.log_keep_entries;
     settings.raft.log_keep_bytes = plan.log_keep_bytes;
