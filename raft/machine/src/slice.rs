@@ -20,7 +20,9 @@ impl Slice {
     }
 
     fn of_text(text: &str) -> Self {
-        let hash = text.encode_utf16().fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
+        let add = |hash: i32, unit: u16| hash.wrapping_mul(31).wrapping_add(i32::from(unit));
+        // The bytes of ASCII are its code units.
+        let hash = if text.is_ascii() { text.bytes().map(u16::from).fold(0, add) } else { text.encode_utf16().fold(0, add) };
         let remainder = (hash % i32::from(SLICES)).unsigned_abs();
         Self(u16::try_from(remainder).expect("a remainder by 1024 fits"))
     }
