@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::v1::pipeline_response::response;
 use cairn_machine::{Beginning, PersistenceId, Position, Refusal, ShardId, Slice, WriteOutcome, WriteReply};
+use futures::future::BoxFuture;
 use rand::RngCore;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -22,9 +22,10 @@ use crate::journal::Journal;
 use crate::limits::{IN_FLIGHT_REQUEST_BYTES_MIN, UPLOADS_MAX};
 use crate::listing::Journals;
 use crate::pipeline::RequestKind;
+use crate::request::Request;
 use crate::router::{Effect, Router, Target};
 use crate::save_turns::SaveTurns;
-use crate::write::{Write, parse_persistence_id, write_reply};
+use crate::write::{ReturnedWrite, Write, parse_persistence_id, reply_to_write};
 
 /// How long a call may take by default, all its tries together.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
@@ -153,39 +154,48 @@ impl Cairn {
     /// number is expected with `after`: else nothing may be stored behind it, and the whole call is [`Error::Invalid`]. It is
     /// that, too, if all of them are over a limit, as nothing is left to send.
     pub async fn write(&self, write: &Write) -> Result<WriteReply, Error> {
-        let slice = Slice::of(&write.persistence_id);
         let (body, left_out) = write.encode()?;
-        let count = write.atomic_writes.len() - left_out.len();
-        let deadline = self.deadline();
-        let permit = self.admit(body.len(), deadline).await?;
-        let body = Bytes::from_owner(Admitted { body, _permit: permit });
-        match self.pipelined(&Target::Slice(slice), Effect::Command, deadline, RequestKind::Write, body).await? {
-            response::Kind::Write(response) => {
-                let mut reply = write_reply(response, count)?;
-                for (place, invalid) in left_out {
-                    reply.outcomes.insert(place, WriteOutcome::Refused(Refusal::Invalid(invalid)));
-                }
-                Ok(reply)
-            }
-            _ => Err(Error::protocol("an answer of another kind")),
+        let mut request = self.write_request(write, body);
+        self.admit_request(&mut request).await?;
+        let mut reply = reply_to_write(request.call(self.router()).await?, write.atomic_writes.len() - left_out.len())?;
+        for (place, invalid) in left_out {
+            reply.outcomes.insert(place, WriteOutcome::Refused(Refusal::Invalid(invalid)));
         }
+        Ok(reply)
     }
 
-    /// Sends a request through the pipeline of the node that can serve it, until it is answered.
-    pub(crate) async fn pipelined(
-        &self,
-        target: &Target,
-        effect: Effect,
-        deadline: Instant,
-        kind: RequestKind,
-        body: Bytes,
-    ) -> Result<response::Kind, Error> {
-        let attempt = |node: Arc<crate::node::Node>| {
-            let body = body.clone();
-            async move { node.pipeline().call(kind, body).await }
+    /// As [`Cairn::write`], for who has many writes under way and needs one again only after an error: while it waits, its bytes are all that
+    /// is kept of it. Its deadline counts from this call.
+    ///
+    /// # Errors
+    /// As [`Cairn::write`], with the write.
+    pub fn write_owned(&self, write: Write) -> BoxFuture<'static, Result<WriteReply, Box<ReturnedWrite>>> {
+        let client = self.clone();
+        let mut request = match write.encode() {
+            Ok((body, left_out)) if left_out.is_empty() => self.write_request(&write, body),
+            // It has no bytes that say all of it.
+            _ => return Box::pin(async move { client.write(&write).await.map_err(|error| ReturnedWrite::boxed(write, error)) }),
         };
-        // The pipeline gives up what has no answer in time. What waits for its turn to leave says nothing of the node.
-        self.router().call_within(Duration::MAX, target, effect, &mut false, deadline, attempt).await
+        let count = write.atomic_writes.len();
+        Box::pin(async move {
+            // From a copy: the bytes hold their room among those in flight.
+            let returned = |body: &Bytes, error| ReturnedWrite::boxed(Write::decode(Bytes::copy_from_slice(body)), error);
+            client.admit_request(&mut request).await.map_err(|error| returned(&request.body, error))?;
+            let answer = request.call(client.router()).await;
+            answer.and_then(|answer| reply_to_write(answer, count)).map_err(|error| returned(&request.body, error))
+        })
+    }
+
+    fn write_request(&self, write: &Write, body: Bytes) -> Request {
+        let target = Target::Slice(Slice::of(&write.persistence_id));
+        Request { target, kind: RequestKind::Write, body, deadline: self.deadline() }
+    }
+
+    /// Waits until a request may be in flight; its bytes hold their room from then on.
+    async fn admit_request(&self, request: &mut Request) -> Result<(), Error> {
+        let permit = self.admit(request.body.len(), request.deadline).await?;
+        request.body = Bytes::from_owner(Admitted { body: std::mem::take(&mut request.body), _permit: permit });
+        Ok(())
     }
 
     /// Waits until so many bytes more may be in flight.
@@ -198,7 +208,7 @@ impl Cairn {
         if let Ok(permit) = self.inner.admission.clone().try_acquire_many_owned(permits) {
             return Ok(permit);
         }
-        match tokio::time::timeout_at(deadline, self.inner.admission.clone().acquire_many_owned(permits)).await {
+        match Box::pin(tokio::time::timeout_at(deadline, self.inner.admission.clone().acquire_many_owned(permits))).await {
             Ok(permit) => Ok(permit.expect("never closed")),
             Err(_) => Err(Error::Unavailable { message: "as much is in flight as may be, and stays so".to_owned() }),
         }
@@ -366,10 +376,11 @@ impl Builder {
 
 #[cfg(test)]
 mod tests {
-    use cairn_machine::Payload;
+    use cairn_machine::limits::ATOMIC_WRITE_BYTES_MAX;
+    use cairn_machine::{Payload, SequenceNumber, WriterId};
 
     use super::*;
-    use crate::memory::MemoryCairn;
+    use crate::memory::{Fault, MemoryCairn};
     use crate::write::NewEvent;
 
     #[tokio::test(start_paused = true)]
@@ -384,6 +395,53 @@ mod tests {
         let submitted = writer.submit(event).await.expect("it is within the limits");
         assert!(before - room() >= 2 * 4096 + 64 * 256);
         submitted.await.expect("nothing fails here");
+    }
+
+    /// Of one event for each payload, each an atomic write of its own.
+    fn write_of(payloads: impl IntoIterator<Item = Vec<u8>>) -> Write {
+        let atomic_write = |(payload, number)| vec![NewEvent::from(payload).tagged("tag").numbered(SequenceNumber(number))];
+        Write {
+            persistence_id: PersistenceId::new("journal").expect("not blank"),
+            writer: WriterId::new("writer").expect("is text"),
+            epoch: None,
+            after: None,
+            atomic_writes: payloads.into_iter().zip(1..).map(atomic_write).collect(),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_owned_write_without_an_outcome_comes_back_as_it_was_and_holds_no_room() {
+        let cluster = MemoryCairn::new();
+        let client = cluster.builder().connect().await.expect("it is up");
+        let (write, room) = (write_of([vec![1; 300], vec![2]]), client.inner.admission.available_permits());
+        cluster.inject(|_| Fault::LoseAnswer);
+        let returned = client.write_owned(write.clone()).await.expect_err("no answer comes");
+        assert!(matches!(returned.error, Error::Unknown { .. }), "{}", returned.error);
+        assert_eq!(returned.write, write);
+        assert_eq!(client.inner.admission.available_permits(), room);
+        cluster.inject(|_| Fault::None);
+        let reply = client.write_owned(returned.write).await.expect("it is answered now");
+        assert_eq!(reply.highest, SequenceNumber(2));
+        assert!(matches!(reply.outcomes[..], [WriteOutcome::Stored { position: Position(1), .. }, WriteOutcome::Stored { .. }]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_owned_write_that_is_over_a_limit_fares_as_a_borrowed_one() {
+        let client = MemoryCairn::new().client();
+        let partly = write_of([vec![1], vec![2; ATOMIC_WRITE_BYTES_MAX + 1]]);
+        let reply = client.write_owned(partly.clone()).await.expect("one of them can be stored");
+        assert!(matches!(reply.outcomes[..], [WriteOutcome::Stored { .. }, WriteOutcome::Refused(Refusal::Invalid(_))]));
+        let expecting = Write { after: Some(SequenceNumber(0)), ..partly };
+        let returned = client.write_owned(expecting.clone()).await.expect_err("nothing is stored behind a refused one");
+        assert!(matches!(returned.error, Error::Invalid { .. }) && returned.write == expecting, "{}", returned.error);
+    }
+
+    /// Some 300, and 540 where tokio traces its timers, as a framework in this workspace asks it to. It was 1,160 at best while all that a
+    /// second try needs lay within it (decision 38).
+    #[tokio::test]
+    async fn an_owned_write_waits_in_few_bytes() {
+        let bytes = size_of_val(&*MemoryCairn::new().client().write_owned(write_of([vec![1]])));
+        assert!(bytes <= 640, "{bytes} bytes");
     }
 
     #[test]

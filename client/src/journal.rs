@@ -21,6 +21,7 @@ use crate::limits::CLAIM_TRIES_MAX;
 use crate::pipeline::RequestKind;
 use crate::recover::RecoverRequest;
 use crate::replay::ReplayRequest;
+use crate::request::Request;
 use crate::router::{Effect, Target};
 use crate::snapshot::Transfer;
 use crate::write::Write;
@@ -308,7 +309,8 @@ impl Journal {
 
     async fn send_claim(&self, claim: Claim, deadline: Instant) -> Result<ClaimReply, Error> {
         let body = Bytes::from(v1::ClaimRequest::from(claim).encode_to_vec());
-        match self.client.pipelined(&self.target(), Effect::Command, deadline, RequestKind::Claim, body).await? {
+        let request = Request { target: self.target(), kind: RequestKind::Claim, body, deadline };
+        match request.call(self.client.router()).await? {
             response::Kind::Claim(response) => ClaimReply::try_from(response).map_err(Error::unreadable),
             _ => Err(Error::protocol("an answer of another kind")),
         }
@@ -325,7 +327,8 @@ impl Journal {
             freshness: (freshness != Freshness::Strong).then(|| freshness.into()),
         };
         let body = Bytes::from(request.encode_to_vec());
-        match self.client.pipelined(target, Effect::Read, deadline, RequestKind::Highest, body).await? {
+        let request = Request { target: target.clone(), kind: RequestKind::Highest, body, deadline };
+        match request.call(self.client.router()).await? {
             response::Kind::Highest(response) => HighestReply::try_from(response).map_err(Error::unreadable),
             _ => Err(Error::protocol("an answer of another kind")),
         }

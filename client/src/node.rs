@@ -72,12 +72,12 @@ impl Node {
         &self.address
     }
 
-    /// The pipeline of this node; a new one if there is none or it broke.
-    pub(crate) fn pipeline(&self) -> Pipeline {
+    /// Does something that does not wait with the pipeline of this node; with a new one if there is none or it broke.
+    pub(crate) fn with_pipeline<T>(&self, action: impl FnOnce(&Pipeline) -> T) -> T {
         let mut pipeline = self.pipeline.lock().unwrap_or_else(PoisonError::into_inner);
         match &*pipeline {
-            Some(open) if !open.is_closed() => open.clone(),
-            _ => pipeline.insert(Pipeline::open(self.calls.clone(), self.attempt_timeout, self.is_deposed.clone())).clone(),
+            Some(open) if !open.is_closed() => action(open),
+            _ => action(pipeline.insert(Pipeline::open(self.calls.clone(), self.attempt_timeout, self.is_deposed.clone()))),
         }
     }
 

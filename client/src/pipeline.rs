@@ -24,8 +24,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::MESSAGE_BYTES_MAX;
 use cairn_api::v1::pipeline_response::response;
-use futures::Stream;
 use futures::future::BoxFuture;
+use futures::{FutureExt, Stream};
 use http::uri::PathAndQuery;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
@@ -51,8 +51,8 @@ pub(crate) enum RequestKind {
 }
 
 impl RequestKind {
-    /// Whether only a leader carries it out.
-    fn is_for_leader(self) -> bool {
+    /// Whether it changes something: only a leader carries it out then.
+    pub(crate) fn is_command(self) -> bool {
         match self {
             Self::Write | Self::Claim => true,
             Self::Highest => false,
@@ -132,19 +132,19 @@ impl Pipeline {
 
     /// Submits a request; gives it back if the pipeline is closed.
     pub(crate) fn submit(&self, submission: Submission) -> Result<(), Submission> {
-        if submission.kind.is_for_leader() {
+        if submission.kind.is_command() {
             self.wants_leader.store(true, Ordering::Relaxed);
         }
         self.queue.send(submission).map_err(|refused| refused.0)
     }
 
-    /// Submits a request and waits for its answer.
-    pub(crate) async fn call(&self, kind: RequestKind, body: Bytes) -> Answer {
+    /// Submits a request at once, and gives what waits for its answer.
+    pub(crate) fn call(&self, kind: RequestKind, body: Bytes) -> impl Future<Output = Answer> + Unpin + use<> {
         let (sender, answer) = oneshot::channel();
-        if self.submit(Submission { kind, body, waiter: Waiter::Once(sender) }).is_err() {
-            return Err(Failed::NotSent("the connection is closed".to_owned()));
+        if let Err(refused) = self.submit(Submission { kind, body, waiter: Waiter::Once(sender) }) {
+            refused.waiter.answer(Err(Failed::NotSent("the connection is closed".to_owned())));
         }
-        answer.await.unwrap_or_else(|_| Err(Failed::Lost("the connection ended".to_owned())))
+        answer.map(|answer| answer.unwrap_or_else(|_| Err(Failed::Lost("the connection ended".to_owned()))))
     }
 }
 
@@ -405,7 +405,7 @@ fn gather(spilled: &mut VecDeque<Submission>, waiting: &Mutex<Waiting>) -> Optio
             spilled.push_front(submission);
             break;
         }
-        let request_id = waiting.put(submission.waiter, submission.kind.is_for_leader(), now);
+        let request_id = waiting.put(submission.waiter, submission.kind.is_command(), now);
         frame.push(request_id, submission.kind, submission.body);
     }
     Some(frame)
@@ -422,7 +422,7 @@ impl Drop for Outbound {
 mod tests {
     use std::sync::atomic::AtomicUsize;
 
-    use futures::{FutureExt, StreamExt};
+    use futures::StreamExt;
 
     use super::*;
 

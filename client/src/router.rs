@@ -12,7 +12,7 @@ use futures::{FutureExt, StreamExt};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, Timeout};
 use uuid::Uuid;
 
 use crate::attempt::Failed;
@@ -71,6 +71,11 @@ pub(crate) fn final_error(failure: &Failure, may_be_applied: bool) -> Error {
     }
 }
 
+/// Waits for a try until there is reason to ask whether its node still leads, or until its deadline.
+pub(crate) fn until_doubted<F: Future + Unpin>(deadline: Instant, attempt: &mut F) -> Timeout<&mut F> {
+    tokio::time::timeout_at(deadline.min(deadline_in(SILENCE_DOUBTED)), attempt)
+}
+
 /// The shard whose leader is asked, if it is one and known.
 fn shard_of(map: &ShardMap, target: &Target) -> Option<ShardId> {
     match target {
@@ -115,22 +120,6 @@ impl Router {
         effect: Effect,
         may_be_applied: &mut bool,
         deadline: Instant,
-        attempt: impl FnMut(Arc<Node>) -> Attempted,
-    ) -> Result<T, Error>
-    where
-        Attempted: Future<Output = Result<T, Failed>>,
-    {
-        self.call_within(self.attempt_timeout, target, effect, may_be_applied, deadline, attempt).await
-    }
-
-    /// As [`Router::call_as_part`], for tries that may take so long.
-    pub(crate) async fn call_within<T, Attempted>(
-        self: &Arc<Self>,
-        attempt_timeout: Duration,
-        target: &Target,
-        effect: Effect,
-        may_be_applied: &mut bool,
-        deadline: Instant,
         mut attempt: impl FnMut(Arc<Node>) -> Attempted,
     ) -> Result<T, Error>
     where
@@ -139,43 +128,60 @@ impl Router {
         // Most calls are answered at the first try, and need none.
         let mut retry = None;
         loop {
-            let failed = match self.locate(target, deadline).await {
-                Err(failed) => failed,
-                Ok(node) => {
-                    let attempt_deadline = deadline.min(deadline_in(attempt_timeout));
-                    let failed = match self.wait_for(target, node.address(), attempt_deadline, attempt(node.clone())).await {
-                        Ok(result) => return Ok(result),
-                        Err(failed) => failed,
-                    };
-                    self.note(target, node.address(), &failed);
-                    failed
-                }
-            };
-            *may_be_applied |= effect == Effect::Command && !failed.is_not_applied();
-            if let Some(failure) = failed.final_answer() {
-                return Err(final_error(failure, *may_be_applied));
-            }
-            let retry = retry.get_or_insert_with(|| Retry::new(self.random_u64()));
-            if !retry.wait(&failed, deadline).await {
-                return Err(failed.at_the_deadline(*may_be_applied));
+            match self.try_once(self.attempt_timeout, target, deadline, &mut attempt).await {
+                Ok(result) => return Ok(result),
+                Err(failed) => self.wait_for_next_try(&failed, effect, may_be_applied, &mut retry, deadline).await?,
             }
         }
     }
 
-    /// Waits for one try of a call, as long as the node that was asked may be the one to answer it.
-    async fn wait_for<T>(
+    /// One try of a call, which may take so long, at the node that can serve it.
+    pub(crate) async fn try_once<T, Attempted>(
+        self: &Arc<Self>,
+        attempt_timeout: Duration,
+        target: &Target,
+        deadline: Instant,
+        attempt: impl FnOnce(Arc<Node>) -> Attempted,
+    ) -> Result<T, Failed>
+    where
+        Attempted: Future<Output = Result<T, Failed>>,
+    {
+        let node = self.locate(target, deadline).await?;
+        let deadline = deadline.min(deadline_in(attempt_timeout));
+        let mut attempt = std::pin::pin!(attempt(node.clone()));
+        let tried = match until_doubted(deadline, &mut attempt).await {
+            Ok(tried) => tried,
+            Err(_) => self.wait_in_doubt(target, node.address(), deadline, attempt).await,
+        };
+        tried.inspect_err(|failed| self.note(target, node.address(), failed))
+    }
+
+    /// Waits until a call may be tried again after this try; its error if it is not to be.
+    pub(crate) async fn wait_for_next_try(
+        &self,
+        failed: &Failed,
+        effect: Effect,
+        may_be_applied: &mut bool,
+        retry: &mut Option<Retry>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        *may_be_applied |= effect == Effect::Command && !failed.is_not_applied();
+        if let Some(failure) = failed.final_answer() {
+            return Err(final_error(failure, *may_be_applied));
+        }
+        let retry = retry.get_or_insert_with(|| Retry::new(self.random_u64()));
+        if retry.wait(failed, deadline).await { Ok(()) } else { Err(failed.at_the_deadline(*may_be_applied)) }
+    }
+
+    /// Waits on for a try that is [doubted](until_doubted), as long as the node that was asked may be the one to answer it.
+    pub(crate) async fn wait_in_doubt<T>(
         self: &Arc<Self>,
         target: &Target,
         address: &str,
         deadline: Instant,
-        attempt: impl Future<Output = Result<T, Failed>>,
+        mut attempt: impl Future<Output = Result<T, Failed>> + Unpin,
     ) -> Result<T, Failed> {
-        let mut attempt = std::pin::pin!(attempt);
         loop {
-            let doubted_at = deadline.min(deadline_in(SILENCE_DOUBTED));
-            if let Ok(result) = tokio::time::timeout_at(doubted_at, &mut attempt).await {
-                return result;
-            }
             let asked = tokio::time::timeout_at(deadline, self.is_led_elsewhere(target, address));
             let is_led_elsewhere = tokio::select! {
                 biased;
@@ -186,6 +192,9 @@ impl Router {
                 Ok(false) if Instant::now() < deadline => {}
                 Ok(true) => return Err(Failed::Lost(format!("{address} says nothing, and another node leads by now"))),
                 Ok(false) | Err(_) => return Err(Failed::Lost(self.obstacle(&format!("no answer from {address} in time")))),
+            }
+            if let Ok(result) = until_doubted(deadline, &mut attempt).await {
+                return result;
             }
         }
     }
@@ -229,16 +238,16 @@ impl Router {
     }
 
     /// The shard's leader, if it is known and there are connections to it: what nearly every call finds.
-    fn connected(&self, target: &Target) -> Option<Arc<Node>> {
+    pub(crate) fn connected(&self, target: &Target) -> Option<Arc<Node>> {
         let map = self.map();
-        let address = map.leader(shard_of(&map, target)?, Instant::now())?;
+        let address = map.leader(shard_of(&map, target)?, Instant::now)?;
         self.nodes().get(address).cloned()
     }
 
     fn address_of(&self, target: &Target) -> Option<String> {
         let map = self.map();
         match target {
-            Target::Slice(_) | Target::Shard(_) => map.leader(shard_of(&map, target)?, Instant::now()).map(str::to_owned),
+            Target::Slice(_) | Target::Shard(_) => map.leader(shard_of(&map, target)?, Instant::now).map(str::to_owned),
             Target::Any => map.any(),
             Target::Address(address) => Some(address.clone()),
         }

@@ -56,10 +56,10 @@ impl ShardMap {
         self.shards().map(|shards| slice.shard(shards))
     }
 
-    /// The address of a shard's leader, unless it is unknown or under suspicion.
-    pub(crate) fn leader(&self, shard: ShardId, now: Instant) -> Option<&str> {
+    /// The address of a shard's leader, unless it is unknown or under suspicion. The clock is read for a suspect alone.
+    pub(crate) fn leader(&self, shard: ShardId, now: impl FnOnce() -> Instant) -> Option<&str> {
         let leader = self.shards.get(usize::from(shard.0))?.as_ref()?;
-        let is_suspected = leader.suspected_until.is_some_and(|until| now < until);
+        let is_suspected = leader.suspected_until.is_some_and(|until| now() < until);
         (!is_suspected).then_some(leader.address.as_str())
     }
 
@@ -153,7 +153,7 @@ impl ShardMap {
     /// Whether every shard's leader is known and trusted.
     pub(crate) fn is_complete(&self, now: Instant) -> bool {
         let shards = self.shards.len();
-        shards > 0 && (0..shards).all(|shard| self.leader(ShardId(u16::try_from(shard).unwrap_or(u16::MAX)), now).is_some())
+        shards > 0 && (0..shards).all(|shard| self.leader(ShardId(u16::try_from(shard).unwrap_or(u16::MAX)), || now).is_some())
     }
 }
 
@@ -181,7 +181,7 @@ mod tests {
     }
 
     fn leader(map: &ShardMap) -> Option<&str> {
-        map.leader(ShardId(0), Instant::now())
+        map.leader(ShardId(0), Instant::now)
     }
 
     #[tokio::test(start_paused = true)]

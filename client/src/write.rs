@@ -2,14 +2,15 @@
 
 use bytes::Bytes;
 use cairn_api::event::persistence_id;
-use cairn_api::event_codec::{encode_event, event_len, length_delimited_len, open_field};
+use cairn_api::event_codec::{encode_event, event_len, length_delimited_len, open_field, take_events};
 use cairn_api::v1;
+use cairn_api::v1::pipeline_response::response;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
 use cairn_machine::{
     Event, Invalid, Payload, PersistenceId, Position, SequenceNumber, Timestamp, WriteOutcome, WriteReply, WriterEpoch, WriterId,
     check_event,
 };
-use prost::encoding;
+use prost::{Message, encoding};
 
 use crate::error::Error;
 
@@ -98,7 +99,37 @@ pub struct Write {
     pub atomic_writes: Vec<Vec<Event>>,
 }
 
+/// A write that [`Cairn::write_owned`](crate::Cairn::write_owned) gives back, with the error that it came to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReturnedWrite {
+    /// What was handed in: to be handed in again, where that can bring an outcome.
+    pub write: Write,
+    /// Says what became of it.
+    pub error: Error,
+}
+
+impl ReturnedWrite {
+    /// In a box, which keeps the answer to a write small.
+    #[must_use]
+    pub fn boxed(write: Write, error: Error) -> Box<Self> {
+        Box::new(Self { write, error })
+    }
+}
+
 impl Write {
+    /// The write that [`Write::encode`] has made these bytes of, with nothing left out.
+    pub(crate) fn decode(body: Bytes) -> Self {
+        const OWN: &str = "the bytes are of a write that was checked";
+        let wire = v1::PipelinedWrite::decode(body).expect(OWN);
+        Self {
+            persistence_id: PersistenceId::new(wire.persistence_id).expect(OWN),
+            writer: WriterId::new(wire.writer_id).expect(OWN),
+            epoch: wire.epoch.map(|epoch| WriterEpoch(epoch.cast_unsigned())),
+            after: wire.after.map(|after| SequenceNumber(after.cast_unsigned())),
+            atomic_writes: wire.atomic_writes.iter().map(|events| take_events(events).expect(OWN)).collect(),
+        }
+    }
+
     /// Checks all limits and encodes it. Where it expects no number, an atomic write that no journal could store is left out, and given back
     /// with its place, as long as another one is left.
     pub(crate) fn encode(&self) -> Result<(Bytes, Vec<(usize, Invalid)>), Error> {
@@ -228,7 +259,8 @@ fn check_count(what: &'static str, found: usize, limit: usize) -> Result<(), Inv
 }
 
 /// Reads the answer to a write of `count` atomic writes.
-pub(crate) fn write_reply(response: v1::WriteResponse, count: usize) -> Result<WriteReply, Error> {
+pub(crate) fn reply_to_write(answer: response::Kind, count: usize) -> Result<WriteReply, Error> {
+    let response::Kind::Write(response) = answer else { return Err(Error::protocol("an answer of another kind")) };
     let reply = WriteReply::try_from(response).map_err(Error::unreadable)?;
     if reply.outcomes.len() != count {
         return Err(Error::protocol(format!("{} outcomes for {count} atomic writes", reply.outcomes.len())));
@@ -246,14 +278,11 @@ pub(crate) fn appended(outcome: WriteOutcome, first: SequenceNumber, last: Seque
 
 /// Parses a persistence id as the server would.
 pub(crate) fn parse_persistence_id(text: impl Into<String>) -> Result<PersistenceId, Error> {
-    let text: String = text.into();
-    Ok(persistence_id(text)?)
+    Ok(persistence_id(text.into())?)
 }
 
 #[cfg(test)]
 mod tests {
-    use prost::Message;
-
     use super::*;
 
     fn payload(id: i32, manifest: &str, bytes: usize) -> Payload {
@@ -296,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_encodes_to_the_bytes_of_the_generated_message() {
+    fn a_write_encodes_to_the_bytes_of_the_generated_message_and_comes_back_from_them() {
         let plain = NewEvent::from("small").numbered(SequenceNumber(1));
         let full = NewEvent {
             payload: payload(-3, "manifest", 70_000),
@@ -306,15 +335,22 @@ mod tests {
         };
         let full = full.numbered(SequenceNumber(1 << 40));
         let empty = NewEvent::default().numbered(SequenceNumber(2));
+        let odd = NewEvent {
+            metadata: Some(Payload::default()),
+            tags: ["b", "a", "b"].map(String::from).into(),
+            ..NewEvent::default()
+        };
         let cases = [
+            Write { writer: WriterId::default(), ..write(None, None, vec![]) },
+            write(Some(u64::MAX), None, vec![vec![odd.numbered(SequenceNumber::MAX)]]),
             write(None, None, vec![]),
             write(Some(0), Some(0), vec![vec![plain.clone()]]),
             write(Some(u64::MAX >> 1), Some(SequenceNumber::MAX.0), vec![vec![plain, empty], vec![full]]),
         ];
         for case in cases {
-            assert_eq!(case.encode().expect("is within the limits").0, generated(&case));
+            let (body, _) = case.encode().expect("is within the limits");
+            assert_eq!(body, generated(&case));
+            assert_eq!(Write::decode(body), case);
         }
-        let unknown_writer = Write { writer: WriterId::default(), ..write(None, None, vec![]) };
-        assert_eq!(unknown_writer.encode().expect("is within the limits").0, generated(&unknown_writer));
     }
 }

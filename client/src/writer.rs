@@ -9,7 +9,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::v1::pipeline_response::response;
 use cairn_machine::{PersistenceId, SequenceNumber, WriteOutcome, WriterEpoch, WriterId};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -22,7 +21,7 @@ use crate::node::Node;
 use crate::pipeline::{Answer, Hears, Pipeline, RequestKind, Submission, Waiter};
 use crate::retry::Retry;
 use crate::router::Target;
-use crate::write::{Appended, Heading, NewEvent, appended, encode_write, write_reply};
+use crate::write::{Appended, Heading, NewEvent, appended, encode_write, reply_to_write};
 use window::{Entry, Lasts, Outcome, Problem, Receipt, Step, Window};
 
 pub(crate) use window::Knowledge;
@@ -370,7 +369,7 @@ impl Core {
 
     /// Whether everything is on its way.
     fn resend(self: &Arc<Self>, node: Arc<Node>) -> bool {
-        let pipeline = node.pipeline();
+        let pipeline = node.with_pipeline(Pipeline::clone);
         let mut state = self.lock();
         state.route = Some((node, pipeline));
         for (ticket, body) in state.window.resend() {
@@ -432,11 +431,7 @@ impl Hears for Core {
 
 /// Reads an answer to the write with these numbers.
 fn read(answer: Answer, (first, lasts): (SequenceNumber, Lasts)) -> Result<Receipt, Problem> {
-    let response = match answer? {
-        response::Kind::Write(response) => response,
-        _ => return Err(Problem::Refused(Error::protocol("an answer of another kind"))),
-    };
-    let reply = write_reply(response, lasts.count()).map_err(Problem::Refused)?;
+    let reply = reply_to_write(answer?, lasts.count()).map_err(Problem::Refused)?;
     let mut outcomes = reply.outcomes.into_iter();
     let mut next = |first, last| {
         let outcome: WriteOutcome = outcomes.next().expect("as many outcomes as atomic writes");

@@ -353,7 +353,10 @@ impl<B: Behavior> Cell<B> {
         let Persist { events, stashes, each, then } = persist;
         let encoded = match self.encode_admitted(&events) {
             Ok(encoded) => encoded,
-            Err(error) => return self.register(Entry { stashes, work: Work::Rejected(PersistRejected { events, error }) }),
+            Err(error) => {
+                let rejected = PersistRejected { events: events.into_vec(), error };
+                return self.register(Entry { stashes, work: Work::Rejected(rejected) });
+            }
         };
         let Encoded { stored, numbers, bytes } = encoded;
         self.numbered = numbers.last;

@@ -10,10 +10,15 @@
 //! | [`persist_async`](Effect::persist_async), [`persist_all_async`](Effect::persist_all_async), [`defer_async`](Effect::defer_async) | the same | go on |
 
 use cairn_client::{Criteria, Deletion, SequenceNumber};
+use smallvec::{SmallVec, smallvec};
 
 use crate::actor_ref::ReplyTo;
 use crate::behavior::Behavior;
 use crate::context::Context;
+
+/// A list of one, as a rule: that one is in place. An effect is made for each command, and every allocation of it is a miss of the
+/// processor's cache where many actors take turns.
+pub(crate) type Few<T> = SmallVec<[T; 1]>;
 
 pub(crate) type Handler<B> = Box<dyn FnOnce(&<B as Behavior>::State, &mut Context<B>) -> Effect<B> + Send>;
 pub(crate) type EachHandler<B> =
@@ -24,7 +29,7 @@ pub(crate) type EachHandler<B> =
 /// Akka: `Effect`, `EffectBuilder`, `ReplyEffect`
 #[must_use = "an effect that is not returned does nothing"]
 pub struct Effect<B: Behavior> {
-    pub(crate) steps: Vec<Step<B>>,
+    pub(crate) steps: Few<Step<B>>,
 }
 
 pub(crate) enum Step<B: Behavior> {
@@ -39,16 +44,16 @@ pub(crate) enum Step<B: Behavior> {
 }
 
 pub(crate) struct Persist<B: Behavior> {
-    pub(crate) events: Vec<B::Event>,
+    pub(crate) events: Few<B::Event>,
     /// Whether commands wait until the handlers have run.
     pub(crate) stashes: bool,
     pub(crate) each: Option<EachHandler<B>>,
-    pub(crate) then: Vec<Handler<B>>,
+    pub(crate) then: Few<Handler<B>>,
 }
 
 pub(crate) struct Defer<B: Behavior> {
     pub(crate) stashes: bool,
-    pub(crate) then: Vec<Handler<B>>,
+    pub(crate) then: Few<Handler<B>>,
 }
 
 /// What an effect asks the stores for beside its events.
@@ -71,7 +76,7 @@ impl<B: Behavior> Effect<B> {
     ///
     /// Akka: `Effect.none`, `Effect.noReply`, `thenNoReply`: who is not to be answered is not answered
     pub fn none() -> Self {
-        Self { steps: Vec::new() }
+        Self { steps: Few::new() }
     }
 
     /// The command is none for this state: nothing, but that it is logged.
@@ -114,10 +119,10 @@ impl<B: Behavior> Effect<B> {
     }
 
     fn persisting(events: impl IntoIterator<Item = B::Event>, stashes: bool) -> Self {
-        let events: Vec<_> = events.into_iter().collect();
+        let events: Few<_> = events.into_iter().collect();
         // A step also without events: the handlers that follow are its own, and not those of the step before it.
         let stashes = stashes && !events.is_empty();
-        Self::step(Step::Persist(Persist { events, stashes, each: None, then: Vec::new() }))
+        Self::step(Step::Persist(Persist { events, stashes, each: None, then: Few::new() }))
     }
 
     /// Runs a handler after the handlers of all that was registered before; at once if nothing is pending. No command is handled
@@ -125,14 +130,18 @@ impl<B: Behavior> Effect<B> {
     ///
     /// Akka: `defer`, `Defer`
     pub fn defer(handler: impl FnOnce(&B::State, &mut Context<B>) -> Self + Send + 'static) -> Self {
-        Self::step(Step::Defer(Defer { stashes: true, then: vec![Box::new(handler)] }))
+        Self::deferring(Box::new(handler), true)
     }
 
     /// As [`defer`](Self::defer), but the next commands are handled meanwhile.
     ///
     /// Akka: `deferAsync`, `DeferAsync`
     pub fn defer_async(handler: impl FnOnce(&B::State, &mut Context<B>) -> Self + Send + 'static) -> Self {
-        Self::step(Step::Defer(Defer { stashes: false, then: vec![Box::new(handler)] }))
+        Self::deferring(Box::new(handler), false)
+    }
+
+    fn deferring(handler: Handler<B>, stashes: bool) -> Self {
+        Self::step(Step::Defer(Defer { stashes, then: smallvec![handler] }))
     }
 
     /// Answers at once.
@@ -275,6 +284,6 @@ impl<B: Behavior> Effect<B> {
     }
 
     fn step(step: Step<B>) -> Self {
-        Self { steps: vec![step] }
+        Self { steps: smallvec![step] }
     }
 }

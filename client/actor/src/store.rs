@@ -1,7 +1,7 @@
 //! What an actor needs of a store: a journal and snapshots.
 //!
 //! [`Cairn`](cairn_client::Cairn) is one, over a cluster, an embedded node or memory; tests wrap it to fail on purpose, and the test
-//! kit holds any other against the contract. An [`Arc`](std::sync::Arc) of a store is one, too, for those who look at it meanwhile.
+//! kit holds any other against the contract. An [`Arc`] of a store is one, too, for those who look at it meanwhile.
 //!
 //! Invariants
 //! - A write has one outcome. Who got [`Error::Unknown`] hands in the same [`Write`] again until it is known.
@@ -11,16 +11,20 @@ mod cairn;
 mod shared;
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use cairn_client::{
-    Criteria, Deletion, Error, Event, NewSnapshot, PersistenceId, SequenceNumber, Snapshot, StoredEvent, Write, WriteReply,
-    WriterEpoch, WriterId,
+    Criteria, Deletion, Error, Event, NewSnapshot, PersistenceId, ReturnedWrite, SequenceNumber, Snapshot, StoredEvent, Write,
+    WriteReply, WriterEpoch, WriterId,
 };
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
 /// What a call to a store gives.
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, Error>>;
+
+/// What [`JournalStore::write_owned`] gives.
+pub type OwnedAnswer = BoxFuture<'static, Result<WriteReply, Box<ReturnedWrite>>>;
 
 /// Events in order; ends after its first error.
 pub type Events = BoxStream<'static, Result<StoredEvent, Error>>;
@@ -115,6 +119,12 @@ pub trait JournalStore: Send + Sync + 'static {
     /// `highestSequenceNr`: the events, how many they are, the number of the first and of the last; `WriteMessageFailure`,
     /// `JournalFailureException`, `NotSupportedException`: what kind of [`Error`] it is says what became of the write
     fn write<'a>(&'a self, write: &'a Write) -> Answer<'a, WriteReply>;
+
+    /// As [`JournalStore::write`], for who needs the write again only after an error: this is how persistent actors write first. A store that
+    /// makes something else of a write may let go of it meanwhile; the others leave this as it is.
+    fn write_owned(self: Arc<Self>, write: Write) -> OwnedAnswer {
+        Box::pin(async move { self.write(&write).await.map_err(|error| ReturnedWrite::boxed(write, error)) })
+    }
 
     /// The events with these numbers, in order, at most `max` of them; the deleted ones are left out.
     ///

@@ -90,7 +90,7 @@ impl<B: Behavior> Supervisor<B> {
         loop {
             let mut recovered = None;
             let incarnation = self.incarnation(&mailbox, recovery, &mut recovered);
-            let ending = AssertUnwindSafe(Box::pin(incarnation)).catch_unwind().await;
+            let ending = AssertUnwindSafe(incarnation).catch_unwind().await;
             let ending = ending.unwrap_or_else(|panic| Ending::Failed(panic_message(panic.as_ref())));
             if self.kind.shared().supervision.is_stable(recovered) {
                 failures = 0;

@@ -75,7 +75,10 @@ fn count(mut message: &[u8], tag: u32) -> Result<usize, Invalid> {
 }
 
 /// Reads a `cairn.v1.AtomicWrite`, whose memory the payloads share.
-pub(crate) fn take_events(atomic_write: &Bytes) -> Result<Vec<Event>, Invalid> {
+///
+/// # Errors
+/// [`Invalid`] if these are no such bytes, or of too many events or tags.
+pub fn take_events(atomic_write: &Bytes) -> Result<Vec<Event>, Invalid> {
     // Counted before they are read, so that the work is bounded by the limit.
     let count = count(atomic_write, EVENTS)?;
     within("events of an atomic write", count, ATOMIC_WRITE_EVENTS_MAX)?;

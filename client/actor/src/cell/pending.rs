@@ -8,7 +8,7 @@ use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX};
 
 use super::encoding::Numbers;
 use crate::behavior::{Behavior, FailedAtomicWrite, PersistOutcome, PersistRejected};
-use crate::effect::{EachHandler, Handler};
+use crate::effect::{EachHandler, Few, Handler};
 use crate::mailbox::QUEUE_KEPT;
 
 /// All that is pending. Those that wait for the write in flight come first, then those that wait for the next one; between them
@@ -28,17 +28,17 @@ pub(super) struct Entry<B: Behavior> {
 pub(super) enum Work<B: Behavior> {
     Persist(Persisted<B>),
     Rejected(PersistRejected<B::Event>),
-    Defer(Vec<Handler<B>>),
+    Defer(Few<Handler<B>>),
     Stop,
 }
 
 /// Events that have their numbers.
 pub(super) struct Persisted<B: Behavior> {
-    pub(super) events: Vec<B::Event>,
+    pub(super) events: Few<B::Event>,
     pub(super) numbers: Numbers,
     pub(super) storing: Storing,
     pub(super) each: Option<EachHandler<B>>,
-    pub(super) then: Vec<Handler<B>>,
+    pub(super) then: Few<Handler<B>>,
 }
 
 pub(super) enum Storing {
@@ -89,6 +89,10 @@ impl<B: Behavior> Pending<B> {
 
     pub(super) fn push(&mut self, entry: Entry<B>) {
         self.stashing += usize::from(entry.stashes);
+        if self.entries.capacity() == 0 {
+            // Most actors never have a second one.
+            self.entries.reserve_exact(1);
+        }
         self.entries.push_back(entry);
     }
 

@@ -7,13 +7,13 @@
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use cairn_client::{Error, Write, WriteReply};
+use cairn_client::{Error, ReturnedWrite, Write, WriteReply};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 
 use crate::backoff::Backoff;
 use crate::behavior::PersistOutcome;
-use crate::store::{Store, is_superseded};
+use crate::store::{OwnedAnswer, Store, is_superseded};
 use crate::system::ActorSystem;
 
 /// Why a write has no answer.
@@ -51,16 +51,13 @@ impl WriteFailure {
 /// A write on its way.
 pub(super) enum Writing {
     /// The first try: nearly always the only one.
-    First(BoxFuture<'static, (Write, Result<WriteReply, Error>)>),
+    First(OwnedAnswer),
     Again(BoxFuture<'static, Result<WriteReply, WriteFailure>>),
 }
 
 impl Writing {
     pub(super) fn begin(store: Arc<dyn Store>, write: Write) -> Self {
-        Self::First(Box::pin(async move {
-            let answer = store.write(&write).await;
-            (write, answer)
-        }))
+        Self::First(store.write_owned(write))
     }
 
     /// Ready when its outcome is known, or no other try is worth while before the deadline. Whoever waits for this gives it up at the
@@ -75,8 +72,9 @@ impl Writing {
         loop {
             match self {
                 Self::First(first) => match ready!(first.as_mut().poll(cx)) {
-                    (_, Ok(reply)) => return Poll::Ready(Ok(reply)),
-                    (write, Err(error)) => {
+                    Ok(reply) => return Poll::Ready(Ok(reply)),
+                    Err(returned) => {
+                        let ReturnedWrite { write, error } = *returned;
                         *self = Self::Again(Box::pin(write_again(system.clone(), write, error, backoff, deadline)));
                     }
                 },

@@ -1,6 +1,7 @@
 //! Cairn's client as a store.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use cairn_client::{
     Cairn, Criteria, Deletion, Error, Journal, NewSnapshot, PersistenceId, SequenceNumber, Snapshot, StoredEvent, Write,
@@ -8,7 +9,7 @@ use cairn_client::{
 };
 use futures::StreamExt;
 
-use super::{Answer, Claim, Events, JournalStore, RecoverRequest, Recovered, SnapshotStore};
+use super::{Answer, Claim, Events, JournalStore, OwnedAnswer, RecoverRequest, Recovered, SnapshotStore};
 
 /// The journal in the name of a claim, if there is one.
 fn claimed(cairn: &Cairn, persistence_id: &PersistenceId, claim: Option<&Claim>) -> Journal {
@@ -55,6 +56,10 @@ impl JournalStore for Cairn {
 
     fn write<'a>(&'a self, write: &'a Write) -> Answer<'a, WriteReply> {
         Box::pin(Cairn::write(self, write))
+    }
+
+    fn write_owned(self: Arc<Self>, write: Write) -> OwnedAnswer {
+        Cairn::write_owned(&self, write)
     }
 
     fn replay(&self, persistence_id: &PersistenceId, numbers: RangeInclusive<u64>, max: u64) -> Events {

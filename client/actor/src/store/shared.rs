@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_client::{Criteria, Deletion, Event, NewSnapshot, PersistenceId, SequenceNumber, Snapshot, Write, WriteReply};
 
-use super::{Answer, Claim, Events, JournalStore, RecoverRequest, Recovered, SnapshotStore};
+use super::{Answer, Claim, Events, JournalStore, OwnedAnswer, RecoverRequest, Recovered, SnapshotStore};
 
 impl<S: JournalStore + ?Sized> JournalStore for Arc<S> {
     fn recover(&self, request: RecoverRequest) -> Answer<'_, Recovered> {
@@ -18,6 +18,10 @@ impl<S: JournalStore + ?Sized> JournalStore for Arc<S> {
 
     fn write<'a>(&'a self, write: &'a Write) -> Answer<'a, WriteReply> {
         (**self).write(write)
+    }
+
+    fn write_owned(self: Arc<Self>, write: Write) -> OwnedAnswer {
+        S::write_owned(Arc::unwrap_or_clone(self), write)
     }
 
     fn replay(&self, persistence_id: &PersistenceId, numbers: RangeInclusive<u64>, max: u64) -> Events {

@@ -44,7 +44,7 @@ use crate::actor_ref::ReplyTo;
 use crate::behavior::{Behavior, PersistRejected, RejectedError};
 use crate::cell::encoding::{Encoded, encode};
 use crate::context::Context;
-use crate::effect::{Defer, Effect, Handler, Maintain, Persist, Step};
+use crate::effect::{Defer, Effect, Few, Handler, Maintain, Persist, Step};
 use crate::format::EventFormat;
 use crate::mailbox::{Mailbox, MailboxBound};
 
@@ -109,7 +109,7 @@ enum Registered<B: Behavior> {
     /// And for each event as how many it is stored.
     Persist(Persist<B>, Vec<u64>),
     Rejected(Vec<B::Event>, RejectedError),
-    Defer(Vec<Handler<B>>),
+    Defer(Few<Handler<B>>),
     Stop,
 }
 
@@ -359,7 +359,7 @@ impl<B: Behavior> Scenario<B> {
         match self.stored_counts(&mut persist.events) {
             Ok(counts) if counts.iter().all(|count| *count == 0) => self.register(Registered::Persist(persist, counts)),
             Ok(counts) => self.registered.push_back(Registered::Persist(persist, counts)),
-            Err(error) => self.register(Registered::Rejected(persist.events, error)),
+            Err(error) => self.register(Registered::Rejected(persist.events.into_vec(), error)),
         }
     }
 
@@ -429,7 +429,7 @@ impl<B: Behavior> Scenario<B> {
             }
         }
         if !events.is_empty() {
-            self.persisted.push(events);
+            self.persisted.push(events.into_vec());
         }
         if self.end.is_none() {
             then.into_iter().for_each(|handler| self.run(handler));

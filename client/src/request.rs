@@ -1,0 +1,74 @@
+//! One request that goes through the pipeline of the node that can serve it, and again, until it is answered.
+//!
+//! Nearly every one finds its node and is answered at the first try, without a doubt; what the others need is in a box. Thousands wait at
+//! once, and each byte that one holds has left the processor's cache when its answer comes (decision 38).
+//!
+//! Invariant: a try is made, waited for and learnt from as in [`Router::call`], whether it is the first or not.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::v1::pipeline_response::response;
+use tokio::time::Instant;
+
+use crate::error::Error;
+use crate::node::Node;
+use crate::pipeline::{Answer, RequestKind};
+use crate::router::{Effect, Router, Target, until_doubted};
+
+/// See the module.
+pub(crate) struct Request {
+    pub(crate) target: Target,
+    pub(crate) kind: RequestKind,
+    /// The request as encoded.
+    pub(crate) body: Bytes,
+    /// Of all its tries together.
+    pub(crate) deadline: Instant,
+}
+
+impl Request {
+    /// Sends it until it is answered, or its deadline ends.
+    pub(crate) async fn call(&self, router: &Arc<Router>) -> Result<response::Kind, Error> {
+        let Some(node) = router.connected(&self.target) else {
+            return Box::pin(self.go_on(router, self.try_anew(router))).await;
+        };
+        let mut answer = self.submit(&node);
+        let failed = match until_doubted(self.deadline, &mut answer).await {
+            Ok(Ok(kind)) => return Ok(kind),
+            Ok(Err(failed)) => Some(failed),
+            Err(_) => None,
+        };
+        let first = async move {
+            let tried = match failed {
+                Some(failed) => Err(failed),
+                None => router.wait_in_doubt(&self.target, node.address(), self.deadline, answer).await,
+            };
+            tried.inspect_err(|failed| router.note(&self.target, node.address(), failed))
+        };
+        Box::pin(self.go_on(router, first)).await
+    }
+
+    /// Waits for the first try, and makes those after it.
+    async fn go_on(&self, router: &Arc<Router>, first: impl Future<Output = Answer>) -> Result<response::Kind, Error> {
+        let effect = if self.kind.is_command() { Effect::Command } else { Effect::Read };
+        let (mut may_be_applied, mut retry) = (false, None);
+        let mut answer = first.await;
+        loop {
+            match answer {
+                Ok(kind) => return Ok(kind),
+                Err(failed) => router.wait_for_next_try(&failed, effect, &mut may_be_applied, &mut retry, self.deadline).await?,
+            }
+            answer = self.try_anew(router).await;
+        }
+    }
+
+    async fn try_anew(&self, router: &Arc<Router>) -> Answer {
+        // The pipeline gives up what has no answer in time. What waits for its turn to leave says nothing of the node.
+        router.try_once(Duration::MAX, &self.target, self.deadline, |node| self.submit(&node)).await
+    }
+
+    fn submit(&self, node: &Node) -> impl Future<Output = Answer> + Unpin + use<> {
+        node.with_pipeline(|pipeline| pipeline.call(self.kind, self.body.clone()))
+    }
+}
