@@ -15,10 +15,13 @@ use tokio::time::Instant;
 use crate::Run;
 use crate::append::{journal_name, payload};
 use crate::measure::{Measured, Meter, finish, measure};
+use crate::plan::Commands;
 use crate::read::FILL_BATCH;
 
 /// How long an actor may take to answer.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// Commands that an actor is told before it is waited for.
+const COMMANDS_TOLD: usize = 15;
 /// Actors filled at the same time.
 const ACTORS_IN_FLIGHT: usize = 128;
 /// So many start before the memory of idle ones is measured, for what is made once.
@@ -26,8 +29,14 @@ const IDLE_ACTORS_BEFORE: usize = 1_000;
 /// An actor gives back what its last write needed when that could not be under way any more.
 const IDLE_AFTER: Duration = Duration::from_secs(121);
 
-/// Measures actors that persist an event, answer, and are asked for the next.
-pub(crate) async fn measure_persist(run: &Run<'_>, prefix: &str, actors: usize, payload_bytes: usize) -> Result<Measured, Error> {
+/// Measures actors that persist an event for each command, and handle the next one when it is stored.
+pub(crate) async fn measure_persist(
+    run: &Run<'_>,
+    prefix: &str,
+    actors: usize,
+    payload_bytes: usize,
+    commands: Commands,
+) -> Result<Measured, Error> {
     let actors = spawn_all(run, prefix, actors)?;
     futures::stream::iter(actors.iter().map(Ok::<_, Error>))
         .try_for_each_concurrent(ACTORS_IN_FLIGHT, |actor| async { add(actor, Bytes::new(), 0).await.map(drop) })
@@ -39,9 +48,10 @@ pub(crate) async fn measure_persist(run: &Run<'_>, prefix: &str, actors: usize, 
             let (actor, meter, payload) = (actor.clone(), meter.clone(), payload.clone());
             tasks.spawn(async move {
                 while !meter.is_over() {
-                    let begun = Instant::now();
-                    add(&actor, payload.clone(), 1).await?;
-                    meter.done(begun, 1);
+                    match commands {
+                        Commands::Asked => ask_one(&actor, &payload, &meter).await?,
+                        Commands::Waiting => tell_some(&actor, &payload, &meter).await?,
+                    }
                 }
                 Ok(())
             });
@@ -52,6 +62,23 @@ pub(crate) async fn measure_persist(run: &Run<'_>, prefix: &str, actors: usize, 
     // What is measured next has the machine for itself.
     actors.iter().for_each(ActorRef::stop);
     measured
+}
+
+/// Asks for an event; it is timed until the answer is here.
+async fn ask_one(actor: &ActorRef<Command>, payload: &Bytes, meter: &Meter) -> Result<(), Error> {
+    let begun = Instant::now();
+    add(actor, payload.clone(), 1).await?;
+    meter.done(begun, 1);
+    Ok(())
+}
+
+/// Tells an actor of some events, one in each command, and waits until it has handled them all.
+async fn tell_some(actor: &ActorRef<Command>, payload: &Bytes, meter: &Meter) -> Result<(), Error> {
+    for _ in 0..COMMANDS_TOLD {
+        let told = actor.tell(Command::AddTimed { payload: payload.clone(), meter: meter.clone() }).await;
+        told.map_err(|error| Error::Unavailable { message: error.to_string() })?;
+    }
+    add(actor, Bytes::new(), 0).await.map(drop)
 }
 
 /// Measures how long it takes until actors that start at once have all recovered, again and again. An operation is a round of all
@@ -95,7 +122,7 @@ pub(crate) async fn measure_recover(
 /// event.
 pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> Result<Measured, Error> {
     let meter = Meter::start(run.warm_up, run.duration);
-    let start = async |actors: &[ActorRef<Add>]| {
+    let start = async |actors: &[ActorRef<Command>]| {
         let each = futures::stream::iter(actors.iter().map(Ok::<_, Error>));
         each.try_for_each_concurrent(ACTORS_IN_FLIGHT, |actor| async {
             let begun = Instant::now();
@@ -115,25 +142,26 @@ pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> 
     Ok(Measured { idle_actor_bytes: Some(taken / actors as u64), ..measured })
 }
 
-fn spawn_all(run: &Run<'_>, prefix: &str, actors: usize) -> Result<Vec<ActorRef<Add>>, Error> {
+fn spawn_all(run: &Run<'_>, prefix: &str, actors: usize) -> Result<Vec<ActorRef<Command>>, Error> {
     let system = ActorSystem::new(run.cairn.clone());
     let kind = ActorKind::new(|_| Counter, Format::new(Versioned::new("counter-event", Cbor)));
     (0..actors).map(|ordinal| system.spawn(&kind, journal_name(prefix, ordinal))).collect()
 }
 
 /// Lets an actor persist so many events at once; how many it has then.
-async fn add(actor: &ActorRef<Add>, payload: Bytes, events: usize) -> Result<u64, Error> {
-    let add = |reply_to| Add { payload, events, reply_to };
+async fn add(actor: &ActorRef<Command>, payload: Bytes, events: usize) -> Result<u64, Error> {
+    let add = |reply_to| Command::Add { payload, events, reply_to };
     actor.ask(PATIENCE, add).await.map_err(|error: AskError| Error::Unknown { message: error.to_string() })
 }
 
 /// Counts its events.
 struct Counter;
 
-struct Add {
-    payload: Bytes,
-    events: usize,
-    reply_to: ReplyTo<u64>,
+enum Command {
+    /// To persist so many events at once, and to answer how many there are then.
+    Add { payload: Bytes, events: usize, reply_to: ReplyTo<u64> },
+    /// To persist one, which is timed from the command's turn until its handler runs.
+    AddTimed { payload: Bytes, meter: Meter },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -143,7 +171,7 @@ struct Added {
 
 impl Behavior for Counter {
     type State = u64;
-    type Command = Add;
+    type Command = Command;
     type Event = Added;
 
     fn empty_state(&self) -> u64 {
@@ -154,12 +182,17 @@ impl Behavior for Counter {
         *count += 1;
     }
 
-    fn handle(&mut self, count: &u64, add: Add, _: &mut Context<Self>) -> Effect<Self> {
-        let Add { payload, events, reply_to } = add;
-        if events == 0 {
-            return Effect::reply(reply_to, *count);
+    fn handle(&mut self, count: &u64, command: Command, _: &mut Context<Self>) -> Effect<Self> {
+        match command {
+            Command::Add { events: 0, reply_to, .. } => Effect::reply(reply_to, *count),
+            Command::Add { payload, events, reply_to } => {
+                let added = (0..events).map(|_| Added { payload: payload.clone() });
+                Effect::persist_all(added).then_reply(reply_to, |count| *count)
+            }
+            Command::AddTimed { payload, meter } => {
+                let begun = Instant::now();
+                Effect::persist(Added { payload }).then_run(move |_| meter.done(begun, 1))
+            }
         }
-        let added = (0..events).map(|_| Added { payload: payload.clone() });
-        Effect::persist_all(added).then_reply(reply_to, |count| *count)
     }
 }

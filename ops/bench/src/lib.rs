@@ -21,7 +21,7 @@ mod report;
 
 pub use append::payload;
 pub use measure::{Counts, Gauge, Meter, NodeUsage, finish};
-pub use plan::{Plan, Point, Scope};
+pub use plan::{Commands, Plan, Point, Scope};
 pub use ports::free_ports;
 pub use report::{Latency, PointReport, Report};
 
@@ -102,7 +102,9 @@ impl Run<'_> {
                 read::measure_replay(self, &prefix, journals, events_each, payload_bytes).await
             }
             Point::Highest { clients } => read::measure_highest(self, &prefix, clients).await,
-            Point::Persist { actors, payload_bytes } => actors::measure_persist(self, &prefix, actors, payload_bytes).await,
+            Point::Persist { actors, payload_bytes, commands } => {
+                actors::measure_persist(self, &prefix, actors, payload_bytes, commands).await
+            }
             Point::Recover { actors, events_each, payload_bytes } => {
                 actors::measure_recover(self, &prefix, actors, events_each, payload_bytes).await
             }

@@ -37,12 +37,14 @@ pub enum Point {
         /// How many clients read at the same time.
         clients: usize,
     },
-    /// Persistent actors that persist an event and answer, one command after the other.
+    /// Persistent actors that persist an event for each command, and handle the next one when it is stored.
     Persist {
         /// How many actors.
         actors: usize,
         /// Payload of one event.
         payload_bytes: usize,
+        /// How the commands come.
+        commands: Commands,
     },
     /// Persistent actors that start at once and recover, all of them again and again.
     Recover {
@@ -58,6 +60,16 @@ pub enum Point {
         /// How many actors.
         actors: usize,
     },
+}
+
+/// How commands come to a persistent actor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Commands {
+    /// A task of its own asks, with a deadline, and sends the next one when it has the answer: what that task costs is measured too.
+    Asked,
+    /// They wait in its mailbox, as in Akka's `JournalPerfSpec`: it persists as fast as it can.
+    Waiting,
 }
 
 /// Which points are measured.
@@ -110,9 +122,11 @@ impl Plan {
         ];
         let highest = [Point::Highest { clients: 128 }];
         let recover = |actors, events_each| Point::Recover { actors, events_each, payload_bytes: SMALL_BYTES };
+        let persist = |actors, commands| Point::Persist { actors, payload_bytes: SMALL_BYTES, commands };
         let actors = [
-            Point::Persist { actors: 1, payload_bytes: SMALL_BYTES },
-            Point::Persist { actors: 1024, payload_bytes: SMALL_BYTES },
+            persist(1, Commands::Asked),
+            persist(1024, Commands::Asked),
+            persist(1024, Commands::Waiting),
             recover(1, 10_000),
             recover(1_000, 100),
         ];
@@ -150,7 +164,12 @@ impl fmt::Display for Point {
                 write!(f, "replay {journals} journals of {events_each}, {payload_bytes} B")
             }
             Self::Highest { clients } => write!(f, "highest number, {clients} clients"),
-            Self::Persist { actors, payload_bytes } => write!(f, "persist, {actors} actors, {payload_bytes} B"),
+            Self::Persist { actors, payload_bytes, commands: Commands::Asked } => {
+                write!(f, "persist, {actors} actors that are asked, {payload_bytes} B")
+            }
+            Self::Persist { actors, payload_bytes, commands: Commands::Waiting } => {
+                write!(f, "persist, {actors} actors whose commands wait, {payload_bytes} B")
+            }
             Self::Recover { actors: 1, events_each, payload_bytes } => {
                 write!(f, "recover one actor of {events_each}, {payload_bytes} B")
             }
