@@ -19,6 +19,8 @@ use tempfile::TempDir;
 
 /// Greater than every key.
 const END: [u8; 128] = [0xff; 128];
+/// So little that the tables of a world are compacted in both ways.
+const COMPACTED_AT_ONCE_BYTES_MAX: u64 = 16 * 1024;
 
 /// The files of one machine's tables, in a folder that goes with the world; clones are the same ones.
 #[derive(Clone)]
@@ -67,7 +69,11 @@ impl FjallFiles {
 
 impl EngineFactory for FjallFiles {
     fn open(&self, _: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
-        let settings = FjallSettings { cache_bytes: settings.table_cache_bytes, ..FjallSettings::default() };
+        let settings = FjallSettings {
+            cache_bytes: settings.table_cache_bytes,
+            compacted_at_once_bytes_max: COMPACTED_AT_ONCE_BYTES_MAX,
+            ..FjallSettings::default()
+        };
         // How full the system's disk is is nothing to a world.
         let real = FjallEngine::open(self.dir.path(), settings)?.with_free_bytes(|_| Ok(u64::MAX));
         Ok(Arc::new(MeasuredEngine { real, sizes: self.sizes.clone() }))

@@ -162,7 +162,7 @@ pub trait Table: TableView {
     /// How many runs a read may have to look through, as far as the engine counts them: a writer slows down when it is many.
     fn runs(&self) -> usize;
 
-    /// Whether no run is merged for the time being, as a table is compacted: nobody is to wait for that.
+    /// Whether it may be that no run is merged for the time being, as a table is compacted: nobody is to wait for that.
     fn is_merging_held_up(&self) -> bool {
         false
     }

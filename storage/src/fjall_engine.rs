@@ -59,6 +59,8 @@ pub struct FjallSettings {
     pub staleness: f32,
     /// Target size of files of values, in bytes.
     pub value_file_bytes: u64,
+    /// A table whose sorted runs take more than so many bytes is compacted level by level, so that merges go on meanwhile.
+    pub compacted_at_once_bytes_max: u64,
     /// Compress values: less space, more time.
     pub is_compressed: bool,
     /// Files kept open.
@@ -71,6 +73,7 @@ impl Default for FjallSettings {
             cache_bytes: 32 * 1024 * 1024,
             staleness: 0.25,
             value_file_bytes: 64 * 1024 * 1024,
+            compacted_at_once_bytes_max: 256 * 1024 * 1024,
             is_compressed: false,
             open_files_max: 512,
         }
@@ -263,7 +266,8 @@ impl Engine for FjallEngine {
         sync_dir(&self.shared.tables_dir)?;
         self.merger.look_at(&keyspace);
         let (database, shared, merger) = (self.database.clone(), Arc::clone(&self.shared), Arc::clone(&self.merger));
-        Ok(Arc::new(FjallTable { database, keyspace, shared, merger, staleness: self.settings.staleness }))
+        let FjallSettings { staleness, compacted_at_once_bytes_max, .. } = self.settings;
+        Ok(Arc::new(FjallTable { database, keyspace, shared, merger, staleness, compacted_at_once_bytes_max }))
     }
 
     fn drop_table(&self, name: &str) -> Result<(), EngineError> {
@@ -296,6 +300,8 @@ struct FjallTable {
     merger: Arc<Merger>,
     /// Files of values are written anew when this part of them is removed.
     staleness: f32,
+    /// See [`FjallSettings`].
+    compacted_at_once_bytes_max: u64,
 }
 
 impl FjallTable {
@@ -387,7 +393,8 @@ impl Table for FjallTable {
     }
 
     fn is_merging_held_up(&self) -> bool {
-        // The only thread that merges waits until the table is compacted, whichever it was to merge next.
+        // The only thread that merges waits for a table that is compacted at once, whichever it was to merge next; of a large one the runs
+        // wait for its first steps.
         matches!(self.shared.compacting.try_lock(), Err(TryLockError::WouldBlock))
     }
 }

@@ -17,12 +17,15 @@ use std::sync::TryLockError;
 use bytes::Bytes;
 use fjall::{AbstractTree, Error, LsmError};
 
+use super::merging::{is_left_to_us, levels_of};
 use super::{FjallTable, NO_KEY, RUNS_DIR};
-use crate::engine::{Compaction, EngineError};
+use crate::engine::{Compaction, EngineError, Table};
 use crate::fs;
 
-/// How often a compaction goes over the values that merging has left without a key, and over what it has replaced itself.
+/// How often a compaction goes over the table: fjall learns in one merge which values are left without a key, and moves the others in the next.
 const PASSES_MAX: usize = 4;
+/// Values without a key are worth another pass, which writes all sorted runs anew, if they take this part of those.
+const KEYLESS_PART: u64 = 16;
 /// What a compaction leaves free at least, in bytes: the log and flushes go on beside it.
 pub(super) const FREE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// Beside that it leaves this part of its own need, as that is an estimate.
@@ -43,35 +46,93 @@ pub(super) fn compact(table: &FjallTable) -> Result<Compaction, EngineError> {
         // It guards nothing that could be half done.
         Err(TryLockError::Poisoned(turn)) => turn.into_inner(),
     };
+    let mut may_take_long_way = is_left_to_us(&table.keyspace);
     for number in 0..PASSES_MAX {
-        // Then all is moved, and this pass lets go what the one before it has replaced: fjall keeps that for one pass more.
-        let is_moved = number > 0 && table.keyspace.fragmented_blob_bytes() * 4 <= table.keyspace.disk_space();
-        let need = need_bytes(table).map_err(measured)?;
-        let free = (table.shared.free_bytes)(table.keyspace.path()).map_err(measured)?;
-        if free < need.saturating_add((need / FREE_PART).max(FREE_BYTES_MIN)) {
-            return Ok(postponed(&format!("it may write {need} bytes, and {free} are free")));
+        let room = Room::of(table).map_err(measured)?;
+        if !room.suffices_with(0) {
+            return Ok(postponed(&format!("it may write {} bytes, and {} are free", room.need_bytes, room.free_bytes)));
         }
-        match pass(table) {
-            Ok(()) => {}
+        let levels = levels_of(&table.keyspace);
+        let is_large = levels.bytes.iter().sum::<u64>() > table.compacted_at_once_bytes_max;
+        let is_long = may_take_long_way && is_large && room.suffices_with(levels.detour_bytes());
+        match pass(table, if is_long { Way::LevelByLevel } else { Way::AtOnce }) {
+            Ok(true) if is_another_pass_worth_it(table, number) => {}
+            Ok(true) => break,
+            Ok(false) => may_take_long_way = false,
             Err(error) if is_full_disk(&error) => return Ok(postponed(&format!("the disk is full: {error}"))),
             Err(error) => return Err(table.shared.failed("compact")(error)),
-        }
-        if is_moved {
-            break;
         }
     }
     Ok(Compaction::Done)
 }
 
-fn pass(table: &FjallTable) -> fjall::Result<()> {
-    // Moves the table on by one version: what the last ingestion removed is given back only when a later one was made.
-    let mut ingestion = table.keyspace.start_ingestion()?;
-    ingestion.write_tombstone(Bytes::from_static(&NO_KEY))?;
-    ingestion.finish()?;
-    table.keyspace.major_compact()
+/// After the pass of this number, counted from 0.
+fn is_another_pass_worth_it(table: &FjallTable, number: usize) -> bool {
+    let keyless = table.keyspace.fragmented_blob_bytes();
+    // Less than a quarter of a file stays in it.
+    let is_moved = number > 0 && keyless * 4 <= table.keyspace.disk_space();
+    !is_moved && keyless * KEYLESS_PART > table.compacted_bytes()
 }
 
-/// The most bytes that one pass writes: all sorted runs, and the live values of the files that it writes anew. A file that no run
+/// What a merge of all runs would write now, and what the disk has for it.
+struct Room {
+    need_bytes: u64,
+    free_bytes: u64,
+}
+
+impl Room {
+    fn of(table: &FjallTable) -> io::Result<Self> {
+        Ok(Self { need_bytes: need_bytes(table)?, free_bytes: (table.shared.free_bytes)(table.keyspace.path())? })
+    }
+
+    fn suffices_with(&self, more_bytes: u64) -> bool {
+        let need = self.need_bytes + more_bytes;
+        self.free_bytes >= need.saturating_add((need / FREE_PART).max(FREE_BYTES_MIN))
+    }
+}
+
+/// How a pass writes the sorted runs anew.
+#[derive(Clone, Copy)]
+enum Way {
+    /// It writes least, and nothing is merged meanwhile.
+    AtOnce,
+    /// What is flushed meanwhile is merged, too. One step may leave files of values stale that the next one writes anew, so that each
+    /// asks for room.
+    LevelByLevel,
+}
+
+/// False if it has ended on its way, for lack of room.
+fn pass(table: &FjallTable, way: Way) -> fjall::Result<bool> {
+    move_on(table)?;
+    let has_room = || Ok(Room::of(table)?.suffices_with(0));
+    let is_through = match way {
+        Way::AtOnce => table.keyspace.major_compact().map(|()| true)?,
+        Way::LevelByLevel => table.merger.merge_down(&table.database, &table.keyspace, has_room)?,
+    };
+    let before = table.keyspace.tree.current_version().blob_files.list_ids().copied().collect::<Vec<_>>();
+    let_go(table)?;
+    // That has replaced a version, too, if it has found files of values that hold nothing any more.
+    let has_dropped = before.iter().any(|file| table.keyspace.tree.current_version().blob_files.get(*file).is_none());
+    if has_dropped {
+        let_go(table)?;
+    }
+    Ok(is_through)
+}
+
+/// Removes the files that were replaced. Else they would stay until the next merge, which never comes where nobody writes.
+fn let_go(table: &FjallTable) -> fjall::Result<()> {
+    move_on(table)?;
+    Ok(table.merger.let_old_versions_go(&table.database, &table.keyspace)?)
+}
+
+/// Moves the table on by one version: fjall lets go of what was removed or replaced only when there has been an ingestion since.
+fn move_on(table: &FjallTable) -> fjall::Result<()> {
+    let mut ingestion = table.keyspace.start_ingestion()?;
+    ingestion.write_tombstone(Bytes::from_static(&NO_KEY))?;
+    ingestion.finish()
+}
+
+/// The most bytes that a merge of all runs writes: all sorted runs, and the live values of the files that it writes anew. A file that no run
 /// refers to any more goes without being written: on a disk that is nearly full that may be all that there is room for.
 fn need_bytes(table: &FjallTable) -> io::Result<u64> {
     let mut need = bytes_in(&table.keyspace.path().join(RUNS_DIR))?;
@@ -146,7 +207,7 @@ fn measured(error: io::Error) -> EngineError {
     EngineError::Failed { operation: "measure a table and its disk", reason: error.to_string() }
 }
 
-/// A pass that meets it has changed nothing: a merge takes effect when all of it is written, and so does its one removed row.
+/// A pass that meets it has left nothing half done: a merge takes effect when all of it is written, and so does its one removed row.
 pub(super) fn is_full_disk(error: &Error) -> bool {
     matches!(error, Error::Io(io) | Error::Storage(LsmError::Io(io)) if fs::is_full_disk(io))
 }
@@ -156,6 +217,8 @@ mod tests {
     use std::ops::RangeInclusive;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
+
+    use lsm_tree::compaction::PullDown;
 
     use super::*;
     use crate::engine::{Engine, Table};
@@ -204,18 +267,44 @@ mod tests {
     }
 
     #[test]
-    fn removed_values_give_their_space_back() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
-        let table = engine.open("t").expect("opens");
-        let full = fill_and_remove_three_quarters(&*table);
-        assert!(full > 16 * 1024 * 1024, "{full}");
-        assert_eq!(table.compact(), Ok(Compaction::Done));
-        assert!(table.disk_bytes() < full * 2 / 5, "{} of {full}", table.disk_bytes());
-        let left = bytes_below(dir.path());
-        assert!(left < full * 2 / 5, "{left} of {full} are on the disk");
-        assert_eq!(table.get(&key(4)).expect("reads"), Some(value()));
-        assert_eq!(table.get(&key(5)).expect("reads"), None);
+    fn removed_values_give_their_space_back_at_once_and_level_by_level() {
+        for compacted_at_once_bytes_max in [u64::MAX, 0] {
+            let dir = tempfile::tempdir().expect("a directory");
+            let engine = FjallEngine::open(dir.path(), FjallSettings { compacted_at_once_bytes_max, ..FjallSettings::default() })
+                .expect("opens");
+            let table = engine.open("t").expect("opens");
+            let full = fill_and_remove_three_quarters(&*table);
+            assert!(full > 16 * 1024 * 1024, "{full}");
+            assert_eq!(table.compact(), Ok(Compaction::Done));
+            assert!(table.disk_bytes() < full * 2 / 5, "{} of {full}", table.disk_bytes());
+            let left = bytes_below(dir.path());
+            assert!(left < full * 2 / 5, "{left} of {full} are on the disk");
+            assert_eq!(table.get(&key(4)).expect("reads"), Some(value()));
+            assert_eq!(table.get(&key(5)).expect("reads"), None);
+        }
+    }
+
+    #[test]
+    fn rows_beside_their_keys_are_written_once_and_give_their_space_back_without_a_later_merge() {
+        for compacted_at_once_bytes_max in [u64::MAX, 0] {
+            let dir = tempfile::tempdir().expect("a directory");
+            let settings = FjallSettings { compacted_at_once_bytes_max, ..FjallSettings::default() };
+            let asked = Arc::new(AtomicU64::new(0));
+            let engine = FjallEngine::open(dir.path(), settings).expect("opens").with_free_bytes({
+                let asked = Arc::clone(&asked);
+                move |_| Ok(u64::MAX - asked.fetch_add(1, Ordering::SeqCst))
+            });
+            let table = engine.open("t").expect("opens");
+            table.ingest(&mut (0..8_000).map(|number| (key(number), Some(Bytes::from(vec![7; 300]))))).expect("ingests");
+            let full = bytes_below(dir.path());
+            table.ingest(&mut (0..8_000).step_by(4).map(|number| (key(number), None))).expect("ingests");
+            assert_eq!(table.compact(), Ok(Compaction::Done));
+            let left = bytes_below(dir.path());
+            assert!(left < full * 4 / 5, "{left} of {full} are on the disk");
+            if compacted_at_once_bytes_max > 0 {
+                assert_eq!(asked.load(Ordering::SeqCst), 1, "each pass asks for room");
+            }
+        }
     }
 
     #[test]
@@ -246,6 +335,28 @@ mod tests {
         free.store(FREE_BYTES_MIN + full, Ordering::SeqCst);
         assert_eq!(table.compact(), Ok(Compaction::Done));
         assert!(table.disk_bytes() < full * 2 / 5, "{} of {full}", table.disk_bytes());
+    }
+
+    #[test]
+    fn a_compaction_level_by_level_moves_no_values_that_it_has_found_on_its_way_and_has_no_room_for() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let settings = FjallSettings { compacted_at_once_bytes_max: 0, ..FjallSettings::default() };
+        // Room for the keys alone.
+        let engine = FjallEngine::open(dir.path(), settings).expect("opens").with_free_bytes(|_| Ok(FREE_BYTES_MIN + (1 << 20)));
+        let table = engine.open("t").expect("opens");
+        engine.merger.stop();
+        let keyspace = engine.database.keyspace("t", || engine.options()).expect("opens");
+        // The values and their removal meet above the last level.
+        for (level, value) in [(6, Bytes::from_static(b"old")), (5, value())] {
+            table.ingest(&mut (0..1024).map(|number| (key(number), Some(value.clone())))).expect("ingests");
+            keyspace.tree.compact(Arc::new(PullDown(0, level)), 0).expect("merges");
+        }
+        table.ingest(&mut (0..1024).step_by(2).map(|number| (key(number), None))).expect("ingests");
+        let files = || keyspace.tree.current_version().blob_files.list_ids().copied().collect::<Vec<_>>();
+        let before = files();
+        assert!(matches!(table.compact(), Ok(Compaction::Postponed { .. })));
+        assert_eq!(files(), before);
+        assert_eq!((table.get(&key(0)), table.get(&key(1))), (Ok(None), Ok(Some(value()))));
     }
 
     #[test]

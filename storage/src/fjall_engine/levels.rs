@@ -29,6 +29,9 @@ const BYTES_MIN: u64 = 64 * 1024;
 /// other one begins meanwhile.
 const WHOLE_BYTES_MAX: u64 = 4 * FILE_BYTES;
 
+/// What a level counts as that is not to be merged into: nothing is worth that, and nothing fits beside it.
+const OUT_OF_REACH_BYTES: u64 = u64::MAX / (2 * RATIO_MAX);
+
 /// What a table's levels hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Levels {
@@ -62,6 +65,30 @@ impl Levels {
         self.of_a_gap().or_else(|| self.of_the_top()).or_else(|| self.of_the_runs()).into_iter().chain(parts)
     }
 
+    /// The merges that are due as long as this level and those below it are left alone; [`LEVELS`] leaves none alone.
+    pub fn due_above(&self, lent: usize) -> Vec<Merge> {
+        let mut above = *self;
+        above.bytes[lent..].fill(OUT_OF_REACH_BYTES);
+        let is_above = |merge: &Merge| match *merge {
+            Merge::Whole { into, .. } => into < lent,
+            Merge::Part { from } => from + 1 < lent,
+        };
+        above.due().filter(is_above).collect()
+    }
+
+    /// The levels through which all that the table holds is merged, from the first down, each with all of the next. The runs go to a level
+    /// of their own if there is one: that is quick, and the first level is free again.
+    pub fn way_down(&self) -> Vec<usize> {
+        let top = self.above_the_top();
+        (0..LEVELS).filter(|level| [0, top, LEVELS - 1].contains(level) || self.bytes[*level] > 0).collect()
+    }
+
+    /// How many bytes are written on the [way down](Self::way_down) before its last merge, at most.
+    pub fn detour_bytes(&self) -> u64 {
+        let way = self.way_down();
+        way[1..way.len() - 1].iter().map(|level| self.bytes[..=*level].iter().sum::<u64>()).sum()
+    }
+
     fn of_a_gap(&self) -> Option<Merge> {
         let from = (1..LEVELS - 1).rfind(|level| self.bytes[*level] > 0 && self.bytes[level + 1] == 0)?;
         Some(Merge::Whole { from, into: self.below(from).unwrap_or(LEVELS) - 1 })
@@ -75,9 +102,13 @@ impl Levels {
     }
 
     fn of_the_runs(&self) -> Option<Merge> {
-        let above_the_top = || (self.top().unwrap_or(LEVELS) - 1).max(1);
-        let into = self.worth_merging(0).filter(|top| self.fit(0, *top)).unwrap_or_else(above_the_top);
+        let into = self.worth_merging(0).filter(|top| self.fit(0, *top)).unwrap_or_else(|| self.above_the_top());
         (self.runs >= RUNS_MERGED_MIN).then_some(Merge::Whole { from: 0, into })
+    }
+
+    /// The level that is begun next; the top, where there is none above it.
+    fn above_the_top(&self) -> usize {
+        (self.top().unwrap_or(LEVELS) - 1).max(1)
     }
 
     /// The next level below one that holds something.
@@ -111,6 +142,7 @@ mod tests {
     #[derive(Default)]
     struct Model {
         levels: Levels,
+        lent: Option<usize>,
         written_bytes: u64,
         largest_merge_bytes: u64,
     }
@@ -122,15 +154,19 @@ mod tests {
 
         fn from_levels(bytes: [u64; LEVELS], runs: u64, run_bytes: u64) -> Self {
             let mut model = Self { levels: Levels { runs: 0, bytes }, ..Self::default() };
-            for _ in 0..runs {
-                model.levels.runs += 1;
-                model.levels.bytes[0] += run_bytes;
-                while let Some(merge) = { model.levels }.due().next() {
-                    model.make(merge);
-                }
-                assert!(model.levels.runs < RUNS_MERGED_MIN, "{:?}", model.levels);
-            }
+            model.ingest(runs, run_bytes);
             model
+        }
+
+        fn ingest(&mut self, runs: u64, run_bytes: u64) {
+            for _ in 0..runs {
+                self.levels.runs += 1;
+                self.levels.bytes[0] += run_bytes;
+                while let Some(merge) = self.levels.due_above(self.lent.unwrap_or(LEVELS)).first() {
+                    self.make(*merge);
+                }
+                assert!(self.levels.runs < RUNS_MERGED_MIN, "{:?}", self.levels);
+            }
         }
 
         fn make(&mut self, merge: Merge) {
@@ -175,6 +211,32 @@ mod tests {
         let model = Model::from_levels([0, 100 * KIB, 0, 0, 0, 0, 4096 * MIB], 40_000, 25 * KIB);
         assert!(model.written_bytes / (40_000 * 25 * KIB) <= 50, "{} bytes", model.written_bytes);
         assert!(model.largest_merge_bytes < 4096 * MIB, "the whole table was written at once");
+    }
+
+    #[test]
+    fn runs_are_merged_above_levels_that_are_lent_and_nothing_into_them() {
+        for lent in 2..LEVELS {
+            let mut model = Model { lent: Some(lent), ..Model::after(0, 0) };
+            model.levels.bytes[LEVELS - 1] = MIB;
+            let below = model.levels.bytes[lent..].to_vec();
+            model.ingest(500, 4 * MIB);
+            assert_eq!(model.levels.bytes[lent..], below);
+        }
+        for lent in 0..2 {
+            assert_eq!(Levels { runs: RUNS_MERGED_MIN, bytes: [MIB; LEVELS] }.due_above(lent), []);
+        }
+    }
+
+    #[test]
+    fn the_way_down_passes_no_level_that_holds_something_and_takes_the_runs_to_a_small_one() {
+        let way = |bytes| {
+            let levels = Levels { runs: 1, bytes };
+            (levels.way_down(), levels.detour_bytes())
+        };
+        assert_eq!(way([1, 0, 0, 0, 0, 0, 0]), (vec![0, 6], 0));
+        assert_eq!(way([1, 0, 0, 0, 0, 0, 1_000]), (vec![0, 5, 6], 1));
+        assert_eq!(way([1, 0, 0, 10, 0, 100, 1_000]), (vec![0, 2, 3, 5, 6], 1 + 11 + 111));
+        assert_eq!(way([1, 10, 0, 0, 0, 100, 0]), (vec![0, 1, 5, 6], 11 + 111));
     }
 
     #[test]

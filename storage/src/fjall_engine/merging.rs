@@ -2,15 +2,20 @@
 //!
 //! fjall takes no strategy from outside, so its own worker is given one that never finds anything to merge. It still moves a run that
 //! overlaps nothing, as those of a checkpoint do: to the top level, or to the last where all between are empty. Neither that nor a
-//! compaction fills a level above the top, so a merge that was found due before them passes no level after them.
+//! compaction that is made at once fills a level above the top, so a merge that was found due before them passes no level after them.
+//!
+//! The compaction of a large table takes minutes, in which its runs must be merged all the same. So it borrows the levels that it has still
+//! to go through, and the thread goes on above them (decision 39).
 //!
 //! Invariants
-//! - One merge at a time, and tables take turns.
+//! - One merge of the thread at a time, and tables take turns.
+//! - None of them touches a level that is lent.
 //! - After one has failed there is none any more, and [`Merger::has_failed`] says so.
 //! - A table that was made with another strategy is left to fjall's worker.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
@@ -28,7 +33,7 @@ pub(super) fn idle_strategy() -> Leveled {
 }
 
 /// Whether a table was made with [`idle_strategy`], of this version or another: that is known by a first level that is never full.
-fn is_left_to_us(table: &Keyspace) -> bool {
+pub(super) fn is_left_to_us(table: &Keyspace) -> bool {
     let settings = table.config.compaction_strategy.get_config();
     settings.iter().any(|(name, value)| **name == *b"leveled_l0_threshold" && **value == [u8::MAX])
 }
@@ -62,8 +67,40 @@ struct Queue {
 struct State {
     /// Each at most once.
     waiting: VecDeque<Keyspace>,
+    /// The table that the thread is at.
+    merged: Option<PathBuf>,
+    /// The table of a [`Loan`], and the uppermost level of that.
+    lent: Option<(PathBuf, usize)>,
     is_stopped: bool,
     has_failed: bool,
+}
+
+/// The levels of a table from one on down, which the thread leaves alone until this is dropped.
+struct Loan<'a> {
+    queue: &'a Queue,
+    table: &'a Keyspace,
+}
+
+impl<'a> Loan<'a> {
+    /// Waits until the thread is at another table, or at none.
+    fn of_all_levels(queue: &'a Queue, table: &'a Keyspace) -> Self {
+        let mut state = queue.lock();
+        state.lent = Some((table.path().to_owned(), 0));
+        drop(queue.changed.wait_while(state, |state| state.merged.as_deref() == Some(table.path())));
+        Self { queue, table }
+    }
+
+    fn give_back_above(&self, level: usize) {
+        self.queue.lock().lent = Some((self.table.path().to_owned(), level));
+        self.queue.look_at(self.table);
+    }
+}
+
+impl Drop for Loan<'_> {
+    fn drop(&mut self) {
+        self.queue.lock().lent = None;
+        self.queue.look_at(self.table);
+    }
 }
 
 impl Merger {
@@ -80,6 +117,37 @@ impl Merger {
         self.queue.look_at(table);
     }
 
+    /// Merges all that a table holds now into its last level, on the caller's thread; what is ingested meanwhile is merged above it. Each
+    /// step but the first is made only if `may_go_on` says so; false if one was not. For one table at a time, which
+    /// [is left to us](is_left_to_us).
+    pub(super) fn merge_down(
+        &self,
+        database: &Database,
+        table: &Keyspace,
+        may_go_on: impl Fn() -> std::io::Result<bool>,
+    ) -> lsm_tree::Result<bool> {
+        let loan = Loan::of_all_levels(&self.queue, table);
+        for step in levels_of(table).way_down().windows(2) {
+            let (from, into) = (step[0], step[1]);
+            loan.give_back_above(from);
+            if from > 0 && !may_go_on()? {
+                return Ok(false);
+            }
+            // The last level is written anew in any case: that is where what was removed goes.
+            if levels_of(table).bytes[from] > 0 || into == LEVELS - 1 {
+                make(database, table, whole(from, into))?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Has fjall remove the files of versions that nobody reads any more, which it does after a merge alone: here that of the second level
+    /// with itself, which passes no other, and is mostly empty. For one table at a time.
+    pub(super) fn let_old_versions_go(&self, database: &Database, table: &Keyspace) -> lsm_tree::Result<()> {
+        let _loan = Loan::of_all_levels(&self.queue, table);
+        make(database, table, whole(1, 1))
+    }
+
     /// Lets a table go that was dropped: its files stay as long as anybody holds it.
     pub(super) fn forget(&self, table: &Keyspace) {
         self.queue.lock().waiting.retain(|waiting| waiting.path() != table.path());
@@ -93,7 +161,7 @@ impl Merger {
     /// Begins no merge any more.
     pub(super) fn stop(&self) {
         self.queue.lock().is_stopped = true;
-        self.queue.changed.notify_one();
+        self.queue.changed.notify_all();
     }
 }
 
@@ -116,23 +184,32 @@ impl Queue {
         let mut state = self.lock();
         if state.waiting.iter().all(|waiting| waiting.path() != table.path()) {
             state.waiting.push_back(table.clone());
-            self.changed.notify_one();
+            self.changed.notify_all();
         }
     }
 
-    /// The table whose turn it is; none when it is to stop.
-    fn next(&self) -> Option<Keyspace> {
+    /// The table whose turn it is, and the uppermost of its levels that is lent; none when it is to stop.
+    fn next(&self) -> Option<(Keyspace, usize)> {
         let woken = self.changed.wait_while(self.lock(), |state| state.waiting.is_empty() && !state.is_stopped);
         let mut state = woken.unwrap_or_else(PoisonError::into_inner);
-        if state.is_stopped { None } else { state.waiting.pop_front() }
+        let table = if state.is_stopped { None } else { state.waiting.pop_front() }?;
+        state.merged = Some(table.path().to_owned());
+        let lent = state.lent.as_ref().filter(|(path, _)| path == table.path()).map_or(LEVELS, |(_, level)| *level);
+        Some((table, lent))
+    }
+
+    fn leave_the_table(&self) {
+        self.lock().merged = None;
+        self.changed.notify_all();
     }
 
     fn serve(&self, database: &Database) {
         let served = catch_unwind(AssertUnwindSafe(|| {
-            while let Some(table) = self.next() {
-                if merge_once(database, &table)? && database.keyspace_exists(table.name()) {
+            while let Some((table, lent)) = self.next() {
+                if merge_once(database, &table, lent)? && database.keyspace_exists(table.name()) {
                     self.look_at(&table);
                 }
+                self.leave_the_table();
             }
             Ok::<_, lsm_tree::Error>(())
         }));
@@ -141,6 +218,7 @@ impl Queue {
             tracing::error!(%error, "a merge of the tables failed");
         }
         self.lock().has_failed = !matches!(served, Ok(Ok(())));
+        self.leave_the_table();
     }
 }
 
@@ -150,21 +228,30 @@ pub(super) fn levels_of(table: &Keyspace) -> Levels {
     Levels { runs: version.l0().run_count(), bytes }
 }
 
-/// Makes the first merge that is due and that fjall finds files for; false if there was none.
-fn merge_once(database: &Database, table: &Keyspace) -> lsm_tree::Result<bool> {
+/// Makes the first merge above what is lent that is due and that fjall finds files for; false if there was none.
+fn merge_once(database: &Database, table: &Keyspace, lent: usize) -> lsm_tree::Result<bool> {
     let before = levels_of(table);
-    for merge in before.due() {
-        let narrow = |level: usize| u8::try_from(level).expect("there are few levels");
-        let strategy: Arc<dyn CompactionStrategy> = match merge {
-            Merge::Whole { from, into } => Arc::new(PullDown(narrow(from), narrow(into))),
+    for merge in before.due_above(lent) {
+        let strategy = match merge {
+            Merge::Whole { from, into } => whole(from, into),
             Merge::Part { from } => Arc::new(strategy_for(before.top().map(|top| from - top))),
         };
-        table.tree.compact(strategy, database.supervisor.snapshot_tracker.get_seqno_safe_to_gc())?;
+        make(database, table, strategy)?;
         if levels_of(table) != before {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// All of one level with all of a lower one.
+fn whole(from: usize, into: usize) -> Arc<dyn CompactionStrategy> {
+    let narrow = |level: usize| u8::try_from(level).expect("there are few levels");
+    Arc::new(PullDown(narrow(from), narrow(into)))
+}
+
+fn make(database: &Database, table: &Keyspace, merge: Arc<dyn CompactionStrategy>) -> lsm_tree::Result<()> {
+    table.tree.compact(merge, database.supervisor.snapshot_tracker.get_seqno_safe_to_gc())
 }
 
 #[cfg(test)]

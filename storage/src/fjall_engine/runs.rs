@@ -1,7 +1,7 @@
 //! A bound on the runs of a table, whoever writes them.
 //!
 //! fjall writes down their number as one byte: a table that had 256 of them does not open again, although its checksums are right. They are
-//! merged long before that, unless something holds up the thread for it: it waits as long as a table is compacted, for all others too.
+//! merged long before that, unless something holds up the thread for it: it waits as long as a table is compacted at once, for all others too.
 
 use std::sync::PoisonError;
 

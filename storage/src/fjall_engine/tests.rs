@@ -7,17 +7,24 @@ use crate::conformance::{self, Reopen};
 
 struct OnDisk {
     dir: tempfile::TempDir,
+    settings: FjallSettings,
 }
 
 impl Reopen for OnDisk {
     fn open(&self) -> Arc<dyn Engine> {
-        Arc::new(FjallEngine::open(self.dir.path(), FjallSettings::default()).expect("opens"))
+        Arc::new(FjallEngine::open(self.dir.path(), self.settings.clone()).expect("opens"))
     }
 }
 
 #[test]
 fn fjall_is_an_engine() {
-    conformance::run(&|| OnDisk { dir: tempfile::tempdir().expect("a directory") });
+    conformance::run(&|| OnDisk { dir: tempfile::tempdir().expect("a directory"), settings: FjallSettings::default() });
+}
+
+#[test]
+fn fjall_is_an_engine_when_it_compacts_level_by_level() {
+    let settings = FjallSettings { compacted_at_once_bytes_max: 0, ..FjallSettings::default() };
+    conformance::run(&|| OnDisk { dir: tempfile::tempdir().expect("a directory"), settings: settings.clone() });
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::entry::EntryId;
 
 /// Above this many runs a flush waits for the engine to merge some, and so does the removal of events.
 pub(crate) const RUNS_MAX: usize = 16;
-/// As many, while the engine merges nothing.
+/// As many, while the engine may merge nothing.
 pub(crate) const RUNS_HELD_UP_MAX: usize = 100;
 /// How often it looks whether the engine has merged.
 const RUNS_PAUSE: Duration = Duration::from_millis(20);
@@ -192,7 +192,7 @@ async fn wait_durable(durable: Option<tokio::sync::watch::Receiver<Option<u64>>>
     }
 }
 
-/// Waits until the engine has merged, unless it does not merge: while the table of one shard is compacted all others would stand still. Long
+/// Waits until the engine has merged, unless it may not merge: while the table of one shard is compacted all others would stand still. Long
 /// before the engine itself has to stop them they are slowed down all the same: it would do so on a thread that reads are waiting for.
 async fn pause_for_merges(inner: &Inner) {
     for _ in 0..RUNS_PAUSES_MAX {

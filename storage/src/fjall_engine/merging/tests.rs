@@ -40,7 +40,8 @@ impl Bench {
     }
 
     fn within(dir: tempfile::TempDir, options: impl FnOnce(&FjallEngine) -> KeyspaceCreateOptions) -> Self {
-        let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
+        let settings = FjallSettings { compacted_at_once_bytes_max: 0, ..FjallSettings::default() };
+        let engine = FjallEngine::open(dir.path(), settings).expect("opens");
         let keyspace = engine.database.keyspace(NAME, || options(&engine)).expect("opens");
         Self { table: engine.open(NAME).expect("opens"), keyspace, engine, rows: BTreeMap::new(), runs: 0, dir }
     }
@@ -122,6 +123,48 @@ async fn the_newest_row_is_read_through_all_levels_and_a_compaction() {
     assert_eq!(bench.table.compact(), Ok(Compaction::Done));
     assert_eq!(bench.levels().top(), Some(LEVELS - 1));
     bench.check();
+}
+
+#[tokio::test]
+async fn runs_are_merged_above_the_levels_that_a_compaction_has_borrowed() {
+    let mut bench = Bench::new();
+    bench.ingest(0..2_000, |_| false);
+    bench.until("it is moved down", |bench| bench.levels().runs == 0).await;
+    let (queue, keyspace, files) =
+        (Arc::clone(&bench.engine.merger.queue), bench.keyspace.clone(), bench.files_of_the_last_level());
+    let loan = Loan::of_all_levels(&queue, &keyspace);
+    // Each of them is worth the last level.
+    (0..5).for_each(|run| bench.ingest(0..2_000, |key| key % 5 == run));
+    bench.until("the thread has looked at them", |_| queue.lock().waiting.is_empty()).await;
+    bench.until("it has done so to the end", |_| queue.lock().merged.is_none()).await;
+    assert_eq!(bench.levels().runs, 5);
+    loan.give_back_above(LEVELS - 2);
+    bench.until("they are merged", |bench| bench.levels().runs == 0).await;
+    assert_eq!((bench.levels().top(), bench.files_of_the_last_level()), (Some(LEVELS - 3), files));
+    drop(loan);
+    bench.merged().await;
+    assert_eq!(bench.levels().top(), Some(LEVELS - 1));
+    bench.check();
+}
+
+#[tokio::test]
+async fn no_row_is_lost_or_comes_back_where_compactions_and_merges_go_on_at_once() {
+    let mut bench = Bench::new();
+    bench.ingest(0..4_000, |_| false);
+    let table = Arc::clone(&bench.table);
+    std::thread::scope(|scope| {
+        let compacting = scope.spawn(|| (0..6).map(|_| table.compact()).collect::<Vec<_>>());
+        for run in (0..200).take_while(|run| *run < 40 || !compacting.is_finished()) {
+            bench.ingest((run * 37 % 100..4_000).step_by(50), |key| (key / 50 + run) % 3 == 0);
+            if run % 10 == 9 {
+                bench.check();
+            }
+        }
+        assert_eq!(compacting.join().expect("does not panic"), vec![Ok(Compaction::Done); 6]);
+    });
+    drop(table);
+    bench.merged().await;
+    bench.reopened().check();
 }
 
 #[tokio::test]
