@@ -36,7 +36,7 @@ pub(crate) trait Cursor: Send + Sync + 'static {
     fn client(&self) -> &Cairn;
     fn target(&self) -> Target;
     /// Opens the stream at a node, where the cursor stands.
-    fn open(&self, node: Arc<Node>) -> BoxFuture<'static, Result<Messages<Self::Message>, Failed>>;
+    fn open(&mut self, node: Arc<Node>) -> BoxFuture<'static, Result<Messages<Self::Message>, Failed>>;
     /// Reads a message and moves behind it.
     fn take(&mut self, message: Self::Message) -> Result<Vec<Self::Item>, Error>;
     /// Whether the stream has come to its proper end.
@@ -88,12 +88,13 @@ impl<C: Cursor> Running<C> {
         if self.open.is_none() {
             let client = self.cursor.client().clone();
             let deadline = *self.outage_end.get_or_insert_with(|| client.deadline());
+            let target = self.cursor.target();
             let attempt = |node: Arc<Node>| {
                 let address = node.address().to_owned();
                 let opening = self.cursor.open(node);
                 async move { Ok((opening.await?, address)) }
             };
-            self.open = Some(client.router().call(&self.cursor.target(), Effect::Read, deadline, attempt).await?);
+            self.open = Some(client.router().call(&target, Effect::Read, deadline, attempt).await?);
         }
         Ok(self.open.as_mut().expect("opened just now"))
     }
@@ -244,7 +245,7 @@ mod tests {
             Target::Any
         }
 
-        fn open(&self, _: Arc<Node>) -> BoxFuture<'static, Result<Messages<u64>, Failed>> {
+        fn open(&mut self, _: Arc<Node>) -> BoxFuture<'static, Result<Messages<u64>, Failed>> {
             let messages = match self.opened.fetch_add(1, Ordering::Relaxed) {
                 0 => futures::stream::pending().boxed(),
                 _ => futures::stream::iter([Ok(7)]).boxed(),

@@ -61,7 +61,7 @@ impl Cursor for JournalCursor {
         self.target.clone()
     }
 
-    fn open(&self, node: Arc<Node>) -> BoxFuture<'static, Result<Messages<v1::FollowResponse>, Failed>> {
+    fn open(&mut self, node: Arc<Node>) -> BoxFuture<'static, Result<Messages<v1::FollowResponse>, Failed>> {
         let persistence_id = self.journal.persistence_id().as_str().to_owned();
         let request = v1::FollowRequest { persistence_id, from: self.from.to_wire() };
         Box::pin(async move {
@@ -240,7 +240,7 @@ impl<T: InShard> Cursor for ShardCursor<T> {
         self.target.clone()
     }
 
-    fn open(&self, node: Arc<Node>) -> BoxFuture<'static, Result<Messages<v1::FollowShardResponse>, Failed>> {
+    fn open(&mut self, node: Arc<Node>) -> BoxFuture<'static, Result<Messages<v1::FollowShardResponse>, Failed>> {
         if self.request.tag.as_deref() == Some("") {
             // In a request this means all events.
             let empty = Invalid::Field { field: "tag", reason: "empty: no event has it" };

@@ -4,18 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::Reason;
+use futures::StreamExt;
 use tokio::time::Instant;
-use tonic::Streaming;
 
 use crate::attempt::Failed;
 use crate::error::Error;
+use crate::flow::Messages;
 use crate::node::Node;
 use crate::retry::Retry;
 use crate::router::{Effect, Router, Target};
 
 /// A stream that is being read.
 pub(crate) struct Incoming<M> {
-    pub(crate) messages: Streaming<M>,
+    pub(crate) messages: Messages<M>,
     /// Of the node that sends it.
     pub(crate) address: String,
     silence_max: Duration,
@@ -43,8 +44,8 @@ impl From<Error> for Incomplete {
 impl<M> Incoming<M> {
     /// The next message; none at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<M>, Failed> {
-        match tokio::time::timeout(self.silence_max, self.messages.message()).await {
-            Ok(message) => Ok(message?),
+        match tokio::time::timeout(self.silence_max, self.messages.next()).await {
+            Ok(message) => Ok(message.transpose()?),
             Err(_) => Err(Failed::Lost(format!("{} has said nothing for {:?}", self.address, self.silence_max))),
         }
     }
@@ -62,7 +63,7 @@ impl Router {
         mut read: impl FnMut(Incoming<M>) -> Received,
     ) -> Result<T, Error>
     where
-        Opened: Future<Output = Result<Streaming<M>, Failed>>,
+        Opened: Future<Output = Result<Messages<M>, Failed>>,
         Received: Future<Output = Result<T, Incomplete>>,
     {
         // The other half is for another node.

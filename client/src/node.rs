@@ -1,8 +1,9 @@
-//! One node as the client sees it: its address, its connections and its pipeline.
+//! One node as the client sees it: its address, its connections and its pipelines.
 //!
 //! Three connections, made when first needed: one for requests and answers, one for streams that end, one for follows, which may stand
 //! still for long. So a reader who stands still never holds up an acknowledgement, nor a follow a recovery; and on each connection there
 //! is room for all streams that a node takes, also if none of them is read. A follow has little: there may be many for long.
+//! Short reads have a pipeline of their own, among the streams that end: no acknowledgement waits behind their events.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -10,17 +11,21 @@ use std::time::Duration;
 use cairn_api::MESSAGE_BYTES_MAX;
 use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_api::v1::journal_client::JournalClient;
+use cairn_api::v1::pipeline_response::response;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
+use cairn_api::v1::{Reason, ShortAnswer};
+use tokio::sync::Semaphore;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 
+use crate::attempt::Failed;
 use crate::connector::{Calls, Connector, OfCluster, connect};
 use crate::error::Error;
 use crate::limits::{
     CONNECT_TIMEOUT, CONNECTION_WINDOW_BYTES, FOLLOW_WINDOW_BYTES, FOLLOWS_CONNECTION_WINDOW_BYTES, FRAME_BYTES,
-    KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES,
+    KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, SHORT_READS_MAX, STREAM_WINDOW_BYTES,
 };
-use crate::pipeline::{IsDeposed, Pipeline};
+use crate::pipeline::{Answer, IsDeposed, Pipeline, RequestKind};
 
 /// A node's connections.
 pub(crate) struct Node {
@@ -29,6 +34,8 @@ pub(crate) struct Node {
     streams: Calls,
     follows: Calls,
     pipeline: Mutex<Option<Pipeline>>,
+    short_reads: Mutex<Option<Pipeline>>,
+    short_read_turns: Semaphore,
     attempt_timeout: Duration,
     is_deposed: IsDeposed,
 }
@@ -63,6 +70,8 @@ impl Node {
             streams: channel(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
             follows: channel(FOLLOW_WINDOW_BYTES, FOLLOWS_CONNECTION_WINDOW_BYTES),
             pipeline: Mutex::new(None),
+            short_reads: Mutex::new(None),
+            short_read_turns: Semaphore::new(SHORT_READS_MAX),
             attempt_timeout,
             is_deposed,
         }))
@@ -74,10 +83,21 @@ impl Node {
 
     /// Does something that does not wait with the pipeline of this node; with a new one if there is none or it broke.
     pub(crate) fn with_pipeline<T>(&self, action: impl FnOnce(&Pipeline) -> T) -> T {
-        let mut pipeline = self.pipeline.lock().unwrap_or_else(PoisonError::into_inner);
+        self.with_open(&self.pipeline, &self.calls, action)
+    }
+
+    /// Asks for the whole of a replay or a recovery in one answer, which may be declined.
+    pub(crate) async fn read_short(&self, kind: RequestKind, request: &impl prost::Message) -> Result<ShortAnswer, Failed> {
+        let Ok(_turn) = self.short_read_turns.try_acquire() else { return Ok(ShortAnswer::default()) };
+        let body = request.encode_to_vec().into();
+        short_answer(self.with_open(&self.short_reads, &self.streams, |pipeline| pipeline.call(kind, body)).await)
+    }
+
+    fn with_open<T>(&self, pipeline: &Mutex<Option<Pipeline>>, calls: &Calls, action: impl FnOnce(&Pipeline) -> T) -> T {
+        let mut pipeline = pipeline.lock().unwrap_or_else(PoisonError::into_inner);
         match &*pipeline {
             Some(open) if !open.is_closed() => action(open),
-            _ => action(pipeline.insert(Pipeline::open(self.calls.clone(), self.attempt_timeout, self.is_deposed.clone()))),
+            _ => action(pipeline.insert(Pipeline::open(calls.clone(), self.attempt_timeout, self.is_deposed.clone()))),
         }
     }
 
@@ -110,6 +130,16 @@ impl Node {
 
     pub(crate) fn cluster(&self) -> ClusterClient<Calls> {
         ClusterClient::new(self.calls.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+}
+
+fn short_answer(answer: Answer) -> Result<ShortAnswer, Failed> {
+    match answer {
+        Ok(response::Kind::Short(answer)) => Ok(answer),
+        Ok(_) => Err(Failed::Lost("an answer of another kind".to_owned())),
+        // So says a node that knows no short reads. What is wrong indeed the call will tell.
+        Err(Failed::Answered(failure)) if failure.reason() == Reason::Invalid => Ok(ShortAnswer::default()),
+        Err(failed) => Err(failed),
     }
 }
 

@@ -48,14 +48,18 @@ pub(crate) enum RequestKind {
     Write,
     Claim,
     Highest,
+    Replay,
+    /// A recovery that claims its journal.
+    Recover,
+    RecoverWithoutClaim,
 }
 
 impl RequestKind {
     /// Whether it changes something: only a leader carries it out then.
     pub(crate) fn is_command(self) -> bool {
         match self {
-            Self::Write | Self::Claim => true,
-            Self::Highest => false,
+            Self::Write | Self::Claim | Self::Recover => true,
+            Self::Highest | Self::Replay | Self::RecoverWithoutClaim => false,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cairn_api::v1::{self, recover_response};
 use cairn_machine::{ClaimReply, Criteria, Invalid, SequenceNumber, WriterEpoch, WriterId};
 use futures::StreamExt;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use crate::attempt::Failed;
 use crate::error::Error;
@@ -13,6 +13,7 @@ use crate::flow::{Flow, Messages};
 use crate::incoming::{Incoming, Incomplete};
 use crate::journal::Journal;
 use crate::node::Node;
+use crate::pipeline::RequestKind;
 use crate::replay::{Replay, ReplayCursor};
 use crate::router::Effect;
 use crate::snapshot::{Arriving, Snapshot, snapshot_info};
@@ -114,16 +115,19 @@ impl RecoverRequest {
             Claimant::Nobody => None,
         };
         let effect = if writer.is_some() { Effect::Command } else { Effect::Read };
-        let open = |node| self.open(node, writer.as_ref());
+        let mut is_first = true;
+        let open = |node| self.open(node, writer.as_ref(), std::mem::take(&mut is_first));
         let read = |incoming| self.head(incoming, writer.as_ref());
         self.journal.client().router().receive(&self.journal.target(), effect, self.journal.deadline(), open, read).await
     }
 
+    /// One try. Only the first one is a short read: it may have failed for all that came before it in the pipeline.
     fn open(
         &self,
         node: Arc<Node>,
         writer: Option<&WriterId>,
-    ) -> impl Future<Output = Result<Streaming<v1::RecoverResponse>, Failed>> + use<> {
+        is_first: bool,
+    ) -> impl Future<Output = Result<Messages<v1::RecoverResponse>, Failed>> + use<> {
         // The same writer in every try: its claim is made once.
         let request = cairn_api::Recover {
             persistence_id: self.journal.persistence_id().clone(),
@@ -133,9 +137,20 @@ impl RecoverRequest {
             to: self.to,
             max: self.max,
         };
+        let kind = if writer.is_some() { RequestKind::Recover } else { RequestKind::RecoverWithoutClaim };
+        let request = v1::RecoverRequest::from(request);
         async move {
-            let recovering = node.journal_streams().recover(node.request(v1::RecoverRequest::from(request))).await;
-            Ok(recovering?.into_inner())
+            let short = if is_first { node.read_short(kind, &request).await? } else { v1::ShortAnswer::default() };
+            let has_claimed = short.claimed;
+            if let Some(messages) = short.into_messages() {
+                return Ok(futures::stream::iter(messages).boxed());
+            }
+            match node.journal_streams().recover(node.request(request)).await {
+                Ok(recovering) => Ok(recovering.into_inner().boxed()),
+                // As a stream that broke behind its claim: a try that failed would say that there was none.
+                Err(status) if has_claimed => Ok(futures::stream::iter([Err(status)]).boxed()),
+                Err(status) => Err(status.into()),
+            }
         }
     }
 

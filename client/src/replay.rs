@@ -15,6 +15,7 @@ use crate::error::Error;
 use crate::flow::{Cursor, Flow, Messages, stream_of};
 use crate::journal::Journal;
 use crate::node::Node;
+use crate::pipeline::RequestKind;
 use crate::router::Target;
 
 /// The events of a journal in order: a stream that goes on by itself after a broken connection.
@@ -130,12 +131,14 @@ pub(crate) struct ReplayCursor {
     /// Whether the next message is the first of its stream.
     is_opening: bool,
     is_done: bool,
+    /// Only the first try is a short read: it may have failed for all that came before it in the pipeline.
+    was_tried: bool,
 }
 
 impl ReplayCursor {
     pub(crate) fn new(request: ReplayRequest) -> Self {
         let target = request.journal.read_target();
-        Self { request, target, state: None, has_begun: false, is_opening: true, is_done: false }
+        Self { request, target, state: None, has_begun: false, is_opening: true, is_done: false, was_tried: false }
     }
 
     /// The same, after a snapshot that the events belong to.
@@ -194,7 +197,7 @@ impl Cursor for ReplayCursor {
         self.target.clone()
     }
 
-    fn open(&self, node: Arc<Node>) -> BoxFuture<'static, Result<Messages<v1::ReplayResponse>, Failed>> {
+    fn open(&mut self, node: Arc<Node>) -> BoxFuture<'static, Result<Messages<v1::ReplayResponse>, Failed>> {
         let request = cairn_api::Replay {
             persistence_id: self.request.journal.persistence_id().clone(),
             from: self.request.from,
@@ -203,8 +206,12 @@ impl Cursor for ReplayCursor {
             include_deleted: self.request.include_deleted,
             freshness: self.freshness(),
         };
+        let (request, was_tried) = (v1::ReplayRequest::from(request), std::mem::replace(&mut self.was_tried, true));
         Box::pin(async move {
-            let replayed = node.journal_streams().replay(node.request(v1::ReplayRequest::from(request))).await;
+            if !was_tried && let Some(messages) = node.read_short(RequestKind::Replay, &request).await?.into_messages() {
+                return Ok(futures::stream::iter(messages).boxed());
+            }
+            let replayed = node.journal_streams().replay(node.request(request)).await;
             Ok(replayed?.into_inner().boxed())
         })
     }

@@ -138,7 +138,7 @@ impl Journal {
             let request = request.clone();
             async move {
                 let loading = node.snapshot_streams().load(node.request(request)).await;
-                Ok(loading?.into_inner())
+                Ok(futures::StreamExt::boxed(loading?.into_inner()))
             }
         };
         let read = |incoming| receive(self, incoming);

@@ -14,6 +14,8 @@ pub struct InFlight {
     pub command_bytes: usize,
     /// Replays, recoveries, loads of snapshots, and listings.
     pub replays: usize,
+    /// Replays and recoveries within pipelines, until their answers are taken.
+    pub short_reads: usize,
     /// Follows.
     pub follows: usize,
 }

@@ -43,6 +43,8 @@ pub(crate) struct Core {
     pub pipelined: Arc<Pipelined>,
     pub metrics: Metrics,
     pub replays: Places,
+    /// For replays and recoveries within pipelines. They have places of their own, as they give way to nobody.
+    pub short_reads: Places,
     pub follows: Places,
     pub disk: watch::Receiver<DiskState>,
     pub readiness: watch::Receiver<Vec<NotReady>>,
@@ -191,6 +193,7 @@ impl Core {
             commands: self.admission.commands(),
             command_bytes: self.admission.bytes(),
             replays: limits.replays_max - self.replays.free(),
+            short_reads: limits.replays_max - self.short_reads.free(),
             follows: limits.follows_max - self.follows.free(),
         }
     }

@@ -19,6 +19,8 @@ const FENCED_WRITES: &str = "cairn_fenced_writes_total";
 const BATCH_COMMANDS: &str = "cairn_batch_commands";
 const OVERLOADED: &str = "cairn_overloaded_total";
 const REPLAYED_EVENTS: &str = "cairn_replayed_events_total";
+const SHORT_READS: &str = "cairn_short_reads_total";
+const SHORT_READS_DECLINED: &str = "cairn_short_reads_declined_total";
 const SYNC_DURATION: &str = "cairn_sync_duration_seconds";
 const SYNC_BYTES: &str = "cairn_sync_bytes_total";
 const IN_FLIGHT_COMMANDS: &str = "cairn_in_flight_commands";
@@ -51,6 +53,8 @@ pub(crate) struct Metrics {
     handle: PrometheusHandle,
     pub overloaded: Counter,
     pub replayed_events: Counter,
+    pub short_reads: Counter,
+    pub short_reads_declined: Counter,
     pub in_flight_commands: Gauge,
     pub in_flight_bytes: Gauge,
     pub sync_duration: Histogram,
@@ -94,6 +98,8 @@ impl Metrics {
         Self {
             overloaded: counter(OVERLOADED),
             replayed_events: counter(REPLAYED_EVENTS),
+            short_reads: counter(SHORT_READS),
+            short_reads_declined: counter(SHORT_READS_DECLINED),
             in_flight_commands: gauge(IN_FLIGHT_COMMANDS),
             in_flight_bytes: gauge(IN_FLIGHT_BYTES),
             sync_duration: histogram(SYNC_DURATION),
@@ -169,6 +175,8 @@ fn describe(recorder: &PrometheusRecorder) {
     recorder.describe_histogram(BATCH_COMMANDS.into(), None, "Commands gathered into one Raft entry.".into());
     counter(OVERLOADED, "Commands that were refused because too much was in flight.");
     counter(REPLAYED_EVENTS, "Events that were sent to readers.");
+    counter(SHORT_READS, "Replays and recoveries that were asked for within a pipeline; they are no calls.");
+    counter(SHORT_READS_DECLINED, "Those of them that were left to a call: long ones, or for lack of a place or of time.");
     histogram(SYNC_DURATION, "One sync of the log.");
     counter(SYNC_BYTES, "Bytes that were written to the log.");
     gauge(IN_FLIGHT_COMMANDS, "Commands that wait for their answer.");

@@ -296,6 +296,7 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
         admission: Admission::new(settings.limits.in_flight_commands_max, settings.limits.in_flight_bytes_max),
         pipelined: Arc::default(),
         replays: Places::new(settings.limits.replays_max),
+        short_reads: Places::new(settings.limits.replays_max),
         follows: Places::new(settings.limits.follows_max),
         identity,
         own: opened.groups.card().node.clone(),

@@ -20,6 +20,7 @@ mod journal;
 mod pipeline;
 mod recover;
 mod replay;
+mod short;
 mod snapshots;
 mod stream;
 

@@ -123,7 +123,8 @@ pub struct LimitSettings {
     /// Requests that wait for their answer on one pipeline, a write counted by its atomic writes; the node reads no more of it until some
     /// are answered. Default: 8192.
     pub pipeline_requests_max: usize,
-    /// Replays, recoveries, snapshot loads and listings that run at the same time, on the whole node. Default: 1024.
+    /// Replays, recoveries, snapshot loads and listings that run at the same time, on the whole node. As many short replays and
+    /// recoveries may be within pipelines beside them. Default: 1024.
     pub replays_max: usize,
     /// Follows that run at the same time, on the whole node. Default: 8192.
     pub follows_max: usize,

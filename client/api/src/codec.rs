@@ -47,8 +47,12 @@ const ATOMIC_WRITES: Repeated = Repeated { field: 5, bytes: size_of::<crate::v1:
 /// for its reader: no more than one with a single event takes elsewhere.
 const PIPELINED_ATOMIC_WRITES: Repeated = Repeated { field: 5, bytes: ATOMIC_WRITES.bytes + EVENTS.bytes, inside: &[] };
 const PIPELINED_WRITE: Repeated = Repeated { field: 2, bytes: 0, inside: &[PIPELINED_ATOMIC_WRITES] };
-const REQUESTS: Repeated =
-    Repeated { field: 1, bytes: size_of::<crate::v1::pipeline_request::Request>(), inside: &[PIPELINED_WRITE] };
+const PIPELINED_RECOVERY: Repeated = Repeated { field: 6, bytes: size_of::<crate::v1::RecoverRequest>(), inside: &[] };
+const REQUESTS: Repeated = Repeated {
+    field: 1,
+    bytes: size_of::<crate::v1::pipeline_request::Request>(),
+    inside: &[PIPELINED_WRITE, PIPELINED_RECOVERY],
+};
 
 impl Bounded for crate::v1::WriteRequest {
     const ELEMENTS: &'static [Repeated] = &[ATOMIC_WRITES];
@@ -149,7 +153,7 @@ impl<Received: Message + Default + Bounded> Decoder for CountingDecoder<Received
     }
 }
 
-fn malformed(error: &prost::DecodeError) -> Status {
+pub(crate) fn malformed(error: &prost::DecodeError) -> Status {
     Status::internal(error.to_string())
 }
 

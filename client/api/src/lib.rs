@@ -19,6 +19,7 @@ mod number;
 mod pipeline;
 mod replay_response;
 pub mod reply;
+mod short_answer;
 pub mod snapshot;
 mod stored_event;
 pub mod write;
@@ -26,6 +27,7 @@ pub mod write;
 pub use cairn_machine::limits::{MESSAGE_BYTES_MAX, PIPELINE_MESSAGE_REQUESTS_MAX};
 pub use failure::code_of;
 pub use journal::{Follow, FollowShard, Freshness, HighestReply, List, Listing, ReadHighest, Recover, Replay};
+pub use short_answer::{SHORT_ANSWER_BYTES_MAX, TooLong};
 pub use snapshot::{ListSnapshots, LoadSnapshot, SnapshotInfo, SnapshotList};
 
 /// The generated wire types and services of package `cairn.v1`.

@@ -29,14 +29,14 @@ pub mod pipeline_request {
         #[prost(uint64, tag = "1")]
         pub request_id: u64,
         /// What is asked.
-        #[prost(oneof = "request::Kind", tags = "2, 3, 4")]
+        #[prost(oneof = "request::Kind", tags = "2, 3, 4, 5, 6")]
         pub kind: Option<request::Kind>,
     }
 
     /// What a [`Request`] holds.
     pub mod request {
         use crate::pipeline::PipelinedWrite;
-        use crate::v1::{ClaimRequest, HighestRequest};
+        use crate::v1::{ClaimRequest, HighestRequest, RecoverRequest, ReplayRequest};
 
         /// What is asked.
         #[derive(Clone, PartialEq, prost::Oneof)]
@@ -50,6 +50,12 @@ pub mod pipeline_request {
             /// What is known of a journal.
             #[prost(message, tag = "4")]
             Highest(HighestRequest),
+            /// The events of a journal, if they are few.
+            #[prost(message, tag = "5")]
+            Replay(ReplayRequest),
+            /// What an actor needs at start, if that is little. In a box: every request would be as large.
+            #[prost(message, boxed, tag = "6")]
+            Recover(Box<RecoverRequest>),
         }
     }
 }

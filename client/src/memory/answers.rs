@@ -3,6 +3,7 @@
 use std::pin::Pin;
 
 use bytes::Bytes;
+use cairn_api::v1::ShortAnswer;
 use futures::{Stream, StreamExt};
 use tonic::{Response, Status};
 
@@ -32,6 +33,13 @@ pub(super) fn until_broken<M: Send + 'static>(
         }
     });
     messages.boxed()
+}
+
+/// All messages of a stream in one answer, if they are little and nothing goes wrong.
+pub(super) fn short_answer(mut messages: impl Iterator<Item = Result<impl prost::Message, Status>>) -> ShortAnswer {
+    let mut answer = ShortAnswer::default();
+    let is_whole = messages.all(|message| message.is_ok_and(|message| answer.push(&message).is_ok()));
+    if is_whole { answer } else { answer.declined() }
 }
 
 /// What the caller of a broken connection sees: a status that no node has written.

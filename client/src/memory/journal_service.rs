@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::answers::{Messages, answered, broken, data_messages, until_broken};
+use super::answers::{Messages, answered, broken, data_messages, short_answer, until_broken};
 use super::world::{Trouble, World};
 
 /// Events in one message.
@@ -63,50 +63,11 @@ impl Journal for JournalService {
     }
 
     async fn replay(&self, request: Request<v1::ReplayRequest>) -> Result<Response<Self::ReplayStream>, Status> {
-        let replay = Replay::try_from(request.into_inner()).map_err(Failure::from)?;
-        self.world.check_freshness(replay.freshness)?;
-        let mut messages = Replaying::new(self.world.clone(), replay);
-        let messages = futures::stream::iter(std::iter::from_fn(move || messages.next_message()));
-        Ok(Response::new(self.until_broken(messages)))
+        Ok(Response::new(self.until_broken(futures::stream::iter(self.replayed(request.into_inner())?))))
     }
 
     async fn recover(&self, request: Request<v1::RecoverRequest>) -> Result<Response<Self::RecoverStream>, Status> {
-        let recover = Recover::try_from(request.into_inner()).map_err(Failure::from)?;
-        self.world.check_freshness(Freshness::Strong)?;
-        let mut head = Vec::new();
-        if let Some(writer) = recover.writer {
-            let known = self.world.look(&recover.persistence_id, |store| store.journal(&recover.persistence_id).cloned());
-            let epoch_read = known.unwrap_or_default().epoch_to_claim(&writer, recover.former_epoch).map_err(Failure::from)?;
-            let claim = Claim { persistence_id: recover.persistence_id.clone(), writer, epoch_read };
-            let claimed = answered(self.claimed(claim)).await?.into_inner();
-            head.push(recover_response::Kind::Claimed(claimed));
-        }
-        let mut after = SequenceNumber(0);
-        let snapshot = recover.criteria.and_then(|criteria| {
-            self.world.look(&recover.persistence_id, |store| {
-                let record = store.latest_snapshot(&recover.persistence_id, &criteria)?;
-                Some((record.clone(), store.snapshot_bytes(record)?))
-            })
-        });
-        if let Some((record, bytes)) = snapshot {
-            after = record.sequence_number;
-            let info = SnapshotInfo::new(recover.persistence_id.clone(), record);
-            head.push(recover_response::Kind::Snapshot(info.into()));
-            head.extend(data_messages(bytes).map(recover_response::Kind::SnapshotData));
-        }
-        let replay = Replay {
-            persistence_id: recover.persistence_id,
-            from: SequenceNumber(after.0 + 1),
-            to: recover.to,
-            max: recover.max,
-            include_deleted: false,
-            freshness: Freshness::Strong,
-        };
-        let mut events = Replaying::new(self.world.clone(), replay);
-        let events = std::iter::from_fn(move || events.next_message());
-        let events = events.map(|message| Ok(v1::RecoverResponse { kind: Some(recover_response::Kind::Events(message?)) }));
-        let head = head.into_iter().map(|kind| Ok(v1::RecoverResponse { kind: Some(kind) }));
-        Ok(Response::new(self.until_broken(futures::stream::iter(head.chain(events)))))
+        answered(self.recovered(request.into_inner()).map(|messages| self.until_broken(futures::stream::iter(messages)))).await
     }
 
     async fn follow(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
@@ -227,7 +188,13 @@ impl JournalService {
                         break;
                     }
                 };
+                let is_large = matches!(kind, response::Kind::Short(_));
                 responses.push(Answer { request_id: request.request_id, kind: Some(kind) });
+                // Many of those would be more than a message holds.
+                if is_large && answers.send(Ok(v1::PipelineResponse { responses: std::mem::take(&mut responses) })).await.is_err()
+                {
+                    return;
+                }
             }
             if answers.send(Ok(v1::PipelineResponse { responses })).await.is_err() {
                 return;
@@ -245,8 +212,69 @@ impl JournalService {
             Some(request::Kind::Write(request)) => response::Kind::Write(self.execute_write(request)?),
             Some(request::Kind::Claim(request)) => response::Kind::Claim(self.execute_claim(request)?),
             Some(request::Kind::Highest(request)) => response::Kind::Highest(self.read_highest(request)?),
+            // Who has asked for streams to fail wants to see that.
+            Some(request::Kind::Replay(_) | request::Kind::Recover(_)) if self.world.stream_end().is_some() => {
+                response::Kind::Short(v1::ShortAnswer::default())
+            }
+            Some(request::Kind::Replay(request)) => response::Kind::Short(short_answer(self.replayed(request)?)),
+            Some(request::Kind::Recover(request)) => {
+                let claimed = !request.writer_id.is_empty();
+                response::Kind::Short(v1::ShortAnswer { claimed, ..short_answer(self.recovered(*request)?) })
+            }
             None => return Err(Failure::from(Invalid::Field { field: "kind", reason: "missing" }).into()),
         })
+    }
+
+    fn replayed(
+        &self,
+        request: v1::ReplayRequest,
+    ) -> Result<impl Iterator<Item = Result<v1::ReplayResponse, Status>> + use<>, Failure> {
+        let replay = Replay::try_from(request)?;
+        self.world.check_freshness(replay.freshness)?;
+        let mut messages = Replaying::new(self.world.clone(), replay);
+        Ok(std::iter::from_fn(move || messages.next_message()))
+    }
+
+    fn recovered(
+        &self,
+        request: v1::RecoverRequest,
+    ) -> Result<impl Iterator<Item = Result<v1::RecoverResponse, Status>> + use<>, Trouble> {
+        let recover = Recover::try_from(request).map_err(Failure::from)?;
+        self.world.check_freshness(Freshness::Strong)?;
+        let mut head = Vec::new();
+        if let Some(writer) = recover.writer {
+            let known = self.world.look(&recover.persistence_id, |store| store.journal(&recover.persistence_id).cloned());
+            let epoch_read = known.unwrap_or_default().epoch_to_claim(&writer, recover.former_epoch).map_err(Failure::from)?;
+            let claim = Claim { persistence_id: recover.persistence_id.clone(), writer, epoch_read };
+            let claimed = self.claimed(claim)?;
+            head.push(recover_response::Kind::Claimed(claimed));
+        }
+        let mut after = SequenceNumber(0);
+        let snapshot = recover.criteria.and_then(|criteria| {
+            self.world.look(&recover.persistence_id, |store| {
+                let record = store.latest_snapshot(&recover.persistence_id, &criteria)?;
+                Some((record.clone(), store.snapshot_bytes(record)?))
+            })
+        });
+        if let Some((record, bytes)) = snapshot {
+            after = record.sequence_number;
+            let info = SnapshotInfo::new(recover.persistence_id.clone(), record);
+            head.push(recover_response::Kind::Snapshot(info.into()));
+            head.extend(data_messages(bytes).map(recover_response::Kind::SnapshotData));
+        }
+        let replay = Replay {
+            persistence_id: recover.persistence_id,
+            from: SequenceNumber(after.0 + 1),
+            to: recover.to,
+            max: recover.max,
+            include_deleted: false,
+            freshness: Freshness::Strong,
+        };
+        let mut events = Replaying::new(self.world.clone(), replay);
+        let events = std::iter::from_fn(move || events.next_message());
+        let events = events.map(|message| Ok(v1::RecoverResponse { kind: Some(recover_response::Kind::Events(message?)) }));
+        let head = head.into_iter().map(|kind| Ok(v1::RecoverResponse { kind: Some(kind) }));
+        Ok(head.chain(events))
     }
 
     fn execute_write(&self, request: impl TryInto<Write, Error = Invalid>) -> Result<v1::WriteResponse, Trouble> {

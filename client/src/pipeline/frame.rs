@@ -19,6 +19,8 @@ impl RequestKind {
             Self::Write => 2,
             Self::Claim => 3,
             Self::Highest => 4,
+            Self::Replay => 5,
+            Self::Recover | Self::RecoverWithoutClaim => 6,
         }
     }
 }

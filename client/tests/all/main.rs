@@ -6,5 +6,6 @@ mod deadlines;
 mod hanging;
 mod reading;
 mod resuming;
+mod short_reads;
 mod snapshots;
 mod writing;

@@ -9,6 +9,8 @@
 //!   more is read. A write counts by its atomic writes, as its answer has an outcome for each. A message with too many requests ends
 //!   the stream, once everything before it is answered.
 //! - Where all pipelines of the node together have too many open, each may have one message's worth and one message more.
+//! - A [short read](super::short) holds a place until its answer is taken, and is declined where none is free: who takes no answers makes
+//!   others call, and nobody wait.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,11 +21,13 @@ use cairn_api::v1::{self, Failure, Reason, pipeline_request, pipeline_response};
 use cairn_api::{Freshness, HighestReply, PIPELINE_MESSAGE_REQUESTS_MAX, ReadHighest};
 use cairn_machine::{Claim, Command, Head, Invalid, Reply, ShardId, Write};
 use futures::StreamExt;
+use futures::future::join_all;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-use super::stream::ResponseStream;
+use super::short::ShortRead;
+use super::stream::{Place, ResponseStream};
 use crate::core::{Core, Shard};
 use crate::failure::{of_unread, unexpected};
 use crate::proposer::{Answers, Item, Submission, Ticket};
@@ -32,6 +36,10 @@ use crate::proposer::{Answers, Item, Submission, Ticket};
 const RESPONSES_MAX: usize = 1024;
 /// Most outcomes of atomic writes in one message: each may carry a text.
 const OUTCOMES_MAX: usize = 4096;
+/// Most bytes of short answers in one message.
+const SHORT_BYTES_MAX: usize = 2 * cairn_api::SHORT_ANSWER_BYTES_MAX;
+/// Short reads of one message and shard that are answered together. So their callers ask again together, and share a barrier again.
+const SHORT_READS_TOGETHER_MAX: usize = 16;
 
 /// All pipelines together may have so many times as many outcomes open as the node admits commands: the rest are reads, and answers on their
 /// way.
@@ -114,7 +122,21 @@ impl Drop for Window {
 }
 
 /// Answers to reads, and to requests that were refused before they reached a shard.
-type Ready = Vec<(Ticket, ResponseKind)>;
+type Ready = Vec<Answer>;
+
+/// An answer until it is taken.
+struct Answer {
+    ticket: Ticket,
+    kind: ResponseKind,
+    /// Of a short read.
+    _place: Option<Place>,
+}
+
+impl Answer {
+    fn new(ticket: Ticket, kind: ResponseKind) -> Self {
+        Self { ticket, kind, _place: None }
+    }
+}
 
 /// The half that reads requests.
 struct Inbound {
@@ -125,11 +147,16 @@ struct Inbound {
     window: Arc<Window>,
 }
 
+/// Each with the id of its request, and its place.
+type ShortReads = Vec<(u64, ShortRead, Place)>;
+
 /// What one message holds, sorted by shard.
 #[derive(Default)]
 struct Sorted {
     commands: BTreeMap<ShardId, VecDeque<Item>>,
     reads: BTreeMap<ShardId, Vec<(u64, ReadHighest)>>,
+    /// Those that ask the quorum stand apart: the others must not wait for one that is gone.
+    short_reads: BTreeMap<(ShardId, bool), ShortReads>,
     refused: Ready,
     /// Whether each shard takes commands, as it was when the first one came.
     may_propose: BTreeMap<ShardId, Result<(), Failure>>,
@@ -144,7 +171,8 @@ impl Sorted {
     /// How many outcomes the answers may hold together.
     fn outcomes(&self) -> usize {
         let of_commands: usize = self.commands.values().flatten().map(|item| item.ticket.outcomes).sum();
-        of_commands + self.reads.values().map(Vec::len).sum::<usize>() + self.refused.len()
+        let of_reads: usize = self.reads.values().map(Vec::len).chain(self.short_reads.values().map(Vec::len)).sum();
+        of_commands + of_reads + self.refused.len()
     }
 }
 
@@ -186,7 +214,7 @@ impl Inbound {
         for request in message.requests {
             let request_id = request.request_id;
             if let Err(failure) = self.sort_one(request_id, request.kind, &mut sorted) {
-                sorted.refused.push((Ticket::of_one_outcome(request_id), ResponseKind::Failure(failure)));
+                sorted.refused.push(Answer::new(Ticket::of_one_outcome(request_id), ResponseKind::Failure(failure)));
             }
         }
         sorted
@@ -202,6 +230,14 @@ impl Inbound {
                 sorted.reads.entry(shard).or_default().push((request_id, read));
                 return Ok(());
             }
+            Some(Kind::Replay(replay)) => {
+                self.sort_short(request_id, ShortRead::Replay(replay.try_into()?), sorted);
+                return Ok(());
+            }
+            Some(Kind::Recover(recover)) => {
+                self.sort_short(request_id, ShortRead::Recover((*recover).try_into()?), sorted);
+                return Ok(());
+            }
             None => return Err(Failure::new(Reason::Invalid, "kind: missing or unknown to this node")),
         };
         let shard = self.core.shard_of(command.persistence_id());
@@ -215,6 +251,17 @@ impl Inbound {
         let item = Item { ticket: Ticket { request_id, outcomes }, bytes: command.encoded_len(), command };
         sorted.commands.entry(shard.id).or_default().push_back(item);
         Ok(())
+    }
+
+    fn sort_short(&self, request_id: u64, read: ShortRead, sorted: &mut Sorted) {
+        self.core.metrics.short_reads.increment(1);
+        let Some(place) = self.core.short_reads.take() else {
+            self.core.metrics.short_reads_declined.increment(1);
+            let declined = ResponseKind::Short(v1::ShortAnswer::default());
+            return sorted.refused.push(Answer::new(Ticket::of_one_outcome(request_id), declined));
+        };
+        let shard = self.core.shard_of(read.persistence_id()).id;
+        sorted.short_reads.entry((shard, read.asks_quorum())).or_default().push((request_id, read, place));
     }
 
     fn hand_over(&self, sorted: Sorted) {
@@ -236,6 +283,32 @@ impl Inbound {
                 self.read(shard, reads);
             }
         }
+        for ((shard, _), reads) in sorted.short_reads {
+            let mut reads = reads.into_iter();
+            while reads.len() > 0 {
+                self.read_short(shard, reads.by_ref().take(SHORT_READS_TOGETHER_MAX).collect());
+            }
+        }
+    }
+
+    fn read_short(&self, shard: ShardId, reads: ShortReads) {
+        let (core, answers) = (Arc::clone(&self.core), self.reads.clone());
+        tokio::spawn(async move {
+            let (core, shard) = (&*core, &core.shards[usize::from(shard.0)]);
+            let deadline = Instant::now() + core.settings.request_deadline();
+            let answering = reads.into_iter().map(|(request_id, read, place)| async move {
+                let kind = read.answer(core, shard, deadline).await.map_or_else(ResponseKind::Failure, ResponseKind::Short);
+                if matches!(&kind, ResponseKind::Short(short) if short.messages.is_empty()) {
+                    core.metrics.short_reads_declined.increment(1);
+                }
+                Answer { ticket: Ticket::of_one_outcome(request_id), kind, _place: Some(place) }
+            });
+            tokio::select! {
+                biased;
+                () = answers.closed() => {}
+                ready = join_all(answering) => drop(answers.send(ready)),
+            }
+        });
     }
 
     fn read(&self, shard: ShardId, reads: Vec<(u64, ReadHighest)>) {
@@ -280,7 +353,7 @@ async fn read_all(core: &Arc<Core>, shard: &Shard, reads: Vec<(u64, ReadHighest)
             Ok(head) => ResponseKind::Highest(HighestReply::from(&head).into()),
             Err(failure) => ResponseKind::Failure(failure),
         };
-        ready.push((Ticket::of_one_outcome(request_id), kind));
+        ready.push(Answer::new(Ticket::of_one_outcome(request_id), kind));
     }
     ready
 }
@@ -290,7 +363,7 @@ struct Outbound {
     answered: mpsc::UnboundedReceiver<Answers>,
     read: mpsc::UnboundedReceiver<Ready>,
     window: Arc<Window>,
-    ready: VecDeque<(Ticket, ResponseKind)>,
+    ready: VecDeque<Answer>,
 }
 
 impl Outbound {
@@ -326,9 +399,12 @@ impl Outbound {
     }
 
     fn take(&mut self) -> v1::PipelineResponse {
-        let (mut count, mut outcomes) = (0, 0);
-        for (ticket, _) in self.ready.iter().take(RESPONSES_MAX) {
-            if count > 0 && outcomes + ticket.outcomes > OUTCOMES_MAX {
+        let (mut count, mut outcomes, mut short_bytes) = (0, 0, 0);
+        for Answer { ticket, kind, .. } in self.ready.iter().take(RESPONSES_MAX) {
+            if let ResponseKind::Short(short) = kind {
+                short_bytes += short.bytes();
+            }
+            if count > 0 && (outcomes + ticket.outcomes > OUTCOMES_MAX || short_bytes > SHORT_BYTES_MAX) {
                 break;
             }
             count += 1;
@@ -336,7 +412,7 @@ impl Outbound {
         }
         let responses = self.ready.drain(..count);
         let responses = responses
-            .map(|(ticket, kind)| pipeline_response::Response { request_id: ticket.request_id, kind: Some(kind) })
+            .map(|Answer { ticket, kind, .. }| pipeline_response::Response { request_id: ticket.request_id, kind: Some(kind) })
             .collect();
         self.window.shrink(outcomes);
         v1::PipelineResponse { responses }
@@ -344,14 +420,14 @@ impl Outbound {
 }
 
 /// Answers of a proposer, each for its request.
-fn spread(answers: Answers, ready: &mut VecDeque<(Ticket, ResponseKind)>) {
+fn spread(answers: Answers, ready: &mut VecDeque<Answer>) {
     match answers.outcome {
         Ok(replies) => {
             let kinds = replies.into_iter().map(|reply| kind_of(reply).unwrap_or_else(ResponseKind::Failure));
-            ready.extend(answers.tickets.into_iter().zip(kinds));
+            ready.extend(answers.tickets.into_iter().zip(kinds).map(|(ticket, kind)| Answer::new(ticket, kind)));
         }
         Err(failure) => {
-            ready.extend(answers.tickets.into_iter().map(|ticket| (ticket, ResponseKind::Failure(failure.clone()))));
+            ready.extend(answers.tickets.into_iter().map(|ticket| Answer::new(ticket, ResponseKind::Failure(failure.clone()))));
         }
     }
 }

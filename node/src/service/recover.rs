@@ -7,13 +7,13 @@ use std::sync::Arc;
 use cairn_api::SnapshotInfo;
 use cairn_api::reply::answer;
 use cairn_api::v1::{self, Failure, recover_response};
-use cairn_machine::{Claim, Command, PersistenceId, Refusal, Reply, SequenceNumber, SnapshotRecord, WriterId};
+use cairn_machine::{Claim, ClaimReply, Command, Head, PersistenceId, Refusal, Reply, SequenceNumber, SnapshotRecord, WriterId};
 use cairn_storage::tables::Watermarks;
 use tokio::time::Instant;
 
 use super::replay::{self, Range};
 use super::snapshots;
-use super::stream::{End, ResponseStream, Sink, produce};
+use super::stream::{End, Outlet, ResponseStream, produce};
 use crate::core::{Core, Shard};
 use crate::failure::{self, unexpected};
 
@@ -30,28 +30,34 @@ pub(super) async fn open(
 ) -> Result<ResponseStream<v1::RecoverResponse>, Failure> {
     let shard = core.shard_of(&recover.persistence_id).clone();
     let place = core.replay_place(&shard)?;
+    // What the claim saw is applied at the leader when it is answered; a read without one must ask.
     let claimed = match &recover.writer {
         Some(writer) => Some(claim(core, &shard, &recover, writer, deadline).await?),
-        None => None,
+        None => shard.barrier(deadline).await.map(|()| None)?,
     };
-    // What the claim saw is applied at the leader when it is answered; a read without one must ask.
-    if claimed.is_none() {
-        shard.barrier(deadline).await?;
-    }
     let shared = Arc::clone(core);
-    Ok(produce(core, place, |sink| async move {
-        if let Some(claimed) = claimed {
-            sink.send(response(Kind::Claimed(claimed))).await?;
-        }
-        let Beginning { snapshot, state } = beginning(&shard, &recover).await?;
-        let from = from(snapshot.as_ref());
-        if let Some(record) = snapshot {
-            send_snapshot(&shard, &recover.persistence_id, record, &sink).await?;
-        }
-        let (to, max) = (recover.to, recover.max);
-        let range = Range { persistence_id: recover.persistence_id, from, to, max, include_deleted: false, state: Some(state) };
-        replay::events(&shared, &shard, range, &sink, |events| response(Kind::Events(events))).await
-    }))
+    Ok(produce(core, place, |mut sink| async move { send(&shared, &shard, recover, claimed, &mut sink).await }))
+}
+
+/// Sends all messages of a recovery, at a replica that is fresh.
+pub(super) async fn send(
+    core: &Core,
+    shard: &Shard,
+    recover: cairn_api::Recover,
+    claimed: Option<v1::ClaimResponse>,
+    outlet: &mut impl Outlet<v1::RecoverResponse>,
+) -> Result<(), End> {
+    if let Some(claimed) = claimed {
+        outlet.put(response(Kind::Claimed(claimed))).await?;
+    }
+    let Beginning { snapshot, state } = beginning(shard, &recover).await?;
+    let from = from(snapshot.as_ref());
+    if let Some(record) = snapshot {
+        send_snapshot(shard, &recover.persistence_id, record, outlet).await?;
+    }
+    let (to, max) = (recover.to, recover.max);
+    let range = Range { persistence_id: recover.persistence_id, from, to, max, include_deleted: false, state: Some(state) };
+    replay::events(core, shard, range, outlet, |events| response(Kind::Events(events))).await
 }
 
 /// Claims the journal for a writer. The same writer, asking again, gets its first answer, or hears that it was superseded since.
@@ -62,22 +68,38 @@ async fn claim(
     writer: &WriterId,
     deadline: Instant,
 ) -> Result<v1::ClaimResponse, Failure> {
-    let persistence_id = &recover.persistence_id;
     core.may_propose(shard)?;
     let mut tries = 0;
     loop {
         tries += 1;
         // An old head only costs another try: the rules compare its epoch, and what they saw is applied here when they have answered.
-        let head = shard.head(persistence_id).await?;
-        let epoch_read = head.epoch_to_claim(writer, recover.former_epoch)?;
-        let claim = Claim { persistence_id: persistence_id.clone(), writer: writer.clone(), epoch_read };
-        match core.command(Command::Claim(claim), deadline).await? {
-            // Other claims came between the read and this one: it is the older one now, or older than all that are remembered.
-            Reply::Claim(Err(Refusal::EpochMoved { .. } | Refusal::Forgotten)) if tries < CLAIM_TRIES_MAX => {}
-            Reply::Claim(reply) => return answer(reply),
-            other => return Err(unexpected(&other)),
+        let head = shard.head(&recover.persistence_id).await?;
+        match claim_once(core, recover, writer, &head, deadline).await? {
+            Err(refusal) if is_overtaken(&refusal) && tries < CLAIM_TRIES_MAX => {}
+            reply => return answer(reply),
         }
     }
+}
+
+/// Claims the journal from whoever has it in `head`, and from nobody who came later.
+pub(super) async fn claim_once(
+    core: &Core,
+    recover: &cairn_api::Recover,
+    writer: &WriterId,
+    head: &Head,
+    deadline: Instant,
+) -> Result<Result<ClaimReply, Refusal>, Failure> {
+    let epoch_read = head.epoch_to_claim(writer, recover.former_epoch)?;
+    let claim = Claim { persistence_id: recover.persistence_id.clone(), writer: writer.clone(), epoch_read };
+    match core.command(Command::Claim(claim), deadline).await? {
+        Reply::Claim(reply) => Ok(reply),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Whether other claims came between the read and this one: it is the older one now, or older than all that are remembered.
+pub(super) fn is_overtaken(refusal: &Refusal) -> bool {
+    matches!(refusal, Refusal::EpochMoved { .. } | Refusal::Forgotten)
 }
 
 /// Where a recovery begins.
@@ -121,11 +143,11 @@ async fn send_snapshot(
     shard: &Shard,
     persistence_id: &PersistenceId,
     record: SnapshotRecord,
-    sink: &Sink<v1::RecoverResponse>,
+    outlet: &mut impl Outlet<v1::RecoverResponse>,
 ) -> Result<(), End> {
     let info = SnapshotInfo::new(persistence_id.clone(), record.clone());
-    sink.send(response(Kind::Snapshot(info.into()))).await?;
-    snapshots::send_bytes(shard, &record, sink, |bytes| response(Kind::SnapshotData(bytes))).await
+    outlet.put(response(Kind::Snapshot(info.into()))).await?;
+    snapshots::send_bytes(shard, &record, outlet, |bytes| response(Kind::SnapshotData(bytes))).await
 }
 
 fn response(kind: Kind) -> v1::RecoverResponse {

@@ -10,7 +10,7 @@ use cairn_machine::{PersistenceId, SequenceNumber};
 use cairn_storage::tables::{Replay as PageRead, Watermarks};
 use tokio::time::Instant;
 
-use super::stream::{End, ResponseStream, Sink, produce};
+use super::stream::{End, Outlet, ResponseStream, produce};
 use crate::core::{Core, Shard};
 use crate::failure;
 
@@ -31,6 +31,13 @@ pub(super) struct Range {
     pub state: Option<Watermarks>,
 }
 
+impl From<cairn_api::Replay> for Range {
+    fn from(replay: cairn_api::Replay) -> Self {
+        let cairn_api::Replay { persistence_id, from, to, max, include_deleted, .. } = replay;
+        Self { persistence_id, from, to, max, include_deleted, state: None }
+    }
+}
+
 /// Opens a replay: when this returns, the replica is as fresh as was asked for.
 pub(super) async fn open(
     core: &Arc<Core>,
@@ -40,16 +47,8 @@ pub(super) async fn open(
     let shard = core.shard_of(&replay.persistence_id).clone();
     let place = core.replay_place(&shard)?;
     shard.freshen(&replay.persistence_id, replay.freshness, deadline).await?;
-    let range = Range {
-        persistence_id: replay.persistence_id,
-        from: replay.from,
-        to: replay.to,
-        max: replay.max,
-        include_deleted: replay.include_deleted,
-        state: None,
-    };
     let shared = Arc::clone(core);
-    Ok(produce(core, place, |sink| async move { events(&shared, &shard, range, &sink, |events| events).await }))
+    Ok(produce(core, place, |mut sink| async move { events(&shared, &shard, replay.into(), &mut sink, |events| events).await }))
 }
 
 /// Sends the events of a range page by page, the first one with the state that they are of, the last one with the end.
@@ -57,7 +56,7 @@ pub(super) async fn events<T>(
     core: &Core,
     shard: &Shard,
     range: Range,
-    sink: &Sink<T>,
+    outlet: &mut impl Outlet<T>,
     wrap: impl Fn(v1::ReplayResponse) -> T,
 ) -> Result<(), End> {
     let mut left = range.max;
@@ -77,8 +76,8 @@ pub(super) async fn events<T>(
         let page = page.map_err(|error| failure::of_tables(&error))?;
         let watermarks = page.watermarks;
         captured = Some(watermarks);
-        left = left.saturating_sub(page.events.len() as u64);
-        core.metrics.replayed_events.increment(page.events.len() as u64);
+        let count = page.events.len() as u64;
+        left = left.saturating_sub(count);
         let next = page.next.filter(|_| left > 0);
         let state = v1::ReplayEnd {
             highest: watermarks.highest.to_wire(),
@@ -87,7 +86,8 @@ pub(super) async fn events<T>(
         };
         let message =
             v1::ReplayResponse { events: page.events, end: next.is_none().then_some(state), state: is_first.then_some(state) };
-        sink.send(wrap(message)).await?;
+        outlet.put(wrap(message)).await?;
+        core.metrics.replayed_events.increment(count);
         is_first = false;
         match next {
             Some(next) => from = next,

@@ -11,7 +11,7 @@ use cairn_machine::{Command, Reply, SnapshotRecord};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::stream::{End, ResponseStream, Sink, produce};
+use super::stream::{End, Outlet, ResponseStream, produce};
 use super::{answered, command, deadline};
 use crate::core::{Core, Shard};
 use crate::failure::{self, unexpected};
@@ -83,11 +83,11 @@ async fn load(core: &Core, load: LoadSnapshot, deadline: Instant) -> Result<Resp
     shard.freshen(&load.persistence_id, load.freshness, deadline).await?;
     let snapshot = shard.tables().latest_snapshot(&load.persistence_id, load.criteria).await;
     let snapshot = snapshot.map_err(|error| failure::of_tables(&error))?;
-    Ok(produce(core, place, |sink| async move {
+    Ok(produce(core, place, |mut sink| async move {
         let Some(record) = snapshot else { return Ok(()) };
         let info = SnapshotInfo::new(load.persistence_id, record.clone());
         sink.send(response(load_response::Kind::Snapshot(info.into()))).await?;
-        send_bytes(&shard, &record, &sink, |bytes| response(load_response::Kind::Data(bytes))).await
+        send_bytes(&shard, &record, &mut sink, |bytes| response(load_response::Kind::Data(bytes))).await
     }))
 }
 
@@ -99,12 +99,12 @@ fn response(kind: load_response::Kind) -> v1::LoadResponse {
 pub(super) async fn send_bytes<T>(
     shard: &Shard,
     record: &SnapshotRecord,
-    sink: &Sink<T>,
+    outlet: &mut impl Outlet<T>,
     wrap: impl Fn(Bytes) -> T,
 ) -> Result<(), End> {
     for index in 0..record.chunks {
         let bytes = shard.tables().read_snapshot_chunk(record, index).await.map_err(|error| failure::of_tables(&error))?;
-        sink.send(wrap(bytes)).await?;
+        outlet.put(wrap(bytes)).await?;
     }
     Ok(())
 }

@@ -69,13 +69,25 @@ pub(crate) struct Sink<T> {
 pub(crate) enum End {
     /// The reader is told why.
     Failed(Failure),
-    /// The reader is gone.
+    /// The reader is gone, or takes no more.
     Gone,
 }
 
 impl From<Failure> for End {
     fn from(failure: Failure) -> Self {
         Self::Failed(failure)
+    }
+}
+
+/// What takes the messages of an answer, in order: a stream, or a [short answer](super::short).
+pub(crate) trait Outlet<T>: Send {
+    /// Hands over the next one.
+    fn put(&mut self, message: T) -> impl Future<Output = Result<(), End>> + Send;
+}
+
+impl<T: Send> Outlet<T> for Sink<T> {
+    async fn put(&mut self, message: T) -> Result<(), End> {
+        self.send(message).await
     }
 }
 

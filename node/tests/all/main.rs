@@ -15,6 +15,8 @@ mod looking_in;
 mod membership;
 mod operating;
 mod other_cluster;
+mod pipeline;
 mod serving;
+mod short_reads;
 mod streams;
 mod stress;

@@ -1,57 +1,17 @@
 //! The streams of the public API: the pipeline, recovery and snapshots.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cairn_api::v1::{self, Reason, pipeline_request, pipeline_response};
+use cairn_api::v1::{self, Reason, pipeline_request};
 use cairn_machine::{Command, Decision, Refusal, Reply, Timestamp, WriterEpoch};
 use cairn_node::{Applying, CairnRules, Network, Node, Parts, Rules, Settings};
 use cairn_storage::TablesError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{Semaphore, mpsc, watch};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::{Semaphore, watch};
 
 use crate::common::{self, Cluster, eventually, reason, replay_request, stored, strong, write_request};
-
-type Kind = pipeline_request::request::Kind;
-type Answer = pipeline_response::response::Kind;
-
-fn request(request_id: u64, kind: Kind) -> pipeline_request::Request {
-    pipeline_request::Request { request_id, kind: Some(kind) }
-}
-
-/// An open pipeline.
-struct Pipeline {
-    requests: mpsc::Sender<v1::PipelineRequest>,
-    responses: tonic::Streaming<v1::PipelineResponse>,
-    ready: BTreeMap<u64, Option<Answer>>,
-}
-
-impl Pipeline {
-    async fn open(cluster: &Cluster, id: u64) -> Self {
-        let (requests, receiver) = mpsc::channel(1024);
-        let responses = cluster.journal(id).pipeline(ReceiverStream::new(receiver)).await.expect("opens").into_inner();
-        Self { requests, responses, ready: BTreeMap::new() }
-    }
-
-    async fn send(&self, requests: Vec<pipeline_request::Request>) {
-        self.requests.send(v1::PipelineRequest { requests }).await.expect("is open");
-    }
-
-    async fn answer(&mut self, request_id: u64) -> Answer {
-        loop {
-            if let Some(answer) = self.ready.remove(&request_id) {
-                return answer.expect("an answer has a kind");
-            }
-            let message = self.responses.message().await.expect("goes on").expect("is not over");
-            for response in message.responses {
-                let before = self.ready.insert(response.request_id, response.kind);
-                assert!(before.is_none(), "answered twice: {}", response.request_id);
-            }
-        }
-    }
-}
+use crate::pipeline::{Answer, Kind, Pipeline, request};
 
 #[tokio::test]
 async fn hundreds_in_flight_for_many_journals_are_stored_in_order_and_each_is_answered_once() {

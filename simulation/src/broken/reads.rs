@@ -64,14 +64,30 @@ impl Reign {
             let Some([0, length @ ..]) = before.last_chunk::<PREFIX_BYTES>() else { continue };
             let length = u32::from_be_bytes(*length) as usize;
             let Some(message) = behind.get_mut(..length).filter(|message| !message.is_empty()) else { continue };
-            let Ok(mut replay) = v1::ReplayRequest::decode(&*message) else { continue };
-            if replay.freshness == Some(Freshness::Strong.into()) && self.leads(replay.persistence_id.clone()) {
-                replay.freshness = Some(Freshness::Local.into());
-                // It is as long as before.
-                message.copy_from_slice(&replay.encode_to_vec());
+            for (asked, taken) in replays_in(message).into_iter().filter_map(|replay| self.weakened(replay)) {
+                if let Some(at) = message.windows(asked.len()).position(|bytes| bytes == asked) {
+                    message[at..at + asked.len()].copy_from_slice(&taken);
+                }
             }
         }
     }
+
+    /// The bytes of a request that is changed, and the equally many that take their place.
+    fn weakened(&self, replay: v1::ReplayRequest) -> Option<(Vec<u8>, Vec<u8>)> {
+        let is_changed = replay.freshness == Some(Freshness::Strong.into()) && self.leads(replay.persistence_id.clone());
+        let freshness = Some(Freshness::Local.into());
+        is_changed.then(|| (replay.encode_to_vec(), v1::ReplayRequest { freshness, ..replay }.encode_to_vec()))
+    }
+}
+
+/// The replays that a message asks for: as a call, or within a pipeline.
+fn replays_in(message: &[u8]) -> Vec<v1::ReplayRequest> {
+    let pipelined = v1::PipelineRequest::decode(message).unwrap_or_default().requests;
+    let short = pipelined.into_iter().filter_map(|request| match request.kind {
+        Some(v1::pipeline_request::request::Kind::Replay(replay)) => Some(replay),
+        _ => None,
+    });
+    short.chain(v1::ReplayRequest::decode(message)).collect()
 }
 
 struct Heard {
@@ -152,5 +168,27 @@ impl AsyncWrite for Wire {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.real).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::v1::pipeline_request::{Request, request};
+
+    use super::*;
+
+    #[test]
+    fn a_replay_is_weakened_as_a_call_and_within_a_pipeline() {
+        let sent = |freshness: Freshness| {
+            let replay =
+                v1::ReplayRequest { persistence_id: "a".into(), freshness: Some(freshness.into()), ..Default::default() };
+            let requests = vec![Request { request_id: 1, kind: Some(request::Kind::Replay(replay.clone())) }; 2];
+            let messages = [replay.encode_to_vec(), v1::PipelineRequest { requests }.encode_to_vec()];
+            messages.map(|message| [vec![0, 0, 0, 0, message.len() as u8], message].concat()).concat()
+        };
+        let reign = Reign { node: 1, is_serving: AtomicBool::new(true), leads: Mutex::new([(ShardId(0), true)].into()) };
+        let mut piece = sent(Freshness::Strong);
+        reign.take_for_granted(&mut piece);
+        assert_eq!(piece, sent(Freshness::Local));
     }
 }

@@ -19,6 +19,7 @@ pub(super) fn look(seen: &Seen) -> Result<bool, Broken> {
         ("commands", in_flight.commands, commands_max),
         ("bytes of commands", in_flight.command_bytes, limits.in_flight_bytes_max),
         ("replays", in_flight.replays, limits.replays_max),
+        ("short reads", in_flight.short_reads, limits.replays_max),
         ("follows", in_flight.follows, limits.follows_max),
     ] {
         if is > most {

@@ -1,0 +1,64 @@
+//! A replay or a recovery is asked for in a pipeline first, and by a call of its own if that is declined. Callers cannot tell.
+
+use std::time::Duration;
+
+use cairn_api::{MESSAGE_BYTES_MAX, SHORT_ANSWER_BYTES_MAX};
+use cairn_client::memory::{Fault, MemoryCairn};
+use cairn_client::v1::{Failure, Reason};
+use cairn_client::{Error, Journal, WriterEpoch};
+use futures::future::try_join_all;
+
+/// A journal of one event of so many bytes, which was claimed once.
+async fn journal_of(cluster: &MemoryCairn, bytes: usize) -> Journal {
+    let journal = cluster.builder().deadline(Duration::from_secs(2)).build().unwrap().journal("a").unwrap();
+    journal.claim().await.unwrap().append(vec![7; bytes]).await.unwrap();
+    journal
+}
+
+/// One fault for the first command from now on, and another one for all later ones.
+fn inject(cluster: &MemoryCairn, first: Fault, later: Fault) {
+    let mut first = Some(first);
+    cluster.inject(move |_| first.take().unwrap_or_else(|| later.clone()));
+}
+
+fn refused(reason: Reason) -> Fault {
+    Fault::Refuse(Box::new(Failure::new(reason, "by the test")))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_claims_once_whatever_becomes_of_its_short_read() {
+    // The last is what a node says that knows no short reads.
+    for first in [Fault::None, Fault::LoseRequest, Fault::LoseAnswer, refused(Reason::Invalid)] {
+        for bytes in [1, SHORT_ANSWER_BYTES_MAX] {
+            let cluster = MemoryCairn::new();
+            let journal = journal_of(&cluster, bytes).await;
+            inject(&cluster, first.clone(), Fault::None);
+            let recovered = journal.recover().start().await.unwrap();
+            assert_eq!(recovered.writer.unwrap().epoch(), Some(WriterEpoch(2)), "{first:?}");
+            let events = recovered.events.collect_all().await.unwrap();
+            assert_eq!(events.iter().map(|stored| stored.event.payload.bytes.len()).collect::<Vec<_>>(), [bytes]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_that_was_declined_behind_its_claim_is_never_said_to_have_done_nothing() {
+    let cluster = MemoryCairn::new();
+    let journal = journal_of(&cluster, SHORT_ANSWER_BYTES_MAX).await;
+    inject(&cluster, Fault::None, refused(Reason::Overloaded));
+    let outcome = journal.recover().start().await.map(drop);
+    assert!(matches!(outcome, Err(Error::Unknown { .. })), "{outcome:?}");
+    assert_eq!(journal.highest().await.unwrap().epoch, WriterEpoch(2));
+    let outcome = journal.recover().start().await.map(drop);
+    assert!(matches!(outcome, Err(Error::Unavailable { .. })), "{outcome:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_short_answers_than_a_message_holds_come_without_a_second_try() {
+    let bytes = SHORT_ANSWER_BYTES_MAX - 1_000;
+    let journal = journal_of(&MemoryCairn::new(), bytes).await;
+    let begun = tokio::time::Instant::now();
+    let replays = (0..=MESSAGE_BYTES_MAX / bytes).map(|_| journal.replay(..).start().collect_all());
+    assert!(try_join_all(replays).await.unwrap().iter().all(|events| events.len() == 1));
+    assert_eq!(begun.elapsed(), Duration::ZERO);
+}

@@ -1,0 +1,126 @@
+//! Replays and recoveries within a pipeline: all that the call would bring, or nothing.
+
+use cairn_api::SHORT_ANSWER_BYTES_MAX;
+use cairn_api::v1::{self, Reason, ShortAnswer};
+use futures::TryStreamExt;
+
+use crate::common::{Cluster, Disk, at_least, event, eventually, local, replay_request, strong, write_request};
+use crate::pipeline::{Answer, Kind, Pipeline, request};
+
+fn recovery(journal: &str, writer: &str) -> v1::RecoverRequest {
+    let (persistence_id, writer_id) = (journal.to_owned(), writer.to_owned());
+    v1::RecoverRequest { persistence_id, writer_id, to: i64::MAX, max: i64::MAX, ..Default::default() }
+}
+
+async fn ask(pipeline: &mut Pipeline, kind: Kind) -> Result<ShortAnswer, Reason> {
+    pipeline.send(vec![request(1, kind)]).await;
+    match pipeline.answer(1).await {
+        Answer::Short(answer) => Ok(answer),
+        Answer::Failure(failure) => Err(failure.reason()),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn messages<M: prost::Message + Default>(answer: Result<ShortAnswer, Reason>) -> Vec<M> {
+    let messages = answer.expect("is answered").into_messages().expect("is not declined");
+    messages.map(|message| message.expect("is one")).collect()
+}
+
+#[tokio::test]
+async fn a_short_answer_is_all_that_the_call_brings_at_any_node() {
+    let cluster = Cluster::of_calm_founders(3, 1).await;
+    for number in 1..=5 {
+        cluster.write("a", number, b"event").await;
+    }
+    let (leader, all) = (cluster.leader(0).await, replay_request("a", strong()));
+    for (id, writer) in [(cluster.follower(0).await, ""), (leader, "next")] {
+        let mut pipeline = Pipeline::open(&cluster, id).await;
+        let part = v1::ReplayRequest { from: 2, max: 2, ..all.clone() };
+        for replay in [all.clone(), part, replay_request("a", at_least(5)), replay_request("unknown", local())] {
+            let short: Vec<v1::ReplayResponse> = messages(ask(&mut pipeline, Kind::Replay(replay.clone())).await);
+            let called = cluster.journal(id).replay(replay).await.expect("opens").into_inner();
+            assert_eq!(short, called.try_collect::<Vec<_>>().await.expect("ends"));
+        }
+        let short: Vec<v1::RecoverResponse> = messages(ask(&mut pipeline, Kind::Recover(recovery("a", writer).into())).await);
+        let called = cluster.journal(id).recover(recovery("a", writer)).await.expect("opens").into_inner();
+        assert_eq!(short, called.try_collect::<Vec<_>>().await.expect("ends"));
+    }
+}
+
+#[tokio::test]
+async fn a_short_read_fails_where_the_call_would_not_open() {
+    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let claim = |writer| Kind::Recover(recovery("a", writer).into());
+    let mut pipeline = Pipeline::open(&cluster, cluster.leader(0).await).await;
+    for writer in ["old", "new"] {
+        assert!(ask(&mut pipeline, claim(writer)).await.is_ok_and(|answer| answer.claimed));
+    }
+    assert_eq!(ask(&mut pipeline, claim("old")).await, Err(Reason::Fenced));
+    let negative = v1::ReplayRequest { from: -1, ..replay_request("a", strong()) };
+    assert_eq!(ask(&mut pipeline, Kind::Replay(negative)).await, Err(Reason::Invalid));
+    let mut pipeline = Pipeline::open(&cluster, cluster.follower(0).await).await;
+    assert_eq!(ask(&mut pipeline, claim("third")).await, Err(Reason::NotLeader));
+}
+
+#[tokio::test]
+async fn what_is_long_or_would_wait_is_declined_and_says_whether_it_has_claimed() {
+    let cluster = Cluster::of_founders(1, 1).await;
+    cluster.write("large", 1, &vec![7; SHORT_ANSWER_BYTES_MAX]).await;
+    let mut many = write_request("many", 1, b"x");
+    many.atomic_writes[0].events.extend((2..=1_000).map(|number| event(number, b"x")));
+    cluster.journal(1).write(many).await.expect("is stored");
+    let mut pipeline = Pipeline::open(&cluster, 1).await;
+    let declined = |claimed| Ok(ShortAnswer { messages: Vec::new(), claimed });
+    for (journal, claimed) in [("large", true), ("many", false)] {
+        assert_eq!(ask(&mut pipeline, Kind::Replay(replay_request(journal, strong()))).await, declined(false));
+        assert_eq!(ask(&mut pipeline, Kind::Recover(recovery(journal, "next").into())).await, declined(claimed));
+        let head = v1::HighestRequest { persistence_id: journal.to_owned(), freshness: None };
+        assert_eq!(cluster.journal(1).highest(head).await.expect("reads").into_inner().writer_id == "next", claimed);
+    }
+    assert_eq!(ask(&mut pipeline, Kind::Replay(replay_request("unknown", at_least(1)))).await, declined(false));
+    let end = v1::ReplayRequest { from: 991, ..replay_request("many", strong()) };
+    assert_eq!(messages::<v1::ReplayResponse>(ask(&mut pipeline, Kind::Replay(end)).await)[0].events.len(), 10);
+}
+
+#[tokio::test]
+async fn who_takes_no_short_answers_holds_a_bounded_number_and_keeps_nobody_from_reading() {
+    let cluster = Cluster::of_founders_with(1, 1, |_| Disk::memory(), |settings| settings.limits.replays_max = 200).await;
+    cluster.write("a", 1, &vec![7; SHORT_ANSWER_BYTES_MAX / 2]).await;
+    let replay = || Kind::Replay(replay_request("a", local()));
+    let (hoarding, mut other) = (Pipeline::open(&cluster, 1).await, Pipeline::open(&cluster, 1).await);
+    let mut is_declined = async || ask(&mut other, replay()).await.expect("is answered").messages.is_empty();
+    // One at a time, so that places run out only if they are held by answers.
+    let mut asked = 0;
+    while !is_declined().await {
+        asked += 1;
+        assert!(asked < 400, "more are held than the places and the connection's window");
+        hoarding.send(vec![request(asked, replay())]).await;
+    }
+    assert_eq!(cluster.payloads(1, "a").await.len(), 1);
+    drop(hoarding);
+    eventually("its places are free", async || (!is_declined().await).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_short_recovery_that_another_claim_overtakes_does_not_claim_again() {
+    let cluster = Cluster::of_founders(1, 1).await;
+    cluster.write("a", 1, b"event").await;
+    let mut pipeline = Pipeline::open(&cluster, 1).await;
+    let claim = |id, writer| request(id, Kind::Recover(recovery("a", writer).into()));
+    pipeline.send(vec![claim(1, "live"), claim(2, "given up")]).await;
+    assert!(matches!(pipeline.answer(1).await, Answer::Short(ShortAnswer { claimed: true, .. })));
+    assert_eq!(pipeline.answer(2).await, Answer::Short(ShortAnswer::default()));
+}
+
+#[tokio::test]
+async fn without_a_quorum_a_local_short_read_does_not_wait_for_a_strong_one_of_its_message() {
+    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    cluster.write("a", 1, b"event").await;
+    let leader = cluster.leader(0).await;
+    (1..=3).filter(|id| *id != leader).for_each(|id| cluster.kill(id));
+    let mut pipeline = Pipeline::open(&cluster, leader).await;
+    let replay = |id, freshness| request(id, Kind::Replay(replay_request("a", freshness)));
+    pipeline.send(vec![replay(1, strong()), replay(2, local())]).await;
+    assert!(matches!(pipeline.answer(2).await, Answer::Short(answer) if answer.messages.len() == 1));
+    assert!(pipeline.ready.is_empty(), "{:?}", pipeline.ready);
+}
