@@ -2,7 +2,8 @@
 //! waits for.
 //!
 //! A sync into zero-filled or recycled space costs half of one that grows a file, and a new file costs tens of milliseconds:
-//! so the next segment is made while the current one is written, from one that was freed if there is one.
+//! so the next segment is made while the current one is written, from one that was freed if there is one. Purges free them in bursts:
+//! while the log is busy they wait for their turn, else it would remove most of them and write each byte twice, zeros first.
 //!
 //! Invariants
 //! - A file has its segment name only when it is whole and synced.
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::{Instant, timeout_at};
 
 use super::error::LogError;
 use super::last::{LastFile, Reached};
@@ -28,6 +30,12 @@ use crate::fs::{Fs, OpenMode};
 const FILL_BYTES: usize = 1 << 20;
 /// How long to wait before a full disk is asked again.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// A log is busy for so long after it has needed a segment.
+pub(super) const BUSY_TIME: Duration = Duration::from_secs(3);
+/// Most freed segments that wait to be used again while it is.
+pub(super) const FREED_KEPT_MAX: usize = 8;
+/// The same in bytes: half of what lies between a node's two marks of a nearly full disk, so that it does not flap for them.
+const FREED_KEPT_BYTES_MAX: usize = 128 << 20;
 const SEGMENT_ENDING: &str = ".segment";
 /// The ending of a file that is not whole yet; recovery removes it.
 pub(super) const PREPARING_ENDING: &str = ".preparing";
@@ -36,14 +44,27 @@ pub(super) const PREPARING_ENDING: &str = ".preparing";
 pub(super) struct Preparer {
     shared: Arc<Shared>,
     last: LastFile,
+    busy_until: Instant,
 }
 
 enum Task {
     Note(Reached),
-    Remove { freed: u32, files: Arc<SegmentFiles> },
-    Reuse { freed: u32, files: Arc<SegmentFiles>, number: u32 },
-    Make { number: u32 },
-    Wait,
+    Remove {
+        freed: u32,
+        files: Arc<SegmentFiles>,
+    },
+    Reuse {
+        freed: u32,
+        files: Arc<SegmentFiles>,
+        number: u32,
+    },
+    Make {
+        number: u32,
+    },
+    /// For work, or until a freed segment is kept no longer.
+    Wait {
+        until: Option<Instant>,
+    },
     Stop,
 }
 
@@ -63,7 +84,7 @@ impl Undone {
 
 impl Preparer {
     pub fn new(shared: Arc<Shared>, last: LastFile) -> Self {
-        Self { shared, last }
+        Self { shared, last, busy_until: Instant::now() }
     }
 
     /// Works until the log stops or breaks.
@@ -77,8 +98,12 @@ impl Preparer {
                     Ok(()) => continue,
                     Err(error) => Err(Undone::Broken(error)),
                 },
-                Task::Wait => {
-                    self.shared.housework.notified().await;
+                Task::Wait { until } => {
+                    let work = self.shared.housework.notified();
+                    match until {
+                        Some(until) => timeout_at(*until, work).await.unwrap_or_default(),
+                        None => work.await,
+                    }
                     Ok(())
                 }
                 Task::Remove { files, .. } => self.remove(&files.path).await,
@@ -105,14 +130,13 @@ impl Preparer {
         if state.broken.is_some() {
             return Task::Stop;
         }
-        // One freed segment stays, to become the next spare.
-        if state.freed.len() > 1
+        if state.freed.len() > self.freed_kept_max(state.disk_full)
             && let Some((freed, files)) = state.freed.pop_front()
         {
             return Task::Remove { freed, files };
         }
         if state.spare.is_some() || state.newest != state.current {
-            return Task::Wait;
+            return Task::Wait { until: (state.freed.len() > 1).then_some(self.busy_until) };
         }
         let number = state.current + 1;
         match state.freed.pop_front() {
@@ -131,6 +155,14 @@ impl Preparer {
         }
     }
 
+    /// One freed segment stays in any case, to become the next spare.
+    fn freed_kept_max(&self, is_disk_full: bool) -> usize {
+        if is_disk_full || Instant::now() >= self.busy_until {
+            return 1;
+        }
+        (FREED_KEPT_BYTES_MAX / self.shared.settings.segment_bytes as usize).clamp(1, FREED_KEPT_MAX)
+    }
+
     /// Makes a task that found no room the next one again.
     fn put_back(&self, task: Task) {
         let mut state = self.shared.lock();
@@ -141,7 +173,7 @@ impl Preparer {
                 state.newest = state.current;
             }
             Task::Make { .. } => state.newest = state.current,
-            Task::Note(_) | Task::Wait | Task::Stop => {}
+            Task::Note(_) | Task::Wait { .. } | Task::Stop => {}
         }
     }
 
@@ -161,7 +193,7 @@ impl Preparer {
         self.sync_dir().await
     }
 
-    async fn reuse(&self, number: u32, files: &SegmentFiles) -> Result<(), Undone> {
+    async fn reuse(&mut self, number: u32, files: &SegmentFiles) -> Result<(), Undone> {
         let path = segment_path(&self.shared.dir, number);
         let renamed = self.shared.fs.rename(&files.path, &path).await;
         renamed.map_err(|error| Undone::of(LogError::io("rename", &files.path, error)))?;
@@ -171,7 +203,7 @@ impl Preparer {
         Ok(())
     }
 
-    async fn make(&self, number: u32) -> Result<(), Undone> {
+    async fn make(&mut self, number: u32) -> Result<(), Undone> {
         let was_full = self.shared.lock().disk_full;
         if was_full {
             // What a disk says is believed only once a segment found no room: root may use more, and some say nothing, or zeros.
@@ -219,7 +251,8 @@ impl Preparer {
         self.shared.fs.sync_dir(dir).await.map_err(|error| Undone::Broken(LogError::io("sync folder", dir, error)))
     }
 
-    fn hand_over(&self, spare: Spare) {
+    fn hand_over(&mut self, spare: Spare) {
+        self.busy_until = Instant::now() + BUSY_TIME;
         self.shared.lock().spare = Some(spare);
         self.shared.spare_ready.notify_one();
     }

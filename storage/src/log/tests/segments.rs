@@ -1,6 +1,7 @@
 //! Segments: given back, used again, and held by none longer than needed.
 
 use super::*;
+use crate::log::preparer::{BUSY_TIME, FREED_KEPT_MAX};
 
 async fn segment_names(fs: &MemoryFs) -> Vec<String> {
     let mut names = Fs::list(fs, Path::new(DIR)).await.expect("list");
@@ -33,6 +34,49 @@ async fn segments_are_given_back_although_shards_move_at_different_speeds() {
     let (log, _writer, _) = open(&fs, small()).await.expect("open");
     assert_eq!([content(&log, A).await.expect("read"), content(&log, B).await.expect("read")], expected);
     assert_eq!(expected[1].entries, entries(1, 38..40, 20));
+}
+
+/// Fills more segments than are kept, and frees all at once. Each entry has a segment of its own; gives the index of the next one.
+async fn free_in_a_burst(shard: &ShardLog) -> u64 {
+    let end = 2 * FREED_KEPT_MAX as u64;
+    append(shard, entries(1, 0..end, 3_000)).await.expect("append");
+    shard.purge(id(1, end - 1)).await.expect("purge");
+    tokio::time::sleep(BUSY_TIME / 2).await;
+    end
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_log_uses_what_was_freed_in_a_burst_again_and_gives_the_rest_back_at_rest() {
+    let fs = MemoryFs::new();
+    let running = start(&fs, small()).await;
+    let (a, freed) = (running.log.shard(A), || running.log.shared.lock().freed.len());
+    let next = free_in_a_burst(&a).await;
+    assert_eq!(freed(), FREED_KEPT_MAX);
+    let files = segment_names(&fs).await.len();
+    for index in next..next + 5 {
+        append(&a, entries(1, index..index + 1, 3_000)).await.expect("append");
+        tokio::time::sleep(BUSY_TIME / 2).await;
+        assert!(running.log.shared.lock().spare.as_ref().is_some_and(|spare| spare.recycled), "behind {index}");
+        assert!(segment_names(&fs).await.len() <= files, "none is made");
+    }
+    assert!(freed() > 1);
+    tokio::time::sleep(BUSY_TIME).await;
+    assert_eq!((freed(), segment_names(&fs).await.len()), (1, running.log.segment_count() + 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn freed_segments_that_wait_bring_nothing_back_after_a_power_cut() {
+    let fs = MemoryFs::new();
+    let running = start(&fs, small()).await;
+    let next = free_in_a_burst(&running.log.shard(A)).await;
+    let live = entries(1, next..next + 3, 3_000);
+    append(&running.log.shard(A), live.clone()).await.expect("append");
+    running.kill().await;
+    fs.crash(|| false);
+    let running = start(&fs, small()).await;
+    assert_eq!(content(&running.log, A).await.expect("read").entries, live);
+    tokio::time::sleep(2 * BUSY_TIME).await;
+    assert!(segment_names(&fs).await.len() <= live.len() + SEGMENTS_AT_REST, "{:?}", segment_names(&fs).await);
 }
 
 #[tokio::test]
