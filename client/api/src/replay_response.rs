@@ -13,7 +13,7 @@ use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, message, skip_field};
 
 use crate::event_codec::{Field, MALFORMED, field, length_delimited_len, put_length};
-use crate::stored_event::{blank, bytes, put_stored, stored_len, take_stored};
+use crate::stored_event::{bytes, put_stored, stored_len, take_stored};
 use crate::v1::ReplayEnd;
 
 // Numbers of fields, as the schema has them.
@@ -75,7 +75,7 @@ impl EncodedEvents {
         let mut events = Vec::with_capacity(self.count.min(EXPECTED_BYTES_MAX / size_of::<StoredEvent>()));
         while !rest.is_empty() {
             let Field::Bytes(_, fields) = field(&mut rest)? else { return Err(MALFORMED) };
-            events.push(blank());
+            events.push(StoredEvent::default());
             take_stored(events.last_mut().expect("it was pushed"), &message, fields)?;
         }
         Ok(events)
@@ -88,10 +88,10 @@ impl EncodedEvents {
     }
 }
 
-impl Extend<StoredEvent> for EncodedEvents {
-    fn extend<Events: IntoIterator<Item = StoredEvent>>(&mut self, events: Events) {
+impl<'a> Extend<&'a StoredEvent> for EncodedEvents {
+    fn extend<Events: IntoIterator<Item = &'a StoredEvent>>(&mut self, events: Events) {
         for event in events {
-            let len = stored_len(&event);
+            let len = stored_len(event);
             if self.is_empty() {
                 // Later ones have larger numbers.
                 let each = length_delimited_len(len) + size_of::<u64>();
@@ -100,7 +100,7 @@ impl Extend<StoredEvent> for EncodedEvents {
             // At once: a large payload would get room for itself alone, and as much again for the few bytes behind it.
             self.fields.reserve(length_delimited_len(len));
             self.open(len);
-            put_stored(&mut self.fields, &event);
+            put_stored(&mut self.fields, event);
         }
     }
 }
@@ -109,7 +109,7 @@ impl FromIterator<StoredEvent> for EncodedEvents {
     fn from_iter<Events: IntoIterator<Item = StoredEvent>>(events: Events) -> Self {
         let events = events.into_iter();
         let mut encoded = Self::expecting(events.size_hint().0);
-        encoded.extend(events);
+        events.for_each(|event| encoded.extend([&event]));
         encoded
     }
 }
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_page_of_one_large_event_takes_no_more_memory_than_it_has_bytes() {
-        let mut event = blank();
+        let mut event = StoredEvent::default();
         event.event.payload.bytes = vec![7; 4 * EXPECTED_BYTES_MAX].into();
         event.position.0 = 1;
         let EncodedEvents { fields, .. } = [event].into_iter().collect();

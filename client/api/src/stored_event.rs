@@ -10,7 +10,7 @@
 //! - What is not a legal event is told when the event is taken out, with the field's name; nothing is guessed.
 
 use bytes::{Buf, BufMut, Bytes};
-use cairn_machine::{Event, Gathered, Invalid, SequenceNumber, Sink, StoredEvent as Stored, Timestamp, WriterId};
+use cairn_machine::{Gathered, Invalid, SequenceNumber, Sink, StoredEvent as Stored, Timestamp};
 use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, int64, skip_field};
 
@@ -22,7 +22,7 @@ use crate::event_codec::{
 use crate::number::position;
 
 /// An event as it is stored, on its way.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredEvent {
     stored: Stored,
     has_event: bool,
@@ -31,25 +31,6 @@ pub struct StoredEvent {
 }
 
 const NO_EVENT: Invalid = Invalid::Field { field: "event", reason: "missing" };
-
-/// An event of which no field was read yet.
-#[inline]
-pub(crate) fn blank() -> Stored {
-    Stored {
-        event: Event::default(),
-        position: cairn_machine::Position(0),
-        timestamp: Timestamp(0),
-        writer: WriterId::default(),
-        write_first: SequenceNumber(0),
-        deleted: false,
-    }
-}
-
-impl Default for StoredEvent {
-    fn default() -> Self {
-        Self { stored: blank(), has_event: false, problem: None }
-    }
-}
 
 /// Generated messages that hold events want it. A shard's position names an event.
 impl std::hash::Hash for StoredEvent {
@@ -113,7 +94,7 @@ fn place_len(stored: &Stored) -> usize {
         + number_len(i64::from(stored.deleted))
 }
 
-/// Reads an event along its fields, which lie within `message`, into a [`blank`] one.
+/// Reads an event along its fields, which lie within `message`, into an empty one.
 pub(crate) fn take_stored(stored: &mut Stored, message: &Bytes, mut fields: &[u8]) -> Result<(), Invalid> {
     let mut has_event = false;
     while !fields.is_empty() {

@@ -39,7 +39,7 @@ pub struct Event {
 }
 
 /// One event as it is stored and replayed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredEvent {
     /// What the writer sent.
     pub event: Event,
@@ -166,23 +166,26 @@ impl StoredWrite {
         from: SequenceNumber,
         deleted_to: SequenceNumber,
     ) -> impl Iterator<Item = Result<StoredEvent, DecodeError>> + use<> {
-        let mut events = Events::new(self.first, self.count, &self.body);
-        let skipped = if from > self.first { events.skip_below(from) } else { Ok(0) };
-        let mut position = self.position.0.saturating_add(skipped.as_ref().map_or(0, |skipped| u64::from(*skipped)));
-        let mut events = skipped.map(|_| events).map_err(Some);
-        let (timestamp, writer, write_first) = (self.timestamp, self.writer.clone(), self.first);
-        // Not of adapters: each of them would move every event once more.
-        std::iter::from_fn(move || {
-            let event = match events.as_mut().map(Events::next) {
-                Ok(Some(Ok(event))) => event,
-                Ok(Some(Err(error))) => return Some(Err(error)),
-                Ok(None) => return None,
-                Err(failure) => return failure.take().map(Err),
-            };
-            let (deleted, place) = (event.sequence_number <= deleted_to, Position(position));
-            position = position.saturating_add(1);
-            Some(Ok(StoredEvent { event, position: place, timestamp, writer: writer.clone(), write_first, deleted }))
+        let mut reading = self.read_from(from, deleted_to).map_err(Some);
+        std::iter::from_fn(move || match &mut reading {
+            Ok(reading) => {
+                let mut stored = StoredEvent::default();
+                reading.next_into(&mut stored).map(|is_there| is_there.then_some(stored)).transpose()
+            }
+            Err(failure) => failure.take().map(Err),
         })
+    }
+
+    /// As [`Self::events_from`], for who looks at each event and keeps none.
+    ///
+    /// # Errors
+    /// [`DecodeError::Malformed`].
+    pub fn read_from(&self, from: SequenceNumber, deleted_to: SequenceNumber) -> Result<StoredEvents, DecodeError> {
+        let mut events = Events::new(self.first, self.count, &self.body);
+        let skipped = if from > self.first { events.skip_below(from)? } else { 0 };
+        let position = Position(self.position.0.saturating_add(u64::from(skipped)));
+        let (timestamp, writer, write_first) = (self.timestamp, self.writer.clone(), self.first);
+        Ok(StoredEvents { events, position, timestamp, writer, write_first, deleted_to })
     }
 
     /// Whether its journal never had an event before it, deleted ones included.
@@ -211,6 +214,36 @@ impl StoredWrite {
     /// What was sent.
     pub(crate) fn atomic_write(&self) -> AtomicWrite {
         AtomicWrite { first: self.first, last: self.last, count: self.count, body: self.body.clone() }
+    }
+}
+
+/// The events of a stored write, read one after the other into the same place: an event is too large to be moved for nothing.
+#[derive(Clone, Debug)]
+pub struct StoredEvents {
+    events: Events,
+    /// Of the next one.
+    position: Position,
+    timestamp: Timestamp,
+    writer: WriterId,
+    write_first: SequenceNumber,
+    deleted_to: SequenceNumber,
+}
+
+impl StoredEvents {
+    /// Reads the next event over whatever `stored` holds; false if none is left.
+    ///
+    /// # Errors
+    /// [`DecodeError::Malformed`]; none is left then.
+    pub fn next_into(&mut self, stored: &mut StoredEvent) -> Result<bool, DecodeError> {
+        let StoredEvent { event, position, timestamp, writer, write_first, deleted } = stored;
+        if !self.events.next_into(event)? {
+            return Ok(false);
+        }
+        (*position, *timestamp, *write_first) = (self.position, self.timestamp, self.write_first);
+        writer.clone_from(&self.writer);
+        *deleted = event.sequence_number <= self.deleted_to;
+        self.position.0 = self.position.0.saturating_add(1);
+        Ok(true)
     }
 }
 

@@ -197,38 +197,49 @@ impl Events {
         Ok(tagged)
     }
 
+    /// Reads the next event into the place of another one, whose texts give their memory; false if none is left.
     #[inline]
-    fn build(&self, raw: RawEvent) -> Result<Event, DecodeError> {
-        Ok(Event {
-            sequence_number: raw.sequence_number,
-            payload: self.payload(&raw.payload)?,
-            adapter_manifest: self.text(&raw.adapter_manifest)?,
-            metadata: raw.metadata.map(|metadata| self.payload(&metadata)).transpose()?,
-            tags: match raw.tags {
-                None => Vec::new(),
-                Some(at) => read_tags(&mut Reader::at(&self.body, at, WHAT))?,
-            },
-        })
+    pub(crate) fn next_into(&mut self, event: &mut Event) -> Result<bool, DecodeError> {
+        if self.left == 0 {
+            return Ok(false);
+        }
+        let read = self.raw().and_then(|raw| self.fill(event, &raw));
+        read.map(|()| true).inspect_err(|_| self.left = 0)
     }
 
     #[inline]
-    fn payload(&self, raw: &RawPayload) -> Result<Payload, DecodeError> {
-        Ok(Payload {
-            serializer_id: raw.serializer_id,
-            manifest: self.text(&raw.manifest)?,
-            bytes: if raw.bytes.is_empty() { Bytes::new() } else { self.body.slice(raw.bytes.clone()) },
-        })
+    fn fill(&self, event: &mut Event, raw: &RawEvent) -> Result<(), DecodeError> {
+        let Event { sequence_number, payload, adapter_manifest, metadata, tags } = event;
+        *sequence_number = raw.sequence_number;
+        self.fill_payload(payload, &raw.payload)?;
+        self.fill_text(adapter_manifest, &raw.adapter_manifest)?;
+        match &raw.metadata {
+            Some(raw) => self.fill_payload(metadata.get_or_insert_default(), raw)?,
+            None => *metadata = None,
+        }
+        match raw.tags {
+            Some(at) => *tags = read_tags(&mut Reader::at(&self.body, at, WHAT))?,
+            None => tags.clear(),
+        }
+        Ok(())
     }
 
     #[inline]
-    fn text(&self, range: &Range<usize>) -> Result<String, DecodeError> {
-        if range.is_empty() {
-            return Ok(String::new());
+    fn fill_payload(&self, payload: &mut Payload, raw: &RawPayload) -> Result<(), DecodeError> {
+        payload.serializer_id = raw.serializer_id;
+        payload.bytes = if raw.bytes.is_empty() { Bytes::new() } else { self.body.slice(raw.bytes.clone()) };
+        self.fill_text(&mut payload.manifest, &raw.manifest)
+    }
+
+    #[inline]
+    fn fill_text(&self, text: &mut String, range: &Range<usize>) -> Result<(), DecodeError> {
+        let bytes = &self.body[range.clone()];
+        if bytes.is_empty() {
+            text.clear();
+        } else if text.as_bytes() != bytes {
+            std::str::from_utf8(bytes).map_err(|_| DecodeError::Malformed { what: WHAT })?.clone_into(text);
         }
-        match std::str::from_utf8(&self.body[range.clone()]) {
-            Ok(text) => Ok(text.to_owned()),
-            Err(_) => Err(DecodeError::Malformed { what: WHAT }),
-        }
+        Ok(())
     }
 }
 
@@ -237,17 +248,8 @@ impl Iterator for Events {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        if self.left == 0 {
-            return None;
-        }
-        let event = match self.raw() {
-            Ok(raw) => self.build(raw),
-            Err(error) => Err(error),
-        };
-        if event.is_err() {
-            self.left = 0;
-        }
-        Some(event)
+        let mut event = Event::default();
+        self.next_into(&mut event).map(|is_there| is_there.then_some(event)).transpose()
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {

@@ -312,6 +312,19 @@ proptest! {
     }
 
     #[test]
+    fn an_event_that_is_read_over_another_one_keeps_nothing_of_it(one in stored_write(), other in stored_write()) {
+        let mut at_hand = crate::StoredEvent::default();
+        for write in [one, other] {
+            let mut reading = write.read_from(SequenceNumber(0), write.first).expect("legal");
+            for expected in write.events(write.first) {
+                prop_assert_eq!(reading.next_into(&mut at_hand), Ok(true));
+                prop_assert_eq!(&at_hand, &expected.expect("legal"));
+            }
+            prop_assert_eq!(reading.next_into(&mut at_hand), Ok(false));
+        }
+    }
+
+    #[test]
     fn stored_writes_replay_from_any_number_and_list_their_tags(write in stored_write(), from in 0usize..7) {
         let all: Vec<_> = write.events(SequenceNumber(0)).map(|event| event.expect("legal")).collect();
         prop_assert_eq!(all.len(), write.count as usize);

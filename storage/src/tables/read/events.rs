@@ -81,15 +81,17 @@ impl Tables {
     /// [`TablesError::Gone`] if a permanent deletion has overtaken a replay; [`TablesError::Damaged`] if a write is missing or
     /// malformed; [`TablesError::Broken`].
     pub async fn read_events(&self, persistence_id: &PersistenceId, replay: Replay) -> Result<ReplayPage, TablesError> {
-        self.read_events_into(persistence_id, replay, Vec::with_capacity).await
+        let ReplayPage { events: Kept(events), next, watermarks } =
+            self.read_events_into(persistence_id, replay, Kept::expecting).await?;
+        Ok(ReplayPage { events, next, watermarks })
     }
 
-    /// As [`Tables::read_events`], but each event goes into what `expecting` makes, on the thread that has read it. That is told how many
+    /// As [`Tables::read_events`], but each event is shown to what `expecting` makes, on the thread that has read it. That is told how many
     /// will probably come.
     ///
     /// # Errors
     /// As [`Tables::read_events`].
-    pub async fn read_events_into<Events: Extend<StoredEvent> + Send + 'static>(
+    pub async fn read_events_into<Events: for<'a> Extend<&'a StoredEvent> + Send + 'static>(
         &self,
         persistence_id: &PersistenceId,
         replay: Replay,
@@ -113,6 +115,21 @@ impl Tables {
     }
 }
 
+/// Events as they are.
+struct Kept(Vec<StoredEvent>);
+
+impl Kept {
+    fn expecting(events: usize) -> Self {
+        Self(Vec::with_capacity(events))
+    }
+}
+
+impl<'a> Extend<&'a StoredEvent> for Kept {
+    fn extend<Events: IntoIterator<Item = &'a StoredEvent>>(&mut self, events: Events) {
+        self.0.extend(events.into_iter().cloned());
+    }
+}
+
 /// What memory has of a replay, all of one moment.
 struct Memory {
     head: Option<Head>,
@@ -124,7 +141,7 @@ struct Memory {
 
 impl Inner {
     /// Sets `removed_to` to what was removed when it looked.
-    async fn read_events<Events: Extend<StoredEvent> + Send + 'static>(
+    async fn read_events<Events: for<'a> Extend<&'a StoredEvent> + Send + 'static>(
         &self,
         memory: Memory,
         persistence_id: &PersistenceId,
@@ -199,7 +216,7 @@ fn scan(
     table: &dyn Table,
     journal: cairn_machine::JournalId,
     to: SequenceNumber,
-    page: &mut Page<impl Extend<StoredEvent>>,
+    page: &mut Page<impl for<'a> Extend<&'a StoredEvent>>,
 ) -> Result<(), TablesError> {
     let end = chunk::end(journal);
     let mut from = page.start;
@@ -240,6 +257,8 @@ struct Page<Events> {
     end: SequenceNumber,
     /// The last number of the last write seen.
     linked_to: Option<SequenceNumber>,
+    /// Where each event is read to. In a box, as a page goes from thread to thread.
+    at_hand: Box<StoredEvent>,
     events: Events,
     count: usize,
     bytes: usize,
@@ -247,7 +266,7 @@ struct Page<Events> {
     is_done: bool,
 }
 
-impl<Events: Extend<StoredEvent>> Page<Events> {
+impl<Events: for<'a> Extend<&'a StoredEvent>> Page<Events> {
     fn new(replay: Replay, watermarks: Watermarks, expecting: fn(usize) -> Events) -> Self {
         let (start, end) = (start(replay, watermarks), replay.to.min(watermarks.highest));
         let numbers = usize::try_from(after(end).0.saturating_sub(start.0)).unwrap_or(usize::MAX);
@@ -257,6 +276,7 @@ impl<Events: Extend<StoredEvent>> Page<Events> {
             replay,
             watermarks,
             linked_to: None,
+            at_hand: Box::default(),
             events: expecting(numbers.min(replay.events_max).min(EVENTS_EXPECTED_MAX)),
             count: 0,
             bytes: 0,
@@ -290,8 +310,9 @@ impl<Events: Extend<StoredEvent>> Page<Events> {
             self.is_done = true;
             return Ok(ControlFlow::Break(()));
         }
-        for event in write.events_from(self.start, self.watermarks.deleted_to) {
-            let event = event?;
+        let mut reading = write.read_from(self.start, self.watermarks.deleted_to)?;
+        while reading.next_into(&mut self.at_hand)? {
+            let event = &*self.at_hand;
             if event.event.sequence_number > self.end {
                 break;
             }
@@ -300,7 +321,7 @@ impl<Events: Extend<StoredEvent>> Page<Events> {
                 self.is_done = true;
                 return Ok(ControlFlow::Break(()));
             }
-            self.bytes += weight(&event);
+            self.bytes += weight(event);
             self.count += 1;
             self.events.extend(Some(event));
         }
@@ -346,8 +367,8 @@ mod tests {
         let memory = inner.replay_memory(&id("a"), replay);
         assert!(memory.head.is_none(), "the engine is asked for it");
         world.append("a", 2).await;
-        let page = inner.read_events(memory, &id("a"), replay, Vec::with_capacity, &mut SequenceNumber(0)).await;
+        let page = inner.read_events(memory, &id("a"), replay, Kept::expecting, &mut SequenceNumber(0)).await;
         let page = page.expect("nothing is missing");
-        assert_eq!((page.events, page.next, page.watermarks.highest), (Vec::new(), None, SequenceNumber(3)));
+        assert_eq!((page.events.0, page.next, page.watermarks.highest), (Vec::new(), None, SequenceNumber(3)));
     }
 }
