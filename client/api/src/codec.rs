@@ -10,8 +10,7 @@ use bytes::Buf;
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder};
-use tonic_prost::ProstCodec;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use crate::v1::{Failure, Reason};
 
@@ -122,15 +121,30 @@ where
 {
     type Encode = Sent;
     type Decode = Received;
-    type Encoder = <ProstCodec<Sent, Received> as Codec>::Encoder;
+    type Encoder = ReservingEncoder<Sent>;
     type Decoder = CountingDecoder<Received>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<Sent, Received>::default().encoder()
+        ReservingEncoder(PhantomData)
     }
 
     fn decoder(&mut self) -> Self::Decoder {
         CountingDecoder(PhantomData)
+    }
+}
+
+/// Makes room, then encodes: a buffer that grows with a message of many pages copies them again and again.
+#[derive(Clone, Debug)]
+pub struct ReservingEncoder<Sent>(PhantomData<Sent>);
+
+impl<Sent: Message> Encoder for ReservingEncoder<Sent> {
+    type Item = Sent;
+    type Error = Status;
+
+    fn encode(&mut self, message: Sent, target: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        target.reserve(message.encoded_len());
+        message.encode_raw(target);
+        Ok(())
     }
 }
 

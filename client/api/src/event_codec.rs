@@ -7,7 +7,7 @@
 use bytes::{BufMut, Bytes};
 use cairn_machine::limits::{ATOMIC_WRITE_EVENTS_MAX, TAGS_MAX};
 use cairn_machine::{Event, Gathered, Invalid, Payload, SequenceNumber, Sink};
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encoded_len_varint, skip_field};
+use prost::encoding::{DecodeContext, WireType, decode_varint, encoded_len_varint, skip_field};
 
 use crate::event::within;
 
@@ -47,22 +47,48 @@ pub(crate) enum Field<'a> {
 pub(crate) const MALFORMED: Invalid = Invalid::Field { field: "event", reason: "malformed" };
 
 /// Takes the next field off a message.
-#[inline]
+// In line, what is matched never passes through memory.
+#[inline(always)]
 pub(crate) fn field<'a>(message: &mut &'a [u8]) -> Result<Field<'a>, Invalid> {
-    let (tag, wire_type) = decode_key(message).map_err(|_| MALFORMED)?;
-    match wire_type {
-        WireType::Varint => Ok(Field::Number(tag, decode_varint(message).map_err(|_| MALFORMED)?.cast_signed())),
-        WireType::LengthDelimited => {
-            let len = usize::try_from(decode_varint(message).map_err(|_| MALFORMED)?).map_err(|_| MALFORMED)?;
-            let (bytes, rest) = message.split_at_checked(len).ok_or(MALFORMED)?;
-            *message = rest;
-            Ok(Field::Bytes(tag, bytes))
+    const NUMBER: u32 = WireType::Varint as u32;
+    const BYTES: u32 = WireType::LengthDelimited as u32;
+    let key = varint(message).and_then(|key| u32::try_from(key).ok()).ok_or(MALFORMED)?;
+    let field = match (key >> 3, key & 0b111) {
+        (0, _) => None,
+        (tag, NUMBER) => varint(message).map(|number| Field::Number(tag, number.cast_signed())),
+        (tag, BYTES) => delimited(message).map(|bytes| Field::Bytes(tag, bytes)),
+        (tag, wire_type) => {
+            *message = behind_other(message, tag, wire_type).ok_or(MALFORMED)?;
+            Some(Field::Other(tag))
         }
-        _ => {
-            skip_field(wire_type, tag, message, DecodeContext::default()).map_err(|_| MALFORMED)?;
-            Ok(Field::Other(tag))
-        }
-    }
+    };
+    field.ok_or(MALFORMED)
+}
+
+/// What follows a field that is neither a varint nor has a length.
+#[cold]
+fn behind_other(mut message: &[u8], tag: u32, wire_type: u32) -> Option<&[u8]> {
+    skip_field(WireType::try_from(u64::from(wire_type)).ok()?, tag, &mut message, DecodeContext::default()).ok()?;
+    Some(message)
+}
+
+/// Takes a length off a message, and so many bytes.
+#[inline(always)]
+pub(crate) fn delimited<'a>(message: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len = usize::try_from(varint(message)?).ok()?;
+    message.split_off(..len)
+}
+
+/// Takes a varint off a message. Keys and nearly all lengths have one byte or two, for which a call is more than the work.
+#[inline(always)]
+fn varint(message: &mut &[u8]) -> Option<u64> {
+    let (value, rest) = match *message {
+        [only @ ..0x80, rest @ ..] => (u64::from(*only), rest),
+        [low, high @ ..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
+        mut rest => (decode_varint(&mut rest).ok()?, rest),
+    };
+    *message = rest;
+    Some(value)
 }
 
 /// How many bytes or messages a message has in one of its fields.
@@ -178,6 +204,7 @@ pub fn event_len(event: &Event) -> usize {
         + tags
 }
 
+#[inline]
 fn payload_len(payload: &Payload) -> usize {
     number_len(i64::from(payload.serializer_id)) + bytes_len(payload.manifest.len()) + bytes_len(payload.bytes.len())
 }
@@ -186,26 +213,31 @@ fn payload_len(payload: &Payload) -> usize {
 const KEY_BYTES: usize = 1;
 
 /// A number that is 0 is left out.
+#[inline]
 pub(crate) fn number_len(number: i64) -> usize {
     if number == 0 { 0 } else { KEY_BYTES + encoded_len_varint(number.cast_unsigned()) }
 }
 
 /// Bytes or a text: left out if empty.
+#[inline]
 pub(crate) fn bytes_len(len: usize) -> usize {
     if len == 0 { 0 } else { length_delimited_len(len) }
 }
 
 /// How many bytes so many take on the wire together with a key and their length, if the number of their field is below 16.
 #[must_use]
+#[inline]
 pub fn length_delimited_len(len: usize) -> usize {
     KEY_BYTES + encoded_len_varint(len as u64) + len
 }
 
 /// Puts a field's key before what it holds.
+#[inline]
 fn put_key(out: &mut impl Sink, tag: u32, wire_type: WireType) {
     out.put_byte((tag << 3) as u8 | wire_type as u8);
 }
 
+#[inline]
 pub(crate) fn put_number(out: &mut impl Sink, tag: u32, number: i64) {
     if number != 0 {
         put_key(out, tag, WireType::Varint);
@@ -214,11 +246,13 @@ pub(crate) fn put_number(out: &mut impl Sink, tag: u32, number: i64) {
 }
 
 /// Opens a field of so many bytes.
+#[inline]
 pub(crate) fn put_length(out: &mut impl Sink, tag: u32, len: usize) {
     put_key(out, tag, WireType::LengthDelimited);
     out.put_varint(len as u64);
 }
 
+#[inline]
 pub(crate) fn put_bytes(out: &mut impl Sink, tag: u32, bytes: &[u8]) {
     if !bytes.is_empty() {
         put_length(out, tag, bytes.len());

@@ -12,7 +12,7 @@ use cairn_machine::{Invalid, StoredEvent};
 use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, message, skip_field};
 
-use crate::event_codec::{Field, MALFORMED, field, length_delimited_len, put_length};
+use crate::event_codec::{Field, MALFORMED, delimited, field, length_delimited_len, put_length};
 use crate::stored_event::{bytes, put_stored, stored_len, take_stored};
 use crate::v1::ReplayEnd;
 
@@ -79,6 +79,11 @@ impl EncodedEvents {
             take_stored(events.last_mut().expect("it was pushed"), &message, fields)?;
         }
         Ok(events)
+    }
+
+    fn push_encoded(&mut self, fields: &[u8]) {
+        self.open(fields.len());
+        self.fields.extend_from_slice(fields);
     }
 
     /// Begins one more, whose fields take so many bytes.
@@ -158,9 +163,16 @@ impl prost::Message for ReplayResponse {
                     // The rest of the message is nearly all events; this one's key is read already.
                     self.events.fields.reserve(1 + buf.remaining());
                 }
-                let fields = bytes(wire_type, buf, context)?;
-                self.events.open(fields.len());
-                self.events.fields.extend_from_slice(&fields);
+                // Nearly always it lies in one piece, and needs no handle of its own to be copied.
+                let mut rest = buf.chunk();
+                if wire_type == WireType::LengthDelimited
+                    && let Some(fields) = delimited(&mut rest)
+                {
+                    self.events.push_encoded(fields);
+                    buf.advance(buf.chunk().len() - rest.len());
+                } else {
+                    self.events.push_encoded(&bytes(wire_type, buf, context)?);
+                }
                 Ok(())
             }
             END => message::merge(wire_type, self.end.get_or_insert_default(), buf, context),

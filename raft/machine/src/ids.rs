@@ -70,12 +70,14 @@ impl WriterId {
     ///
     /// # Errors
     /// [`Invalid::WriterId`] if it is too long or not UTF-8.
+    #[inline]
     pub fn new(text: impl AsRef<[u8]>) -> Result<Self, Invalid> {
         let bytes = text.as_ref();
         if bytes.len() > WRITER_ID_BYTES_MAX {
             return Err(Invalid::WriterId { reason: "longer than 128 bytes" });
         }
-        if std::str::from_utf8(bytes).is_err() {
+        // A UUID is ASCII, which is seen faster; every replayed event has one.
+        if !bytes.is_ascii() && std::str::from_utf8(bytes).is_err() {
             return Err(Invalid::WriterId { reason: "not UTF-8" });
         }
         Ok(Self(Name::new(bytes)))

@@ -38,6 +38,17 @@ impl Sink for Vec<u8> {
     fn put_byte(&mut self, byte: u8) {
         self.push(byte);
     }
+
+    #[inline]
+    fn put_varint(&mut self, value: u64) {
+        if value < 0x80 {
+            return self.push(value as u8);
+        }
+        // Room is not asked for byte by byte.
+        let last = value.ilog2() / 7;
+        self.extend((0..last).map(|place| (value >> (7 * place)) as u8 | 0x80));
+        self.push((value >> (7 * last)) as u8);
+    }
 }
 
 /// What is gathered before it goes into the buffer, in bytes.
