@@ -107,7 +107,7 @@ fn views_do_not_see_later_runs(place: &impl Reopen) {
     ingest(&*table, vec![row("a", "1"), row("b", "1")]);
     let view = table.view();
     ingest(&*table, vec![removal("a"), row("b", "2"), row("c", "2")]);
-    assert_eq!(table.compact(), Ok(Compaction::Done));
+    assert!(matches!(table.compact(), Ok(Compaction::Done | Compaction::NotItsTurn)));
     assert_eq!(get(&*view, "a").as_deref(), Some("1"));
     assert_eq!(get(&*view, "b").as_deref(), Some("1"));
     assert_eq!(keys(&*view, Scan::ascending(b"a", b"z", 9, usize::MAX)), ["a", "b"]);

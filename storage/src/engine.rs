@@ -117,12 +117,12 @@ pub trait TableView: Send + Sync {
 pub enum Compaction {
     /// What can be given back is.
     Done,
-    /// Something is in its way that may go by itself, such as a disk without room. The table is as it was, or smaller.
+    /// Something is in its way that may go by itself, such as a disk without room. The table holds the same rows.
     Postponed {
         /// What is in its way.
         reason: String,
     },
-    /// Another table is being compacted. Nothing was done.
+    /// Another table is being compacted, or a view keeps what would be given back. Nothing was done.
     NotItsTurn,
 }
 

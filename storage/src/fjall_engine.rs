@@ -8,6 +8,7 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, TryLockError};
 
 use bytes::Bytes;
@@ -19,8 +20,9 @@ use fjall::{
 
 use crate::engine::{Ascending, Compaction, Engine, EngineError, Order, Row, RunRow, Scan, Table, TableView};
 use crate::fs::parent;
-use compacting::{FREE_BYTES_MIN, FreeBytes, is_full_disk};
+use compacting::is_full_disk;
 use merging::Merger;
+use room::{FREE_BYTES_MIN, Room};
 use suspicion::Suspicion;
 use unread::{Obstacle, is_bad_sector};
 
@@ -29,6 +31,7 @@ mod contents;
 mod counting;
 mod levels;
 mod merging;
+mod room;
 mod runs;
 mod suspicion;
 mod unread;
@@ -102,15 +105,17 @@ pub struct FjallEngine {
 struct Shared {
     /// Where fjall keeps a folder for each table.
     tables_dir: PathBuf,
-    free_bytes: Box<FreeBytes>,
+    room: Arc<Room>,
+    /// Each view that is open holds it, too.
+    viewed: Arc<()>,
     /// Held while a table is compacted.
     compacting: Mutex<()>,
     suspicion: Suspicion,
 }
 
 impl Shared {
-    fn new(tables_dir: PathBuf, free_bytes: Box<FreeBytes>, suspicion: Suspicion) -> Arc<Self> {
-        Arc::new(Self { tables_dir, free_bytes, compacting: Mutex::new(()), suspicion })
+    fn has_open_view(&self) -> bool {
+        Arc::strong_count(&self.viewed) > 1
     }
 
     /// Names a call that failed. Damage is the reason unless the disk is full.
@@ -126,7 +131,7 @@ impl Shared {
     }
 
     fn is_room_short(&self) -> bool {
-        (self.free_bytes)(&self.tables_dir).is_ok_and(|free_bytes| free_bytes < FREE_BYTES_MIN)
+        self.room.free_bytes(&self.tables_dir).is_ok_and(|free_bytes| free_bytes < FREE_BYTES_MIN)
     }
 }
 
@@ -157,18 +162,18 @@ impl FjallEngine {
         sync_dir(dir)?;
         sync_dir(parent(dir))?;
         suspicion.clear();
-        let shared = Shared::new(tables_dir, Box::new(compacting::free_bytes_of_disk), suspicion);
-        let merger = Merger::start(database.clone());
+        let room = Arc::new(Room::of_disk(settings.staleness));
+        let merger = Merger::start(database.clone(), Arc::clone(&room));
+        let shared = Arc::new(Shared { tables_dir, room, viewed: Arc::default(), compacting: Mutex::new(()), suspicion });
         let merger = Arc::new(merger.map_err(|error| EngineError::Unopenable { place: place(), reason: error.to_string() })?);
         Ok(Self { database, settings, shared, merger, is_renewed: false })
     }
 
-    /// Asks `free_bytes` how many bytes may still be written beside a path, instead of the operating system. Tables that are open
-    /// already go on as before.
+    /// Asks `free_bytes` how many bytes may still be written beside a path, instead of the operating system.
     #[must_use]
     pub fn with_free_bytes(self, free_bytes: impl Fn(&Path) -> std::io::Result<u64> + Send + Sync + 'static) -> Self {
-        let (tables_dir, suspicion) = (self.shared.tables_dir.clone(), self.shared.suspicion.clone());
-        Self { shared: Shared::new(tables_dir, Box::new(free_bytes), suspicion), ..self }
+        self.shared.room.ask_instead(Box::new(free_bytes));
+        self
     }
 
     /// Opens the database in a directory; if its files are damaged, it goes aside and a new, empty one is made in its place: what
@@ -266,8 +271,8 @@ impl Engine for FjallEngine {
         sync_dir(&self.shared.tables_dir)?;
         self.merger.look_at(&keyspace);
         let (database, shared, merger) = (self.database.clone(), Arc::clone(&self.shared), Arc::clone(&self.merger));
-        let FjallSettings { staleness, compacted_at_once_bytes_max, .. } = self.settings;
-        Ok(Arc::new(FjallTable { database, keyspace, shared, merger, staleness, compacted_at_once_bytes_max }))
+        let (compacted_at_once_bytes_max, let_go_at_version) = (self.settings.compacted_at_once_bytes_max, AtomicU64::new(0));
+        Ok(Arc::new(FjallTable { database, keyspace, shared, merger, compacted_at_once_bytes_max, let_go_at_version }))
     }
 
     fn drop_table(&self, name: &str) -> Result<(), EngineError> {
@@ -288,7 +293,7 @@ impl Engine for FjallEngine {
     }
 
     fn room_bytes(&self) -> Result<u64, EngineError> {
-        let measured = (self.shared.free_bytes)(&self.shared.tables_dir);
+        let measured = self.shared.room.free_bytes(&self.shared.tables_dir);
         measured.map_err(|error| EngineError::Failed { operation: "measure the disk", reason: error.to_string() })
     }
 }
@@ -298,10 +303,10 @@ struct FjallTable {
     keyspace: Keyspace,
     shared: Arc<Shared>,
     merger: Arc<Merger>,
-    /// Files of values are written anew when this part of them is removed.
-    staleness: f32,
     /// See [`FjallSettings`].
     compacted_at_once_bytes_max: u64,
+    /// fjall's number of the table's version when a compaction last removed the files that were replaced.
+    let_go_at_version: AtomicU64,
 }
 
 impl FjallTable {
@@ -363,7 +368,7 @@ impl Table for FjallTable {
 
     fn view(&self) -> Box<dyn TableView> {
         let (keyspace, shared) = (self.keyspace.clone(), Arc::clone(&self.shared));
-        Box::new(FjallView { keyspace, snapshot: self.database.snapshot(), shared })
+        Box::new(FjallView { _viewed: Arc::clone(&shared.viewed), keyspace, snapshot: self.database.snapshot(), shared })
     }
 
     fn compact(&self) -> Result<Compaction, EngineError> {
@@ -377,7 +382,8 @@ impl Table for FjallTable {
     }
 
     fn rows_removed_estimate(&self) -> Result<u64, EngineError> {
-        compacting::rows_removed(self)
+        let counted = self.shared.room.rows_removed(&self.keyspace);
+        counted.map_err(|error| EngineError::Failed { operation: "measure a table", reason: error.to_string() })
     }
 
     fn disk_bytes(&self) -> u64 {
@@ -403,6 +409,8 @@ struct FjallView {
     keyspace: Keyspace,
     snapshot: Snapshot,
     shared: Arc<Shared>,
+    /// Dropped after the snapshot.
+    _viewed: Arc<()>,
 }
 
 impl TableView for FjallView {

@@ -342,7 +342,7 @@ impl Tables {
             return;
         }
         if is_short {
-            // Files that a checkpoint was read from during the last compaction go with the next one, and are in no count.
+            // Files that merges have replaced go with a compaction, and are in no count.
             let mut queue = self.inner.reclaim();
             queue.rows_removed = queue.rows_removed.max(1);
         }

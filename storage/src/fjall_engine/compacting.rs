@@ -1,24 +1,20 @@
-//! Giving back the space of what was removed, as far as there is room for that.
+//! Giving back the space of what was removed, as far as there is [room](super::room) for that.
 //!
-//! A compaction writes what stays before it lets go what was there: all sorted runs, and of the files of values those that are
-//! stale enough, live values and all. Where a disk does not have that much it must not begin: it would fill the disk for the log
-//! and for flushes, and those stop the node.
+//! fjall keeps the files that a merge has replaced as long as a view is open, of whichever table, and then until it is told to look again.
 //!
-//! What a merge wrote before the disk was full stays: fjall gives its names to nobody, and others write into the same folders. It goes
-//! when the tables are opened again, as fjall then removes every file that no manifest names. Until then a merge in the background
-//! may find no room either, and that stops the node: to ask before is what helps, to go on after it is only the best that is left.
+//! Invariants
+//! - No compaction begins while a view is open: it would take room, and give none.
+//! - None is postponed for the room that its table's replaced files take.
 
-use std::collections::BTreeMap;
-use std::fs::Metadata;
-use std::io;
-use std::path::Path;
 use std::sync::TryLockError;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use fjall::{AbstractTree, Error, LsmError};
 
 use super::merging::{is_left_to_us, levels_of};
-use super::{FjallTable, NO_KEY, RUNS_DIR};
+use super::room::Estimate;
+use super::{FjallTable, NO_KEY};
 use crate::engine::{Compaction, EngineError, Table};
 use crate::fs;
 
@@ -26,17 +22,6 @@ use crate::fs;
 const PASSES_MAX: usize = 4;
 /// Values without a key are worth another pass, which writes all sorted runs anew, if they take this part of those.
 const KEYLESS_PART: u64 = 16;
-/// What a compaction leaves free at least, in bytes: the log and flushes go on beside it.
-pub(super) const FREE_BYTES_MIN: u64 = 64 * 1024 * 1024;
-/// Beside that it leaves this part of its own need, as that is an estimate.
-const FREE_PART: u64 = 4;
-
-/// Asks how many bytes this process may still write to the disk that holds a path.
-pub(super) type FreeBytes = dyn Fn(&Path) -> io::Result<u64> + Send + Sync;
-
-pub(super) fn free_bytes_of_disk(path: &Path) -> io::Result<u64> {
-    Ok(fs::disk_space(path)?.available)
-}
 
 /// Compacts a table if no other one is being compacted: each is judged by what is free when it begins.
 pub(super) fn compact(table: &FjallTable) -> Result<Compaction, EngineError> {
@@ -46,24 +31,50 @@ pub(super) fn compact(table: &FjallTable) -> Result<Compaction, EngineError> {
         // It guards nothing that could be half done.
         Err(TryLockError::Poisoned(turn)) => turn.into_inner(),
     };
+    if table.shared.has_open_view() {
+        return Ok(Compaction::NotItsTurn);
+    }
+    match passes(table) {
+        Err(error) if is_full_disk(&error) => Ok(postponed(&format!("the disk is full: {error}"))),
+        outcome => outcome.map_err(table.shared.failed("compact")),
+    }
+}
+
+fn passes(table: &FjallTable) -> fjall::Result<Compaction> {
     let mut may_take_long_way = is_left_to_us(&table.keyspace);
     for number in 0..PASSES_MAX {
-        let room = Room::of(table).map_err(measured)?;
+        let room = room_without_replaced_files(table)?;
         if !room.suffices_with(0) {
             return Ok(postponed(&format!("it may write {} bytes, and {} are free", room.need_bytes, room.free_bytes)));
         }
         let levels = levels_of(&table.keyspace);
         let is_large = levels.bytes.iter().sum::<u64>() > table.compacted_at_once_bytes_max;
         let is_long = may_take_long_way && is_large && room.suffices_with(levels.detour_bytes());
-        match pass(table, if is_long { Way::LevelByLevel } else { Way::AtOnce }) {
-            Ok(true) if is_another_pass_worth_it(table, number) => {}
-            Ok(true) => break,
-            Ok(false) => may_take_long_way = false,
-            Err(error) if is_full_disk(&error) => return Ok(postponed(&format!("the disk is full: {error}"))),
-            Err(error) => return Err(table.shared.failed("compact")(error)),
+        let is_through = pass(table, if is_long { Way::LevelByLevel } else { Way::AtOnce })?;
+        if table.shared.has_open_view() {
+            return Ok(postponed("a checkpoint has begun meanwhile, and keeps the files that were replaced"));
+        }
+        let_go(table)?;
+        may_take_long_way &= is_through;
+        if is_through && !is_another_pass_worth_it(table, number) {
+            break;
         }
     }
     Ok(Compaction::Done)
+}
+
+fn room_without_replaced_files(table: &FjallTable) -> fjall::Result<Estimate> {
+    let room = table.shared.room.for_compaction(&table.keyspace)?;
+    // Letting go adds a run: not again and again to a table that stays as it is.
+    if room.suffices_with(0) || table.let_go_at_version.load(Ordering::Relaxed) == version(table) {
+        return Ok(room);
+    }
+    let_go(table)?;
+    Ok(table.shared.room.for_compaction(&table.keyspace)?)
+}
+
+fn version(table: &FjallTable) -> u64 {
+    table.keyspace.tree.current_version().id()
 }
 
 /// After the pass of this number, counted from 0.
@@ -72,23 +83,6 @@ fn is_another_pass_worth_it(table: &FjallTable, number: usize) -> bool {
     // Less than a quarter of a file stays in it.
     let is_moved = number > 0 && keyless * 4 <= table.keyspace.disk_space();
     !is_moved && keyless * KEYLESS_PART > table.compacted_bytes()
-}
-
-/// What a merge of all runs would write now, and what the disk has for it.
-struct Room {
-    need_bytes: u64,
-    free_bytes: u64,
-}
-
-impl Room {
-    fn of(table: &FjallTable) -> io::Result<Self> {
-        Ok(Self { need_bytes: need_bytes(table)?, free_bytes: (table.shared.free_bytes)(table.keyspace.path())? })
-    }
-
-    fn suffices_with(&self, more_bytes: u64) -> bool {
-        let need = self.need_bytes + more_bytes;
-        self.free_bytes >= need.saturating_add((need / FREE_PART).max(FREE_BYTES_MIN))
-    }
 }
 
 /// How a pass writes the sorted runs anew.
@@ -104,25 +98,27 @@ enum Way {
 /// False if it has ended on its way, for lack of room.
 fn pass(table: &FjallTable, way: Way) -> fjall::Result<bool> {
     move_on(table)?;
-    let has_room = || Ok(Room::of(table)?.suffices_with(0));
-    let is_through = match way {
-        Way::AtOnce => table.keyspace.major_compact().map(|()| true)?,
-        Way::LevelByLevel => table.merger.merge_down(&table.database, &table.keyspace, has_room)?,
-    };
-    let before = table.keyspace.tree.current_version().blob_files.list_ids().copied().collect::<Vec<_>>();
-    let_go(table)?;
-    // That has replaced a version, too, if it has found files of values that hold nothing any more.
-    let has_dropped = before.iter().any(|file| table.keyspace.tree.current_version().blob_files.get(*file).is_none());
-    if has_dropped {
-        let_go(table)?;
+    let has_room = || Ok(table.shared.room.for_compaction(&table.keyspace)?.suffices_with(0));
+    match way {
+        Way::AtOnce => table.keyspace.major_compact().map(|()| true),
+        Way::LevelByLevel => Ok(table.merger.merge_down(&table.database, &table.keyspace, has_room)?),
     }
-    Ok(is_through)
 }
 
 /// Removes the files that were replaced. Else they would stay until the next merge, which never comes where nobody writes.
 fn let_go(table: &FjallTable) -> fjall::Result<()> {
-    move_on(table)?;
-    Ok(table.merger.let_old_versions_go(&table.database, &table.keyspace)?)
+    let let_old_versions_go = || {
+        move_on(table)?;
+        Ok::<_, Error>(table.merger.let_old_versions_go(&table.database, &table.keyspace)?)
+    };
+    let before = table.keyspace.tree.current_version().blob_files.list_ids().copied().collect::<Vec<_>>();
+    let_old_versions_go()?;
+    // That has replaced a version, too, if it has found files of values that hold nothing any more.
+    if before.iter().any(|file| table.keyspace.tree.current_version().blob_files.get(*file).is_none()) {
+        let_old_versions_go()?;
+    }
+    table.let_go_at_version.store(version(table), Ordering::Relaxed);
+    Ok(())
 }
 
 /// Moves the table on by one version: fjall lets go of what was removed or replaced only when there has been an ingestion since.
@@ -132,79 +128,8 @@ fn move_on(table: &FjallTable) -> fjall::Result<()> {
     ingestion.finish()
 }
 
-/// The most bytes that a merge of all runs writes: all sorted runs, and the live values of the files that it writes anew. A file that no run
-/// refers to any more goes without being written: on a disk that is nearly full that may be all that there is room for.
-fn need_bytes(table: &FjallTable) -> io::Result<u64> {
-    let mut need = bytes_in(&table.keyspace.path().join(RUNS_DIR))?;
-    for (file, values) in files_of_values(table)? {
-        // Keys and checksums count as stale here, so that it is too much rather than too little.
-        let size = bytes_of(std::fs::metadata(table.values_dir().join(file.to_string())))?;
-        need += if is_stale(size, values.live_bytes, table.staleness) { values.live_bytes } else { 0 };
-    }
-    Ok(need)
-}
-
-/// How many rows were removed and are given back by a compaction: those that no merge has met yet, and those that merges have left
-/// without a key in files of values that are stale enough.
-pub(super) fn rows_removed(table: &FjallTable) -> Result<u64, EngineError> {
-    let files = files_of_values(table).map_err(measured)?;
-    let stale = files.values().filter(|values| is_stale(values.rows, values.live_rows, table.staleness));
-    let stale: u64 = stale.map(|values| values.rows.saturating_sub(values.live_rows)).sum();
-    Ok(table.keyspace.tree.tombstone_count() + stale)
-}
-
-/// What is in a file of values, and what of it sorted runs refer to.
-#[derive(Default)]
-struct Values {
-    rows: u64,
-    live_rows: u64,
-    live_bytes: u64,
-}
-
-fn files_of_values(table: &FjallTable) -> io::Result<BTreeMap<u64, Values>> {
-    let version = table.keyspace.tree.current_version();
-    let files = version.blob_files.iter().map(|file| (file.id(), Values { rows: file.len(), ..Values::default() }));
-    let mut files: BTreeMap<u64, Values> = files.collect();
-    for run in version.iter_tables() {
-        for live in run.list_blob_file_references().map_err(io::Error::other)?.unwrap_or_default() {
-            let values = files.entry(live.blob_file_id).or_default();
-            values.live_rows += live.len as u64;
-            values.live_bytes += live.on_disk_bytes;
-        }
-    }
-    Ok(files)
-}
-
-/// Whether a file of values is written anew: if what is not live of it is at least the part `staleness`.
-#[expect(clippy::cast_precision_loss, reason = "it is an estimate")]
-fn is_stale(all: u64, live: u64, staleness: f32) -> bool {
-    all.saturating_sub(live) as f64 >= all as f64 * f64::from(staleness)
-}
-
-fn bytes_in(dir: &Path) -> io::Result<u64> {
-    let mut bytes = 0;
-    for entry in std::fs::read_dir(dir)? {
-        bytes += bytes_of(entry?.metadata())?;
-    }
-    Ok(bytes)
-}
-
-/// The length of a file; none of one that a merge has just removed.
-fn bytes_of(metadata: io::Result<Metadata>) -> io::Result<u64> {
-    match metadata {
-        Ok(metadata) => Ok(metadata.len()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        Err(error) => Err(error),
-    }
-}
-
 fn postponed(reason: &str) -> Compaction {
     Compaction::Postponed { reason: reason.to_owned() }
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "it is handed to map_err")]
-fn measured(error: io::Error) -> EngineError {
-    EngineError::Failed { operation: "measure a table and its disk", reason: error.to_string() }
 }
 
 /// A pass that meets it has left nothing half done: a merge takes effect when all of it is written, and so does its one removed row.
@@ -214,14 +139,17 @@ pub(super) fn is_full_disk(error: &Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::io;
     use std::ops::RangeInclusive;
+    use std::path::Path;
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::sync::atomic::AtomicU64;
 
     use lsm_tree::compaction::PullDown;
 
     use super::*;
     use crate::engine::{Engine, Table};
+    use crate::fjall_engine::room::FREE_BYTES_MIN;
     use crate::fjall_engine::{FjallEngine, FjallSettings};
 
     /// A database on a disk that has as many free bytes as the test says: none at first.
@@ -248,7 +176,7 @@ mod tests {
         let entries = std::fs::read_dir(dir).expect("lists").map(|entry| entry.expect("lists").path());
         let bytes = entries.map(|path| match path.extension() {
             None if path.is_dir() => bytes_below(&path),
-            None => std::fs::metadata(&path).expect("is there").len(),
+            None => std::fs::metadata(&path).map_or(0, |file| file.len()),
             Some(_) => 0,
         });
         bytes.sum()
@@ -308,16 +236,61 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_values_is_written_anew_if_enough_of_it_is_stale() {
-        for (size, live, expected) in
-            [(1_000, 1_000, false), (1_000, 751, false), (1_000, 750, true), (1_000, 1, true), (0, 10, true)]
-        {
-            assert_eq!(is_stale(size, live, 0.25), expected, "{live} of {size}");
-        }
+    fn a_compaction_waits_for_a_view_of_any_table_and_gives_back_after_it() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
+        let table = engine.open("t").expect("opens");
+        let full = fill_and_remove_three_quarters(&*table);
+        let view = engine.open("other").expect("opens").view();
+        assert_eq!(table.compact(), Ok(Compaction::NotItsTurn));
+        drop(view);
+        assert_eq!(table.compact(), Ok(Compaction::Done));
+        assert!(bytes_below(dir.path()) < full * 2 / 5);
     }
 
     #[test]
-    fn a_compaction_without_room_writes_nothing_and_one_with_room_gives_back() {
+    fn a_compaction_during_which_a_view_is_opened_is_not_done() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
+        engine.merger.stop();
+        let table = engine.open("t").expect("opens");
+        fill_and_remove_three_quarters(&*table);
+        let (opened, _views) = std::sync::mpsc::channel();
+        let viewed = Arc::downgrade(&table);
+        let _engine = engine.with_free_bytes(move |_| {
+            drop(opened.send(viewed.upgrade().expect("it is being compacted").view()));
+            Ok(u64::MAX)
+        });
+        assert!(matches!(table.compact(), Ok(Compaction::Postponed { .. })));
+    }
+
+    #[test]
+    fn files_that_a_view_has_kept_stand_in_the_way_of_no_compaction() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
+        let table = engine.open("t").expect("opens");
+        table.ingest(&mut (0..4_000).map(|number| (key(number), Some(Bytes::from(vec![7; 300]))))).expect("ingests");
+        let (live, view) = (table.disk_bytes(), table.view());
+        let keyspace = engine.database.keyspace("t", || engine.options()).expect("opens");
+        (0..3).for_each(|_| keyspace.major_compact().expect("merges"));
+        drop(view);
+        assert!(bytes_below(dir.path()) > 3 * live);
+        let _engine = engine.with_free_bytes(move |table| Ok(FREE_BYTES_MIN + 4 * live - bytes_below(table)));
+        assert_eq!(table.compact(), Ok(Compaction::Done));
+        assert!(bytes_below(dir.path()) < live * 3 / 2);
+    }
+
+    #[test]
+    fn compactions_that_are_postponed_again_and_again_leave_no_run_each() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let table = open_with_free(dir.path()).0.open("t").expect("opens");
+        table.ingest(&mut std::iter::once((key(1), Some(value())))).expect("ingests");
+        (0..20).for_each(|_| assert!(matches!(table.compact(), Ok(Compaction::Postponed { .. }))));
+        assert!(table.runs() <= 3, "{} runs", table.runs());
+    }
+
+    #[test]
+    fn a_compaction_without_room_moves_no_values_and_one_with_room_gives_back() {
         let dir = tempfile::tempdir().expect("a directory");
         let (engine, free) = open_with_free(dir.path());
         let table = engine.open("t").expect("opens");
@@ -326,7 +299,7 @@ mod tests {
         assert!(table.compacted_bytes() * 20 < full, "{} of {full}: large values are apart", table.compacted_bytes());
         free.store(FREE_BYTES_MIN, Ordering::SeqCst);
         assert!(matches!(table.compact(), Ok(Compaction::Postponed { .. })));
-        assert_eq!(table.disk_bytes(), before);
+        assert!(table.disk_bytes().abs_diff(before) < full / 100, "{} of {before}", table.disk_bytes());
         // Room for the keys, and not for the values that it finds then.
         free.store(FREE_BYTES_MIN + full / 8, Ordering::SeqCst);
         assert!(matches!(table.compact(), Ok(Compaction::Postponed { .. })));

@@ -13,6 +13,8 @@
 //! - Empty levels within the stack are closed before anything else is merged. A merge that has waited for a compaction leaves some, and
 //!   they are missing above it.
 
+use std::ops::RangeInclusive;
+
 /// How many levels fjall has. The first takes the runs of ingestions; each other one is a single run.
 pub(super) const LEVELS: usize = 7;
 /// The size of the files that a level is cut into, in bytes, about.
@@ -50,7 +52,27 @@ pub(super) enum Merge {
     Part { from: usize },
 }
 
+impl Merge {
+    /// From the upper to the lower one; those between them are empty.
+    pub fn levels(self) -> RangeInclusive<usize> {
+        match self {
+            Self::Whole { from, into } => from..=into,
+            Self::Part { from } => from..=from + 1,
+        }
+    }
+}
+
 impl Levels {
+    /// How many bytes of sorted runs a merge writes; an estimate for a part, of which fjall takes the smallest.
+    pub fn written_bytes(&self, merge: Merge) -> u64 {
+        let bytes: u64 = self.bytes[merge.levels()].iter().sum();
+        match merge {
+            Merge::Whole { .. } => bytes,
+            // One file, its share of the lower level, and a file at each end of that.
+            Merge::Part { .. } => bytes.min((1 + RATIO_MAX + 2) * FILE_BYTES),
+        }
+    }
+
     /// The uppermost level below the first that holds something.
     pub fn top(&self) -> Option<usize> {
         self.below(0)
@@ -69,11 +91,7 @@ impl Levels {
     pub fn due_above(&self, lent: usize) -> Vec<Merge> {
         let mut above = *self;
         above.bytes[lent..].fill(OUT_OF_REACH_BYTES);
-        let is_above = |merge: &Merge| match *merge {
-            Merge::Whole { into, .. } => into < lent,
-            Merge::Part { from } => from + 1 < lent,
-        };
-        above.due().filter(is_above).collect()
+        above.due().filter(|merge| *merge.levels().end() < lent).collect()
     }
 
     /// The levels through which all that the table holds is merged, from the first down, each with all of the next. The runs go to a level

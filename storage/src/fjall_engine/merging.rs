@@ -10,6 +10,7 @@
 //! Invariants
 //! - One merge of the thread at a time, and tables take turns.
 //! - None of them touches a level that is lent.
+//! - None begins without [room](super::room). The levels above are merged meanwhile, and it is looked at again until there is some.
 //! - After one has failed there is none any more, and [`Merger::has_failed`] says so.
 //! - A table that was made with another strategy is left to fjall's worker.
 
@@ -18,14 +19,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use fjall::{AbstractTree, Database, Keyspace};
 use lsm_tree::compaction::{CompactionStrategy, Leveled, PullDown};
 
 use super::levels::{FILE_BYTES, LEVELS, Levels, Merge};
+use super::room::Room;
 
 /// More bytes than any level has.
 const NEVER_BYTES: f32 = 1e18;
+/// How often a thread without other work looks whether room has come for a merge.
+const ROOM_PAUSE: Duration = Duration::from_secs(1);
 
 /// The strategy that a table is made with.
 pub(super) fn idle_strategy() -> Leveled {
@@ -57,8 +62,8 @@ pub(super) struct Merger {
     thread: Option<JoinHandle<()>>,
 }
 
-#[derive(Default)]
 struct Queue {
+    room: Arc<Room>,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -67,12 +72,22 @@ struct Queue {
 struct State {
     /// Each at most once.
     waiting: VecDeque<Keyspace>,
+    /// Those with a merge that has found no room.
+    postponed: Vec<Keyspace>,
     /// The table that the thread is at.
     merged: Option<PathBuf>,
     /// The table of a [`Loan`], and the uppermost level of that.
     lent: Option<(PathBuf, usize)>,
     is_stopped: bool,
     has_failed: bool,
+}
+
+impl State {
+    fn add_waiting(&mut self, table: &Keyspace) {
+        if self.waiting.iter().all(|waiting| waiting.path() != table.path()) {
+            self.waiting.push_back(table.clone());
+        }
+    }
 }
 
 /// The levels of a table from one on down, which the thread leaves alone until this is dropped.
@@ -105,8 +120,8 @@ impl Drop for Loan<'_> {
 
 impl Merger {
     /// Starts the thread, with the priority of this one.
-    pub(super) fn start(database: Database) -> std::io::Result<Self> {
-        let queue = Arc::new(Queue::default());
+    pub(super) fn start(database: Database, room: Arc<Room>) -> std::io::Result<Self> {
+        let queue = Arc::new(Queue { room, state: Mutex::default(), changed: Condvar::new() });
         let served = Arc::clone(&queue);
         let thread = std::thread::Builder::new().name("cairn-merges".to_owned()).spawn(move || served.serve(&database))?;
         Ok(Self { queue, thread: Some(thread) })
@@ -141,16 +156,22 @@ impl Merger {
         Ok(true)
     }
 
-    /// Has fjall remove the files of versions that nobody reads any more, which it does after a merge alone: here that of the second level
-    /// with itself, which passes no other, and is mostly empty. For one table at a time.
+    /// Has fjall remove the files of versions that nobody reads any more. Files of values that hold nothing live it finds in a merge alone:
+    /// here that of the second level with itself, which passes no other, and is mostly empty. For one table at a time.
     pub(super) fn let_old_versions_go(&self, database: &Database, table: &Keyspace) -> lsm_tree::Result<()> {
         let _loan = Loan::of_all_levels(&self.queue, table);
-        make(database, table, whole(1, 1))
+        if self.queue.room.suffices_for(table, Merge::Whole { from: 1, into: 1 })? {
+            make(database, table, whole(1, 1))
+        } else {
+            remove_replaced_files(database, table)
+        }
     }
 
     /// Lets a table go that was dropped: its files stay as long as anybody holds it.
     pub(super) fn forget(&self, table: &Keyspace) {
-        self.queue.lock().waiting.retain(|waiting| waiting.path() != table.path());
+        let mut state = self.queue.lock();
+        state.waiting.retain(|waiting| waiting.path() != table.path());
+        state.postponed.retain(|postponed| postponed.path() != table.path());
     }
 
     /// Whether a merge has failed; the log says how.
@@ -181,18 +202,24 @@ impl Queue {
         if levels_of(table).due().next().is_none() || !is_left_to_us(table) {
             return;
         }
-        let mut state = self.lock();
-        if state.waiting.iter().all(|waiting| waiting.path() != table.path()) {
-            state.waiting.push_back(table.clone());
-            self.changed.notify_all();
-        }
+        self.lock().add_waiting(table);
+        self.changed.notify_all();
     }
 
     /// The table whose turn it is, and the uppermost of its levels that is lent; none when it is to stop.
     fn next(&self) -> Option<(Keyspace, usize)> {
-        let woken = self.changed.wait_while(self.lock(), |state| state.waiting.is_empty() && !state.is_stopped);
-        let mut state = woken.unwrap_or_else(PoisonError::into_inner);
+        let is_idle = |state: &mut State| state.waiting.is_empty() && !state.is_stopped;
+        let mut state = self.lock();
+        if state.waiting.is_empty() && !state.postponed.is_empty() {
+            state = self.changed.wait_timeout_while(state, ROOM_PAUSE, is_idle).unwrap_or_else(PoisonError::into_inner).0;
+            // Also where another table has ended the pause: it may do so for ever.
+            for table in std::mem::take(&mut state.postponed) {
+                state.add_waiting(&table);
+            }
+        }
+        let mut state = self.changed.wait_while(state, is_idle).unwrap_or_else(PoisonError::into_inner);
         let table = if state.is_stopped { None } else { state.waiting.pop_front() }?;
+        state.postponed.retain(|postponed| postponed.path() != table.path());
         state.merged = Some(table.path().to_owned());
         let lent = state.lent.as_ref().filter(|(path, _)| path == table.path()).map_or(LEVELS, |(_, level)| *level);
         Some((table, lent))
@@ -206,8 +233,11 @@ impl Queue {
     fn serve(&self, database: &Database) {
         let served = catch_unwind(AssertUnwindSafe(|| {
             while let Some((table, lent)) = self.next() {
-                if merge_once(database, &table, lent)? && database.keyspace_exists(table.name()) {
-                    self.look_at(&table);
+                match merge_once(database, &self.room, &table, lent)? {
+                    _ if !database.keyspace_exists(table.name()) => {}
+                    Merged::One => self.look_at(&table),
+                    Merged::NoRoom => self.lock().postponed.push(table),
+                    Merged::NoneDue => {}
                 }
                 self.leave_the_table();
             }
@@ -228,20 +258,38 @@ pub(super) fn levels_of(table: &Keyspace) -> Levels {
     Levels { runs: version.l0().run_count(), bytes }
 }
 
-/// Makes the first merge above what is lent that is due and that fjall finds files for; false if there was none.
-fn merge_once(database: &Database, table: &Keyspace, lent: usize) -> lsm_tree::Result<bool> {
+/// What became of a table's turn.
+enum Merged {
+    One,
+    NoRoom,
+    NoneDue,
+}
+
+/// Makes the first merge above what is lent that is due, that has room, and that fjall finds files for.
+fn merge_once(database: &Database, room: &Room, table: &Keyspace, lent: usize) -> lsm_tree::Result<Merged> {
     let before = levels_of(table);
     for merge in before.due_above(lent) {
+        if !room.suffices_for(table, merge)? {
+            tracing::debug!(table = &**table.name(), ?merge, "a merge waits for room");
+            remove_replaced_files(database, table)?;
+            let above = merge_once(database, room, table, *merge.levels().end())?;
+            return Ok(if matches!(above, Merged::One) { above } else { Merged::NoRoom });
+        }
         let strategy = match merge {
             Merge::Whole { from, into } => whole(from, into),
             Merge::Part { from } => Arc::new(strategy_for(before.top().map(|top| from - top))),
         };
         make(database, table, strategy)?;
         if levels_of(table) != before {
-            return Ok(true);
+            return Ok(Merged::One);
         }
     }
-    Ok(false)
+    Ok(Merged::NoneDue)
+}
+
+/// As fjall does at the end of each merge: those that nobody has read since before the last ingestion.
+fn remove_replaced_files(database: &Database, table: &Keyspace) -> lsm_tree::Result<()> {
+    table.tree.get_version_history_lock().maintenance(table.path(), database.supervisor.snapshot_tracker.get_seqno_safe_to_gc())
 }
 
 /// All of one level with all of a lower one.

@@ -39,6 +39,8 @@ const RECLAIM_JOURNALS_MAX: usize = 1024;
 const COMPACT_WAITS_MAX: u32 = 10;
 /// After a compaction the next one waits this many times as long as it took.
 const COMPACT_REST: u32 = 10;
+/// On a disk that is nearly full it waits this many times the idle time at most, whatever became of the last one.
+const COMPACT_SHORT_REST: u32 = 4;
 /// One that was postponed is tried again after the idle time, doubled each time, so often at most.
 const COMPACT_DOUBLINGS_MAX: u32 = 10;
 /// A compaction writes every key anew, with the values that are kept beside keys. It waits until so many rows are removed that this is at
@@ -353,11 +355,23 @@ async fn compact_if_worth_it(inner: &Arc<Inner>) {
         let Some(inner) = weak.upgrade() else { return };
         let Some(rest) = compact(&inner).await else { return };
         drop(inner);
-        sleep(rest).await;
+        rest_unless_room_is_short(&weak, rest, idle * COMPACT_SHORT_REST).await;
         let Some(inner) = weak.upgrade() else { return };
         inner.is_compacting.store(false, Ordering::Release);
         inner.wake_flusher.notify_one();
     });
+}
+
+/// Rests step by step. Writers may be refused until the next compaction: room may have come for it, or more may have been deleted.
+async fn rest_unless_room_is_short(weak: &Weak<Inner>, mut rest: Duration, step: Duration) {
+    while rest > step && !step.is_zero() {
+        sleep(step).await;
+        rest -= step;
+        if weak.upgrade().is_none_or(|inner| inner.is_room_short.load(Ordering::Acquire)) {
+            return;
+        }
+    }
+    sleep(rest).await;
 }
 
 async fn is_compaction_worth_it(inner: &Inner) -> bool {
@@ -390,15 +404,18 @@ async fn compact(inner: &Inner) -> Option<Duration> {
         }
         Ok(Compaction::NotItsTurn) => {
             inner.reclaim().rows_removed += removed;
-            tracing::debug!(shard = inner.shard.0, removed, "another shard gives back the space of removed rows");
+            tracing::debug!(shard = inner.shard.0, removed, "a compaction waits for another one, or for a checkpoint");
             Some(inner.settings.compact_idle)
         }
         Ok(Compaction::Postponed { reason }) => {
             inner.reclaim().rows_removed += removed;
             let before = inner.compactions_postponed.fetch_add(1, Ordering::Relaxed);
             let rest = inner.settings.compact_idle * 2_u32.pow(before.min(COMPACT_DOUBLINGS_MAX));
-            tracing::warn!(shard = inner.shard.0, removed, reason, ?rest, "the space of removed rows is given back later");
-            Some(rest)
+            if (before + 1).is_power_of_two() {
+                tracing::warn!(shard = inner.shard.0, removed, reason, "the space of removed rows is given back later");
+            }
+            // It may have made a whole pass.
+            Some(rest.max(took * COMPACT_REST))
         }
         Err(error) => {
             inner.fail(error.into());

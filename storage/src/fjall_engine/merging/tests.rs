@@ -148,6 +148,29 @@ async fn runs_are_merged_above_the_levels_that_a_compaction_has_borrowed() {
 }
 
 #[tokio::test]
+async fn a_merge_without_room_for_the_values_that_it_would_move_waits_and_runs_are_merged_above_it() {
+    let mut bench = Bench::new();
+    let key = |number: u32| Bytes::from([*b"wide", number.to_be_bytes()].concat());
+    bench.table.ingest(&mut (0..512).map(|number| (key(number), Some(Bytes::from(vec![7; 16 * 1024]))))).expect("ingests");
+    bench.table.ingest(&mut (0..512).step_by(2).map(|number| (key(number), None))).expect("ingests");
+    bench.ingest(0..10, |_| false);
+    // That leaves half of a file of values stale: the next merge of the last level moves the other 4 MiB.
+    bench.keyspace.major_compact().expect("merges");
+    let values = |bench: &Bench| bench.keyspace.tree.current_version().blob_files.on_disk_size();
+    let before = values(&bench);
+    bench.engine = bench.engine.with_free_bytes(|_| Ok(1 << 20));
+    for _ in 0..12 {
+        bench.ingest(0..10, |_| false);
+        bench.until("runs are merged", |bench| bench.levels().runs < 4).await;
+    }
+    assert_eq!(values(&bench), before);
+    bench.until("it waits", |bench| !bench.engine.merger.queue.lock().postponed.is_empty()).await;
+    bench.engine = bench.engine.with_free_bytes(|_| Ok(u64::MAX));
+    bench.until("it is made, though nothing is ingested", |bench| values(bench) < before * 2 / 3).await;
+    bench.check();
+}
+
+#[tokio::test]
 async fn no_row_is_lost_or_comes_back_where_compactions_and_merges_go_on_at_once() {
     let mut bench = Bench::new();
     bench.ingest(0..4_000, |_| false);

@@ -520,6 +520,19 @@ async fn a_compaction_without_room_is_tried_again_later_and_later_and_stops_noth
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_disk_that_gets_nearly_full_ends_the_long_rest_of_a_compaction() {
+    let (mut world, disk) = world_of_chunks(10).await;
+    disk.leave_compactions(12, &Compaction::Postponed { reason: "there is no room".to_owned() });
+    world.apply((0..10).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
+    world.flush().await;
+    sleep(Duration::from_secs(1200)).await;
+    assert_eq!(disk.compactions(), 11, "the next one is a quarter of an hour away");
+    world.tables().set_room_short(true);
+    sleep(Duration::from_secs(15)).await;
+    assert_eq!(disk.compactions(), 13, "one more in vain, and one that is done");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_compaction_whose_turn_has_not_come_is_tried_again_soon() {
     let waits = waits_for_compactions(&Compaction::NotItsTurn).await;
     assert!(waits.iter().all(|wait| *wait < Duration::from_secs(10)), "{waits:?}");

@@ -1,0 +1,167 @@
+//! Whether the disk has room for what a merge writes.
+//!
+//! A merge writes what stays before it lets go what was there: the sorted runs of its levels, and of the files of values that no other
+//! level refers to those that are stale enough, live values and all. That can be gigabytes for some megabytes of keys. Where a disk does
+//! not have so much the merge must not begin: it would fill the disk for the log and for flushes, and those stop the node.
+//!
+//! What a merge wrote before the disk was full stays: fjall gives its names to nobody, and others write into the same folders. It goes
+//! when the tables are opened again, as fjall then removes every file that no manifest names. So to ask before is what helps.
+
+use std::collections::BTreeMap;
+use std::fs::Metadata;
+use std::io;
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::sync::{PoisonError, RwLock};
+
+use fjall::{AbstractTree, Keyspace};
+
+use super::VALUES_DIR;
+use super::levels::{LEVELS, Merge};
+use super::merging::levels_of;
+use crate::fs;
+
+/// What a compaction leaves free at least, in bytes: the log and flushes go on beside it.
+pub(super) const FREE_BYTES_MIN: u64 = 64 * 1024 * 1024;
+/// Beside that it leaves this part of its own need, as that is an estimate.
+const FREE_PART: u64 = 4;
+
+const ALL_LEVELS: RangeInclusive<usize> = 0..=LEVELS - 1;
+
+/// Asks how many bytes this process may still write to the disk that holds a path.
+type FreeBytes = dyn Fn(&Path) -> io::Result<u64> + Send + Sync;
+
+/// The room on the disk of an engine.
+pub(super) struct Room {
+    free_bytes: RwLock<Box<FreeBytes>>,
+    /// Files of values are written anew when this part of them is removed.
+    staleness: f32,
+}
+
+/// What a merge of all runs would write now, and what the disk has for it.
+pub(super) struct Estimate {
+    pub need_bytes: u64,
+    pub free_bytes: u64,
+}
+
+impl Estimate {
+    pub fn suffices_with(&self, more_bytes: u64) -> bool {
+        fits(self.need_bytes + more_bytes, FREE_BYTES_MIN, self.free_bytes)
+    }
+}
+
+impl Room {
+    /// As the operating system tells it.
+    pub fn of_disk(staleness: f32) -> Self {
+        Self { free_bytes: RwLock::new(Box::new(|path| Ok(fs::disk_space(path)?.available))), staleness }
+    }
+
+    pub fn ask_instead(&self, free_bytes: Box<FreeBytes>) {
+        *self.free_bytes.write().unwrap_or_else(PoisonError::into_inner) = free_bytes;
+    }
+
+    pub fn free_bytes(&self, path: &Path) -> io::Result<u64> {
+        self.free_bytes.read().unwrap_or_else(PoisonError::into_inner)(path)
+    }
+
+    pub fn for_compaction(&self, table: &Keyspace) -> io::Result<Estimate> {
+        let need_bytes = levels_of(table).bytes.iter().sum::<u64>() + self.moved_bytes(table, &ALL_LEVELS)?;
+        Ok(Estimate { need_bytes, free_bytes: self.free_bytes(table.path())? })
+    }
+
+    /// A small merge has to leave only as much as it takes: deletions on a disk that is nearly full wait for their runs to be merged.
+    pub fn suffices_for(&self, table: &Keyspace, merge: Merge) -> io::Result<bool> {
+        let run_bytes = levels_of(table).written_bytes(merge);
+        if run_bytes == 0 {
+            return Ok(true);
+        }
+        let free_bytes = self.free_bytes(table.path())?;
+        // Above the second level there is none that the runs could go to instead.
+        let left_bytes_min = if merge == (Merge::Whole { from: 0, into: 1 }) { 0 } else { FREE_BYTES_MIN };
+        let has_room = |need_bytes: u64| fits(need_bytes, need_bytes.min(left_bytes_min), free_bytes);
+        // Mostly there is room for the whole table, and no file has to be looked into.
+        Ok(has_room(table.disk_space()) || has_room(run_bytes + self.moved_bytes(table, &merge.levels())?))
+    }
+
+    /// How many rows were removed and are given back by a compaction: those that no merge has met yet, and those that merges have left
+    /// without a key in files of values that are stale enough.
+    pub fn rows_removed(&self, table: &Keyspace) -> io::Result<u64> {
+        let files = files_of_values(table, &ALL_LEVELS)?;
+        let stale = files.values().filter(|values| is_stale(values.rows, values.live_rows, self.staleness));
+        let stale: u64 = stale.map(|values| values.rows.saturating_sub(values.live_rows)).sum();
+        Ok(table.tree.tombstone_count() + stale)
+    }
+
+    /// The most bytes of values that a merge of these levels writes anew. A file that no run refers to any more goes without being
+    /// written: on a disk that is nearly full that may be all that there is room for.
+    fn moved_bytes(&self, table: &Keyspace, levels: &RangeInclusive<usize>) -> io::Result<u64> {
+        let mut moved = 0;
+        for (file, values) in files_of_values(table, levels)? {
+            // Keys and checksums count as stale here, so that it is too much rather than too little.
+            let size = bytes_of(std::fs::metadata(table.path().join(VALUES_DIR).join(file.to_string())))?;
+            moved += if is_stale(size, values.live_bytes, self.staleness) { values.live_bytes } else { 0 };
+        }
+        Ok(moved)
+    }
+}
+
+fn fits(need_bytes: u64, left_bytes_min: u64, free_bytes: u64) -> bool {
+    free_bytes >= need_bytes.saturating_add((need_bytes / FREE_PART).max(left_bytes_min))
+}
+
+/// What is in a file of values, and what of it sorted runs refer to.
+#[derive(Default)]
+struct Values {
+    rows: u64,
+    live_rows: u64,
+    live_bytes: u64,
+}
+
+/// Those that no other level refers to.
+fn files_of_values(table: &Keyspace, levels: &RangeInclusive<usize>) -> io::Result<BTreeMap<u64, Values>> {
+    let version = table.tree.current_version();
+    let files = version.blob_files.iter().map(|file| (file.id(), Values { rows: file.len(), ..Values::default() }));
+    let mut files: BTreeMap<u64, Values> = files.collect();
+    for (number, level) in version.iter_levels().enumerate() {
+        for part in level.iter().flat_map(|run| run.iter()) {
+            for live in part.list_blob_file_references().map_err(io::Error::other)?.unwrap_or_default() {
+                if !levels.contains(&number) {
+                    files.remove(&live.blob_file_id);
+                } else if let Some(values) = files.get_mut(&live.blob_file_id) {
+                    values.live_rows += live.len as u64;
+                    values.live_bytes += live.on_disk_bytes;
+                }
+            }
+        }
+    }
+    Ok(files)
+}
+
+/// Whether a file of values is written anew: if what is not live of it is at least the part `staleness`.
+#[expect(clippy::cast_precision_loss, reason = "it is an estimate")]
+fn is_stale(all: u64, live: u64, staleness: f32) -> bool {
+    all.saturating_sub(live) as f64 >= all as f64 * f64::from(staleness)
+}
+
+/// The length of a file; none of one that a merge has just removed.
+fn bytes_of(metadata: io::Result<Metadata>) -> io::Result<u64> {
+    match metadata {
+        Ok(metadata) => Ok(metadata.len()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_of_values_is_written_anew_if_enough_of_it_is_stale() {
+        for (size, live, expected) in
+            [(1_000, 1_000, false), (1_000, 751, false), (1_000, 750, true), (1_000, 1, true), (0, 10, true)]
+        {
+            assert_eq!(is_stale(size, live, 0.25), expected, "{live} of {size}");
+        }
+    }
+}
