@@ -6,6 +6,7 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use cairn_machine::limits::RECENT_SAVES_MAX;
@@ -31,10 +32,13 @@ pub(crate) enum Wanted {
     /// The write at a number, to be compared with one whose body has so many bytes.
     Write(JournalId, SequenceNumber, usize),
     Snapshot(JournalId, SequenceNumber),
-    Snapshots(JournalId),
+    /// Those from one number to another, inclusive: all that any deletion of the batch is about.
+    Snapshots(JournalId, SequenceNumber, SequenceNumber),
     /// Whether a save has chunks.
     Chunks(JournalId, SaveId),
 }
+
+type Snapshots = BTreeMap<SequenceNumber, SnapshotRecord>;
 
 /// What was read from the engine for one batch.
 #[derive(Debug, Default)]
@@ -42,7 +46,7 @@ pub(crate) struct Loaded {
     heads: BTreeMap<PersistenceId, Option<Head>>,
     writes: BTreeMap<(JournalId, SequenceNumber, usize), Option<StoredWrite>>,
     snapshot_at: BTreeMap<(JournalId, SequenceNumber), Option<SnapshotRecord>>,
-    snapshots: BTreeMap<JournalId, BTreeMap<SequenceNumber, SnapshotRecord>>,
+    snapshots: BTreeMap<JournalId, (RangeInclusive<SequenceNumber>, Snapshots)>,
     chunks: BTreeMap<(JournalId, SaveId), bool>,
 }
 
@@ -93,12 +97,12 @@ impl Loaded {
                 Wanted::Snapshot(journal, number) => {
                     self.snapshot_at.insert((journal, number), read_snapshot(table, journal, number)?);
                 }
-                Wanted::Snapshots(journal) => {
-                    let mut found = read_snapshots(table, journal, SequenceNumber(0), SequenceNumber::MAX)?;
+                Wanted::Snapshots(journal, from, to) => {
+                    let mut found = read_snapshots(table, journal, from, to)?;
                     for (number, record) in plan.overlays.remove(&journal).unwrap_or_default() {
                         lay_over(&mut found, number, record);
                     }
-                    self.snapshots.insert(journal, found);
+                    self.snapshots.insert(journal, (from..=to, found));
                 }
                 Wanted::Chunks(journal, save_id) => {
                     self.chunks.insert((journal, save_id), read_has_chunks(table, journal, save_id)?);
@@ -113,14 +117,17 @@ impl Loaded {
         self.heads.iter().filter_map(|(persistence_id, head)| Some((persistence_id, head.as_ref()?)))
     }
 
+    fn snapshots_covering(&self, journal: JournalId, from: SequenceNumber, to: SequenceNumber) -> Option<&Snapshots> {
+        let (numbers, snapshots) = self.snapshots.get(&journal)?;
+        (numbers.contains(&from) && numbers.contains(&to)).then_some(snapshots)
+    }
+
     fn has(&self, wanted: &Wanted) -> bool {
         match wanted {
             Wanted::Head(persistence_id) => self.heads.contains_key(persistence_id),
             Wanted::Write(journal, first, body_bytes) => self.writes.contains_key(&(*journal, *first, *body_bytes)),
-            Wanted::Snapshot(journal, number) => {
-                self.snapshots.contains_key(journal) || self.snapshot_at.contains_key(&(*journal, *number))
-            }
-            Wanted::Snapshots(journal) => self.snapshots.contains_key(journal),
+            Wanted::Snapshot(journal, number) => self.snapshot_at.contains_key(&(*journal, *number)),
+            Wanted::Snapshots(journal, from, to) => self.snapshots_covering(*journal, *from, *to).is_some(),
             Wanted::Chunks(journal, save_id) => self.chunks.contains_key(&(*journal, *save_id)),
         }
     }
@@ -177,7 +184,7 @@ fn read_snapshots(
     journal: JournalId,
     from: SequenceNumber,
     to: SequenceNumber,
-) -> Result<BTreeMap<SequenceNumber, SnapshotRecord>, TablesError> {
+) -> Result<Snapshots, TablesError> {
     let mut found = BTreeMap::new();
     let mut next = from;
     let end = snapshot::end(journal, to);
@@ -205,8 +212,8 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch) -> Plan {
     let mut plan = Plan::default();
     let mut want = |wanted: Wanted| {
         if !loaded.has(&wanted) {
-            if let Wanted::Snapshots(journal) = wanted {
-                plan.overlays.insert(journal, overlay(state, journal, SequenceNumber(0), SequenceNumber::MAX));
+            if let Wanted::Snapshots(journal, from, to) = wanted {
+                plan.overlays.insert(journal, overlay(state, journal, from, to));
             }
             plan.missing.insert(wanted);
         }
@@ -214,6 +221,7 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch) -> Plan {
     let saves = batch.commands.iter().filter(|command| matches!(command, Command::SaveSnapshot(_))).count();
     // What is left of saves that are not remembered any more is looked for under their ids.
     let may_be_forgotten = |head: &Head| head.saves.0 + saves as u64 > RECENT_SAVES_MAX as u64;
+    let mut deleted = Deleted::default();
     for command in &batch.commands {
         let persistence_id = command.persistence_id();
         let head = match state.head(persistence_id) {
@@ -249,10 +257,27 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch) -> Plan {
                     want(Wanted::Snapshot(head.journal, save.sequence_number));
                 }
             }
-            Command::DeleteSnapshot(_) | Command::DeleteSnapshots(_) => want(Wanted::Snapshots(head.journal)),
+            Command::DeleteSnapshot(delete) => deleted.add(head.journal, delete.sequence_number, delete.sequence_number),
+            Command::DeleteSnapshots(delete) => {
+                deleted.add(head.journal, delete.criteria.sequence_number_min, delete.criteria.sequence_number_max);
+            }
         }
     }
+    deleted.0.into_iter().for_each(|(journal, (from, to))| want(Wanted::Snapshots(journal, from, to)));
     plan
+}
+
+/// For each journal the least and the greatest number at which a batch may delete snapshots.
+#[derive(Default)]
+struct Deleted(BTreeMap<JournalId, (SequenceNumber, SequenceNumber)>);
+
+impl Deleted {
+    fn add(&mut self, journal: JournalId, from: SequenceNumber, to: SequenceNumber) {
+        if from <= to {
+            let (least, greatest) = self.0.entry(journal).or_insert((from, to));
+            (*least, *greatest) = (from.min(*least), to.max(*greatest));
+        }
+    }
 }
 
 fn want_writes(state: &State, head: &Head, write: &Write, want: &mut impl FnMut(Wanted)) {
@@ -365,9 +390,6 @@ impl View for Applying<'_> {
         if let Some(known) = self.state.snapshot(journal, sequence_number) {
             return Ok(known.as_ref().map(bare));
         }
-        if let Some(known) = self.loaded.snapshots.get(&journal) {
-            return Ok(known.get(&sequence_number).cloned());
-        }
         match self.loaded.snapshot_at.get(&(journal, sequence_number)) {
             Some(known) => Ok(known.clone()),
             None if self.had_no_snapshots(journal) => Ok(None),
@@ -393,7 +415,7 @@ impl View for Applying<'_> {
         if from > to {
             return Ok(Vec::new());
         }
-        let mut found = match self.loaded.snapshots.get(&journal) {
+        let mut found = match self.loaded.snapshots_covering(journal, from, to) {
             Some(known) => known.range(from..=to).map(|(number, record)| (*number, record.clone())).collect(),
             None if self.had_no_snapshots(journal) => BTreeMap::new(),
             None => read_snapshots(self.unplanned_read(), journal, from, to)?,
@@ -411,7 +433,7 @@ fn overlay(state: &State, journal: JournalId, from: SequenceNumber, to: Sequence
     changes.map(|((_, number), record)| (*number, record.as_ref().map(bare))).collect()
 }
 
-fn lay_over(found: &mut BTreeMap<SequenceNumber, SnapshotRecord>, number: SequenceNumber, record: Option<SnapshotRecord>) {
+fn lay_over(found: &mut Snapshots, number: SequenceNumber, record: Option<SnapshotRecord>) {
     match record {
         Some(record) => found.insert(number, record),
         None => found.remove(&number),
@@ -442,137 +464,4 @@ impl Store for Applying<'_> {
 }
 
 #[cfg(test)]
-mod tests {
-    use cairn_machine::{Criteria, DeleteSnapshots, Reply, SaveNumber, SnapshotChunk, SnapshotData, Timestamp, WriteOutcome};
-    use uuid::Uuid;
-
-    use super::*;
-    use crate::memory_engine::MemoryDisk;
-    use crate::tables::tests::world::{Place, World, event, id, save, small, write, writer};
-
-    /// As large as a sender may make it.
-    fn large_save(number: u64) -> Command {
-        let data = SnapshotData::Inline(Bytes::from_static(b"state"));
-        let Command::SaveSnapshot(mut save) = save("a", number, u128::from(number), number - 1, data) else {
-            unreachable!("it is a save")
-        };
-        let manifest = "m".repeat(100);
-        save.metadata = Some(Payload { serializer_id: 1, manifest, bytes: Bytes::from(vec![7; 60_000]) });
-        save.writer = writer("w");
-        Command::SaveSnapshot(save)
-    }
-
-    fn delete_all() -> Command {
-        Command::DeleteSnapshots(DeleteSnapshots {
-            persistence_id: id("a"),
-            criteria: Criteria::LATEST,
-            saves_read: None,
-            writer: writer("w"),
-            epoch: None,
-        })
-    }
-
-    #[tokio::test]
-    async fn what_senders_put_into_snapshots_is_not_loaded_and_decisions_stay_what_they_are() {
-        let mut world = World::new(Place::memory(), small(64 << 20)).await;
-        for number in 1..=20 {
-            world.apply(vec![large_save(number)]).await;
-            if number == 15 {
-                world.flush().await;
-            }
-        }
-        // Replaced ones come from the engine and from memory.
-        for number in [3, 18] {
-            let Command::SaveSnapshot(mut again) = large_save(number) else { unreachable!("it is a save") };
-            (again.save_id, again.saves_read) = (SaveId(Uuid::from_u128(1000 + u128::from(number))), SaveNumber(20));
-            world.apply(vec![Command::SaveSnapshot(again)]).await;
-        }
-        let batch = Batch { moment: Timestamp(1), commands: vec![delete_all()] };
-        let inner = world.tables().inner.clone();
-        let plan = plan(&inner.state(), &Loaded::default(), &batch);
-        let loaded = Loaded::default().load(&*inner.table(), plan).expect("loads");
-        let snapshots: Vec<_> = loaded.snapshots.values().flat_map(BTreeMap::values).collect();
-        assert_eq!(snapshots.len(), 20);
-        for record in snapshots {
-            assert_eq!((&record.payload, &record.metadata, &record.writer), (&Payload::default(), &None, &WriterId::default()));
-        }
-        // The world compares with rules that see whole records: the hash covers what changed.
-        world.apply(vec![delete_all()]).await;
-        world.check().await;
-    }
-
-    #[tokio::test]
-    async fn of_stored_writes_no_more_is_loaded_than_is_sent_in_their_place() {
-        let mut world = World::new(Place::memory(), small(64 << 20)).await;
-        let large = |number| {
-            let mut event = event(number, &[]);
-            event.payload.bytes = Bytes::from(vec![7; 100_000]);
-            write("a", &[event])
-        };
-        for number in 1..=10 {
-            world.apply(vec![large(number)]).await;
-        }
-        world.flush().await;
-        let small_ones = (1..=9).map(|number| write("a", &[event(number, &[])]));
-        // The third one comes in both lengths, and is known again.
-        let commands: Vec<Command> = small_ones.chain([large(3)]).collect();
-        let batch = Batch { moment: Timestamp(1), commands };
-        let inner = world.tables().inner.clone();
-        let plan = plan(&inner.state(), &Loaded::default(), &batch);
-        let loaded = Loaded::default().load(&*inner.table(), plan).expect("loads");
-        let bodies: Vec<usize> = loaded.writes.values().flatten().map(|write| write.body.len()).collect();
-        assert_eq!((bodies.len(), bodies.iter().filter(|bytes| **bytes > 0).count()), (10, 1), "{bodies:?}");
-        let replies = world.apply(batch.commands).await;
-        let Some(Reply::Write(reply)) = replies.last() else { unreachable!("it is a write") };
-        assert!(matches!(reply.outcomes[..], [WriteOutcome::Stored { .. }]), "{reply:?}");
-        world.check().await;
-    }
-
-    #[tokio::test]
-    async fn writes_that_come_again_are_looked_up_chunk_by_chunk() {
-        let disk = MemoryDisk::new();
-        let mut world = World::new(Place::Memory(disk.clone()), small(64 << 20)).await;
-        world.append("a", 2 * chunk::EVENTS_MAX as u64).await;
-        world.flush().await;
-        let reads = disk.reads();
-        world.apply((1..=2 * chunk::EVENTS_MAX as u64).map(|number| write("a", &[event(number, &[])])).collect()).await;
-        assert_eq!(disk.reads() - reads, 2);
-        world.check().await;
-    }
-
-    #[tokio::test]
-    async fn a_save_looks_at_no_other_snapshots_however_many_there_are() {
-        let mut world = World::new(Place::memory(), small(64 << 20)).await;
-        for number in 1..=40 {
-            world.apply(vec![large_save(number)]).await;
-        }
-        world.flush().await;
-        let batch = Batch { moment: Timestamp(1), commands: vec![large_save(41)] };
-        let plan = plan(&world.tables().inner.state(), &Loaded::default(), &batch);
-        let (journal, save_id) = (JournalId(1), SaveId(Uuid::from_u128(41)));
-        let wanted = [Wanted::Snapshot(journal, SequenceNumber(41)), Wanted::Chunks(journal, save_id)];
-        assert_eq!(plan.missing, BTreeSet::from(wanted));
-        world.apply(batch.commands).await;
-        world.check().await;
-    }
-
-    #[tokio::test]
-    async fn chunks_look_nothing_up_unless_one_may_begin_an_upload_of_a_forgotten_save() {
-        let mut world = World::new(Place::memory(), small(64 << 20)).await;
-        let chunk = |index| {
-            let (persistence_id, save_id) = (id("a"), SaveId(Uuid::from_u128(1)));
-            Command::SnapshotChunk(SnapshotChunk { persistence_id, save_id, index, bytes: Bytes::from_static(b"state") })
-        };
-        for number in 1..=RECENT_SAVES_MAX as u64 + 1 {
-            world.apply(vec![large_save(number)]).await;
-            world.flush().await;
-            let is_ready = [0, 1].map(|index| {
-                let batch = Batch { moment: Timestamp(1), commands: vec![chunk(index)] };
-                plan(&world.tables().inner.state(), &Loaded::default(), &batch).is_ready()
-            });
-            assert_eq!(is_ready, [number <= RECENT_SAVES_MAX as u64, true], "after {number} saves");
-            world.apply(vec![chunk(0), chunk(1)]).await;
-        }
-        world.check().await;
-    }
-}
+mod tests;
