@@ -15,18 +15,20 @@ use std::hash::{BuildHasher, Hasher};
 use bytes::Bytes;
 use cairn_machine::{
     Batch, Beginning, Command, DecodeError, Head, JournalId, PersistenceId, Position, SaveId, SequenceNumber, SnapshotRecord,
-    StoredWrite,
+    StoredWrite, TaggedEvent,
 };
 use indexmap::IndexMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::keys::position::WriteRef;
-use crate::keys::tag;
+use crate::keys::tag::Tagged;
 
 /// What an atomic write costs besides its part of the entry.
 const WRITE_BYTES: usize = 240;
 /// What a head costs.
 const HEAD_BYTES: usize = 512;
+/// What a tag costs for each event that carries it, in a vector that may be half empty.
+const TAGGED_BYTES: usize = 2 * size_of::<Tagged>();
 /// What a small row costs.
 const ROW_BYTES: usize = 128;
 
@@ -86,8 +88,8 @@ pub(crate) struct Memtable {
     pub(crate) refs: Vec<WriteRef>,
     /// By position.
     beginnings: Vec<Beginning>,
-    /// Rows as they will be written.
-    pub(crate) tags: BTreeMap<Bytes, Bytes>,
+    /// The events of each tag, by position. Their rows are made by the flush, off the thread that carries consensus.
+    pub(crate) tags: IndexMap<Box<str>, Vec<Tagged>, Seeded>,
     /// None: no longer visible.
     pub(crate) snapshots: BTreeMap<(JournalId, SequenceNumber), Option<SnapshotRecord>>,
     pub(crate) snapshot_chunks: BTreeMap<(JournalId, SaveId, u32), Bytes>,
@@ -109,7 +111,7 @@ impl Memtable {
             newest_part: 0,
             refs: Vec::new(),
             beginnings: Vec::new(),
-            tags: BTreeMap::new(),
+            tags: IndexMap::with_hasher(seed),
             snapshots: BTreeMap::new(),
             snapshot_chunks: BTreeMap::new(),
             dropped_saves: BTreeMap::new(),
@@ -167,9 +169,9 @@ impl Memtable {
     /// The body is malformed.
     pub(crate) fn append(&mut self, write: StoredWrite) -> Result<(), DecodeError> {
         self.bytes += WRITE_BYTES;
-        if write.has_tags() {
-            self.put_tags(&write)?;
-        }
+        write.visit_tags(|name, TaggedEvent { sequence_number, position }| {
+            self.put_tag(name, Tagged { position, journal: write.journal, sequence_number });
+        })?;
         self.refs.push(WriteRef::from(&write));
         let place = match self.parts.get_index(self.newest_part) {
             Some((_, part)) if part.head.journal == write.journal => self.newest_part,
@@ -188,15 +190,17 @@ impl Memtable {
         Ok(())
     }
 
-    fn put_tags(&mut self, write: &StoredWrite) -> Result<(), DecodeError> {
-        for event in write.tags_by_event()? {
-            for name in &event.tags {
-                let (key, value) = (tag::key(name, event.position), tag::encode(write.journal, event.sequence_number));
-                self.bytes += ROW_BYTES + key.len();
-                self.tags.insert(key, value);
+    fn put_tag(&mut self, name: &str, event: Tagged) {
+        self.bytes += TAGGED_BYTES;
+        match self.tags.get_mut(name) {
+            // No node writes a tag twice into an event; a run with one key twice would stop every replica.
+            Some(events) if events.last() == Some(&event) => {}
+            Some(events) => events.push(event),
+            None => {
+                self.bytes += ROW_BYTES + name.len();
+                self.tags.insert(name.into(), vec![event]);
             }
         }
-        Ok(())
     }
 
     pub(crate) fn put_snapshot(&mut self, record: SnapshotRecord) {
@@ -252,6 +256,12 @@ impl Memtable {
     /// References to writes that hold `from` or later positions.
     pub(crate) fn refs_from(&self, from: Position) -> &[WriteRef] {
         &self.refs[self.refs.partition_point(|write| write.end() <= from)..]
+    }
+
+    /// The events with a tag at `from` or later positions.
+    pub(crate) fn tagged_from(&self, name: &str, from: Position) -> &[Tagged] {
+        let Some(events) = self.tags.get(name) else { return &[] };
+        &events[events.partition_point(|event| event.position < from)..]
     }
 
     /// Journals that begin at `from` or later.

@@ -200,15 +200,15 @@ impl StoredWrite {
         has_tags(&self.body)
     }
 
-    /// The events that carry tags, in order; costs nothing if none does.
+    /// Shows each tag with the event that carries it: the events in order, and the tags of each sorted. Nothing is allocated.
     ///
     /// # Errors
     /// [`DecodeError::Malformed`].
-    pub fn tags_by_event(&self) -> Result<Vec<TaggedEvent>, DecodeError> {
+    pub fn visit_tags(&self, visit: impl FnMut(&str, TaggedEvent)) -> Result<(), DecodeError> {
         if !self.has_tags() {
-            return Ok(Vec::new());
+            return Ok(());
         }
-        Events::new(self.first, self.count, &self.body).tagged(self.position)
+        Events::new(self.first, self.count, &self.body).visit_tags(self.position, visit)
     }
 
     /// What was sent.

@@ -20,6 +20,30 @@ pub struct TagRow {
     pub sequence_number: SequenceNumber,
 }
 
+/// A row of a tag that is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Tagged {
+    pub position: Position,
+    pub journal: JournalId,
+    pub sequence_number: SequenceNumber,
+}
+
+impl From<TagRow> for Tagged {
+    fn from(TagRow { position, journal, sequence_number, .. }: TagRow) -> Self {
+        Self { position, journal, sequence_number }
+    }
+}
+
+/// The rows of one tag. Keys of different tags are in the order of the tags.
+pub(crate) fn rows(tag: &str, events: impl Iterator<Item = Tagged>) -> impl Iterator<Item = (Bytes, Bytes)> {
+    let tag = escaped(tag);
+    events.map(move |event| (key_of_escaped(&tag, event.position), encode(event.journal, event.sequence_number)))
+}
+
+fn key_of_escaped(tag: &[u8], position: Position) -> Bytes {
+    super::key(Family::Tag, &[tag, &position.0.to_be_bytes()])
+}
+
 fn escaped(tag: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(tag.len() + 2);
     for byte in tag.bytes() {
@@ -35,13 +59,7 @@ fn escaped(tag: &str) -> Vec<u8> {
 /// The key of a tagged event.
 #[must_use]
 pub fn key(tag: &str, position: Position) -> Bytes {
-    super::key(Family::Tag, &[&escaped(tag), &position.0.to_be_bytes()])
-}
-
-/// The end, exclusive, of all keys of a tag.
-#[must_use]
-pub fn end(tag: &str) -> Bytes {
-    super::key(Family::Tag, &[&escaped(tag), &[u8::MAX; 9]])
+    key_of_escaped(&escaped(tag), position)
 }
 
 /// The value of a tagged event.
@@ -54,10 +72,7 @@ pub fn encode(journal: JournalId, sequence_number: SequenceNumber) -> Bytes {
 }
 
 /// The event in a value.
-///
-/// # Errors
-/// Malformed.
-pub fn decode_value(value: &[u8]) -> Result<(JournalId, SequenceNumber), DecodeError> {
+fn decode_value(value: &[u8]) -> Result<(JournalId, SequenceNumber), DecodeError> {
     const WHAT: &str = "tag row";
     let (journal, sequence_number) = value.split_first_chunk::<8>().ok_or(malformed(WHAT))?;
     let sequence_number: [u8; 8] = sequence_number.try_into().map_err(|_| malformed(WHAT))?;
@@ -116,11 +131,9 @@ mod tests {
         }
 
         #[test]
-        fn no_tags_keys_lie_among_anothers(one in "[a\u{0}\u{1}]{0,4}", other in "[a\u{0}\u{1}]{0,4}", position: u64) {
-            prop_assume!(one != other);
-            let found = key(&other, Position(position));
-            prop_assert!(found < key(&one, Position(0)) || found >= end(&one));
-            prop_assert!(key(&one, Position(position)) < end(&one));
+        fn keys_are_in_the_order_of_tag_and_position(one in "[a\u{0}\u{1}]{0,4}", other in "[a\u{0}\u{1}]{0,4}", at: [u64; 2]) {
+            let order = key(&one, Position(at[0])).cmp(&key(&other, Position(at[1])));
+            prop_assert_eq!(order, (one, at[0]).cmp(&(other, at[1])));
         }
 
         #[test]

@@ -116,9 +116,7 @@ pub(crate) fn step(table: &dyn Table, removals: Vec<Removal>, rows_max: usize) -
 fn remove_tags(table: &dyn Table, key: &Bytes, rows: &mut BTreeMap<Bytes, Option<Bytes>>) -> Result<(), TablesError> {
     let Some(value) = table.get(key)? else { return Ok(()) };
     for write in chunk::decode(&value)? {
-        for event in write.tags_by_event()? {
-            rows.extend(event.tags.iter().map(|name| (tag::key(name, event.position), None)));
-        }
+        write.visit_tags(|name, event| drop(rows.insert(tag::key(name, event.position), None)))?;
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use super::error::TablesError;
 use super::state::Frozen;
 use crate::engine::{RunRow, Scan, TableView};
 use crate::keys::chunk::ChunkKey;
+use crate::keys::tag::Tagged;
 use crate::keys::{self, beginning, chunk, head, meta, name, position, removal, snapshot, snapshot_chunk, tag};
 use crate::memtable::{JournalPart, Memtable};
 
@@ -63,8 +64,6 @@ impl<'a> Run<'a> {
             let (key, value) = position::encode(writes);
             (key, Some(value))
         });
-        let tags = memtable.tags.iter().filter(|(_, value)| is_live_tag(memtable, value));
-        let tags = tags.map(|(key, value)| (key.clone(), Some(value.clone())));
         let snapshots = memtable.snapshots.iter().map(|((journal, number), record)| {
             let value = record.as_ref().map(snapshot::encode);
             (snapshot::key(*journal, *number), value)
@@ -81,7 +80,7 @@ impl<'a> Run<'a> {
             .chain(names)
             .chain(chunks)
             .chain(positions)
-            .chain(tags)
+            .chain(tag_rows(memtable))
             .chain(snapshots)
             .chain(snapshot_chunks)
             .chain(removals)
@@ -106,12 +105,13 @@ fn live<'a>(memtable: &Memtable, part: &'a JournalPart) -> &'a [StoredWrite] {
     }
 }
 
-fn is_live_tag(memtable: &Memtable, value: &Bytes) -> bool {
-    if memtable.removals.is_empty() {
-        return true;
-    }
-    let (journal, sequence_number) = tag::decode_value(value).expect("it was encoded here");
-    memtable.removals.get(&journal).is_none_or(|removed_to| sequence_number > *removed_to)
+/// Of the events that were not removed before they were ever flushed.
+fn tag_rows(memtable: &Memtable) -> impl Iterator<Item = RunRow> + '_ {
+    let mut tags: Vec<_> = memtable.tags.iter().collect();
+    tags.sort_unstable_by_key(|(name, _)| *name);
+    let is_live = |event: &Tagged| memtable.removals.get(&event.journal).is_none_or(|to| event.sequence_number > *to);
+    let rows = tags.into_iter().flat_map(move |(name, events)| tag::rows(name, events.iter().copied().filter(is_live)));
+    rows.map(|(key, value)| (key, Some(value)))
 }
 
 fn snapshot_chunks(memtable: &Memtable, table: &dyn TableView) -> Result<BTreeMap<Bytes, Option<Bytes>>, TablesError> {

@@ -24,14 +24,12 @@ const HAS_TAGS: u8 = 1 << 3;
 const WHAT: &str = "atomic write";
 
 /// A position in the shard whose event carries tags.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TaggedEvent {
     /// The event's place in its journal.
     pub sequence_number: SequenceNumber,
     /// The event's place in its shard.
     pub position: Position,
-    /// Its tags, sorted, without duplicates, at least one.
-    pub tags: Vec<String>,
 }
 
 /// Encodes events whose numbers rise strictly. More than `bytes_max` bytes are not encoded; the error is how many there would be.
@@ -179,22 +177,24 @@ impl Events {
         Ok(raw)
     }
 
-    /// Tags of the events that have some, with their places from `position` on.
-    pub(crate) fn tagged(mut self, position: Position) -> Result<Vec<TaggedEvent>, DecodeError> {
-        let mut tagged = Vec::new();
-        let mut position = position;
+    /// Shows each tag with its event; the first event is at `position`.
+    pub(crate) fn visit_tags(
+        mut self,
+        mut position: Position,
+        mut visit: impl FnMut(&str, TaggedEvent),
+    ) -> Result<(), DecodeError> {
         while self.left > 0 {
-            let raw = self.raw()?;
-            if let Some(at) = raw.tags {
-                tagged.push(TaggedEvent {
-                    sequence_number: raw.sequence_number,
-                    position,
-                    tags: read_tags(&mut Reader::at(&self.body, at, WHAT))?,
-                });
+            let RawEvent { sequence_number, tags, .. } = self.raw()?;
+            if let Some(at) = tags {
+                let mut reader = Reader::at(&self.body, at, WHAT);
+                for _ in 0..reader.count()? {
+                    let tag = std::str::from_utf8(&self.body[reader.bytes_range()?]).map_err(|_| reader.malformed())?;
+                    visit(tag, TaggedEvent { sequence_number, position });
+                }
             }
             position.0 += 1;
         }
-        Ok(tagged)
+        Ok(())
     }
 
     /// Reads the next event into the place of another one, whose texts give their memory; false if none is left.

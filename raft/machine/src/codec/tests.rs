@@ -336,12 +336,13 @@ proptest! {
         let later: Vec<_> = write.events_from(from, SequenceNumber(0)).map(|event| event.expect("legal")).collect();
         let expected: Vec<_> = all.iter().filter(|event| event.event.sequence_number >= from).cloned().collect();
         prop_assert_eq!(later, expected);
-        let tagged: Vec<_> = all.iter().filter(|event| !event.event.tags.is_empty()).map(|event| TaggedEvent {
-            sequence_number: event.event.sequence_number,
-            position: event.position,
-            tags: event.event.tags.clone(),
+        let tagged: Vec<_> = all.iter().flat_map(|stored| {
+            let event = TaggedEvent { sequence_number: stored.event.sequence_number, position: stored.position };
+            stored.event.tags.iter().map(move |tag| (tag.clone(), event))
         }).collect();
-        prop_assert_eq!(write.tags_by_event(), Ok(tagged));
+        let mut visited = Vec::new();
+        prop_assert_eq!(write.visit_tags(|tag, event| visited.push((tag.to_owned(), event))), Ok(()));
+        prop_assert_eq!(visited, tagged);
         prop_assert!(write.events(write.last).all(|event| event.expect("legal").deleted));
     }
 
@@ -399,7 +400,7 @@ proptest! {
             let _ = (Head::decode(bytes), StoredWrite::decode(bytes), SnapshotRecord::decode(bytes));
             let _ = (Upload::decode(bytes), ShardState::decode(bytes), AtomicWrite::decode_events(SequenceNumber(first), count, bytes));
             if let Ok(write) = StoredWrite::decode_from(&mut bytes.clone()) {
-                let _ = (write.events(SequenceNumber(first)).count(), write.tags_by_event());
+                let _ = (write.events(SequenceNumber(first)).count(), write.visit_tags(|_, _| {}));
                 let _ = write.events_from(SequenceNumber(first), SequenceNumber(0)).count();
             }
         }

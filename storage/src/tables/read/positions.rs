@@ -113,9 +113,9 @@ impl Inner {
     /// The page of a follower that has come as far as memory, where nothing in that carries its tag: what most looks of a thousand followers
     /// find. It takes no thread.
     fn untagged(&self, name: &str, from: Position) -> Option<PositionsPage> {
-        let (state, rows) = (self.state(), tag::key(name, from)..tag::end(name));
-        let is_untagged = from >= state.first_position()
-            && state.memtables().all(|memtable| memtable.tags.range(rows.clone()).next().is_none());
+        let state = self.state();
+        let is_untagged =
+            from >= state.first_position() && state.memtables().all(|memtable| memtable.tagged_from(name, from).is_empty());
         let next = state.shard().next_position.max(from);
         is_untagged.then(|| PositionsPage { events: Vec::new(), next, is_at_end: true })
     }
@@ -260,11 +260,11 @@ impl<'a> Reader<'a> {
     }
 
     fn by_tag(inner: &'a Inner, name: &str, read: PositionsRead) -> Result<PositionsPage, TablesError> {
-        let (start, end) = (tag::key(name, read.from.max(Position(1))), tag::end(name));
+        let start = tag::key(name, read.from.max(Position(1)));
         let (mut reader, memory, memory_from, newest) = {
             let state = inner.state();
-            let rows = state.memtables().rev().flat_map(|memtable| memtable.tags.range(start.clone()..end.clone()));
-            let rows: Vec<(Bytes, Bytes)> = rows.take(LOOKED_AT_MAX).map(|(key, value)| (key.clone(), value.clone())).collect();
+            let rows = state.memtables().rev().flat_map(|memtable| memtable.tagged_from(name, read.from));
+            let rows: Vec<tag::Tagged> = rows.take(LOOKED_AT_MAX).copied().collect();
             (Self::new(inner, &state, read), rows, state.first_position(), state.shard().next_position)
         };
         let memory_is_cut = memory.len() >= LOOKED_AT_MAX;
@@ -272,8 +272,9 @@ impl<'a> Reader<'a> {
         let rows = reader.table.scan(Scan::ascending(&start, &engine_end, LOOKED_AT_MAX, usize::MAX))?;
         let engine_is_cut = rows.len() >= LOOKED_AT_MAX;
         let mut next = reader.read.from;
-        for (key, value) in rows.iter().chain(memory.iter().filter(|_| !engine_is_cut)) {
-            let row = tag::decode(key, value)?;
+        let rows = rows.iter().map(|(key, value)| tag::decode(key, value).map(tag::Tagged::from));
+        for row in rows.chain(memory.into_iter().filter(|_| !engine_is_cut).map(Ok)) {
+            let row = row?;
             if reader.is_full() {
                 return Ok(reader.page(row.position, false));
             }
@@ -287,7 +288,7 @@ impl<'a> Reader<'a> {
         Ok(reader.page(next.max(newest), true))
     }
 
-    fn take_tagged(&mut self, row: &tag::TagRow) -> Result<(), TablesError> {
+    fn take_tagged(&mut self, row: &tag::Tagged) -> Result<(), TablesError> {
         if !self.is_asked_for(row.journal)? {
             return Ok(());
         }
