@@ -325,9 +325,10 @@ impl NetSnapshot<Types> for PeerNetwork {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let link = self.link().map_err(|status| StreamingError::from(unreachable(&status)))?;
-        // A checkpoint begins with a flush of the tables: not for one that is not there.
-        let there = self.shared.peers.hello(&self.node.peer_address, &[]).await;
-        there.map_err(|status| StreamingError::Unreachable(Unreachable::from_string(describe(&status))))?;
+        // A checkpoint begins with a flush of the tables: not for one that is not there, whoever has its address now.
+        if self.shared.peers.greet(vec![self.node.clone()]).await.is_empty() {
+            return Err(StreamingError::Unreachable(Unreachable::from_string("the peer does not answer at its address")));
+        }
         let message = |stream| self.request(stream);
         let last = snapshot.meta.last_log_id;
         let transfer = async {

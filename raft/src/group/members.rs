@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A node id that was ever used is never given to another node.
-//! - No change is begun that would leave the new voters without a healthy quorum, and nobody silent becomes a voter or leader.
+//! - No change is begun that would leave the new voters without a quorum that answers and has nearly everything, and nobody silent becomes a voter or leader.
 //! - A change begins with members that are not changing: openraft makes it to those that the change before aimed at, and others vote still.
 //! - A change is said to be made only when it is committed, and no joint membership is left behind it.
 //! - A change is forwarded to the leader once and never further; what may have happened, or was half made, is unknown.
@@ -24,7 +24,7 @@ use crate::limits::MEMBERS_CHANGE_MAX;
 use crate::peers::NOT_NOW;
 use crate::proto;
 use crate::proto::change_members_request::Change as WireChange;
-use crate::status::{self, GroupMembers};
+use crate::status::{self, GroupMembers, GroupStatus, Replication};
 use crate::type_config::Types;
 use crate::wire::{put_node, take_node};
 
@@ -337,10 +337,11 @@ impl Group {
         if id == self.inner.peers.identity().node_id {
             return Ok(());
         }
-        let Some(follower) = self.status().replication.get(&id).copied() else {
+        let status = self.status();
+        let Some(follower) = status.replication.get(&id) else {
             return busy(format!("nothing is known of node {id} yet"));
         };
-        if follower.matched.is_none() || follower.lag_entries > CAUGHT_UP_ENTRIES {
+        if follower.matched.is_none() || is_far_behind(follower, &status) {
             return busy(format!("node {id} still lacks {} entries", follower.lag_entries));
         }
         if follower.silent.is_none_or(|silent| silent >= self.silent_max()) {
@@ -367,23 +368,33 @@ impl Group {
         }
     }
 
-    /// Whether enough of the voters-to-be were heard of lately.
+    /// Whether enough of the voters-to-be were heard of lately, and could store the next entry soon. One that waits for a checkpoint
+    /// answers every heartbeat, and nothing would be committed until it has one.
     fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), MembersError> {
         if voters.is_empty() {
             return Err(refused("the last voter cannot be removed"));
         }
         let me = self.inner.peers.identity().node_id;
         let silent_max = self.silent_max();
-        let replication = self.status().replication;
-        let healthy = |id: &&NodeId| {
-            **id == me || replication.get(*id).and_then(|follower| follower.silent).is_some_and(|silent| silent < silent_max)
-        };
-        let healthy = voters.iter().filter(healthy).count();
-        if healthy * 2 > voters.len() {
-            return Ok(());
+        let (status, all) = (self.status(), voters.len());
+        let others = voters.iter().filter_map(|id| status.replication.get(id));
+        let heard: Vec<_> = others.filter(|follower| follower.silent.is_some_and(|silent| silent < silent_max)).collect();
+        let healthy = heard.len() + usize::from(voters.contains(&me));
+        if healthy * 2 <= all {
+            return Err(refused(format!("only {healthy} of the {all} voters that would be left answer: the shard would stop")));
         }
-        Err(refused(format!("only {healthy} of the {} voters that would be left answer: the shard would stop", voters.len())))
+        let caught_up = healthy - heard.iter().filter(|follower| is_far_behind(follower, &status)).count();
+        if caught_up * 2 <= all {
+            let reason = format!("only {caught_up} of the {all} voters that would be left have caught up");
+            return Err(MembersError::Busy { reason });
+        }
+        Ok(())
     }
+}
+
+/// Whether a follower lacks many entries, or one that its leader's log does not hold any more.
+fn is_far_behind(follower: &Replication, leader: &GroupStatus) -> bool {
+    follower.lag_entries > CAUGHT_UP_ENTRIES || follower.matched < leader.purged
 }
 
 fn refused(reason: impl Into<String>) -> MembersError {

@@ -6,7 +6,7 @@ use cairn_machine::ShardId;
 
 use super::kept_log::append_and_purge;
 use super::world::{World, until};
-use crate::StartError;
+use crate::{MembersError, StartError};
 
 /// A cluster whose nodes purge early, with 400 events.
 async fn purged(count: u64) -> World {
@@ -111,7 +111,30 @@ async fn a_follower_that_was_away_finds_what_it_lacks_in_the_log_although_segmen
 }
 
 #[tokio::test]
-async fn a_follower_that_is_not_there_costs_the_leader_no_flushes() {
+async fn a_follower_that_is_not_there_costs_the_leader_no_flushes_whoever_has_its_address() {
+    for has_successor in [false, true] {
+        let (mut world, leader, gone) = with_one_gone_for_long().await;
+        if has_successor {
+            world.nodes[gone].wipe(uuid::Uuid::from_u128(77));
+            world.start(gone).await;
+        }
+        let tables = world.nodes[leader].group().tables().clone();
+        let before = tables.statistics().await.flushes;
+        for number in 601..=640 {
+            world.write("a", number).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        let flushes = tables.statistics().await.flushes - before;
+        assert!(flushes <= 1, "{flushes} flushes of hardly anything");
+        if !has_successor {
+            world.start(gone).await;
+            world.converge("a", &(1..=640).collect::<Vec<_>>()).await;
+        }
+    }
+}
+
+/// A cluster with 600 events, its leader, and a node that is down and needs a checkpoint.
+async fn with_one_gone_for_long() -> (World, usize, usize) {
     let mut world = purged(3).await;
     let leader = world.leader().await;
     let gone = (leader + 1) % 3;
@@ -120,16 +143,21 @@ async fn a_follower_that_is_not_there_costs_the_leader_no_flushes() {
         world.write_bytes("a", number, vec![b'x'; 1000].into()).await;
     }
     until("it needs a checkpoint", || (world.nodes[leader].group().status().purged > Some(450)).then_some(())).await;
-    let tables = world.nodes[leader].group().tables().clone();
-    let before = tables.statistics().await.flushes;
-    for number in 601..=640 {
-        world.write("a", number).await;
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    let flushes = tables.statistics().await.flushes - before;
-    assert!(flushes <= 1, "{flushes} flushes of hardly anything");
-    world.start(gone).await;
-    world.converge("a", &(1..=640).collect::<Vec<_>>()).await;
+    (world, leader, gone)
+}
+
+#[tokio::test]
+async fn a_voter_is_not_removed_while_the_quorum_would_need_one_that_waits_for_a_checkpoint() {
+    let (mut world, _, behind) = with_one_gone_for_long().await;
+    world.nodes[behind].is_full = true;
+    world.start(behind).await;
+    let leader = world.leader().await;
+    let (group, id) = (world.nodes[leader].group(), |index: usize| world.nodes[index].info.node_id);
+    let silent = || group.status().replication.get(&id(behind))?.silent;
+    until("it answers", || silent().filter(|silent| *silent < group.silent_max() / 4)).await;
+    let removal = group.remove(id(3 - leader - behind)).await;
+    assert!(matches!(&removal, Err(MembersError::Busy { reason }) if reason.contains("caught up")), "{removal:?}");
+    world.write("a", 601).await;
 }
 
 /// Its answers come steadily, so that nobody gives its stream up.
