@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_raft::{BalanceSettings, Groups};
+use cairn_storage::log::Log;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
@@ -16,7 +17,6 @@ use crate::disk::{DiskState, DiskWatch};
 use crate::failed::Failed;
 use crate::known_peers;
 use crate::monitor::Monitor;
-use crate::open::Opened;
 use crate::parts::Parts;
 use crate::readiness::NotReady;
 use crate::settings::{Settings, is_loopback};
@@ -31,7 +31,7 @@ const PINS_INTERVAL: Duration = Duration::from_secs(2);
 /// What all this works on, and whom it tells.
 pub(crate) struct Background<'a> {
     pub core: &'a Arc<Core>,
-    pub opened: &'a Opened,
+    pub groups: &'a Arc<Groups>,
     pub parts: &'a Parts,
     pub dir: &'a Path,
     pub readiness: watch::Sender<Vec<NotReady>>,
@@ -42,21 +42,11 @@ pub(crate) struct Background<'a> {
 impl Background<'_> {
     /// Starts everything, each part as a task of its own; it ends with the node.
     pub(crate) fn spawn(self, begun: &Begun) {
-        for task in self.tasks() {
-            let stop = begun.stop.clone();
-            begun.tasks.spawn(async move {
-                tokio::select! {
-                    biased;
-                    () = stop.cancelled() => {}
-                    () = task => {}
-                }
-            });
-        }
+        self.tasks().into_iter().for_each(|task| begun.spawn(task));
     }
 
     fn tasks(self) -> Vec<BoxFuture<'static, ()>> {
-        let Self { core, parts, dir, failed, .. } = self;
-        let Opened { groups, log } = self.opened;
+        let Self { core, groups, parts, dir, failed, .. } = self;
         let (settings, own, fs) = (&core.settings, core.identity.node_id, &parts.fs);
         let disk_watch = DiskWatch {
             settings: settings.disk.clone(),
@@ -73,13 +63,17 @@ impl Background<'_> {
             tasks.push(spread_leaders(Arc::clone(groups), core.disk.clone()).boxed());
         }
         tasks.extend([
-            cairn_raft::release_log_pins(log.clone(), Arc::clone(groups), segments_max(settings), PINS_INTERVAL).boxed(),
             form(Arc::clone(core), Arc::clone(groups), failed.clone()).boxed(),
             known_peers::keep(Arc::clone(fs), dir.to_owned(), own, groups.all()).boxed(),
         ]);
         tasks.extend(Monitor::new(Arc::clone(core), self.readiness, failed.subscribe()).tasks());
         tasks
     }
+}
+
+/// Gives the log's segments back from now on. That begins before all else: shards that are open take entries while others open.
+pub(crate) fn release_log_pins(settings: &Settings, log: &Log, groups: &Arc<Groups>, begun: &Begun) {
+    begun.spawn(cairn_raft::release_log_pins(log.clone(), Arc::clone(groups), segments_max(settings), PINS_INTERVAL).boxed());
 }
 
 /// How many segments of the log a shard may hold: see [`PINNED_SEGMENTS_SPARE`].

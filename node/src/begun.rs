@@ -38,6 +38,18 @@ pub(crate) struct Begun {
 }
 
 impl Begun {
+    /// Runs a task until the node stops.
+    pub(crate) fn spawn(&self, task: BoxFuture<'static, ()>) {
+        let stop = self.stop.clone();
+        self.tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => {}
+                () = task => {}
+            }
+        });
+    }
+
     /// Closes the groups, then the log, then the rest.
     pub(crate) async fn end(&self, deadline: Instant) {
         self.end_groups(step(deadline)).await;

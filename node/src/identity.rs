@@ -67,6 +67,11 @@ struct Record {
     shards: u16,
 }
 
+/// What is wrong with a directory that was used and has no identity.
+pub(crate) fn lost(dir: &Path) -> IdentityError {
+    IdentityError::Damaged { path: dir.join(FILE).display().to_string(), reason: "it is missing, and the log was written to" }
+}
+
 /// Reads the directory's identity; none if it has none yet.
 ///
 /// # Errors

@@ -14,7 +14,7 @@ use cairn_machine::ShardId;
 use cairn_raft::{GroupStatus, Groups, Identity, Peers};
 use cairn_storage::EntryId;
 use cairn_storage::fs::make_dir;
-use cairn_storage::log::Log;
+use cairn_storage::log::{Log, LogError};
 use futures::future::BoxFuture;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -287,19 +287,19 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
         recovery: &recovery,
     };
     let opening = open::open(opening, ports.peer, random);
-    let opened = recovery.told_during(opening, &readiness_sender).await?;
+    let groups = recovery.told_during(opening, &readiness_sender).await?;
     metrics.recovery_duration.set(started.elapsed().as_secs_f64());
 
     let (disk_sender, disk) = watch::channel(crate::disk::DiskState::default());
     let core = Arc::new(Core {
-        shards: open::shards(&opened.groups, &settings, &parts, &metrics, stop, tasks),
+        shards: open::shards(&groups, &settings, &parts, &metrics, stop, tasks),
         admission: Admission::new(settings.limits.in_flight_commands_max, settings.limits.in_flight_bytes_max),
         pipelined: Arc::default(),
         replays: Places::new(settings.limits.replays_max),
         short_reads: Places::new(settings.limits.replays_max),
         follows: Places::new(settings.limits.follows_max),
         identity,
-        own: opened.groups.card().node.clone(),
+        own: groups.card().node.clone(),
         peers: Arc::clone(&peers),
         metrics: metrics.clone(),
         disk,
@@ -313,7 +313,7 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
     });
     let background = Background {
         core: &core,
-        opened: &opened,
+        groups: &groups,
         parts: &parts,
         dir: &dir,
         readiness: readiness_sender,
@@ -322,11 +322,11 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
     };
     background.spawn(&begun);
     server::spawn(ports.client, Arc::clone(&core), readiness.clone(), tasks, &failed_sender);
-    opened.groups.set_serves(true);
+    groups.set_serves(true);
     tracing::info!(node = %identity.node_id, client = addresses.client, peer = addresses.peer, "started");
     let inner = Inner {
         core,
-        groups: opened.groups,
+        groups,
         network: parts.network,
         addresses,
         readiness,
@@ -353,7 +353,10 @@ async fn take_directory(
         return Ok(identity);
     }
     // The log first: a directory with an identity and without a log has lost what it voted and acknowledged.
-    Log::create(&*parts.log_fs, &open::log_dir(dir)).await?;
+    match Log::create(&*parts.log_fs, &open::log_dir(dir)).await {
+        Err(LogError::Unusable { .. }) => return Err(identity::lost(dir).into()),
+        created => created?,
+    }
     let birth_id = uuid::Builder::from_random_bytes(rand::Rng::random(random)).into_uuid();
     Ok(identity::create(&*parts.fs, dir, settings, birth_id).await?)
 }

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::background;
 use crate::begun::Begun;
 use crate::core::Shard;
 use crate::failed::{Failed, StartError};
@@ -49,15 +50,9 @@ pub(crate) struct Opening<'a> {
     pub recovery: &'a Recovery,
 }
 
-/// What was opened.
-pub(crate) struct Opened {
-    pub groups: Arc<Groups>,
-    pub log: Log,
-}
-
 /// Opens everything, drawing what it needs from `random`. Peers are answered from early on, since a node that lost its tables may
 /// need others that start with it.
-pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: StdRng) -> Result<Opened, StartError> {
+pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: StdRng) -> Result<Arc<Groups>, StartError> {
     let Opening { settings, parts, begun, .. } = opening;
     let log_settings = LogSettings {
         segment_bytes: settings.storage.segment_bytes,
@@ -80,6 +75,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: Std
     let logs: Vec<ShardLog> = shards.iter().map(|shard| log.shard(*shard)).collect();
     let groups = Arc::clone(begun.groups.get_or_init(|| Arc::new(Groups::new(card(&opening), &logs))));
     serve_peers(peer_port, &groups, &begun.stop, &begun.tasks, opening.failed.clone());
+    background::release_log_pins(settings, &log, &groups, begun);
 
     let flush_turns = Arc::new(Semaphore::new(1));
     let known_peers = known_peers::read(&*parts.fs, opening.dir).await;
@@ -99,8 +95,12 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: Std
         }
     });
     let opened: Vec<_> = opened.collect();
-    futures::future::try_join_all(opened).await?;
-    Ok(Opened { groups, log })
+    tokio::select! {
+        biased;
+        opened = futures::future::try_join_all(opened) => opened?,
+        never = cairn_raft::make_way(&groups, Duration::from_millis(settings.raft.heartbeat_interval_ms)) => match never {},
+    };
+    Ok(groups)
 }
 
 /// Where the log is in a data directory.

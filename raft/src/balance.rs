@@ -4,11 +4,12 @@
 //! not the preferred one hands over when that one is healthy and has caught up.
 //!
 //! Invariants
-//! - A node hands over at most one shard at a time, with a pause after it.
+//! - A node that serves hands over at most one shard at a time, with a pause after it.
 //! - Nothing is handed over to a node that is behind, was silent, or does not serve its clients: what it leads may take no writes while it has
 //!   other shards to open, while its disk hangs, or while it stops.
 //! - Nor to one that takes longer than a heartbeat to answer while others do not: it could keep no lease.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,6 +66,20 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
             Ok(()) => tracing::info!(shard = %group.shard(), %successor, "handed leadership to the preferred node"),
             Err(error) => tracing::info!(shard = %group.shard(), %successor, %error, "leadership was not handed over"),
         }
+    }
+}
+
+/// Hands over whatever this node comes to lead, to nodes that serve their clients; for as long as it has shards to open, which may take hours
+/// where tables are fetched. It has to stand in elections all the same: it may have the longest log.
+pub async fn make_way(groups: &Groups, interval: Duration) -> Infallible {
+    loop {
+        tokio::time::sleep(interval).await;
+        let led = groups.all().into_iter().filter(Group::is_leader).map(|group| async move {
+            if let Some(successor) = group.make_way().await {
+                tracing::info!(shard = %group.shard(), %successor, "handed over: this node serves no clients yet");
+            }
+        });
+        futures::future::join_all(led).await;
     }
 }
 

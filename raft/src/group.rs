@@ -227,7 +227,7 @@ impl Group {
         let end = tokio::time::Instant::now() + deadline;
         let answered = end.min(tokio::time::Instant::now() + self.silent_max());
         while self.is_leader() && tokio::time::Instant::now() < end {
-            let Some(target) = self.best_successor().await else {
+            let Some(Successor { node_id: target, .. }) = self.best_successor().await else {
                 if tokio::time::Instant::now() >= answered || !self.has_other_voters() {
                     return false;
                 }
@@ -235,12 +235,23 @@ impl Group {
                 continue;
             };
             let left = end.saturating_duration_since(tokio::time::Instant::now());
-            if self.transfer_leader_here(target, left.min(self.inner.settings.timing.election_max * 4)).await.is_ok() {
+            if self.transfer_leader_here(target, left.min(self.take_over_max())).await.is_ok() {
                 return true;
             }
             tokio::time::sleep(HAND_OVER_PAUSE).await;
         }
         !self.is_leader()
+    }
+
+    /// Tries once to hand leadership to a voter that serves its clients; gives who has taken it.
+    pub(crate) async fn make_way(&self) -> Option<NodeId> {
+        let Successor { node_id, .. } = self.best_successor().await.filter(|successor| successor.serves)?;
+        self.transfer_leader_here(node_id, self.take_over_max()).await.ok().map(|()| node_id)
+    }
+
+    /// How long one successor is waited for.
+    fn take_over_max(&self) -> Duration {
+        self.inner.settings.timing.election_max * 4
     }
 
     /// Ends the group on this node: the core and its tasks stop, the log and tables stay usable. Clean only after [`Self::hand_over`].
@@ -357,14 +368,15 @@ impl Group {
     }
 
     /// The voter that has most of the log, among those heard of within a lease: one that serves its clients, if there is one.
-    async fn best_successor(&self) -> Option<NodeId> {
+    async fn best_successor(&self) -> Option<Successor> {
         let (status, lease) = (self.status(), self.inner.settings.timing.election_max);
         let heard: Vec<_> = self.living_voters(&status).filter(|(node, _)| self.votes_on(node.node_id)).collect();
         // Who falls silent just now must not hold up the hand-over, nor what the others say.
         let questions = heard.iter().map(|&(node, _)| tokio::time::timeout(lease, self.inner.peers.greet(vec![node.clone()])));
         let greeted: BTreeMap<_, _> = join_all(questions).await.into_iter().flatten().flatten().collect();
         let serves = |node: &NodeInfo| greeted.get(&node.node_id).is_some_and(|hello| hello.serves);
-        heard.into_iter().max_by_key(|(node, follower)| (serves(node), follower.matched)).map(|(node, _)| node.node_id)
+        let (best, _) = heard.into_iter().max_by_key(|(node, follower)| (serves(node), follower.matched))?;
+        Some(Successor { node_id: best.node_id, serves: serves(best) })
     }
 
     /// The other voters that have answered this leader within a lease.
@@ -373,6 +385,13 @@ impl Group {
         let others = status.members.voters.iter().filter_map(|voter| Some((voter, status.replication.get(&voter.node_id)?)));
         others.filter(move |(_, follower)| follower.silent.is_some_and(|silent| silent < lease))
     }
+}
+
+/// Who could lead next.
+struct Successor {
+    node_id: NodeId,
+    /// Whether it has said that it serves its clients.
+    serves: bool,
 }
 
 /// Whether a shard with this log was ever part of a cluster.

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_machine::ShardId;
 use cairn_storage::log::{Log, Pin};
 
 use crate::group::Group;
@@ -36,18 +37,18 @@ pub async fn release_log_pins(log: Log, groups: Arc<Groups>, segments_max: u32, 
         let segments_min = if looks_at_rest < LOOKS_AT_REST { segments_max } else { 0 };
         for Pin { shard, segments_behind, .. } in pins {
             let twice_what_is_live = log.segments_filled().saturating_mul(2).saturating_add(SEGMENTS_EMPTY_MAX);
-            if segments_behind > twice_what_is_live.max(segments_min)
-                && let Some(group) = groups.get(shard)
-            {
-                release(&log, &group).await;
+            if segments_behind > twice_what_is_live.max(segments_min) {
+                release(&log, shard, groups.get(shard)).await;
             }
         }
     }
 }
 
-async fn release(log: &Log, group: &Group) {
-    let shard = group.shard();
-    if let Err(reason) = group.compact_log().await {
+/// A shard that fetches its tables has no group yet, and would hold all that the others write meanwhile.
+async fn release(log: &Log, shard: ShardId, group: Option<Group>) {
+    if let Some(group) = group
+        && let Err(reason) = group.compact_log().await
+    {
         tracing::warn!(%shard, reason, "the shard's log was not compacted: all of it moves forward");
     }
     match log.copy_forward(shard).await {

@@ -77,7 +77,9 @@ async fn a_directory_that_lost_its_log_or_its_identity_is_not_taken_for_a_new_on
         drop(node);
         lose(&dir).unwrap_or_else(|error| panic!("{what}: {error}"));
         let refused = Node::start(Settings::embedded(Some(dir)), Parts::files().expect("parts")).await;
-        assert!(matches!(refused, Err(StartError::Log(_))), "{what}: {:?}", refused.err());
+        let Err(refusal) = refused else { panic!("it starts without {what}") };
+        assert!(refusal.is_damage(), "{what}: {refusal}");
+        assert_eq!(matches!(refusal, StartError::Identity(_)), what == "the identity", "{what}: {refusal}");
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use cairn_api::v1::cluster_client::ClusterClient;
@@ -93,6 +94,61 @@ async fn a_node_that_opens_a_shard_yet_is_not_made_leader_of_another_one() {
     jobs.add_permits(Semaphore::MAX_PERMITS / 2);
     let one = starting.await.expect("no panic");
     eventually("it leads again", async || one.leads().contains(&SHARD).then_some(())).await;
+}
+
+/// Nodes 2 and 3, the files of node 1, and its start, which has opened the first shard and waits for the second for ever.
+async fn beside_one_that_opens(network: &DuplexNetwork) -> ([Node; 2], Parts, tokio::task::JoinHandle<Node>) {
+    let jobs = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
+    let ([one, two, three], parts) = three_nodes(network, &jobs).await;
+    one.shutdown().await;
+    drop(one);
+    // The engine opens, and the first shard's tables.
+    let parts = Parts { blocking: Arc::new(HangsOnce { jobs_before: 2.into() }), ..parts };
+    let mut settings = founder_settings(1, 3, SHARDS);
+    (settings.raft.log_keep_bytes, settings.storage.segment_bytes, settings.storage.memtable_bytes) = (1 << 20, 8 << 20, 1 << 20);
+    let starting = Node::start(settings, parts.clone());
+    let starting = tokio::spawn(async { starting.await.expect("starts") });
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    ([two, three], parts, starting)
+}
+
+/// Work on tables runs in place, but for one job, which never does.
+struct HangsOnce {
+    jobs_before: AtomicI64,
+}
+
+#[async_trait::async_trait]
+impl Blocking for HangsOnce {
+    async fn run_boxed(&self, job: Job) {
+        if self.jobs_before.fetch_sub(1, Ordering::Relaxed) == 0 {
+            std::future::pending::<()>().await;
+        }
+        job();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_comes_to_lead_while_it_opens_another_shard_makes_way() {
+    let network = DuplexNetwork::new();
+    let ([two, _three], _, starting) = beside_one_that_opens(&network).await;
+    client_of(&two).await.cluster().transfer_leader(Some(SHARD), Some(NodeId(1))).await.expect("it takes over");
+    write(&network, 1).await;
+    assert!(!starting.is_finished(), "a shard waits");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_that_is_not_open_yet_does_not_hold_the_log_that_the_others_write() {
+    let network = DuplexNetwork::new();
+    let ([two, _three], parts, starting) = beside_one_that_opens(&network).await;
+    let mut writer = client_of(&two).await.journal(journal_here()).expect("a name").claim().await.expect("is claimed");
+    for _ in 0..30 {
+        writer.append(vec![7; 3_000_000]).await.expect("is stored");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let dir = founder_settings(1, 3, SHARDS).data_dir.unwrap_or_else(|| "memory".into());
+    let files = parts.log_fs.list(&dir.join("log")).await.expect("lists");
+    assert!(files.len() < 12 && !starting.is_finished(), "{files:?}");
 }
 
 /// It votes and follows until its tables are flushed, and answers no client any more.
