@@ -176,6 +176,8 @@ impl Settings {
     }
 
     fn validate_storage(&self, problems: &mut Problems) {
+        // As from a variable that was not set: it would be whichever directory the process is started in.
+        problems.unless(self.data_dir.as_ref().is_none_or(|dir| !dir.as_os_str().is_empty()), "data_dir", "must not be empty");
         let segment_bytes = self.storage.segment_bytes;
         problems.at_least("storage.segment_bytes", u64::from(segment_bytes), 8 * 1024 * 1024);
         problems.unless(
@@ -219,8 +221,9 @@ impl Problems {
     }
 
     fn address(&mut self, key: &str, address: &str) {
-        let legal = address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
-        self.unless(legal, key, format_args!("{address:?} is not host:port"));
+        // As those read it who call it: members keep their addresses for life.
+        let legal = address.parse::<http::uri::Authority>().is_ok_and(|read| !read.host().is_empty() && read.port().is_some());
+        self.unless(legal && !address.contains('@'), key, format_args!("{address:?} is not host:port"));
     }
 }
 
@@ -275,6 +278,10 @@ mod tests {
         check(|s| s.cluster.founders[0].peer_address = "nowhere".into(), "cluster.founders[0].peer_address");
         check(|s| s.cluster.founders.push(s.cluster.founders[0].clone()), "cluster.founders[1].node_id");
         check(|s| s.listen.client = "127.0.0.1:99999".into(), "listen.client");
+        for address in ["http://db-1:7101", "db 1:7101", "::1:7101", ":7101", "me@db-1:7101"] {
+            check(|s| s.advertise.client = Some(address.into()), "advertise.client");
+        }
+        check(|s| s.data_dir = Some("".into()), "data_dir");
         check(|s| s.limits.replays_max = 0, "limits.replays_max");
         check(|s| s.raft.election_timeout_ms_min = 10, "raft.election_timeout_ms_min");
         check(|s| s.raft.election_timeout_ms_max = 10, "raft.election_timeout_ms_max");
