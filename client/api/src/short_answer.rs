@@ -33,6 +33,12 @@ impl ShortAnswer {
         Self { messages: Vec::new(), ..self }
     }
 
+    /// Whether it was [declined](Self::declined): a stream has one message at least.
+    #[must_use]
+    pub fn is_declined(&self) -> bool {
+        self.messages.is_empty()
+    }
+
     /// What its messages take, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -43,6 +49,6 @@ impl ShortAnswer {
     #[must_use]
     pub fn into_messages<M: Message + Default>(self) -> Option<impl Iterator<Item = Result<M, Status>>> {
         let decode = |message| M::decode(message).map_err(|error| malformed(&error));
-        (!self.messages.is_empty()).then(|| self.messages.into_iter().map(decode))
+        (!self.is_declined()).then(|| self.messages.into_iter().map(decode))
     }
 }

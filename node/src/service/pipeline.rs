@@ -279,7 +279,9 @@ impl Inbound {
             for read in waiting {
                 self.read(shard, vec![read]);
             }
-            if !reads.is_empty() {
+            // Nor must those that wait for a quorum, which may be gone.
+            let (strong, local): (Vec<_>, Vec<_>) = reads.into_iter().partition(|(_, read)| read.freshness == Freshness::Strong);
+            for reads in [strong, local].into_iter().filter(|reads| !reads.is_empty()) {
                 self.read(shard, reads);
             }
         }
@@ -298,7 +300,7 @@ impl Inbound {
             let deadline = Instant::now() + core.settings.request_deadline();
             let answering = reads.into_iter().map(|(request_id, read, place)| async move {
                 let kind = read.answer(core, shard, deadline).await.map_or_else(ResponseKind::Failure, ResponseKind::Short);
-                if matches!(&kind, ResponseKind::Short(short) if short.messages.is_empty()) {
+                if matches!(&kind, ResponseKind::Short(short) if short.is_declined()) {
                     core.metrics.short_reads_declined.increment(1);
                 }
                 Answer { ticket: Ticket::of_one_outcome(request_id), kind, _place: Some(place) }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use cairn_api::v1::{Failure, ShortAnswer};
 use cairn_api::{Freshness, Recover, Replay, SHORT_ANSWER_BYTES_MAX, TooLong, reply};
 use cairn_machine::{Head, PersistenceId, SequenceNumber};
+use cairn_storage::tables::Watermarks;
 use tokio::time::{Instant, timeout};
 
 use super::stream::{End, Outlet};
@@ -73,7 +74,7 @@ impl ShortRead {
         let (after, to, max) = match self {
             Self::Replay(Replay { freshness: Freshness::AtLeast(number), .. }) if *number > head.highest.0 => return None,
             Self::Replay(replay) => {
-                let hidden_to = if replay.include_deleted { head.removed_to } else { head.deleted_to };
+                let hidden_to = Watermarks::from(&head).hidden_to(replay.include_deleted);
                 (hidden_to.max(SequenceNumber(replay.from.0 - 1)), replay.to, replay.max)
             }
             Self::Recover(recover) => {

@@ -88,7 +88,7 @@ async fn who_takes_no_short_answers_holds_a_bounded_number_and_keeps_nobody_from
     cluster.write("a", 1, &vec![7; SHORT_ANSWER_BYTES_MAX / 2]).await;
     let replay = || Kind::Replay(replay_request("a", local()));
     let (hoarding, mut other) = (Pipeline::open(&cluster, 1).await, Pipeline::open(&cluster, 1).await);
-    let mut is_declined = async || ask(&mut other, replay()).await.expect("is answered").messages.is_empty();
+    let mut is_declined = async || ask(&mut other, replay()).await.expect("is answered").is_declined();
     // One at a time, so that places run out only if they are held by answers.
     let mut asked = 0;
     while !is_declined().await {
@@ -113,7 +113,7 @@ async fn a_short_recovery_that_another_claim_overtakes_does_not_claim_again() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_a_local_short_read_does_not_wait_for_a_strong_one_of_its_message() {
+async fn without_a_quorum_a_local_read_does_not_wait_for_a_strong_one_of_its_message() {
     let mut cluster = Cluster::of_calm_founders(3, 1).await;
     cluster.write("a", 1, b"event").await;
     let leader = cluster.leader(0).await;
@@ -122,5 +122,10 @@ async fn without_a_quorum_a_local_short_read_does_not_wait_for_a_strong_one_of_i
     let replay = |id, freshness| request(id, Kind::Replay(replay_request("a", freshness)));
     pipeline.send(vec![replay(1, strong()), replay(2, local())]).await;
     assert!(matches!(pipeline.answer(2).await, Answer::Short(answer) if answer.messages.len() == 1));
+    let highest = |id, freshness| {
+        request(id, Kind::Highest(v1::HighestRequest { persistence_id: "a".to_owned(), freshness: Some(freshness) }))
+    };
+    pipeline.send(vec![highest(3, strong()), highest(4, local())]).await;
+    assert!(matches!(pipeline.answer(4).await, Answer::Highest(answer) if answer.highest == 1));
     assert!(pipeline.ready.is_empty(), "{:?}", pipeline.ready);
 }

@@ -58,7 +58,8 @@ impl From<&Head> for Watermarks {
 
 impl Watermarks {
     /// Up to where a reader is shown nothing: what is only marked as deleted is there for those who ask for it.
-    pub(super) fn hidden_to(&self, include_deleted: bool) -> SequenceNumber {
+    #[must_use]
+    pub fn hidden_to(&self, include_deleted: bool) -> SequenceNumber {
         if include_deleted { self.removed_to } else { self.deleted_to }
     }
 }
