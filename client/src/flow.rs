@@ -21,6 +21,10 @@ use crate::node::Node;
 use crate::retry::Retry;
 use crate::router::{Effect, Target};
 
+/// A stream that learns so late that its time for opening is over was not polled meanwhile, as happens in a `select!` or among buffered
+/// futures. That says nothing of the cluster: it gets its time anew.
+const UNATTENDED_MIN: Duration = Duration::from_secs(1);
+
 /// Messages from a server.
 pub(crate) type Messages<M> = BoxStream<'static, Result<M, Status>>;
 
@@ -86,17 +90,26 @@ impl<C: Cursor> Running<C> {
 
     async fn opened(&mut self) -> Result<&mut (Messages<C::Message>, String), Error> {
         if self.open.is_none() {
-            let client = self.cursor.client().clone();
-            let deadline = *self.outage_end.get_or_insert_with(|| client.deadline());
-            let target = self.cursor.target();
-            let attempt = |node: Arc<Node>| {
-                let address = node.address().to_owned();
-                let opening = self.cursor.open(node);
-                async move { Ok((opening.await?, address)) }
-            };
-            self.open = Some(client.router().call(&target, Effect::Read, deadline, attempt).await?);
+            let mut opened = self.open_anew().await;
+            let is_unavailable = matches!(opened, Err(Error::Unavailable { .. }));
+            if is_unavailable && self.outage_end.take_if(|end| end.elapsed() > UNATTENDED_MIN).is_some() {
+                opened = self.open_anew().await;
+            }
+            self.open = Some(opened?);
         }
         Ok(self.open.as_mut().expect("opened just now"))
+    }
+
+    async fn open_anew(&mut self) -> Result<(Messages<C::Message>, String), Error> {
+        let client = self.cursor.client().clone();
+        let deadline = *self.outage_end.get_or_insert_with(|| client.deadline());
+        let target = self.cursor.target();
+        let attempt = |node: Arc<Node>| {
+            let address = node.address().to_owned();
+            let opening = self.cursor.open(node);
+            async move { Ok((opening.await?, address)) }
+        };
+        client.router().call(&target, Effect::Read, deadline, attempt).await
     }
 
     /// Waits before the stream is opened again.

@@ -5,6 +5,7 @@ mod common;
 mod deadlines;
 mod hanging;
 mod reading;
+mod recovering;
 mod resuming;
 mod short_reads;
 mod snapshots;

@@ -6,6 +6,7 @@ use cairn_api::{MESSAGE_BYTES_MAX, SHORT_ANSWER_BYTES_MAX};
 use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::v1::{Failure, Reason};
 use cairn_client::{Error, Journal, WriterEpoch};
+use futures::FutureExt;
 use futures::future::try_join_all;
 
 /// A journal of one event of so many bytes, which was claimed once.
@@ -61,4 +62,13 @@ async fn more_short_answers_than_a_message_holds_come_without_a_second_try() {
     let replays = (0..=MESSAGE_BYTES_MAX / bytes).map(|_| journal.replay(..).start().collect_all());
     assert!(try_join_all(replays).await.unwrap().iter().all(|events| events.len() == 1));
     assert_eq!(begun.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_that_is_left_alone_beyond_its_deadline_while_it_opens_goes_on() {
+    let journal = journal_of(&MemoryCairn::new(), SHORT_ANSWER_BYTES_MAX).await;
+    let mut replay = journal.replay(..).start();
+    assert!(replay.next().now_or_never().is_none());
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(replay.collect_all().await.map(|events| events.len()), Ok(1));
 }

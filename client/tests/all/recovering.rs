@@ -1,0 +1,118 @@
+//! Recovery in one call, through failures.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use cairn_api::v1::Failure;
+use cairn_client::memory::{Fault, MemoryCairn};
+use cairn_client::{Criteria, Error, NewSnapshot, Payload, SequenceNumber, WriterId};
+use cairn_machine::Command;
+
+use crate::common::retried_after_a_foreign_one;
+use crate::reading::{numbers, written};
+
+#[tokio::test(start_paused = true)]
+async fn an_actor_recovers_in_one_call_through_breaks() {
+    let cluster = MemoryCairn::with_nodes(3);
+    let cairn = cluster.client();
+    let old = written(&cairn, "account", 2_000).await;
+    let state = Payload { serializer_id: 4, manifest: "state".to_owned(), bytes: vec![9; 700_000].into() };
+    let snapshot = NewSnapshot { sequence_number: SequenceNumber(500), payload: state, ..NewSnapshot::default() };
+    old.journal().save_snapshot(snapshot).await.unwrap();
+    // A break inside the events, and one where the head of the recovery is just through.
+    cluster.break_streams_after(Some(6));
+    let mut recovered = cairn.journal("account").unwrap().recover().start().await.unwrap();
+    let snapshot = recovered.snapshot.take().unwrap();
+    assert_eq!((snapshot.info.sequence_number.0, snapshot.info.manifest.as_str()), (500, "state"));
+    assert_eq!(snapshot.bytes, vec![9; 700_000]);
+    let mut events = Vec::new();
+    while let Some(stored) = recovered.events.next().await.unwrap() {
+        events.push(stored);
+    }
+    assert_eq!(numbers(&events), (501..=2_000).collect::<Vec<_>>());
+    assert_eq!(recovered.events.end().unwrap().highest, SequenceNumber(2_000));
+    let mut writer = recovered.writer.unwrap();
+    assert_eq!(writer.append("2001").await.unwrap().first, SequenceNumber(2_001));
+    let epoch = old.epoch().unwrap().0;
+    assert_eq!(writer.epoch().unwrap().0, epoch + 1, "claimed once, however often the stream broke");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_whose_claim_was_made_is_never_said_to_be_not_applied() {
+    let cluster = MemoryCairn::new();
+    let cairn = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap();
+    let old = written(&cairn, "account", 3).await;
+    // The first try claims and breaks before its events; none of those after it is let in.
+    cluster.break_streams_after(Some(1));
+    let mut claims = 0;
+    cluster.inject(move |_| {
+        claims += 1;
+        if claims == 1 { Fault::None } else { Fault::Refuse(Box::new(Failure::overloaded("test", Duration::from_millis(3)))) }
+    });
+    let error = cairn.journal("account").unwrap().recover().start().await.map(drop).unwrap_err();
+    assert!(matches!(error, Error::Unknown { .. }), "{error}");
+    let known = cairn.journal("account").unwrap().highest().await.unwrap();
+    assert_ne!(&known.writer, old.writer_id(), "the claim was made");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_that_is_tried_again_never_fences_who_claimed_meanwhile() {
+    let cluster = MemoryCairn::new();
+    let cairn = cluster.client();
+    let journal = written(&cairn, "account", 3).await.journal().clone();
+    let (early, late) = (WriterId::new("early").unwrap(), WriterId::new("late").unwrap());
+    let is_claimed = Arc::new(AtomicBool::new(false));
+    let retried = early.clone();
+    let is_meant = move |command: &Command| matches!(command, Command::Claim(claim) if claim.writer == retried);
+    cluster.inject(retried_after_a_foreign_one(is_claimed.clone(), is_meant));
+    let recovery = journal.recover().claim_as(early.clone());
+    let recovering = tokio::spawn(async move { recovery.start().await.map(drop) });
+    while journal.highest().await.unwrap().writer != early {
+        tokio::task::yield_now().await;
+    }
+    let mut writer = journal.claim_as(late.clone()).await.unwrap();
+    is_claimed.store(true, Ordering::Relaxed);
+    let error = recovering.await.unwrap().unwrap_err();
+    assert!(matches!(&error, Error::Fenced { writer, .. } if *writer == late), "{error}");
+    assert_eq!(writer.append("4").await.unwrap().first, SequenceNumber(4), "it is still the writer");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_start_of_a_cloned_recovery_is_an_incarnation_of_its_own() {
+    let request = MemoryCairn::new().client().journal("account").unwrap().recover();
+    let mut old = request.clone().start().await.unwrap().writer.unwrap();
+    let mut new = request.start().await.unwrap().writer.unwrap();
+    assert_ne!(old.writer_id(), new.writer_id());
+    assert_eq!(new.append("new").await.unwrap().first, SequenceNumber(1));
+    let error = old.append("old").await.unwrap_err();
+    assert!(matches!(error, Error::Fenced { .. }), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_without_claim_or_snapshot_reads_everything_and_fences_nobody() {
+    let cairn = MemoryCairn::new().client();
+    let mut writer = written(&cairn, "account", 10).await;
+    let recover = cairn.journal("account").unwrap().recover().without_claim().without_snapshot();
+    let recovered = recover.to(SequenceNumber(7)).max(3).start().await.unwrap();
+    assert!(recovered.writer.is_none() && recovered.snapshot.is_none());
+    assert_eq!(numbers(&recovered.events.collect_all().await.unwrap()), [1, 2, 3]);
+    writer.append("11").await.unwrap();
+    let fresh = cairn.journal("fresh").unwrap().recover().start().await.unwrap();
+    assert_eq!(fresh.writer.unwrap().append("1").await.unwrap().first, SequenceNumber(1));
+    assert_eq!(fresh.events.collect_all().await.unwrap(), []);
+    assert!(cairn.journal("fresh").unwrap().load_snapshot(Criteria::LATEST).await.unwrap().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_up_to_a_number_begins_with_no_snapshot_above_it() {
+    let cairn = MemoryCairn::new().client();
+    let journal = written(&cairn, "account", 10).await.journal().clone();
+    for number in [4, 8] {
+        let snapshot = NewSnapshot { sequence_number: SequenceNumber(number), ..NewSnapshot::default() };
+        journal.save_snapshot(snapshot).await.unwrap();
+    }
+    let recovered = journal.recover().to(SequenceNumber(6)).start().await.unwrap();
+    assert_eq!(recovered.snapshot.unwrap().info.sequence_number, SequenceNumber(4));
+    assert_eq!(numbers(&recovered.events.collect_all().await.unwrap()), [5, 6]);
+}
