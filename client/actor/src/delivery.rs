@@ -11,6 +11,7 @@
 //! - Ids are 1, 2, 3, ..: one sequence for all destinations, the same in every replay.
 //! - A message that is not confirmed is sent again after 1 to 1.5 intervals, save where the burst limit makes it wait for its turn.
 //! - What is confirmed is not sent again.
+//! - A snapshot holds what a replay would lead to: also what was given up, until that is confirmed.
 //! - In one pass messages go out in the order of their ids.
 //! - Where not all that is overdue can be sent in one pass, those go first that were never sent, and then those that were sent longest
 //!   ago. Akka takes the least ids instead: there messages to receivers that are gone, once there are as many as two passes send, keep all
@@ -146,8 +147,8 @@ pub struct Tick<D, M> {
     ///
     /// Akka: `AtLeastOnceDelivery.UnconfirmedWarning`, `unconfirmedDeliveries`, `UnconfirmedDeliveries`.
     pub warnings: Vec<UnconfirmedDelivery<D, M>>,
-    /// Messages that will not be sent any more, and count as unconfirmed no more. An actor that shall remember this after a restart
-    /// persists it, and confirms them in its event handler.
+    /// Messages that will not be sent any more, and count as unconfirmed no more. They are kept until they are confirmed: an actor
+    /// that shall remember this after a restart persists it, and confirms them in its event handler.
     pub given_up: Vec<UnconfirmedDelivery<D, M>>,
 }
 
@@ -174,6 +175,8 @@ pub struct Delivery<D, M> {
     settings: DeliverySettings,
     last_id: u64,
     waiting: BTreeMap<DeliveryId, Waiting<D, M>>,
+    /// No event says so yet: the next incarnation has to find them.
+    given_up: BTreeMap<DeliveryId, Waiting<D, M>>,
     is_recovering: bool,
     next_tick: Option<Instant>,
 }
@@ -187,7 +190,7 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
     pub fn new(settings: DeliverySettings) -> Self {
         assert!(!settings.redeliver_interval.is_zero(), "there is time between redeliveries");
         assert!(settings.redelivery_burst_max > 0, "a pass sends something");
-        Self { settings, last_id: 0, waiting: BTreeMap::new(), is_recovering: true, next_tick: None }
+        Self { settings, last_id: 0, waiting: BTreeMap::new(), given_up: BTreeMap::new(), is_recovering: true, next_tick: None }
     }
 
     /// Takes a message to deliver; what is returned is to be sent now. During recovery it is nothing yet: the confirmation may be
@@ -196,7 +199,7 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
     /// Akka: `AtLeastOnceDelivery.deliver`, `Deliver`. Destinations are values: there is no path with a wildcard to refuse.
     ///
     /// # Errors
-    /// [`TooManyUnconfirmed`]; also in recovery, if the bound was lowered below what is stored.
+    /// [`TooManyUnconfirmed`]; also in recovery, if the bound was lowered below what is stored and nothing is ever given up.
     pub fn deliver(
         &mut self,
         destination: D,
@@ -204,7 +207,9 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         now: Instant,
     ) -> Result<Option<UnconfirmedDelivery<D, M>>, TooManyUnconfirmed> {
         let unconfirmed = self.waiting.len();
-        if unconfirmed >= self.settings.unconfirmed_max {
+        // A replay does not tell which of them had been given up when there was room for this one.
+        let is_count_unknown = self.is_recovering && self.settings.redeliveries_max.is_some();
+        if unconfirmed >= self.settings.unconfirmed_max && !is_count_unknown {
             return Err(TooManyUnconfirmed { unconfirmed, unconfirmed_max: self.settings.unconfirmed_max });
         }
         self.last_id += 1;
@@ -216,10 +221,11 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         Ok(send)
     }
 
-    /// The receiver has confirmed a message: whether it was waiting. False says that it was confirmed before, or is unknown.
+    /// The receiver has confirmed a message: whether it was waiting. False says that it was confirmed or given up before, or is unknown.
     ///
     /// Akka: `AtLeastOnceDelivery.confirmDelivery`, `ConfirmDelivery`.
     pub fn confirm(&mut self, id: DeliveryId) -> bool {
+        self.given_up.remove(&id);
         let was_waiting = self.waiting.remove(&id).is_some();
         self.rest_if_idle();
         was_waiting
@@ -275,7 +281,8 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
     /// Akka: `AtLeastOnceDelivery.getDeliverySnapshot`, `GetDeliverySnapshot`.
     #[must_use]
     pub fn snapshot(&self) -> DeliverySnapshot<D, M> {
-        let unconfirmed = self.waiting.iter().map(|(id, waiting)| waiting.delivery(*id)).collect();
+        let mut unconfirmed: Vec<_> = self.given_up.iter().chain(&self.waiting).map(|(id, kept)| kept.delivery(*id)).collect();
+        unconfirmed.sort_by_key(|delivery| delivery.id);
         DeliverySnapshot { current_delivery_id: self.last_id, unconfirmed }
     }
 
@@ -288,6 +295,7 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
             let UnconfirmedDelivery { id, destination, message } = delivery;
             (id, Waiting { destination, message, sent_at: None, attempts: 0 })
         };
+        self.given_up.clear();
         self.last_id = snapshot.current_delivery_id;
         self.waiting = snapshot.unconfirmed.into_iter().map(waiting).collect();
         self.rest_if_idle();
@@ -316,7 +324,7 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
             }
         }
         for delivery in &tick.given_up {
-            self.waiting.remove(&delivery.id);
+            self.given_up.extend(self.waiting.remove_entry(&delivery.id));
         }
         for id in self.first_in_turn(overdue) {
             let Some(waiting) = self.waiting.get_mut(&id) else { continue };

@@ -59,8 +59,8 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
         self
     }
 
-    /// Makes a command of messages that are given up; else there is a line in the log. After a restart they would be sent again:
-    /// the actor persists that it gave them up, and confirms them in [`applied`](crate::behavior::Behavior::applied).
+    /// Makes a command of messages that are given up; else there is a line in the log. The actor persists that it gave them up,
+    /// and confirms them in [`applied`](crate::behavior::Behavior::applied): until then snapshots hold them, and a restart sends them again.
     #[must_use]
     pub fn on_given_up(mut self, tell: impl FnMut(Vec<UnconfirmedDelivery<D, M>>) -> C + Send + 'static) -> Self {
         self.on_given_up = Some(Box::new(tell));
@@ -125,6 +125,12 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
 
     fn carry_out(&mut self, tick: Tick<D, M>) -> Vec<C> {
         tick.sends.into_iter().for_each(&mut self.send);
+        if self.on_given_up.is_none() {
+            // The actor does not hear of them, so that it would never confirm them.
+            for given_up in &tick.given_up {
+                self.delivery.confirm(given_up.id);
+            }
+        }
         let warned = tell(&mut self.on_warning, tick.warnings, &self.persistence_id, "messages are not confirmed");
         let given_up = tell(&mut self.on_given_up, tick.given_up, &self.persistence_id, "messages are given up");
         warned.into_iter().chain(given_up).collect()
@@ -160,5 +166,22 @@ impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
     fn tick(&mut self, now: Instant) -> Vec<C> {
         let tick = self.delivery.tick(now);
         self.carry_out(tick)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_given_up_is_kept_only_for_an_actor_that_hears_of_it() {
+        let settings = DeliverySettings { redeliveries_max: Some(0), ..DeliverySettings::default() };
+        let new = || Outbox::new(PersistenceId::new("payer").unwrap(), settings, drop);
+        for (mut outbox, kept) in [(new(), 0), (new().on_given_up(drop), 1)] {
+            outbox.recovered(Instant::now());
+            outbox.deliver("payee", |id| id).unwrap();
+            let commands = outbox.tick(Instant::now() + settings.redeliver_interval);
+            assert_eq!((commands.len(), outbox.snapshot().unconfirmed.len()), (kept, kept));
+        }
     }
 }

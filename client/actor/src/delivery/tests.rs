@@ -326,6 +326,28 @@ fn a_message_is_given_up_after_the_last_redelivery_that_is_allowed() {
 }
 
 #[test]
+fn a_snapshot_holds_a_message_that_was_given_up_until_an_event_says_so() {
+    let mut actor = Actor::new(DeliverySettings { redeliveries_max: Some(0), ..settings() });
+    actor.deliver("1");
+    actor.ticks(20);
+    actor.deliver("2");
+    assert_eq!(ids(&actor.delivery.snapshot().unconfirmed), [1, 2]);
+    actor.confirm(1);
+    assert_eq!(ids(&actor.delivery.snapshot().unconfirmed), [2]);
+}
+
+#[test]
+fn a_message_that_had_room_as_another_was_given_up_has_room_in_a_replay() {
+    let settings = DeliverySettings { redeliveries_max: Some(0), unconfirmed_max: 1, ..settings() };
+    for mut actor in [Actor::new(settings), Actor::recovering(settings)] {
+        actor.deliver("1");
+        actor.ticks(20);
+        actor.deliver("2");
+        assert!(actor.delivery.is_waiting(DeliveryId(2)) && !actor.delivery.has_room(1));
+    }
+}
+
+#[test]
 fn no_redelivery_may_be_allowed() {
     let mut actor = Actor::new(DeliverySettings { redeliveries_max: Some(0), ..settings() });
     actor.deliver("1");
