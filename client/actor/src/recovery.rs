@@ -183,7 +183,7 @@ pub(crate) struct Restored<S> {
     pub(crate) highest: SequenceNumber,
     /// How many stored events were replayed.
     pub(crate) replayed: u64,
-    /// Whether the state lacks events that are stored, as the recovery was bounded.
+    /// Whether the state lacks what events or a snapshot hold, as the recovery was bounded.
     pub(crate) is_partial: bool,
 }
 
@@ -218,8 +218,16 @@ pub(crate) async fn recover<B: Behavior>(
         return Err(RecoveryFailure::Replaced);
     }
     events = settings.filtering.filtered(&persistence_id, events);
-    let mut replay =
-        Replay { kind, persistence_id: &persistence_id, highest, last: SequenceNumber(0), count: 0, gaps: 0, needed: None };
+    let mut replay = Replay {
+        kind,
+        persistence_id: &persistence_id,
+        highest,
+        last: SequenceNumber(0),
+        count: 0,
+        gaps: 0,
+        lacks_first: false,
+        needed: None,
+    };
     let mut state = None;
     if let (Some(criteria), Some(codec)) = (criteria, &settings.snapshots) {
         let (journal, snapshots) = (&persistence_id, &persistence_id);
@@ -248,7 +256,9 @@ pub(crate) async fn recover<B: Behavior>(
     }
     replay.check_end(recovery)?;
     context.last_sequence_number = replay.last.max(highest);
-    let is_partial = replay.last < highest && recovery.is_short_of(highest);
+    // A snapshot that was not asked for may be all that is left of events that were deleted.
+    let may_lack_snapshot = replay.lacks_first && recovery.criteria != Some(Criteria::LATEST);
+    let is_partial = may_lack_snapshot || replay.last < highest && recovery.is_short_of(highest);
     Ok(Restored { state, claim, highest, replayed: replay.count, is_partial })
 }
 
@@ -290,6 +300,8 @@ struct Replay<'a, B: Behavior> {
     count: u64,
     /// Places so far where numbers have no events.
     gaps: u32,
+    /// Whether one of them is before all events, as deletions leave one.
+    lacks_first: bool,
     /// The newest snapshot, if it cannot be used: then the events must be there from the first, or from the one taken.
     needed: Option<Unusable>,
 }
@@ -325,7 +337,7 @@ impl<B: Behavior> Replay<'_, B> {
             if self.count == 0 {
                 self.snapshot_needed()?;
             }
-            self.warn_of_gap(SequenceNumber(number.0 - 1));
+            self.note_gap(SequenceNumber(number.0 - 1));
         }
         Ok(())
     }
@@ -335,15 +347,16 @@ impl<B: Behavior> Replay<'_, B> {
         if self.count == 0 && recovery.replays() {
             self.snapshot_needed()?;
             if self.last < self.highest && !recovery.is_short_of(self.highest) {
-                self.warn_of_gap(self.highest);
+                self.note_gap(self.highest);
             }
         }
         Ok(())
     }
 
     /// Tells of numbers up to this one that neither an event nor a snapshot stands for.
-    fn warn_of_gap(&mut self, to: SequenceNumber) {
+    fn note_gap(&mut self, to: SequenceNumber) {
         self.gaps += 1;
+        self.lacks_first |= self.count == 0;
         if self.gaps <= GAPS_TOLD_MAX {
             let (persistence_id, from) = (self.persistence_id, self.last.0 + 1);
             tracing::warn!(%persistence_id, from, %to, "no events have these numbers: if they were deleted, the state lacks them");

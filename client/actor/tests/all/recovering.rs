@@ -201,8 +201,11 @@ async fn bounds_give_an_old_state_and_new_events_the_numbers_after_the_highest()
 #[tokio::test(start_paused = true)]
 async fn state_that_lacks_events_is_never_saved_as_a_snapshot() {
     let to = Recovery { to: SequenceNumber(2), ..Recovery::default() };
-    for recovery in [to, Recovery { max: 2, ..Recovery::default() }, Recovery::none()] {
+    let (max, no_snapshot) = (Recovery { max: 1, ..Recovery::default() }, Recovery::without_snapshot());
+    for recovery in [to, max, Recovery::none(), no_snapshot] {
         let world = World::with(&["a", "b", "c", "d"]).await;
+        world.snapshot(1, "a", "text").await;
+        world.delete_to(1).await;
         let kind = world.kind().retention(Retention::snapshot_every(2, 1));
         let old = world.spawn(&kind.clone().recovery(recovery));
         persist(&old, "e").await.unwrap();
@@ -210,7 +213,7 @@ async fn state_that_lacks_events_is_never_saved_as_a_snapshot() {
         persist(&old, "f").await.unwrap();
         make(&old, |_, _| Effect::save_snapshot()).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(world.snapshots().await, [0; 0], "{recovery:?}");
+        assert_eq!(world.snapshots().await, [1], "{recovery:?}");
         let noted = world.notes.all();
         assert!(noted.last().unwrap().starts_with("SnapshotNotSaved") && noted.last().unwrap().contains("Partial"), "{noted:?}");
         assert_eq!(state(&world.spawn(&kind)).await.unwrap(), ["a", "b", "c", "d", "e", "f"], "{recovery:?}");
