@@ -3,7 +3,7 @@
 //! Invariants
 //! - Each request ends, so that whoever is to stop does, also where a store never answers.
 //! - There is a bound on how many wait: one more is refused, without a wait for the others.
-//! - Refusals take turns with all else that comes to the actor: neither keeps the other waiting for ever.
+//! - Refusals, and requests that end at once, take turns with all else that comes to the actor: neither keeps the other waiting for ever.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ struct Requests<S> {
     ends_at: Option<Instant>,
 }
 
-impl<S> Requests<S> {
+impl<S: Send + 'static> Requests<S> {
     fn new() -> Box<Self> {
         let (waiting, refused) = (VecDeque::new(), VecDeque::new());
         Box::new(Self { under_way: None, waiting, refused, refusals_due: 0, ends_at: None })
@@ -81,16 +81,22 @@ impl<S> Requests<S> {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(Origin, Signal<S>)> {
-        if self.under_way.is_none() {
+        let begins = self.under_way.is_none();
+        if begins {
             let time_left = self.time_left();
             self.under_way = self.waiting.pop_front().map(|(origin, request)| (origin, request(time_left)));
         }
         if let Some((origin, answer)) = &mut self.under_way
             && let Poll::Ready(signal) = answer.as_mut().poll(cx)
         {
-            let told = (*origin, signal);
-            self.under_way = None;
-            return Poll::Ready(told);
+            if !begins {
+                let told = (*origin, signal);
+                self.under_way = None;
+                return Poll::Ready(told);
+            }
+            // All else has its turn first: an actor that asks again for what fails at once would hear of nothing else.
+            *answer = std::future::ready(signal).boxed();
+            cx.waker().wake_by_ref();
         }
         self.poll_refused(cx)
     }

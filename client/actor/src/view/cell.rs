@@ -3,7 +3,7 @@
 //! Invariants
 //! - The number of the last event moves with the state: who goes on after it leaves nothing out and repeats nothing.
 //! - While an update is under way that is awaited, no message is handled.
-//! - Events and messages take turns: neither keeps the other waiting for ever.
+//! - Events, messages and the timer take turns: none keeps another waiting for ever.
 
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
@@ -55,8 +55,9 @@ pub(super) struct Cell<V: View> {
     timer: Option<Pin<Box<Sleep>>>,
     stash: Stash<Letter<V::Message>>,
     maintenance: Maintenance<V::State>,
-    /// Whose turn it is.
-    is_turn_of_events: bool,
+    /// Which of feed, mailbox and timer is asked first.
+    turn: usize,
+    has_met_gap: bool,
     is_stopping: bool,
     ending: Option<Ending>,
 }
@@ -135,7 +136,8 @@ impl<V: View> Cell<V> {
             timer: None,
             stash: Stash::new(view_ref.mailbox().clone()),
             maintenance: Maintenance::new(),
-            is_turn_of_events: false,
+            turn: 0,
+            has_met_gap: false,
             is_stopping: false,
             ending: None,
             kind,
@@ -200,10 +202,10 @@ impl<V: View> Cell<V> {
         if self.is_stopping {
             return Poll::Pending;
         }
-        self.is_turn_of_events = !self.is_turn_of_events;
-        let (first, second): (PollOne<V>, PollOne<V>) = (Self::poll_feed, Self::poll_letter);
-        let (first, second) = if self.is_turn_of_events { (first, second) } else { (second, first) };
-        for poll_one in [first, second, Self::poll_timer] {
+        let sources: [PollOne<V>; 3] = [Self::poll_feed, Self::poll_letter, Self::poll_timer];
+        for _ in 0..sources.len() {
+            let poll_one = sources[self.turn];
+            self.turn = (self.turn + 1) % sources.len();
             if let Poll::Ready(input) = poll_one(self, cx) {
                 return Poll::Ready(input);
             }
@@ -225,7 +227,7 @@ impl<V: View> Cell<V> {
         }
         match self.stash.poll_take(cx) {
             Poll::Ready(Taken::Command(letter)) => Poll::Ready(Input::Letter(letter)),
-            Poll::Ready(Taken::Asked(Asked::Stop)) if self.maintenance.lets_stop() => Poll::Ready(Input::Stop),
+            Poll::Ready(Taken::Asked(Asked::Stop)) => Poll::Ready(Input::Stop),
             Poll::Ready(Taken::Asked(_)) | Poll::Pending => Poll::Pending,
         }
     }
@@ -264,8 +266,11 @@ impl<V: View> Cell<V> {
         if number <= last {
             return self.on_failed(UpdateFailure::Order { number, last });
         }
-        if number.0 > last.0 + 1 && self.is_snapshot_needed() {
-            return;
+        if number.0 > last.0 + 1 {
+            if self.is_snapshot_needed() {
+                return;
+            }
+            self.warn_of_gap(last.0 + 1, number.0 - 1);
         }
         let events = match self.read(stored) {
             Ok(events) => events,
@@ -281,6 +286,14 @@ impl<V: View> Cell<V> {
         }
         // Only now: a snapshot between two of them would hold half of what its number stands for.
         self.carry_out();
+    }
+
+    /// Of the first one alone: a foreign writer may leave any number of them.
+    fn warn_of_gap(&mut self, from: u64, to: u64) {
+        if !std::mem::replace(&mut self.has_met_gap, true) {
+            let view_id = self.context.view_id();
+            tracing::warn!(%view_id, from, to, "no events have these numbers: if they were deleted, the view lacks them");
+        }
     }
 
     /// The events that they stand for, in order.

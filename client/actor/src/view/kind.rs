@@ -158,7 +158,8 @@ impl<V: View> ViewKind<V> {
     }
 
     /// Filters what updates replay, where journals are followed that several writers may have written to at the same time. What is
-    /// pushed is not filtered: nothing may be held back there.
+    /// pushed is not filtered: nothing may be held back there. Each update has a filter of its own, and begins behind the last event that was
+    /// applied: what a filter has left out behind that one comes again.
     ///
     /// Akka: `replay-filter`
     #[must_use]

@@ -1,5 +1,6 @@
 //! The cases of contract section 3.8, and what a view adds to them, over a cluster in memory with simulated time.
 
+mod busy;
 mod pushed;
 mod snapshots;
 mod troubled;

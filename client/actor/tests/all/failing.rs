@@ -181,15 +181,18 @@ impl Behavior for Insisting {
 
 #[tokio::test(start_paused = true)]
 async fn commands_and_refusals_take_turns_also_where_one_asks_again_for_whatever_is_refused() {
-    let silent = FaultyStore::new(MemoryCairn::new().client());
-    silent.next(Call::Save, Fault::Silence);
-    let kind = ActorKind::new(|_| Insisting(0), Text).snapshots(Text);
-    let actor = system(silent, 1).spawn(&kind, "actor").unwrap();
-    let ask = || actor.ask(PATIENCE, |reply_to| reply_to);
-    let (first, second) = tokio::join!(ask(), ask());
-    let (first, second) = (first.unwrap(), second.unwrap());
-    assert!(first < second, "no refusal is told while commands wait");
-    assert!(second < REFUSALS_MAX, "it was heard last");
+    // Without a format each save fails at once.
+    let without_format = ActorKind::new(|_| Insisting(0), Text);
+    for kind in [without_format.clone().snapshots(Text), without_format] {
+        let silent = FaultyStore::new(MemoryCairn::new().client());
+        silent.next(Call::Save, Fault::Silence);
+        let actor = system(silent, 1).spawn(&kind, "actor").unwrap();
+        let ask = || actor.ask(PATIENCE, |reply_to| reply_to);
+        let (first, second) = tokio::join!(ask(), ask());
+        let (first, second) = (first.unwrap(), second.unwrap());
+        assert!(first < second, "no refusal is told while commands wait");
+        assert!(second < REFUSALS_MAX, "it was heard last");
+    }
 }
 
 /// Of how many saves the actor was told that they failed.

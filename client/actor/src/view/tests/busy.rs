@@ -1,0 +1,39 @@
+//! A view that always has something to do.
+
+use cairn_client::memory::Fault;
+
+use super::{AutoUpdate, Message, StopReason, ViewContext, World, seconds, tell};
+
+fn again(context: &mut ViewContext<Message>) {
+    context.stash(Message::Do(again));
+    context.unstash_all();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_view_that_is_never_without_a_message_updates_itself() {
+    let mut world = World::new(&["a"]).await;
+    let view = world.view(AutoUpdate::Every { interval: seconds(5), max: u64::MAX });
+    world.expect(&["a-1 at start"]).await;
+    world.persist(&["b"]).await;
+    tell(&view, Message::Do(again)).await;
+    // The clock does not run by itself while anybody is busy.
+    for _ in 0..200 {
+        tokio::time::advance(seconds(1) / 20).await;
+    }
+    assert_eq!(world.seen.try_recv().as_deref(), Ok("b-2"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_view_that_is_to_stop_takes_no_more_events_while_it_waits_for_a_request() {
+    let mut world = World::new(&["a"]).await;
+    let view = world.view(None);
+    world.expect(&["a-1 at start"]).await;
+    let mut first = Some(Fault::Silence);
+    world.memory.inject(move |_| first.take().unwrap_or(Fault::None));
+    tell(&view, Message::Do(ViewContext::save_snapshot)).await;
+    view.stop();
+    tokio::time::sleep(seconds(1)).await;
+    world.persist(&["b"]).await;
+    world.expect(&["saved 1, 1"]).await;
+    assert_eq!(view.stopped().await, StopReason::Done);
+}
