@@ -50,6 +50,8 @@ pub(crate) enum Ending {
     Rests,
     /// By its own effect.
     Done,
+    /// The same, before it was through with any command.
+    DoneAtOnce,
     /// Its owner asked for it.
     Stopped,
     /// Another incarnation has taken the journal.
@@ -178,6 +180,7 @@ impl<B: Behavior> Cell<B> {
     pub(crate) async fn run(mut self: Box<Self>) -> Ending {
         let ended = AssertUnwindSafe(self.handle_all()).catch_unwind().await;
         match ended {
+            Ok(Ending::Done) if !self.stash.has_finished_any() => Ending::DoneAtOnce,
             Ok(ending) => ending,
             // Whatever it does when it is told so: if it were started again, it would take the journal back.
             Err(_) if self.superseded.is_some() => Ending::Superseded,

@@ -161,7 +161,7 @@ impl<B: Behavior> Effect<B> {
         Self::step(Step::Stash(command))
     }
 
-    /// Brings back the command that was put aside first: it is handled before any other, but after what is being persisted.
+    /// Brings back the command that was put aside first: it is handled before any that came after it, but after what is being persisted.
     ///
     /// Akka: `Stash.unstash`, `Stash.Unstash`
     pub fn unstash() -> Self {
@@ -176,7 +176,8 @@ impl<B: Behavior> Effect<B> {
     }
 
     /// Stops the actor after all that was registered before; what is registered later is not done. One of
-    /// [`Entities`](crate::registry::Entities) starts again with the next command.
+    /// [`Entities`](crate::registry::Entities) starts again with the next command, and delivers nothing until then. If it stops twice in a row
+    /// before it is through with any command, as one may in `recovery_completed`, those that wait are dropped.
     ///
     /// Akka: `Effect.stop`, `context.stop(self)`, `Context.Stop`
     pub fn stop() -> Self {

@@ -1,74 +1,145 @@
 //! Commands that the actor has put aside. They go back to the mailbox with the incarnation.
+//!
+//! Invariants
+//! - What is aside comes back in the order in which it was put there.
+//! - Among those that were brought back before and still wait, it takes its place by when it first came.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use crate::mailbox::{Mailbox, Taken};
 
-pub(crate) struct Stash<C> {
-    /// Brought back: before all that is in the mailbox.
-    front: VecDeque<C>,
-    aside: VecDeque<C>,
-    mailbox: Arc<Mailbox<C>>,
+/// The place of a command among those that came to an incarnation, from 1.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Arrival(u64);
+
+/// The commands that have come, and are still to be handled.
+pub(crate) struct Stashed<C> {
+    /// Brought back: before all that have not come yet. By arrival.
+    front: VecDeque<(Arrival, C)>,
+    aside: VecDeque<(Arrival, C)>,
+    newest: Arrival,
+    /// Of the command that was handled last: what is put aside has its place, or a later one.
+    handled: Arrival,
 }
 
-impl<C> Stash<C> {
-    pub(crate) fn new(mailbox: Arc<Mailbox<C>>) -> Self {
-        Self { front: VecDeque::new(), aside: VecDeque::new(), mailbox }
+impl<C> Stashed<C> {
+    pub(crate) fn new() -> Self {
+        Self { front: VecDeque::new(), aside: VecDeque::new(), newest: Arrival::default(), handled: Arrival::default() }
     }
 
-    /// Puts a command aside, unless so many are already: then it is given back.
-    pub(crate) fn put_aside(&mut self, command: C, room: usize) -> Result<(), C> {
-        if self.aside.len() >= room {
-            return Err(command);
-        }
-        self.aside.push_back(command);
-        Ok(())
+    pub(crate) fn aside_count(&self) -> usize {
+        self.aside.len()
     }
 
-    /// Brings back so many, in front of all others and in their order.
+    pub(crate) fn put_aside(&mut self, command: C) {
+        let arrival = self.aside.back().map_or(self.handled, |(last, _)| self.handled.max(*last));
+        self.aside.push_back((arrival, command));
+    }
+
+    /// Brings back so many of those that were put aside first.
     pub(crate) fn bring_back(&mut self, count: usize) {
-        let count = count.min(self.aside.len());
-        // Not before those that were brought back earlier.
-        self.front.extend(self.aside.drain(..count));
+        for (arrival, command) in self.aside.drain(..count.min(self.aside.len())) {
+            let place = self.front.partition_point(|(other, _)| *other <= arrival);
+            self.front.insert(place, (arrival, command));
+        }
         if self.aside.is_empty() {
             self.aside = VecDeque::new();
         }
     }
 
-    /// Brings commands that the actor sends itself, in front of those in the mailbox.
+    /// Has commands of the actor's own handled before those that have not come yet.
     pub(crate) fn bring(&mut self, commands: Vec<C>) {
-        self.front.extend(commands);
+        for command in commands {
+            let arrival = self.arrive();
+            self.front.push_back((arrival, command));
+        }
+    }
+
+    /// The next one that was brought back, to be handled now.
+    pub(crate) fn take(&mut self) -> Option<C> {
+        let (arrival, command) = self.front.pop_front()?;
+        self.handled = arrival;
+        Some(command)
+    }
+
+    /// A new command is handled now.
+    pub(crate) fn note_new(&mut self) {
+        self.handled = self.arrive();
+    }
+
+    fn arrive(&mut self) -> Arrival {
+        self.newest.0 += 1;
+        self.newest
+    }
+}
+
+/// What is stashed, and the mailbox behind it.
+pub(crate) struct Stash<C> {
+    stashed: Stashed<C>,
+    mailbox: Arc<Mailbox<C>>,
+}
+
+impl<C> Stash<C> {
+    pub(crate) fn new(mailbox: Arc<Mailbox<C>>) -> Self {
+        Self { stashed: Stashed::new(), mailbox }
+    }
+
+    /// Puts a command aside, or gives it back if as many are there as have room.
+    pub(crate) fn put_aside(&mut self, command: C, room: usize) -> Result<(), C> {
+        if self.stashed.aside_count() >= room {
+            return Err(command);
+        }
+        self.stashed.put_aside(command);
+        Ok(())
+    }
+
+    /// See [`Stashed::bring_back`].
+    pub(crate) fn bring_back(&mut self, count: usize) {
+        self.stashed.bring_back(count);
+    }
+
+    /// See [`Stashed::bring`].
+    pub(crate) fn bring(&mut self, commands: Vec<C>) {
+        self.stashed.bring(commands);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.front.is_empty() && self.aside.is_empty()
+        self.stashed.front.is_empty() && self.stashed.aside.is_empty()
     }
 
-    /// Gives memory back that is kept for what may come.
+    /// Whether the incarnation is through with any command: if not, all that came goes to the next one.
+    pub(crate) fn has_finished_any(&self) -> bool {
+        self.stashed.newest.0 > (self.stashed.front.len() + self.stashed.aside.len()) as u64
+    }
+
+    /// Gives memory back that is kept for commands that may come.
     pub(crate) fn release(&mut self) {
-        if self.front.is_empty() {
-            self.front = VecDeque::new();
+        if self.stashed.front.is_empty() {
+            self.stashed.front = VecDeque::new();
         }
         self.mailbox.release();
     }
 
-    /// The next command.
+    /// The next command, or what is asked for when there is none.
     pub(crate) fn poll_take(&mut self, cx: &mut Context<'_>) -> Poll<Taken<C>> {
-        match self.front.pop_front() {
-            Some(command) => Poll::Ready(Taken::Command(command)),
-            None => self.mailbox.poll_take(cx),
+        if let Some(command) = self.stashed.take() {
+            return Poll::Ready(Taken::Command(command));
         }
+        let taken = ready!(self.mailbox.poll_take(cx));
+        if matches!(taken, Taken::Command(_)) {
+            self.stashed.note_new();
+        }
+        Poll::Ready(taken)
     }
 }
 
 impl<C> Drop for Stash<C> {
     fn drop(&mut self) {
-        let aside = std::mem::take(&mut self.aside);
-        let front = std::mem::take(&mut self.front);
-        if !aside.is_empty() || !front.is_empty() {
-            self.mailbox.give_back(aside.into_iter().chain(front));
+        if !self.is_empty() {
+            self.stashed.bring_back(usize::MAX);
+            self.mailbox.give_back(std::iter::from_fn(|| self.stashed.take()));
         }
     }
 }

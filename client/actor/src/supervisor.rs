@@ -86,7 +86,7 @@ impl<B: Behavior> Supervisor<B> {
                 recovery
             }
         };
-        let mut failures = 0;
+        let (mut failures, mut was_done_at_once) = (0, false);
         loop {
             let mut recovered = None;
             let incarnation = self.incarnation(&mailbox, recovery, &mut recovered);
@@ -94,6 +94,12 @@ impl<B: Behavior> Supervisor<B> {
             let ending = ending.unwrap_or_else(|panic| Ending::Failed(panic_message(panic.as_ref())));
             if self.kind.shared().supervision.is_stable(recovered) {
                 failures = 0;
+            }
+            let is_done_at_once = matches!(ending, Ending::DoneAtOnce);
+            if std::mem::replace(&mut was_done_at_once, is_done_at_once) && is_done_at_once {
+                // What waits would start it for ever, each time with a claim.
+                tracing::debug!(persistence_id = %mailbox.persistence_id(), "commands are dropped: the actor stops before them");
+                mailbox.clear();
             }
             match self.next(&mailbox, ending, &mut failures).await {
                 Next::Again => {}
@@ -120,8 +126,8 @@ impl<B: Behavior> Supervisor<B> {
 
     async fn next(&self, mailbox: &Mailbox<B::Command>, ending: Ending, failures: &mut u32) -> Next {
         match ending {
-            Ending::Rests | Ending::Done if mailbox.can_rest() => rest(mailbox, StopReason::Done),
-            Ending::Rests | Ending::Done | Ending::Stopped => {
+            Ending::Rests | Ending::Done | Ending::DoneAtOnce if mailbox.can_rest() => rest(mailbox, StopReason::Done),
+            Ending::Rests | Ending::Done | Ending::DoneAtOnce | Ending::Stopped => {
                 mailbox.stop(StopReason::Done);
                 Next::Over
             }

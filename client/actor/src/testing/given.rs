@@ -47,6 +47,7 @@ use crate::context::Context;
 use crate::effect::{Defer, Effect, Few, Handler, Maintain, Persist, Step};
 use crate::format::EventFormat;
 use crate::mailbox::{Mailbox, MailboxBound};
+use crate::stash::Stashed;
 
 /// Commands that the actor may send itself in a test.
 const BOUND: MailboxBound = MailboxBound::waiting(1024);
@@ -70,8 +71,7 @@ pub fn given<B: Behavior>(behavior: B) -> Scenario<B> {
         persisted: Vec::new(),
         rejected: Vec::new(),
         maintained: Vec::new(),
-        stashed: VecDeque::new(),
-        brought_back: VecDeque::new(),
+        stashed: Stashed::new(),
         end: None,
     }
 }
@@ -90,9 +90,7 @@ pub struct Scenario<B: Behavior> {
     persisted: Vec<Vec<B::Event>>,
     rejected: Vec<RejectedError>,
     maintained: Vec<Maintain>,
-    stashed: VecDeque<B::Command>,
-    /// To be handled before any other.
-    brought_back: VecDeque<B::Command>,
+    stashed: Stashed<B::Command>,
     end: Option<End>,
 }
 
@@ -216,7 +214,7 @@ impl<B: Behavior> Scenario<B> {
     /// How many commands are stashed.
     #[must_use]
     pub fn stashed_count(&self) -> usize {
-        self.stashed.len()
+        self.stashed.aside_count()
     }
 
     /// How the actor ended; none if it goes on.
@@ -298,7 +296,7 @@ impl<B: Behavior> Scenario<B> {
             return;
         }
         if let Some(outbox) = self.behavior.outbox() {
-            self.brought_back.extend(outbox.recovered(Instant::now()));
+            self.stashed.bring(outbox.recovered(Instant::now()));
         }
         let effect = self.behavior.recovery_completed(&self.state, &mut self.context);
         self.carry_out(effect);
@@ -308,7 +306,7 @@ impl<B: Behavior> Scenario<B> {
     fn handle(&mut self, commands: impl IntoIterator<Item = B::Command>) {
         let mut commands = commands.into_iter();
         while self.end.is_none()
-            && let Some(command) = self.brought_back.pop_front().or_else(|| commands.next())
+            && let Some(command) = self.stashed.take().or_else(|| commands.next().inspect(|_| self.stashed.note_new()))
         {
             let effect = self.behavior.handle(&self.state, command, &mut self.context);
             self.carry_out(effect);
@@ -336,11 +334,8 @@ impl<B: Behavior> Scenario<B> {
             Step::Persist(persist) => self.register_events(persist),
             Step::Defer(Defer { then, .. }) => self.register(Registered::Defer(then)),
             Step::Run(handler) => self.run(handler),
-            Step::Stash(command) => self.stashed.push_back(command),
-            Step::Unstash(count) => {
-                let count = count.min(self.stashed.len());
-                self.brought_back.extend(self.stashed.drain(..count));
-            }
+            Step::Stash(command) => self.stashed.put_aside(command),
+            Step::Unstash(count) => self.stashed.bring_back(count),
             Step::Maintain(maintain) => self.maintained.push(maintain),
             Step::Stop => self.register(Registered::Stop),
             Step::Fail(reason) => self.finish(End::Failed(reason)),

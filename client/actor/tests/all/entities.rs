@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_actor::actor_ref::{ActorRef, StopReason, TellError};
+use cairn_actor::actor_ref::{ActorRef, AskError, StopReason, TellError};
 use cairn_actor::effect::Effect;
 use cairn_actor::kind::Supervision;
 use cairn_actor::registry::Entities;
@@ -10,7 +10,7 @@ use cairn_actor::system::ActorSystem;
 use cairn_client::memory::MemoryCairn;
 
 use crate::common::meddled::{Fate, Meddled, unavailable};
-use crate::common::{Notes, Scripted, Tell, make, persist, run, scripted, state, system};
+use crate::common::{Notes, PATIENCE, Scripted, Starting, Tell, make, persist, run, scripted, state, system};
 
 struct World {
     notes: Notes,
@@ -267,4 +267,20 @@ async fn an_entity_runs_on_the_systems_runtime_whoever_wakes_it() {
     let woken = std::thread::spawn(move || waking.try_tell(run(|_, _| Effect::persist("a".to_owned()))).is_ok());
     assert!(woken.join().unwrap());
     assert_eq!(state(&entity).await.unwrap(), ["a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn entity_that_stops_whenever_it_has_recovered_is_not_started_for_ever_by_the_command_that_waits() {
+    for (stops, expected) in [(1, Ok(Vec::new())), (100, Err(AskError::NoAnswer))] {
+        let world = World::new();
+        let notes = world.notes.clone();
+        let kind = Starting::kind(move || {
+            notes.add("recovered");
+            if notes.all().len() <= stops { Effect::stop() } else { Effect::none() }
+        });
+        let actor = world.system.entities(kind).get("closed").unwrap();
+        assert_eq!(actor.ask(PATIENCE, |reply_to| reply_to).await, expected);
+        seconds(60).await;
+        assert_eq!(world.recoveries(), 2);
+    }
 }

@@ -323,6 +323,31 @@ async fn stashed_commands_come_back_in_order_before_those_that_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn command_that_is_stashed_again_is_not_overtaken_by_one_that_came_after_it() {
+    let world = World::new();
+    let actor = world.spawn();
+    let (first, second) = (run(note(&world.notes, "first")), run(note(&world.notes, "second")));
+    for command in [run(|_, _| Effect::stash(first)), run(|_, _| Effect::unstash_all()), second] {
+        make(&actor, |_, _| Effect::stash(command)).await;
+    }
+    make(&actor, |_, _| Effect::unstash_all()).await;
+    state(&actor).await.unwrap();
+    assert_eq!(world.noted(), ["first on []", "second on []"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn command_that_was_unstashed_before_a_failure_is_still_the_first_after_it() {
+    let world = World::new();
+    let actor = world.spawn();
+    for command in ["first", "second"].map(|text| run(note(&world.notes, text))) {
+        make(&actor, |_, _| Effect::stash(command)).await;
+    }
+    make(&actor, |_, _| Effect::unstash().and(Effect::fail("enough"))).await;
+    state(&actor).await.unwrap();
+    assert_eq!(world.noted(), ["first on []", "second on []"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn full_stash_drops_the_command_or_fails_the_actor_as_it_is_told() {
     let world = World::new();
     for (overflow, expected) in
