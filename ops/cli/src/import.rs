@@ -318,6 +318,9 @@ impl Queues {
         queue.known = known;
         if let Some(next) = queue.waiting.front() {
             self.ready.insert(next.line, write.persistence_id.clone());
+        } else {
+            // The queue stays until the end, and may have held thousands.
+            queue.waiting = VecDeque::new();
         }
     }
 }

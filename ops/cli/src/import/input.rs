@@ -8,8 +8,8 @@
 use std::collections::HashMap;
 use std::io;
 
-use cairn_machine::limits::ATOMIC_WRITE_EVENTS_MAX;
-use cairn_machine::{AtomicWrite, Event, Invalid, PersistenceId, SequenceNumber};
+use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX};
+use cairn_machine::{AtomicWrite, Event, Invalid, PersistenceId, SequenceNumber, check_event};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt};
 
 use crate::lines::{Line, LineError};
@@ -109,6 +109,24 @@ struct Open {
     persistence_id: PersistenceId,
     write: SequenceNumber,
     events: Vec<Event>,
+    payload_bytes: usize,
+}
+
+impl Open {
+    /// What is too much is said at once, so that a file that never changes its `write` is not read into memory.
+    fn push(&mut self, event: Event) -> Result<(), Invalid> {
+        check_event(&event)?;
+        self.payload_bytes += event.payload.bytes.len();
+        self.events.push(event);
+        let counted = [
+            ("events of an atomic write", self.events.len(), ATOMIC_WRITE_EVENTS_MAX),
+            ("bytes of an atomic write", self.payload_bytes, ATOMIC_WRITE_BYTES_MAX),
+        ];
+        match counted.into_iter().find(|(_, found, limit)| found > limit) {
+            Some((what, found, limit)) => Err(Invalid::TooLarge { what, found: found as u64, limit: limit as u64 }),
+            None => Ok(()),
+        }
+    }
 }
 
 impl<R: AsyncBufRead + Unpin> InputWrites<R> {
@@ -179,14 +197,7 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
             && open.write == write
             && open.persistence_id == persistence_id
         {
-            open.events.push(event);
-            if open.events.len() > ATOMIC_WRITE_EVENTS_MAX {
-                // Said now, so that a file that never changes its `write` is not read into memory.
-                let found = open.events.len() as u64;
-                let source =
-                    Invalid::TooLarge { what: "events of an atomic write", found, limit: ATOMIC_WRITE_EVENTS_MAX as u64 };
-                return Err(InputError::AtomicWrite { line: open.line, persistence_id, write, source });
-            }
+            open.push(event).map_err(|source| InputError::AtomicWrite { line: open.line, persistence_id, write, source })?;
             return Ok(None);
         }
         if self.closed.get(&persistence_id) == Some(&write) {
@@ -196,11 +207,11 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
         if event.sequence_number < write {
             return Err(InputError::BeforeItsFirst { line, persistence_id, write, first: event.sequence_number });
         }
-        Ok(self.open.replace(Open { line, persistence_id, write, events: vec![event] }))
+        Ok(self.open.replace(Open { line, persistence_id, write, payload_bytes: event.payload.bytes.len(), events: vec![event] }))
     }
 
     fn close(&mut self, open: Open) -> Result<InputWrite, InputError> {
-        let Open { line, persistence_id, write, events } = open;
+        let Open { line, persistence_id, write, events, .. } = open;
         match AtomicWrite::new(&events) {
             Ok(atomic_write) => {
                 self.closed.insert(persistence_id.clone(), write);
@@ -251,6 +262,14 @@ mod tests {
         let text = [line("a", 1, 1), line("b", 1, 1), line("a", 2, 1)].concat();
         let error = read(&text).await.expect_err("the lines are apart");
         assert!(matches!(error, InputError::Apart { line: 3, .. }), "{error}");
+    }
+
+    #[tokio::test]
+    async fn an_atomic_write_of_too_many_bytes_is_not_read_to_its_end() {
+        let event = format!("\"{}\"", "x".repeat(ATOMIC_WRITE_BYTES_MAX / 8));
+        let text = (1..=9).map(|number| line("a", number, 1).replace("{}", &event)).collect::<String>() + "not read\n";
+        let error = InputWrites::new(text.as_bytes()).next().await.expect_err("it is too large");
+        assert!(matches!(error, InputError::AtomicWrite { line: 1, source: Invalid::TooLarge { .. }, .. }), "{error}");
     }
 
     #[tokio::test]

@@ -274,3 +274,18 @@ async fn a_wrong_line_stops_the_import_after_what_came_before() {
     let error = run(&rules, &format!("{first}\n{first}x\n")).await.expect_err("line 2 is wrong");
     assert!(matches!(&error, ImportError::Input(InputError::Line { line: 2, .. })), "{error}");
 }
+
+#[tokio::test]
+async fn a_journal_whose_writes_are_all_answered_keeps_no_room_for_them() {
+    let (mut input, mut queues) = (InputWrites::new(SAMPLE.as_bytes()), Queues::default());
+    while let Some(write) = input.next().await.expect("good lines") {
+        queues.put(write);
+    }
+    let room = |queues: &Queues| queues.journals.values().map(|queue| queue.waiting.capacity()).sum::<usize>();
+    assert!(room(&queues) > 100);
+    while !queues.ready.is_empty() {
+        let (known, writes) = queues.take(10);
+        queues.finish(&writes, known);
+    }
+    assert_eq!(room(&queues), 0);
+}
