@@ -202,12 +202,15 @@ async fn ask<'a>(node: &'a Node, cluster_id: &str, deadline: Duration) -> (&'a N
         Ok(client) => client.status().await.map_err(obstacle),
         Err(error) => Err(error.to_string()),
     };
-    (node, status.and_then(|status| of_cluster(cluster_id, status)))
+    (node, status.and_then(|status| of_member(cluster_id, node.node_id, status)))
 }
 
-/// The address of a node that is gone may belong to another cluster by now, whose shards are none of this one.
-fn of_cluster(cluster_id: &str, status: StatusResponse) -> Result<StatusResponse, String> {
-    if status.cluster_id == cluster_id { Ok(status) } else { Err(format!("cluster {} is there", status.cluster_id)) }
+/// The address of a node that is gone may belong to its successor by now, or to another cluster, whose shards are none of this one.
+fn of_member(cluster_id: &str, node_id: u64, status: StatusResponse) -> Result<StatusResponse, String> {
+    if status.cluster_id != cluster_id {
+        return Err(format!("cluster {} is there", status.cluster_id));
+    }
+    if status.node_id == node_id { Ok(status) } else { Err(format!("node {} is there", status.node_id)) }
 }
 
 fn node_view(node: &Node, status: &Result<StatusResponse, String>) -> NodeView {
@@ -280,11 +283,12 @@ mod tests {
     }
 
     #[test]
-    fn what_another_cluster_says_at_an_address_of_this_one_is_not_believed() {
+    fn what_another_cluster_or_node_says_at_the_address_of_a_member_is_not_believed() {
         let of = |cluster_id: &str| StatusResponse { cluster_id: cluster_id.to_owned(), ..status(1, 9, 1, 0, b"") };
-        assert!(of_cluster("ours", of("ours")).is_ok());
-        let state = node_view(&Node::default(), &of_cluster("ours", of("theirs"))).state;
+        assert!(of_member("ours", 1, of("ours")).is_ok());
+        let state = node_view(&Node::default(), &of_member("ours", 1, of("theirs"))).state;
         assert_eq!(state, "unreachable: cluster theirs is there");
+        assert_eq!(of_member("ours", 2, of("ours")), Err("node 1 is there".to_owned()));
     }
 
     #[test]
