@@ -9,6 +9,7 @@ use cairn_node::TelemetrySettings;
 
 use crate::import::{InputWrite, Target};
 use crate::log_lines;
+use crate::output::remark;
 use crate::shared::Shared;
 
 /// What the client library warns of: endpoints that are not of one cluster.
@@ -28,7 +29,7 @@ pub async fn connect(shared: &Shared) -> anyhow::Result<Cairn> {
         Ok(connected) => connected,
         Err(_) => {
             let deadline = humantime::format_duration(shared.deadline);
-            eprintln!("cairn: no answer from {} yet; it is waited for, for {deadline} in all", shared.cluster());
+            remark(format_args!("cairn: no answer from {} yet; it is waited for, for {deadline} in all", shared.cluster()));
             connecting.await
         }
     };

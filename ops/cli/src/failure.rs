@@ -8,13 +8,14 @@ use cairn_node::{Failed, StartError};
 use crate::exit::{Exit, Stop};
 use crate::import::{ImportError, InputError};
 use crate::lines::LineError;
+use crate::output::remark;
 
 /// Tells the user, and returns the exit code.
 pub fn report(error: &anyhow::Error) -> Exit {
     let exit = exit_of(error);
     // A reader that closed the pipe has what it wanted, and whoever pressed Ctrl-C knows.
     if !matches!(exit, Exit::Done | Exit::Interrupted) {
-        eprintln!("cairn: {}", text(error));
+        remark(format_args!("cairn: {}", text(error)));
     }
     exit
 }

@@ -19,7 +19,9 @@ pub fn filter(telemetry: &TelemetrySettings) -> Result<EnvFilter, ParseError> {
 /// A wrong filter, or that lines are written already.
 pub fn to_standard_error(telemetry: &TelemetrySettings) -> anyhow::Result<()> {
     let filter = filter(telemetry)?;
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    // A line that cannot be written, as its disk is full or its reader gone, is lost. To say so on standard error would panic in whichever
+    // task has logged it.
+    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).log_internal_errors(false);
     let set = match telemetry.format {
         LogFormat::Text => lines.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).try_init(),
         LogFormat::Json => lines.json().try_init(),

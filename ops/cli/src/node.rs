@@ -29,21 +29,27 @@ pub async fn run(arguments: &NodeArguments) -> anyhow::Result<()> {
     open_files::raise_limit(settings.limits.connections_max);
     let node_id = settings.node.id;
     let parts = Parts::production(&settings).context("take what the node needs from the system")?;
-    let node = Node::start(settings, parts).await.with_context(|| format!("start node {node_id}"))?;
-    let mut parent = std::pin::pin!(parent_gone(arguments.stop_with_parent));
+    let mut signalled = std::pin::pin!(signalled());
+    // A start may wait long for its peers, and can be given up anywhere.
+    let node = tokio::select! {
+        biased;
+        result = &mut signalled => return result,
+        started = Node::start(settings, parts) => started.with_context(|| format!("start node {node_id}"))?,
+    };
     tokio::select! {
         biased;
-        result = signals::stop() => {
-            result?;
-            tracing::info!("stopping on a signal");
-        }
-        () = &mut parent => tracing::info!("stopping, as the parent process is gone"),
+        result = signalled => result?,
+        () = parent_gone(arguments.stop_with_parent) => tracing::info!("stopping, as the parent process is gone"),
         failure = node.failed() => {
             return Err(anyhow!(failure).context(format!("node {node_id} cannot go on")));
         }
     }
     node.shutdown().await;
     Ok(())
+}
+
+async fn signalled() -> anyhow::Result<()> {
+    signals::stop().await.inspect(|()| tracing::info!("stopping on a signal"))
 }
 
 /// Returns when standard input closes, if asked to look.

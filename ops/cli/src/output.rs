@@ -97,6 +97,11 @@ pub fn line(text: std::fmt::Arguments<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Writes a line to standard error. One that nobody takes changes neither what is done nor the exit code.
+pub fn remark(text: std::fmt::Arguments<'_>) {
+    drop(writeln!(std::io::stderr(), "{text}"));
+}
+
 /// A value as people read it.
 pub fn plain(value: &serde_json::Value) -> String {
     match value {

@@ -1,11 +1,16 @@
 //! The signals that end a process in good order.
 
 use std::future::Future;
+use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
 
 use crate::exit::{Exit, Stop};
+
+/// How long work may take to come to a place where it can be dropped.
+const NOTICE_MAX: Duration = Duration::from_secs(2);
 
 /// Returns when somebody asks the process to stop: Ctrl-C or SIGTERM.
 ///
@@ -28,9 +33,32 @@ pub async fn stop() -> anyhow::Result<()> {
 /// # Errors
 /// Those of the work, and [`Exit::Interrupted`] if it was stopped.
 pub async fn unless_stopped<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let mut work = std::pin::pin!(work);
+    let _watched = exit_where_blocked()?;
     tokio::select! {
         biased;
         result = stop() => result.and(Err(anyhow!(Stop::new(Exit::Interrupted, "stopped")))),
-        result = work => result,
+        result = &mut work => result,
     }
+}
+
+/// Ends the process a while after a signal, unless what this gives is dropped before. The runtime's only thread hears of none while it
+/// writes to a pipe that nobody reads.
+fn exit_where_blocked() -> anyhow::Result<oneshot::Sender<()>> {
+    let (watched, noticed) = oneshot::channel();
+    let watch = async {
+        let overdue = async {
+            stop().await?;
+            tokio::time::sleep(NOTICE_MAX).await;
+            anyhow::Ok(())
+        };
+        tokio::select! {
+            biased;
+            _ = noticed => {}
+            Ok(()) = overdue => std::process::exit(Exit::Interrupted as i32),
+        }
+    };
+    let run = || tokio::runtime::Builder::new_current_thread().enable_all().build().map(|runtime| runtime.block_on(watch));
+    std::thread::Builder::new().name("cairn-signals".to_owned()).spawn(run).context("watch for signals")?;
+    Ok(watched)
 }

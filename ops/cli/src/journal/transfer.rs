@@ -17,6 +17,7 @@ use crate::destination::Destination;
 use crate::exit::{Exit, Stop};
 use crate::export::{Order, export, lacking};
 use crate::import::{ImportError, InputWrite, InputWrites, Observer, Pace, import};
+use crate::output::remark;
 use crate::shared::Shared;
 use crate::source::Source;
 use crate::{failure, progress};
@@ -130,7 +131,7 @@ pub async fn export_file(file: &Path, prefix: &str, order: Order, from: &FromNod
         export_told(&source, prefix, order, &mut io::stdout(), &bar).await.context("export to standard output")?;
     }
     if let Some(lacking) = lacking(&source, prefix).await {
-        eprintln!("cairn: {lacking}");
+        remark(format_args!("cairn: {lacking}"));
     }
     Ok(())
 }

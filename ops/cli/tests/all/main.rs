@@ -10,3 +10,4 @@ mod config;
 mod demo;
 mod layering;
 mod membership;
+mod surroundings;
