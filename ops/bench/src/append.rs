@@ -17,29 +17,28 @@ pub(crate) async fn measure_append(
     run: &Run<'_>,
     prefix: &str,
     writers: usize,
-    payload_bytes: usize,
+    event: NewEvent,
     batch: usize,
 ) -> Result<Measured, Error> {
     let writers = claim(run.cairn, prefix, writers).await?;
     let meter = Meter::start(run.warm_up, run.duration);
-    let payload = payload(payload_bytes);
     let load = async {
         let mut tasks = JoinSet::new();
         for writer in writers {
-            tasks.spawn(write(writer, payload.clone(), batch, meter.clone()));
+            tasks.spawn(write(writer, event.clone(), batch, meter.clone()));
         }
         finish(tasks).await
     };
     measure(run, &meter, load).await
 }
 
-async fn write(mut writer: JournalWriter, payload: Bytes, batch: usize, meter: Meter) -> Result<(), Error> {
+async fn write(mut writer: JournalWriter, event: NewEvent, batch: usize, meter: Meter) -> Result<(), Error> {
     while !meter.is_over() {
         let begun = Instant::now();
         if batch == 1 {
-            writer.append(event(&payload)).await?;
+            writer.append(event.clone()).await?;
         } else {
-            writer.append_all((0..batch).map(|_| event(&payload))).await?;
+            writer.append_all((0..batch).map(|_| event.clone())).await?;
         }
         meter.done(begun, batch as u64);
     }
@@ -55,14 +54,23 @@ pub(crate) async fn claim(cairn: &Cairn, prefix: &str, journals: usize) -> Resul
         .await
 }
 
-/// The name of a point's journal.
-pub(crate) fn journal_name(prefix: &str, ordinal: usize) -> String {
-    format!("{prefix}-{ordinal}")
+/// The name of a point's journal. Names that end with their ordinals would have neighbouring slices: one shard would get all of them in one
+/// run, and half in the next.
+#[must_use]
+pub fn journal_name(prefix: &str, ordinal: usize) -> String {
+    // By an odd factor, so that no two are the same.
+    let scattered = (ordinal as u64).wrapping_mul(0x9e37_79b9) & u64::from(u32::MAX);
+    format!("{prefix}-{scattered:08x}")
 }
 
 /// An event of this payload.
 pub(crate) fn event(payload: &Bytes) -> NewEvent {
     NewEvent::from(payload.clone())
+}
+
+/// An event of so many bytes, with so many tags.
+pub(crate) fn tagged(payload_bytes: usize, tags: usize) -> NewEvent {
+    (0..tags).fold(payload(payload_bytes).into(), |event, tag| event.tagged(format!("bench-{tag:02}")))
 }
 
 /// Bytes that do not compress to nothing: a storage engine must not look better than it is.
@@ -77,4 +85,20 @@ pub fn payload(bytes: usize) -> Bytes {
         state.to_le_bytes()
     });
     random.flatten().take(bytes).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_client::{PersistenceId, ShardId, Slice};
+
+    use super::*;
+
+    #[test]
+    fn the_journals_of_a_point_load_two_shards_alike_whatever_the_run_is_called() {
+        for run in 0..200 {
+            let names = (0..128).map(|ordinal| PersistenceId::new(journal_name(&format!("bench-{run}"), ordinal)));
+            let first = names.flatten().filter(|name| Slice::of(name).shard(2) == ShardId(0)).count();
+            assert!((44..=84).contains(&first), "{first} of 128 in run {run}");
+        }
+    }
 }

@@ -19,7 +19,7 @@ mod ports;
 mod read;
 mod report;
 
-pub use append::payload;
+pub use append::{journal_name, payload};
 pub use measure::{Counts, Gauge, Meter, NodeUsage, finish};
 pub use plan::{Commands, Plan, Point, Scope};
 pub use ports::free_ports;
@@ -95,8 +95,8 @@ impl Run<'_> {
         // A name of its own, so that every point begins with empty journals.
         let prefix = format!("{}-{ordinal}", self.name);
         match *point {
-            Point::Append { writers, payload_bytes, batch } => {
-                append::measure_append(self, &prefix, writers, payload_bytes, batch).await
+            Point::Append { writers, payload_bytes, batch, tags } => {
+                append::measure_append(self, &prefix, writers, append::tagged(payload_bytes, tags), batch).await
             }
             Point::Replay { journals, events_each, payload_bytes } => {
                 read::measure_replay(self, &prefix, journals, events_each, payload_bytes).await

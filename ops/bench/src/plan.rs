@@ -22,6 +22,8 @@ pub enum Point {
         payload_bytes: usize,
         /// Events in each atomic write.
         batch: usize,
+        /// Tags of each event, the same for all.
+        tags: usize,
     },
     /// Whole replays, again and again.
     Replay {
@@ -104,7 +106,7 @@ impl Plan {
     /// The points that the product is judged by.
     #[must_use]
     pub fn standard(scope: Scope, warm_up: Duration, duration: Duration) -> Self {
-        let append = |writers, payload_bytes, batch| Point::Append { writers, payload_bytes, batch };
+        let append = |writers, payload_bytes, batch| Point::Append { writers, payload_bytes, batch, tags: 0 };
         let appends = [
             append(1, SMALL_BYTES, 1),
             append(16, SMALL_BYTES, 1),
@@ -140,6 +142,10 @@ impl Plan {
         if matches!(scope, Scope::All | Scope::Highest) {
             points.extend(highest);
         }
+        if scope == Scope::Actors {
+            // What their rate is held against.
+            points.push(append(1024, SMALL_BYTES, 1));
+        }
         if matches!(scope, Scope::All | Scope::Actors) {
             points.extend(actors);
         }
@@ -153,9 +159,14 @@ impl Plan {
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Append { writers, payload_bytes, batch: 1 } => write!(f, "append, {writers} writers, {payload_bytes} B"),
-            Self::Append { writers, payload_bytes, batch } => {
+            Self::Append { writers, payload_bytes, batch: 1, tags: 0 } => {
+                write!(f, "append, {writers} writers, {payload_bytes} B")
+            }
+            Self::Append { writers, payload_bytes, batch, tags: 0 } => {
                 write!(f, "append, {writers} writers x {batch} events, {payload_bytes} B")
+            }
+            &Self::Append { writers, payload_bytes, batch, tags } => {
+                write!(f, "{}, {tags} tags", Self::Append { writers, payload_bytes, batch, tags: 0 })
             }
             Self::Replay { journals: 1, events_each, payload_bytes } => {
                 write!(f, "replay one journal of {events_each}, {payload_bytes} B")

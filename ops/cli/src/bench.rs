@@ -15,7 +15,7 @@ use clap::{Args, ValueEnum};
 use crate::connect::connect;
 use crate::destination::Destination;
 use crate::node_client::NodeClient;
-use crate::output::{Format, Row};
+use crate::output::{Format, Row, remark};
 use crate::shared::Shared;
 
 /// How long a node may take to say what it uses: a node under full load answers late.
@@ -42,6 +42,9 @@ pub struct BenchArguments {
     /// Of your own point: events in each atomic write.
     #[arg(long, default_value_t = 1, requires = "writers", value_parser = clap::value_parser!(u32).range(1..))]
     batch: u32,
+    /// Of your own point: tags of each event, the same for all.
+    #[arg(long, default_value_t = 0, requires = "writers")]
+    tags: u8,
     /// Leave the events that were written. Else they are deleted at the end of a whole run, which keeps the nodes busy for a while: a run
     /// right after this one shows that.
     #[arg(long)]
@@ -63,7 +66,7 @@ enum Only {
     Replay,
     /// Reads of the highest number.
     Highest,
-    /// Persistent actors: persisting, and recovering.
+    /// Persistent actors: persisting, beside as many of the client's own writers, and recovering.
     Actors,
     /// What 100,000 persistent actors that have nothing to do take of this process's memory: some minutes.
     IdleActors,
@@ -89,8 +92,12 @@ impl BenchArguments {
         let [warm_up, duration] = [self.warm_up_seconds, self.seconds].map(Duration::from_secs_f64);
         let mut plan = Plan::standard(scope, warm_up, duration);
         if let Some(writers) = self.writers {
-            plan.points =
-                vec![Point::Append { writers: writers as usize, payload_bytes: self.payload_bytes, batch: self.batch as usize }];
+            plan.points = vec![Point::Append {
+                writers: writers as usize,
+                payload_bytes: self.payload_bytes,
+                batch: self.batch as usize,
+                tags: self.tags.into(),
+            }];
         }
         plan
     }
@@ -116,7 +123,7 @@ pub async fn run(arguments: &BenchArguments, shared: &Shared) -> anyhow::Result<
     }
     if !arguments.keep_events {
         let journals = cairn_bench::delete_events(&cairn, &report.run).await.context("delete the events that were written")?;
-        eprintln!("the events of {journals} journal(s) are deleted");
+        remark(format_args!("the events of {journals} journal(s) are deleted"));
     }
     Ok(())
 }
@@ -126,20 +133,20 @@ struct Telling;
 
 impl Observer for Telling {
     fn named(&self, run: &str) {
-        eprintln!("run {run}; the events of one that is stopped, or fails, stay: `cairn journal ls {run}`");
+        remark(format_args!("run {run}; the events of one that is stopped, or fails, stay: `cairn journal ls {run}`"));
     }
 
     fn begins(&self, point: &Point, ordinal: usize, points: usize) {
-        eprintln!("[{}/{points}] {point} ..", ordinal + 1);
+        remark(format_args!("[{}/{points}] {point} ..", ordinal + 1));
     }
 
     fn measured(&self, report: &PointReport) {
-        eprintln!(
+        remark(format_args!(
             "      {:.0} events/s, p50 {} us, p99 {} us",
             report.events_per_second, report.latency.p50_micros, report.latency.p99_micros
-        );
+        ));
         if let Some(bytes) = report.idle_actor_bytes {
-            eprintln!("      {bytes} bytes of memory for each idle actor");
+            remark(format_args!("      {bytes} bytes of memory for each idle actor"));
         }
     }
 }

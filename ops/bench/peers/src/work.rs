@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use cairn_bench::{Meter, finish};
+use cairn_bench::{Meter, finish, journal_name};
 use futures::{StreamExt, TryStreamExt};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -75,13 +75,9 @@ impl Persistent {
 
 async fn writers(system: &Arc<dyn System>, prefix: &str, count: usize, patience: Duration) -> Result<Vec<Persistent>> {
     let made = futures::stream::iter(0..count);
-    let made = made.map(|ordinal| async move { Persistent::new(system, &journal(prefix, ordinal), patience).await });
+    let made = made.map(|ordinal| async move { Persistent::new(system, &journal_name(prefix, ordinal), patience).await });
     // In order: where a system hands its connections out in turn, writers that are as many apart share one.
     made.buffered(JOURNALS_IN_FLIGHT).try_collect().await
-}
-
-fn journal(prefix: &str, ordinal: usize) -> String {
-    format!("{prefix}-{ordinal}")
 }
 
 /// Writers that are ready: connected, and with a journal claimed where that is needed.
@@ -158,14 +154,14 @@ where
 /// Writes so many events as batches of as many journals as are written at once.
 pub(crate) async fn append_events(system: &Arc<dyn System>, prefix: &str, events: usize) -> Result<u64> {
     let each = events.div_ceil(JOURNALS_IN_FLIGHT);
-    fill(system, (0..JOURNALS_IN_FLIGHT).map(|ordinal| (journal(prefix, ordinal), each)).collect()).await?;
+    fill(system, (0..JOURNALS_IN_FLIGHT).map(|ordinal| (journal_name(prefix, ordinal), each)).collect()).await?;
     Ok((each * JOURNALS_IN_FLIGHT) as u64)
 }
 
 /// Writes so many events as actors leave them: many journals of `journal_events` each. Returns how many it has written.
 pub(crate) async fn populate(system: &Arc<dyn System>, events: usize, journal_events: usize) -> Result<u64> {
     let journals = events.div_ceil(journal_events);
-    fill(system, (0..journals).map(|ordinal| (journal("past", ordinal), journal_events)).collect()).await?;
+    fill(system, (0..journals).map(|ordinal| (journal_name("past", ordinal), journal_events)).collect()).await?;
     Ok((journals * journal_events) as u64)
 }
 
@@ -177,7 +173,7 @@ pub(crate) struct Library {
 impl Library {
     /// Writes them.
     pub async fn fill(system: &Arc<dyn System>, sizes: Sizes) -> Result<Self> {
-        let many = (0..sizes.journals).map(|ordinal| (journal("many", ordinal), sizes.journal_events));
+        let many = (0..sizes.journals).map(|ordinal| (journal_name("many", ordinal), sizes.journal_events));
         let journals = std::iter::once(("one".to_owned(), sizes.long_events)).chain(many).collect();
         fill(system, journals).await?;
         Ok(Self { sizes })
@@ -201,7 +197,7 @@ impl Library {
                     if meter.is_over() {
                         break;
                     }
-                    replay(&system, &journal("many", ordinal), sizes.journal_events, &meter).await?;
+                    replay(&system, &journal_name("many", ordinal), sizes.journal_events, &meter).await?;
                 }
                 Ok(())
             });
@@ -215,7 +211,7 @@ impl Library {
         let mut tasks = JoinSet::new();
         for ordinal in 0..self.sizes.journals {
             let (system, meter, events) = (system.clone(), meter.clone(), self.sizes.journal_events);
-            tasks.spawn(async move { replay(&system, &journal("many", ordinal), events, &meter).await });
+            tasks.spawn(async move { replay(&system, &journal_name("many", ordinal), events, &meter).await });
         }
         finish(tasks).await?;
         Ok((Instant::now() - meter.begin()).as_secs_f64())
@@ -232,14 +228,14 @@ async fn replay(system: &Arc<dyn System>, journal: &str, events: usize, meter: &
 
 /// Journals of one event, whose highest number is asked for.
 pub(crate) async fn fill_highest(system: &Arc<dyn System>, prefix: &str, clients: usize) -> Result<()> {
-    fill(system, (0..clients).map(|client| (journal(prefix, client), 1)).collect()).await
+    fill(system, (0..clients).map(|client| (journal_name(prefix, client), 1)).collect()).await
 }
 
 /// Asks for highest numbers, each client of a journal of its own, until the meter is over.
 pub(crate) async fn ask_highest(system: &Arc<dyn System>, prefix: &str, clients: usize, meter: &Meter) -> Result<()> {
     let mut tasks = JoinSet::new();
     for client in 0..clients {
-        let (system, journal, meter) = (system.clone(), journal(prefix, client), meter.clone());
+        let (system, journal, meter) = (system.clone(), journal_name(prefix, client), meter.clone());
         tasks.spawn(async move {
             while !meter.is_over() {
                 let begun = Instant::now();

@@ -226,7 +226,7 @@ fn a_load_is_measured_in_events_latency_and_what_the_nodes_use() {
     let bench = ["-o", "json", "bench", "--seconds", "2", "--warm-up-seconds", "0.2"];
     let report = cluster.run(&[&bench[..], &["--writers", "4", "--batch", "3", "--payload-bytes", "64"]].concat()).json();
     let point = &report["points"][0];
-    assert_eq!(point["point"], serde_json::json!({"kind": "append", "writers": 4, "payload_bytes": 64, "batch": 3}));
+    assert_eq!(point["point"], serde_json::json!({"kind": "append", "writers": 4, "payload_bytes": 64, "batch": 3, "tags": 0}));
     let (operations, events) = (point["operations"].as_u64(), point["events"].as_u64());
     assert!(operations > Some(0) && events == operations.map(|operations| operations * 3), "{point}");
     assert!(point["latency"]["p50_micros"].as_u64() > Some(0), "{point}");
