@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_actor::adapter::Format;
 use cairn_actor::codec::{Cbor, Versioned};
+use cairn_actor::retention::Retention;
 use cairn_actor::{ActorKind, ActorRef, ActorSystem, AskError, Behavior, Context, Effect, ReplyTo};
 use cairn_client::Error;
 use futures::TryStreamExt;
@@ -36,8 +37,10 @@ pub(crate) async fn measure_persist(
     actors: usize,
     payload_bytes: usize,
     commands: Commands,
+    retention: Retention<u64, Added>,
 ) -> Result<Measured, Error> {
-    let actors = spawn_all(run, prefix, actors)?;
+    let kind = counters().snapshots(Versioned::new("counter", Cbor)).retention(retention);
+    let actors = spawn_all(run, &kind, prefix, actors)?;
     futures::stream::iter(actors.iter().map(Ok::<_, Error>))
         .try_for_each_concurrent(ACTORS_IN_FLIGHT, |actor| async { add(actor, Bytes::new(), 0).await.map(drop) })
         .await?;
@@ -90,7 +93,7 @@ pub(crate) async fn measure_recover(
     events_each: usize,
     payload_bytes: usize,
 ) -> Result<Measured, Error> {
-    let (first, payload) = (spawn_all(run, prefix, actors)?, payload(payload_bytes));
+    let (first, payload) = (spawn_all(run, &counters(), prefix, actors)?, payload(payload_bytes));
     futures::stream::iter(first.iter().map(Ok::<_, Error>))
         .try_for_each_concurrent(ACTORS_IN_FLIGHT, |actor| async {
             let mut left = events_each;
@@ -107,7 +110,7 @@ pub(crate) async fn measure_recover(
     let load = async {
         while !meter.is_over() {
             let begun = Instant::now();
-            let recovering = spawn_all(run, prefix, actors)?;
+            let recovering = spawn_all(run, &counters(), prefix, actors)?;
             let counts = futures::future::try_join_all(recovering.iter().map(|actor| add(actor, Bytes::new(), 0))).await?;
             assert!(counts.iter().all(|count| *count == events_each as u64), "an actor recovers every event");
             meter.done(begun, (actors * events_each) as u64);
@@ -132,20 +135,23 @@ pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> 
         })
         .await
     };
-    let first = spawn_all(run, &format!("{prefix}-first"), IDLE_ACTORS_BEFORE)?;
+    let first = spawn_all(run, &counters(), &format!("{prefix}-first"), IDLE_ACTORS_BEFORE)?;
     start(&first).await?;
     let before = run.gauge.own_memory_bytes();
-    let idle = spawn_all(run, prefix, actors)?;
+    let idle = spawn_all(run, &counters(), prefix, actors)?;
     let measured = measure(run, &meter, start(&idle)).await?;
     tokio::time::sleep(IDLE_AFTER).await;
     let taken = run.gauge.own_memory_bytes().saturating_sub(before);
     Ok(Measured { idle_actor_bytes: Some(taken / actors as u64), ..measured })
 }
 
-fn spawn_all(run: &Run<'_>, prefix: &str, actors: usize) -> Result<Vec<ActorRef<Command>>, Error> {
+fn counters() -> ActorKind<Counter> {
+    ActorKind::new(|_| Counter, Format::new(Versioned::new("counter-event", Cbor)))
+}
+
+fn spawn_all(run: &Run<'_>, kind: &ActorKind<Counter>, prefix: &str, actors: usize) -> Result<Vec<ActorRef<Command>>, Error> {
     let system = ActorSystem::new(run.cairn.clone());
-    let kind = ActorKind::new(|_| Counter, Format::new(Versioned::new("counter-event", Cbor)));
-    (0..actors).map(|ordinal| system.spawn(&kind, journal_name(prefix, ordinal))).collect()
+    (0..actors).map(|ordinal| system.spawn(kind, journal_name(prefix, ordinal))).collect()
 }
 
 /// Lets an actor persist so many events at once; how many it has then.
@@ -165,7 +171,7 @@ enum Command {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Added {
+pub(crate) struct Added {
     payload: Bytes,
 }
 

@@ -16,17 +16,19 @@ mod append;
 mod measure;
 mod plan;
 mod ports;
+mod query;
 mod read;
 mod report;
 
 pub use append::{journal_name, payload};
 pub use measure::{Counts, Gauge, Meter, NodeUsage, finish};
-pub use plan::{Commands, Plan, Point, Scope};
+pub use plan::{Commands, Plan, Point, Readers, Scope};
 pub use ports::free_ports;
 pub use report::{Latency, PointReport, Report};
 
 use std::time::Duration;
 
+use cairn_actor::retention::Retention;
 use cairn_client::{Cairn, Deletion, Error, SequenceNumber};
 use futures::TryStreamExt;
 use tokio::time::Instant;
@@ -36,6 +38,8 @@ use measure::Measured;
 
 /// Deletions of journals at the same time.
 const DELETIONS_IN_FLIGHT: usize = 128;
+/// By actors that delete what their snapshots make superfluous.
+const SNAPSHOTS_KEPT: u64 = 2;
 
 /// Is told how a run goes on.
 pub trait Observer {
@@ -103,7 +107,17 @@ impl Run<'_> {
             }
             Point::Highest { clients } => read::measure_highest(self, &prefix, clients).await,
             Point::Persist { actors, payload_bytes, commands } => {
-                actors::measure_persist(self, &prefix, actors, payload_bytes, commands).await
+                actors::measure_persist(self, &prefix, actors, payload_bytes, commands, Retention::disabled()).await
+            }
+            Point::Retain { actors, payload_bytes, snapshot_every } => {
+                let retention = Retention::snapshot_every(snapshot_every, SNAPSHOTS_KEPT).deleting_events();
+                actors::measure_persist(self, &prefix, actors, payload_bytes, Commands::Asked, retention).await
+            }
+            Point::CatchUp { journals, events_each, payload_bytes, readers } => {
+                query::measure_catch_up(self, &prefix, journals, events_each, payload_bytes, readers).await
+            }
+            Point::Follow { writers, payload_bytes, readers } => {
+                query::measure_follow(self, &prefix, writers, payload_bytes, readers).await
             }
             Point::Recover { actors, events_each, payload_bytes } => {
                 actors::measure_recover(self, &prefix, actors, events_each, payload_bytes).await

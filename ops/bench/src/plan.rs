@@ -48,6 +48,35 @@ pub enum Point {
         /// How the commands come.
         commands: Commands,
     },
+    /// Persistent actors that are asked, and that take snapshots, keep two, and delete the events behind them.
+    Retain {
+        /// How many actors.
+        actors: usize,
+        /// Payload of one event.
+        payload_bytes: usize,
+        /// Events from one snapshot to the next.
+        snapshot_every: u64,
+    },
+    /// Readers that go through journals which were written in turn, an event at a time, again and again.
+    CatchUp {
+        /// How many journals.
+        journals: usize,
+        /// Events of each.
+        events_each: usize,
+        /// Payload of one event.
+        payload_bytes: usize,
+        /// Who reads.
+        readers: Readers,
+    },
+    /// Readers that follow writers which append and wait: an event counts, and is timed, until it is read.
+    Follow {
+        /// How many writers.
+        writers: usize,
+        /// Payload of one event.
+        payload_bytes: usize,
+        /// Who reads.
+        readers: Readers,
+    },
     /// Persistent actors that start at once and recover, all of them again and again.
     Recover {
         /// How many actors.
@@ -74,6 +103,25 @@ pub enum Commands {
     Waiting,
 }
 
+/// Who reads the events of many journals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Readers {
+    /// One, by a tag that all events have.
+    Tag,
+    /// So many, each its range of the slices: a power of two.
+    Slices(u16),
+}
+
+impl fmt::Display for Readers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tag => f.write_str("by tag"),
+            Self::Slices(ranges) => write!(f, "by {ranges} ranges of slices"),
+        }
+    }
+}
+
 /// Which points are measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
@@ -87,6 +135,10 @@ pub enum Scope {
     Highest,
     /// Persistent actors only.
     Actors,
+    /// Persistent actors with snapshots and deletions: by themselves, as the nodes give space back afterwards.
+    Retention,
+    /// Readers of many journals only.
+    Queries,
     /// The memory of idle actors: always by itself, as what earlier points have freed would hide some of it.
     IdleActors,
 }
@@ -149,11 +201,31 @@ impl Plan {
         if matches!(scope, Scope::All | Scope::Actors) {
             points.extend(actors);
         }
+        if scope == Scope::Retention {
+            let retain = |snapshot_every| Point::Retain { actors: 1024, payload_bytes: SMALL_BYTES, snapshot_every };
+            points.extend([persist(1024, Commands::Asked), retain(100), retain(10)]);
+        }
+        if scope == Scope::Queries {
+            points.extend(queries());
+        }
         if scope == Scope::IdleActors {
             points.push(Point::Idle { actors: 100_000 });
         }
         Self { points, warm_up, duration }
     }
+}
+
+fn queries() -> [Point; 6] {
+    let catch_up = |journals, events_each, readers| Point::CatchUp { journals, events_each, payload_bytes: SMALL_BYTES, readers };
+    let follow = |readers| Point::Follow { writers: 128, payload_bytes: SMALL_BYTES, readers };
+    [
+        catch_up(1_000, 200, Readers::Tag),
+        catch_up(1_000, 200, Readers::Slices(16)),
+        catch_up(50_000, 4, Readers::Tag),
+        catch_up(50_000, 4, Readers::Slices(16)),
+        follow(Readers::Tag),
+        follow(Readers::Slices(16)),
+    ]
 }
 
 impl fmt::Display for Point {
@@ -180,6 +252,15 @@ impl fmt::Display for Point {
             }
             Self::Persist { actors, payload_bytes, commands: Commands::Waiting } => {
                 write!(f, "persist, {actors} actors whose commands wait, {payload_bytes} B")
+            }
+            Self::Retain { actors, payload_bytes, snapshot_every } => {
+                write!(f, "persist, {actors} actors, snapshot every {snapshot_every}, {payload_bytes} B")
+            }
+            Self::CatchUp { journals, events_each, payload_bytes, readers } => {
+                write!(f, "read {journals} journals of {events_each} {readers}, {payload_bytes} B")
+            }
+            Self::Follow { writers, payload_bytes, readers } => {
+                write!(f, "follow {writers} writers {readers}, {payload_bytes} B")
             }
             Self::Recover { actors: 1, events_each, payload_bytes } => {
                 write!(f, "recover one actor of {events_each}, {payload_bytes} B")

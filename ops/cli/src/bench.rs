@@ -68,6 +68,10 @@ enum Only {
     Highest,
     /// Persistent actors: persisting, beside as many of the client's own writers, and recovering.
     Actors,
+    /// Persistent actors that take snapshots and delete behind them, beside as many that do not.
+    Retention,
+    /// Readers of many journals, by tag and by slices: catching up, and following writers.
+    Queries,
     /// What 100,000 persistent actors that have nothing to do take of this process's memory: some minutes.
     IdleActors,
 }
@@ -87,6 +91,8 @@ impl BenchArguments {
             Only::Replay => Scope::Replay,
             Only::Highest => Scope::Highest,
             Only::Actors => Scope::Actors,
+            Only::Retention => Scope::Retention,
+            Only::Queries => Scope::Queries,
             Only::IdleActors => Scope::IdleActors,
         };
         let [warm_up, duration] = [self.warm_up_seconds, self.seconds].map(Duration::from_secs_f64);

@@ -1,0 +1,166 @@
+//! The read side: readers of many journals that catch up with what is stored, and those that follow writers.
+//!
+//! Each atomic write has one event, and journals take turns, as actors leave them: no two neighbours in a shard are of one journal.
+
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use cairn_actor::query::{Envelopes, Offset, ReadJournal};
+use cairn_client::{Error, JournalWriter, NewEvent};
+use futures::TryStreamExt;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+use crate::Run;
+use crate::append::{claim, payload};
+use crate::measure::{Measured, Meter, finish, measure};
+use crate::plan::Readers;
+
+/// Journals that are written to at the same time while they are filled.
+const JOURNALS_IN_FLIGHT: usize = 1024;
+
+/// The journals of a point, and how they are asked for.
+#[derive(Clone)]
+struct Source {
+    read_journal: ReadJournal,
+    /// Their entity type, and the tag of their events.
+    name: String,
+    readers: Readers,
+    /// Behind all that the cluster held before.
+    offset: Offset,
+}
+
+impl Source {
+    /// Begins so many journals, each with an event that lies before the offset.
+    async fn begin(run: &Run<'_>, name: &str, journals: usize, readers: Readers) -> Result<(Self, Vec<JournalWriter>), Error> {
+        let mut writers = claim(run.cairn, &format!("{name}|"), journals).await?;
+        append_to_each(&mut writers, &NewEvent::from(Bytes::new()).tagged(name)).await?;
+        let read_journal = ReadJournal::new(run.cairn.clone());
+        let first = read_journal.current_events_by_tag(name, &Offset::START).await?;
+        let offset = first.try_fold(Offset::START, async |_, envelope| Ok(envelope.offset)).await?;
+        Ok((Self { read_journal, name: name.to_owned(), readers, offset }, writers))
+    }
+
+    fn event(&self, payload: Bytes) -> NewEvent {
+        match self.readers {
+            Readers::Tag => NewEvent::from(payload).tagged(&self.name),
+            Readers::Slices(_) => payload.into(),
+        }
+    }
+
+    /// A stream for each reader; together they give each event once.
+    async fn open(&self, is_live: bool) -> Result<Vec<Envelopes>, Error> {
+        let Self { read_journal, name, offset, .. } = self;
+        match self.readers {
+            Readers::Tag if is_live => Ok(vec![read_journal.events_by_tag(name, offset).await?]),
+            Readers::Tag => Ok(vec![read_journal.current_events_by_tag(name, offset).await?]),
+            Readers::Slices(ranges) => {
+                let opening = ReadJournal::slice_ranges(ranges).into_iter().map(async |slices| match is_live {
+                    true => read_journal.events_by_slices(Some(name), slices, offset).await,
+                    false => read_journal.current_events_by_slices(Some(name), slices, offset).await,
+                });
+                futures::future::try_join_all(opening).await
+            }
+        }
+    }
+}
+
+async fn append_to_each(writers: &mut [JournalWriter], event: &NewEvent) -> Result<(), Error> {
+    let writers = futures::stream::iter(writers.iter_mut().map(Ok));
+    writers.try_for_each_concurrent(JOURNALS_IN_FLIGHT, |writer| async { writer.append(event.clone()).await.map(drop) }).await
+}
+
+/// Measures readers that go through what is stored, again and again. An operation is the next thousand events of one of them.
+pub(crate) async fn measure_catch_up(
+    run: &Run<'_>,
+    prefix: &str,
+    journals: usize,
+    events_each: usize,
+    payload_bytes: usize,
+    readers: Readers,
+) -> Result<Measured, Error> {
+    let (source, mut writers) = Source::begin(run, prefix, journals, readers).await?;
+    let event = source.event(payload(payload_bytes));
+    for _ in 0..events_each {
+        append_to_each(&mut writers, &event).await?;
+    }
+    let meter = Meter::start(run.warm_up, run.duration);
+    let load = async {
+        while !meter.is_over() {
+            let reading = source.open(false).await?.into_iter().map(|events| read_through(events, &meter));
+            let count: usize = futures::future::try_join_all(reading).await?.into_iter().sum();
+            assert!(count == journals * events_each || meter.is_over(), "the readers are given every event, and not {count}");
+        }
+        Ok(())
+    };
+    measure(run, &meter, load).await
+}
+
+/// Counts events to their end, or to that of the measured time.
+async fn read_through(mut events: Envelopes, meter: &Meter) -> Result<usize, Error> {
+    const OPERATION_EVENTS: usize = 1_000;
+    let mut count = 0;
+    while !meter.is_over() {
+        let (begun, mut taken) = (Instant::now(), 0);
+        while taken < OPERATION_EVENTS && events.try_next().await?.is_some() {
+            taken += 1;
+        }
+        meter.done(begun, taken as u64);
+        count += taken;
+        if taken < OPERATION_EVENTS {
+            break;
+        }
+    }
+    Ok(count)
+}
+
+/// Measures readers that follow closed-loop writers. An operation is an event, from its append until a reader has it.
+pub(crate) async fn measure_follow(
+    run: &Run<'_>,
+    prefix: &str,
+    writers: usize,
+    payload_bytes: usize,
+    readers: Readers,
+) -> Result<Measured, Error> {
+    let (source, writers) = Source::begin(run, prefix, writers, readers).await?;
+    let streams = source.open(true).await?;
+    let (origin, meter) = (Instant::now(), Meter::start(run.warm_up, run.duration));
+    let load = async {
+        let mut tasks = JoinSet::new();
+        for writer in writers {
+            tasks.spawn(write_times(writer, source.clone(), payload_bytes, origin, meter.clone()));
+        }
+        for events in streams {
+            tasks.spawn(read_times(events, origin, meter.clone()));
+        }
+        finish(tasks).await
+    };
+    measure(run, &meter, load).await
+}
+
+/// Appends events that begin with the seconds since `origin`.
+async fn write_times(
+    mut writer: JournalWriter,
+    source: Source,
+    payload_bytes: usize,
+    origin: Instant,
+    meter: Meter,
+) -> Result<(), Error> {
+    let rest = payload(payload_bytes.saturating_sub(size_of::<f64>()));
+    while !meter.is_over() {
+        let payload = [&origin.elapsed().as_secs_f64().to_be_bytes(), &rest[..]].concat();
+        writer.append(source.event(payload.into())).await?;
+    }
+    Ok(())
+}
+
+async fn read_times(mut events: Envelopes, origin: Instant, meter: Meter) -> Result<(), Error> {
+    let reading = async {
+        while let Some(mut envelope) = events.try_next().await? {
+            let seconds = envelope.event.event.payload.bytes.get_f64();
+            meter.done(origin + Duration::from_secs_f64(seconds), 1);
+        }
+        Ok(())
+    };
+    timeout_at(meter.end(), reading).await.unwrap_or(Ok(()))
+}
