@@ -61,7 +61,7 @@ impl Ticks {
         let quiet = Duration::from_micros(self.quiet_until.load(Ordering::Relaxed));
         let since = deadline.saturating_duration_since(self.origin).max(quiet);
         let ticks = since.as_nanos().div_ceil(self.period().as_nanos());
-        u32::try_from(ticks).map_or(deadline, |ticks| self.origin + self.period() * ticks)
+        u64::try_from(ticks * self.period().as_nanos()).map_or(deadline, |nanos| self.origin + Duration::from_nanos(nanos))
     }
 }
 
@@ -76,6 +76,13 @@ mod tests {
     fn ticks() -> (Ticks, Instant) {
         let now = Instant::now() + HEARTBEAT;
         (Ticks::new(now - HEARTBEAT / 2, HEARTBEAT), now)
+    }
+
+    #[test]
+    fn shards_still_wake_together_after_twenty_years() {
+        let (ticks, now) = ticks();
+        let later = now + Duration::from_secs(20 * 365 * 86_400);
+        assert_eq!((ticks.not_before(later + MILLISECOND, later) - ticks.origin).as_nanos() % ticks.period().as_nanos(), 0);
     }
 
     #[test]
