@@ -2,8 +2,10 @@
 //!
 //! Invariants
 //! - Every step is bounded, whatever hangs.
+//! - No task of the node dies unnoticed: its panic stops the node.
 //! - The data directory stays locked until the log has ended, also where that is not waited for: the log holds it too.
 
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,9 +15,12 @@ use cairn_storage::log::Log;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+use crate::failed::Failed;
 
 /// How long connections may take to end by themselves when everything is done.
 const LINGER: Duration = Duration::from_millis(100);
@@ -29,7 +34,9 @@ pub(crate) struct Begun {
     pub stop: CancellationToken,
     /// Ends connections that did not end by themselves.
     pub cut: CancellationToken,
-    pub tasks: TaskTracker,
+    tasks: TaskTracker,
+    /// Why the node cannot go on.
+    pub failed: watch::Sender<Option<Failed>>,
     /// Held as long as the node may touch its files.
     pub lock: OnceLock<Arc<dyn DirLock>>,
     /// The log, as soon as some of its writer may run.
@@ -38,10 +45,21 @@ pub(crate) struct Begun {
 }
 
 impl Begun {
+    /// Runs a task that ends by itself when the node stops.
+    pub(crate) fn track(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let failed = self.failed.clone();
+        self.tasks.spawn(AssertUnwindSafe(task).catch_unwind().map(move |ended| {
+            if let Err(panic) = ended {
+                Failed::Panicked.tell(&failed);
+                resume_unwind(panic);
+            }
+        }));
+    }
+
     /// Runs a task until the node stops.
     pub(crate) fn spawn(&self, task: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
-        self.tasks.spawn(async move {
+        self.track(async move {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}

@@ -120,6 +120,9 @@ pub enum Failed {
     /// The cluster cannot be formed with this node.
     #[error(transparent)]
     Birth(BirthError),
+    /// A task that the node needs has panicked; the panic's own message says where.
+    #[error("a task of the node panicked")]
+    Panicked,
     /// A port is not served any more.
     #[error("the {port} port is not served any more: {reason}")]
     Port {

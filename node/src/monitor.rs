@@ -106,9 +106,9 @@ async fn learn_removal(shard: Shard, heard: Arc<[Heard]>, index: usize) {
 pub(crate) fn hear_failure(opening: &Opening<'_>, log: &Log, group: &Group, condemned: Arc<OnceCell<()>>) {
     let (log, mut shard) = (log.failed(), group.failed());
     let fatal = async move { shard.wait_for(Option::is_some).await.ok()?.clone() };
-    let (fs, dir, failed) = (Arc::clone(&opening.parts.fs), opening.dir.to_owned(), opening.failed.clone());
+    let (fs, dir, failed) = (Arc::clone(&opening.parts.fs), opening.dir.to_owned(), opening.begun.failed.clone());
     let stop = opening.begun.stop.clone();
-    opening.begun.tasks.spawn(async move {
+    opening.begun.track(async move {
         let failure = tokio::select! {
             biased;
             error = log => Failed::Log(error),

@@ -255,16 +255,16 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
     let mut random = StdRng::from_seed(parts.seed);
     let identity = take_directory(&settings, &parts, &dir, &mut random, &begun).await?;
     let metrics = Metrics::new();
-    let (failed_sender, failed) = watch::channel(None);
+    let failed = begun.failed.subscribe();
     let (readiness_sender, readiness) = watch::channel(vec![NotReady::Recovering(0)]);
-    let Begun { stop, cut, tasks, .. } = &*begun;
+    let Begun { stop, cut, .. } = &*begun;
 
     let peer_network = peer_network(&settings, &parts);
     let ports = Ports::listen(&settings, &parts, &*peer_network, cut).await?;
     let addresses = ports.addresses();
     if let Some(http) = ports.http {
         let headers_deadline = Duration::from_millis(settings.limits.handshake_deadline_ms);
-        tasks.spawn(crate::http::serve(
+        begun.track(crate::http::serve(
             http,
             metrics.clone(),
             readiness.clone(),
@@ -282,7 +282,6 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
         peers: Arc::clone(&peers),
         metrics: metrics.clone(),
         begun: &begun,
-        failed: failed_sender.clone(),
         addresses: &addresses,
         recovery: &recovery,
     };
@@ -292,7 +291,7 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
 
     let (disk_sender, disk) = watch::channel(crate::disk::DiskState::default());
     let core = Arc::new(Core {
-        shards: open::shards(&groups, &settings, &parts, &metrics, stop, tasks),
+        shards: open::shards(&groups, &settings, &parts, &metrics, &begun),
         admission: Admission::new(settings.limits.in_flight_commands_max, settings.limits.in_flight_bytes_max),
         pipelined: Arc::default(),
         replays: Places::new(settings.limits.replays_max),
@@ -318,10 +317,10 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
         dir: &dir,
         readiness: readiness_sender,
         disk: disk_sender,
-        failed: &failed_sender,
+        failed: &begun.failed,
     };
     background.spawn(&begun);
-    server::spawn(ports.client, Arc::clone(&core), readiness.clone(), tasks, &failed_sender);
+    server::spawn(ports.client, Arc::clone(&core), readiness.clone(), &begun);
     groups.set_serves(true);
     tracing::info!(node = %identity.node_id, client = addresses.client, peer = addresses.peer, "started");
     let inner = Inner {

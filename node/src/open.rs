@@ -15,15 +15,13 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use crate::background;
 use crate::begun::Begun;
 use crate::core::Shard;
-use crate::failed::{Failed, StartError};
+use crate::failed::StartError;
 use crate::failure;
 use crate::known_peers;
 use crate::metrics::Metrics;
@@ -45,7 +43,6 @@ pub(crate) struct Opening<'a> {
     pub peers: Arc<Peers>,
     pub metrics: Metrics,
     pub begun: &'a Begun,
-    pub failed: watch::Sender<Option<Failed>>,
     pub addresses: &'a Addresses,
     pub recovery: &'a Recovery,
 }
@@ -74,7 +71,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: Std
     let shards: Vec<ShardId> = (0..settings.cluster.shards).map(ShardId).collect();
     let logs: Vec<ShardLog> = shards.iter().map(|shard| log.shard(*shard)).collect();
     let groups = Arc::clone(begun.groups.get_or_init(|| Arc::new(Groups::new(card(&opening), &logs))));
-    serve_peers(peer_port, &groups, &begun.stop, &begun.tasks, opening.failed.clone());
+    serve_peers(peer_port, &groups, begun);
     background::release_log_pins(settings, &log, &groups, begun);
 
     let flush_turns = Arc::new(Semaphore::new(1));
@@ -206,27 +203,14 @@ fn advertised(set: &str, listen: &str, real: &str) -> String {
     if set == listen && set.ends_with(":0") { real.to_owned() } else { set.to_owned() }
 }
 
-fn serve_peers(
-    port: Guard,
-    groups: &Arc<Groups>,
-    stop: &CancellationToken,
-    tasks: &TaskTracker,
-    failed: watch::Sender<Option<Failed>>,
-) {
+fn serve_peers(port: Guard, groups: &Arc<Groups>, begun: &Begun) {
     let service = PeerService::new(Arc::clone(groups));
-    let serving = service.serve(port.into_stream(), stop.clone().cancelled_owned());
-    tasks.spawn(server::keep_serving("peer", serving, stop.clone(), failed));
+    let serving = service.serve(port.into_stream(), begun.stop.clone().cancelled_owned());
+    begun.track(server::keep_serving("peer", serving, begun.stop.clone(), begun.failed.clone()));
 }
 
 /// The shards with their proposers, in order.
-pub(crate) fn shards(
-    groups: &Groups,
-    settings: &Settings,
-    parts: &Parts,
-    metrics: &Metrics,
-    stop: &CancellationToken,
-    tasks: &TaskTracker,
-) -> Vec<Shard> {
+pub(crate) fn shards(groups: &Groups, settings: &Settings, parts: &Parts, metrics: &Metrics, begun: &Begun) -> Vec<Shard> {
     let proposer_settings =
         ProposerSettings { in_flight_max: settings.limits.proposals_in_flight_max, deadline: settings.request_deadline() };
     let shards: Vec<_> = groups
@@ -235,8 +219,9 @@ pub(crate) fn shards(
         .map(|group| {
             let target = Arc::new(GroupTarget(group.clone()));
             let metrics = metrics.shard(group.shard());
-            let (proposer, task) = Proposer::start(target, Arc::clone(&parts.clock), metrics, proposer_settings, stop.clone());
-            tasks.spawn(task);
+            let (proposer, task) =
+                Proposer::start(target, Arc::clone(&parts.clock), metrics, proposer_settings, begun.stop.clone());
+            begun.track(task);
             Shard { id: group.shard(), group, proposer }
         })
         .collect();

@@ -10,7 +10,6 @@ use cairn_api::v1::{Failure, Reason};
 use cairn_api::{CLUSTER_ID_METADATA, MESSAGE_BYTES_MAX};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use tonic::body::Body;
 use tonic::service::{Interceptor, InterceptorLayer};
 use tonic::transport::Server;
@@ -19,6 +18,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tower::util::MapResponseLayer;
 
+use crate::begun::Begun;
 use crate::core::Core;
 use crate::failed::Failed;
 use crate::failure;
@@ -55,16 +55,10 @@ fn streams_per_connection_max(limits: &LimitSettings) -> u32 {
 }
 
 /// Serves the client port until the node's streams have ended.
-pub(crate) fn spawn(
-    port: Guard,
-    core: Arc<Core>,
-    readiness: watch::Receiver<Vec<NotReady>>,
-    tasks: &TaskTracker,
-    failed: &watch::Sender<Option<Failed>>,
-) {
+pub(crate) fn spawn(port: Guard, core: Arc<Core>, readiness: watch::Receiver<Vec<NotReady>>, begun: &Begun) {
     let (reporter, health) = tonic_health::server::health_reporter();
     let stopping = core.stopping.clone();
-    tasks.spawn(report_health(reporter, readiness, core.stopping.clone()));
+    begun.track(report_health(reporter, readiness, core.stopping.clone()));
     let limits = &core.settings.limits;
     let mut server = Server::builder()
         .max_concurrent_streams(Some(streams_per_connection_max(limits)))
@@ -92,7 +86,7 @@ pub(crate) fn spawn(
         )
         .add_service(ClusterServer::new(ClusterService::new(core)).max_decoding_message_size(MESSAGE_BYTES_MAX));
     let serving = router.serve_with_incoming_shutdown(port.into_stream(), stopping.clone().cancelled_owned());
-    tasks.spawn(keep_serving("client", serving, stopping, failed.clone()));
+    begun.track(keep_serving("client", serving, stopping, begun.failed.clone()));
 }
 
 /// Serves a port until `stop`. The node cannot go on with one that ends before.

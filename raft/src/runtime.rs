@@ -11,18 +11,20 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::task::ready;
 use std::time::Duration;
 
 use futures::future::Either;
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
 use rand_openraft::SeedableRng;
 use rand_openraft::rngs::StdRng;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::pace::Pace;
 
@@ -49,11 +51,13 @@ pub(crate) struct Life {
     /// None: whoever waits for a tick wakes when it wants to.
     ticks: Option<Arc<Ticks>>,
     dice: Arc<Mutex<StdRng>>,
+    /// One of its tasks has panicked. In an `Arc`, as a clone of the token itself takes a lock.
+    panicked: Arc<CancellationToken>,
 }
 
 impl Life {
     pub fn new(pace: Option<Arc<dyn Pace>>, seed: [u8; 32]) -> Self {
-        Self { pace, ticks: None, dice: Arc::new(Mutex::new(StdRng::from_seed(seed))) }
+        Self { pace, ticks: None, dice: Arc::new(Mutex::new(StdRng::from_seed(seed))), panicked: Arc::default() }
     }
 
     /// The same with these ticks.
@@ -71,12 +75,24 @@ impl Life {
         LIFE.sync_scope(self.clone(), call)
     }
 
+    /// Waits until one of its tasks has panicked: openraft waits for few of its own, and would go on without replicating, or ticking.
+    pub async fn panicked(&self) {
+        self.panicked.cancelled().await;
+    }
+
     /// A task that lives by this, and stands still when the node does.
     pub fn spawn<T>(&self, future: T) -> tokio::task::JoinHandle<T::Output>
     where
         T: Future + Send + 'static,
         T::Output: Send + 'static,
     {
+        let panicked = Arc::clone(&self.panicked);
+        let future = AssertUnwindSafe(future).catch_unwind().map(move |ended| {
+            ended.unwrap_or_else(|panic| {
+                panicked.cancel();
+                resume_unwind(panic)
+            })
+        });
         match self.pace.clone() {
             None => tokio::spawn(LIFE.scope(self.clone(), future)),
             Some(pace) => tokio::spawn(LIFE.scope(self.clone(), keep_pace(pace, future))),

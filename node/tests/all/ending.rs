@@ -283,3 +283,20 @@ fn a_folder_is_free_again_when_the_runtime_of_its_node_has_ended_without_a_word(
         });
     }
 }
+
+#[tokio::test]
+async fn a_node_whose_proposer_panics_says_that_it_cannot_go_on() {
+    struct Panics;
+    impl cairn_node::Clock for Panics {
+        fn now(&self) -> cairn_machine::Timestamp {
+            panic!("on purpose")
+        }
+    }
+    let parts = Parts { clock: Arc::new(Panics), ..Parts::memory().expect("randomness") };
+    let node = Node::start(founder_settings(1, 1, 1), parts).await.expect("starts");
+    node.ready().await;
+    let journal = client_of(&node).await.journal("account-1").expect("a name");
+    tokio::spawn(async move { journal.claim().await });
+    let failed = tokio::time::timeout(common::WAIT_MAX, node.failed()).await.expect("it is noticed");
+    assert!(matches!(failed, cairn_node::Failed::Panicked), "{failed}");
+}

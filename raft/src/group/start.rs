@@ -194,7 +194,7 @@ async fn follow(raft: RaftGroup, stop: CancellationToken, sender: watch::Sender<
     });
 }
 
-/// Tells when the core or the tables have stopped although nobody stopped them: openraft leaves a dead core in a living process.
+/// Tells when the core, a task beside it or the tables have stopped although nobody stopped them: openraft leaves a dead core in a living process.
 /// A core that is silent for a minute beside a disk that works has stopped too.
 async fn watch_for_failure(group: std::sync::Weak<Inner>, sender: watch::Sender<Option<Fatal>>) {
     let Some(inner) = group.upgrade() else { return };
@@ -203,6 +203,7 @@ async fn watch_for_failure(group: std::sync::Weak<Inner>, sender: watch::Sender<
     let mut tables = inner.tables.failed();
     let mut lost = inner.lost.subscribe();
     let pulse_stopped = pulse::stopped(raft.clone(), inner.log.clone(), inner.tables.clone());
+    let life = inner.life.clone();
     drop(inner);
     let mut is_lasting = false;
     let reason = tokio::select! {
@@ -220,6 +221,7 @@ async fn watch_for_failure(group: std::sync::Weak<Inner>, sender: watch::Sender<
             Err(_) => return,
         },
         () = async { while metrics.changed().await.is_ok() {} } => core_failure(&raft),
+        () = life.panicked() => "one of its tasks panicked".to_owned(),
         reason = pulse_stopped => reason,
     };
     if stop.is_cancelled() {

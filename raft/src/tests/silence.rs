@@ -351,3 +351,11 @@ async fn a_leader_without_a_quorum_speaks_as_soon_as_one_is_back() {
     assert_stored(&waiting.await.expect("a quorum has it"));
     assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_task_that_panics_beside_the_core_is_told_as_fatal() {
+    let (_node, group) = alone().await;
+    drop(group.life().spawn(async { panic!("as one that replicates might") }));
+    until("the failure", || group.failed().borrow().is_some()).await;
+    assert!(group.failed().borrow().as_ref().is_some_and(|fatal| fatal.reason.contains("panicked")));
+}
