@@ -122,15 +122,18 @@ impl DiskWatch {
         Duration::from_millis(self.settings.check_interval_ms)
     }
 
+    /// A disk that does not say is believed to be as it was: the others' disks change all the same.
+    async fn space(&self) -> DiskSpace {
+        self.fs.free_bytes(&self.dir).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "look how full the disk is");
+            let known = self.state.borrow();
+            DiskSpace { total: known.total_bytes.unwrap_or(u64::MAX), available: known.free_bytes.unwrap_or(u64::MAX) }
+        })
+    }
+
     async fn look(&self, members: &mut Members, full: &watch::Sender<Option<BTreeSet<NodeId>>>) {
         let nearly_full_before = self.state.borrow().nearly_full;
-        let space = match self.fs.free_bytes(&self.dir).await {
-            Ok(space) => space,
-            Err(error) => {
-                tracing::warn!(%error, "look how full the disk is");
-                return;
-            }
-        };
+        let space = self.space().await;
         let nearly_full = is_nearly_full(&self.settings, nearly_full_before, space);
         let groups = self.groups.all();
         groups.iter().for_each(|group| group.tables().set_room_short(nearly_full));

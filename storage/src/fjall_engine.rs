@@ -131,7 +131,7 @@ impl Shared {
     }
 
     fn is_room_short(&self) -> bool {
-        self.room.free_bytes(&self.tables_dir).is_ok_and(|free_bytes| free_bytes < FREE_BYTES_MIN)
+        self.room.free_bytes(&self.tables_dir) < FREE_BYTES_MIN
     }
 }
 
@@ -293,8 +293,7 @@ impl Engine for FjallEngine {
     }
 
     fn room_bytes(&self) -> Result<u64, EngineError> {
-        let measured = self.shared.room.free_bytes(&self.shared.tables_dir);
-        measured.map_err(|error| EngineError::Failed { operation: "measure the disk", reason: error.to_string() })
+        Ok(self.shared.room.free_bytes(&self.shared.tables_dir))
     }
 }
 

@@ -12,6 +12,7 @@ use std::fs::Metadata;
 use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock};
 
 use fjall::{AbstractTree, Keyspace};
@@ -34,6 +35,8 @@ type FreeBytes = dyn Fn(&Path) -> io::Result<u64> + Send + Sync;
 /// The room on the disk of an engine.
 pub(super) struct Room {
     free_bytes: RwLock<Box<FreeBytes>>,
+    /// What that said last.
+    known_free_bytes: AtomicU64,
     /// Files of values are written anew when this part of them is removed.
     staleness: f32,
 }
@@ -53,20 +56,28 @@ impl Estimate {
 impl Room {
     /// As the operating system tells it.
     pub fn of_disk(staleness: f32) -> Self {
-        Self { free_bytes: RwLock::new(Box::new(|path| Ok(fs::disk_space(path)?.available))), staleness }
+        Self {
+            free_bytes: RwLock::new(Box::new(|path| Ok(fs::disk_space(path)?.available))),
+            known_free_bytes: AtomicU64::new(u64::MAX),
+            staleness,
+        }
     }
 
     pub fn ask_instead(&self, free_bytes: Box<FreeBytes>) {
         *self.free_bytes.write().unwrap_or_else(PoisonError::into_inner) = free_bytes;
     }
 
-    pub fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        self.free_bytes.read().unwrap_or_else(PoisonError::into_inner)(path)
+    /// A disk that does not say is believed to have as much as before, as by the node, which warns of it: no row is the worse for that.
+    pub fn free_bytes(&self, path: &Path) -> u64 {
+        if let Ok(free_bytes) = self.free_bytes.read().unwrap_or_else(PoisonError::into_inner)(path) {
+            self.known_free_bytes.store(free_bytes, Ordering::Relaxed);
+        }
+        self.known_free_bytes.load(Ordering::Relaxed)
     }
 
     pub fn for_compaction(&self, table: &Keyspace) -> io::Result<Estimate> {
         let need_bytes = levels_of(table).bytes.iter().sum::<u64>() + self.moved_bytes(table, &ALL_LEVELS)?;
-        Ok(Estimate { need_bytes, free_bytes: self.free_bytes(table.path())? })
+        Ok(Estimate { need_bytes, free_bytes: self.free_bytes(table.path()) })
     }
 
     /// A small merge has to leave only as much as it takes: deletions on a disk that is nearly full wait for their runs to be merged.
@@ -75,7 +86,7 @@ impl Room {
         if run_bytes == 0 {
             return Ok(true);
         }
-        let free_bytes = self.free_bytes(table.path())?;
+        let free_bytes = self.free_bytes(table.path());
         // Above the second level there is none that the runs could go to instead.
         let left_bytes_min = if merge == (Merge::Whole { from: 0, into: 1 }) { 0 } else { FREE_BYTES_MIN };
         let has_room = |need_bytes: u64| fits(need_bytes, need_bytes.min(left_bytes_min), free_bytes);

@@ -53,6 +53,10 @@ impl std::fmt::Debug for OsFs {
 /// The disk that holds a path. Blocks.
 pub(crate) fn disk_space(path: &Path) -> io::Result<DiskSpace> {
     let space = rustix::fs::statvfs(path)?;
+    if space.f_blocks == 0 {
+        // So says a file system that has no size, as ramfs and many over FUSE: it is not full.
+        return Ok(DiskSpace { total: u64::MAX, available: u64::MAX });
+    }
     let block = space.f_frsize;
     Ok(DiskSpace { total: space.f_blocks.saturating_mul(block), available: space.f_bavail.saturating_mul(block) })
 }

@@ -171,6 +171,18 @@ async fn a_merge_without_room_for_the_values_that_it_would_move_waits_and_runs_a
 }
 
 #[tokio::test]
+async fn a_disk_that_does_not_say_how_full_it_is_fails_no_merge_and_no_compaction() {
+    let mut bench = Bench::new();
+    bench.engine = bench.engine.with_free_bytes(|_| Err(std::io::ErrorKind::TimedOut.into()));
+    for _ in 0..12 {
+        bench.ingest(0..10, |_| false);
+    }
+    bench.merged().await;
+    assert_eq!(bench.table.compact(), Ok(Compaction::Done));
+    bench.check();
+}
+
+#[tokio::test]
 async fn no_row_is_lost_or_comes_back_where_compactions_and_merges_go_on_at_once() {
     let mut bench = Bench::new();
     bench.ingest(0..4_000, |_| false);
