@@ -14,7 +14,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".cairn.v1.Failure.over_limit")
         // Every outcome would be as large as one, and nearly all are stored.
         .boxed(".cairn.v1.WriteOutcome.kind.refused")
-        // Written by hand: what is read of journals is made of the first two, and what clients send of the third.
+        // Written by hand: what is read of journals is made of the first three, and what clients send of the fourth.
+        .extern_path(".cairn.v1.FollowShardResponse", "crate::shard_response::FollowShardResponse")
         .extern_path(".cairn.v1.ReplayResponse", "crate::replay_response::ReplayResponse")
         .extern_path(".cairn.v1.StoredEvent", "crate::stored_event::StoredEvent")
         .extern_path(".cairn.v1.PipelineRequest", "crate::pipeline::PipelineRequest")

@@ -127,10 +127,9 @@ impl InShard for ShardEvent {
 
     fn read(message: v1::FollowShardResponse) -> Result<Vec<Self>, Error> {
         let mut events = Vec::with_capacity(message.events.len());
-        for event in message.events {
-            let persistence_id = crate::write::parse_persistence_id(event.persistence_id)?;
-            let stored = event.event.ok_or_else(|| Error::protocol("an event without its event"))?;
-            events.push(Self { persistence_id, stored: stored_event(stored)? });
+        for event in message.decoded_events() {
+            let (persistence_id, stored) = event.map_err(Error::unreadable)?;
+            events.push(Self { persistence_id, stored });
         }
         Ok(events)
     }

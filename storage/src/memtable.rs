@@ -66,6 +66,14 @@ impl Hasher for SeededHasher {
     }
 }
 
+/// Those of a journal's writes that hold `from` or later numbers.
+pub(crate) fn writes_from(writes: &[StoredWrite], from: SequenceNumber) -> &[StoredWrite] {
+    // Mostly each has one event, and every step of a search would be a miss of the processor's cache.
+    let guess = writes.first().map_or(0, |first| from.0.saturating_sub(first.first.0) as usize);
+    let is_right = writes.get(guess).is_some_and(|write| write.first == from);
+    &writes[if is_right { guess } else { writes.partition_point(|write| write.last < from) }..]
+}
+
 /// What one journal got.
 #[derive(Debug)]
 pub(crate) struct JournalPart {
@@ -158,9 +166,9 @@ impl Memtable {
         Some(&self.parts[*self.journals.get(&journal)?])
     }
 
-    /// The name of a journal that got something.
-    pub(crate) fn name(&self, journal: JournalId) -> Option<&PersistenceId> {
-        self.parts.get_index(*self.journals.get(&journal)?).map(|(persistence_id, _)| persistence_id)
+    /// Name and head of a journal that got something.
+    pub(crate) fn journal(&self, journal: JournalId) -> Option<(&PersistenceId, &Head)> {
+        self.parts.get_index(*self.journals.get(&journal)?).map(|(persistence_id, part)| (persistence_id, &part.head))
     }
 
     /// Appends a write whose journal's head was changed before.
@@ -245,7 +253,7 @@ impl Memtable {
     /// A journal's writes here that hold `from` or later numbers.
     pub(crate) fn writes_from(&self, journal: JournalId, from: SequenceNumber) -> &[StoredWrite] {
         let Some(part) = self.part(journal) else { return &[] };
-        &part.writes[part.writes.partition_point(|write| write.last < from)..]
+        writes_from(&part.writes, from)
     }
 
     /// The journal's highest number before its first write here.

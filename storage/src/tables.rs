@@ -20,6 +20,7 @@ mod flushing;
 mod generations;
 mod head_cache;
 mod joining;
+mod journal_cache;
 mod observers;
 mod read;
 mod reclaiming;
@@ -33,7 +34,9 @@ use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_machine::{Batch, Decision, Position, Reply, SaveId, ShardId, ShardState, Timestamp, apply_batch_by};
+use cairn_machine::{
+    Batch, Decision, PersistenceId, Position, Reply, SaveId, ShardId, ShardState, Slice, Timestamp, apply_batch_by,
+};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::blocking::{Blocking, BlockingExt};
@@ -45,6 +48,7 @@ use crate::reads::Reads;
 use applying::{Loaded, plan};
 use chunk_cache::ChunkCache;
 use joining::Joining;
+use journal_cache::JournalCache;
 use observers::Observers;
 use state::State;
 
@@ -55,7 +59,8 @@ pub use error::TablesError;
 pub use generations::Generation;
 pub use observers::Subscription;
 pub use read::{
-    BeginningsPage, JournalsPage, PositionedEvent, PositionsPage, PositionsRead, Replay, ReplayPage, SnapshotsPage, Watermarks,
+    BeginningsPage, JournalsPage, PositionedEvent, PositionedEvents, PositionsPage, PositionsRead, Replay, ReplayPage,
+    SnapshotsPage, Watermarks,
 };
 
 pub use rules::{CairnRules, Rules};
@@ -68,6 +73,10 @@ const FROZEN_MAX: usize = 2;
 /// Reads of the engine that callers have under way at the same time. What is applied looks things up on the same threads, and must not stand
 /// behind all who read.
 const READS_MAX: usize = 2;
+/// Journals whose names readers by position find in memory: some megabytes.
+const NAMES_CACHED_MAX: u64 = 64 * 1024;
+/// Journals whose slices they find there, six bytes each. Each reader of some slices asks for those of all journals.
+const SLICES_CACHED_MAX: u64 = 1024 * 1024;
 
 /// How tables behave.
 #[derive(Clone)]
@@ -210,6 +219,8 @@ pub(crate) struct Inner {
     durable: Option<watch::Receiver<Option<u64>>>,
     observers: Observers,
     pub(crate) chunk_cache: ChunkCache,
+    names: JournalCache<PersistenceId, NAMES_CACHED_MAX>,
+    slices: JournalCache<Slice, SLICES_CACHED_MAX>,
     reclaim: Mutex<reclaiming::Queue>,
     damages: Damages,
     flushes: AtomicU64,
@@ -267,7 +278,9 @@ impl Tables {
             failure: watch::Sender::new(None),
             durable,
             observers: Observers::new(newest, settings.subscriptions_max, seed),
-            chunk_cache: ChunkCache::new(settings.chunk_cache_bytes_max),
+            chunk_cache: ChunkCache::new(seed, settings.chunk_cache_bytes_max),
+            names: JournalCache::new(),
+            slices: JournalCache::new(),
             reclaim: Mutex::new(reclaiming::Queue::new(opened.removals, opened.rows_removed, joining)),
             damages: Damages::default(),
             flushes: AtomicU64::new(0),

@@ -7,8 +7,8 @@
 //!
 //! Where to start reading: [`v1`] is generated from `proto/cairn/v1/*.proto`, whose comments are the reference; [`failure`] is the
 //! one table from domain error to gRPC code; [`event`], [`write`](mod@write), [`journal`], [`snapshot`] and [`reply`] hold the
-//! conversions; [`v1::StoredEvent`], [`v1::ReplayResponse`] and [`v1::PipelineRequest`] are not generated, so that [`event_codec`] writes
-//! and reads events without anything in between.
+//! conversions; [`v1::StoredEvent`], [`v1::ReplayResponse`], [`v1::FollowShardResponse`] and [`v1::PipelineRequest`] are not generated, so
+//! that [`event_codec`] writes and reads events without anything in between.
 
 pub mod codec;
 pub mod event;
@@ -19,6 +19,7 @@ mod number;
 mod pipeline;
 mod replay_response;
 pub mod reply;
+mod shard_response;
 mod short_answer;
 pub mod snapshot;
 mod stored_event;
@@ -35,6 +36,7 @@ pub use snapshot::{ListSnapshots, LoadSnapshot, SnapshotInfo, SnapshotList};
 pub mod v1 {
     pub use crate::pipeline::{PipelineRequest, PipelinedWrite, pipeline_request};
     pub use crate::replay_response::{EncodedEvents, ReplayResponse};
+    pub use crate::shard_response::{EncodedShardEvents, FollowShardResponse};
     pub use crate::stored_event::StoredEvent;
     tonic::include_proto!("cairn.v1");
 }

@@ -351,12 +351,9 @@ fn shard_events(
         let slice = Slice::of(persistence_id).number();
         !stored.deleted && has_tag && follow.slices.is_none_or(|(min, max)| (min..=max).contains(&slice))
     };
-    let events = events.into_iter().filter(|(persistence_id, stored)| matches(persistence_id, stored));
-    let events = events.map(|(persistence_id, stored)| v1::ShardEvent {
-        persistence_id: persistence_id.as_str().to_owned(),
-        event: Some(stored.into()),
-    });
-    Ok(Some(v1::FollowShardResponse { events: events.collect(), ..Default::default() }))
+    let mut shown = v1::EncodedShardEvents::default();
+    shown.extend(events.iter().map(|(name, stored)| (name, stored)).filter(|(name, stored)| matches(name, stored)));
+    Ok(Some(shown.into()))
 }
 
 /// The next journals that begin in a shard, up to a position if there is one; none if there is nothing new.

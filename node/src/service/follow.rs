@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_api::{Follow, FollowShard};
-use cairn_machine::{Beginning, PersistenceId, Position, SequenceNumber};
-use cairn_storage::tables::{PositionedEvent, PositionsRead, Replay as PageRead};
+use cairn_machine::{PersistenceId, Position, SequenceNumber};
+use cairn_storage::tables::{PositionsRead, Replay as PageRead};
 use tokio::time::Instant;
 
 use super::replay::{PAGE_BYTES_TARGET, PAGE_EVENTS_MAX};
@@ -179,22 +179,7 @@ async fn wait_for_cursor(shard: &Shard, after: Position, deadline: Instant) -> R
 }
 
 /// What a follower of a shard is shown: events or beginnings, as it has asked.
-#[derive(Default)]
-struct Shown {
-    events: Vec<PositionedEvent>,
-    beginnings: Vec<Beginning>,
-}
-
-impl Shown {
-    fn is_empty(&self) -> bool {
-        self.events.is_empty() && self.beginnings.is_empty()
-    }
-
-    fn cut_behind(&mut self, end: Position) {
-        self.events.retain(|event| event.event.position <= end);
-        self.beginnings.retain(|beginning| beginning.position <= end);
-    }
-}
+type Shown = v1::FollowShardResponse;
 
 /// Where a follower of a shard is.
 struct Cursor<'a> {
@@ -239,11 +224,8 @@ impl Cursor<'_> {
             if self.followed_to >= target {
                 return Ok(());
             }
-            let (mut shown, next, is_at_end) = self.page(page_bytes(SHARD_PAGE_BYTES_TARGET, sink.unread())).await?;
-            if let Some(end) = self.end {
-                shown.cut_behind(end);
-            }
-            let is_vain = shown.is_empty();
+            let (shown, next, is_at_end) = self.page(page_bytes(SHARD_PAGE_BYTES_TARGET, sink.unread())).await?;
+            let is_vain = shown.events.is_empty() && shown.beginnings.is_empty();
             let reached = Position(next.0.saturating_sub(1));
             self.followed_to = self.end.map_or(reached, |end| reached.min(end)).max(self.followed_to);
             self.core.metrics.replayed_events.increment(shown.events.len() as u64);
@@ -269,32 +251,20 @@ impl Cursor<'_> {
     async fn page(&self, bytes_max: usize) -> Result<(Shown, Position, bool), Failure> {
         let failed = |error| failure::of_tables(&error);
         let (tables, from) = (self.shard.tables(), Position(self.followed_to.0 + 1));
+        let to = self.end.unwrap_or(PositionsRead::ALL.to);
         if self.follow.beginnings {
             let page = tables.read_beginnings(from, SHARD_PAGE_EVENTS_MAX, bytes_max).await.map_err(failed)?;
-            return Ok((Shown { beginnings: page.beginnings, ..Shown::default() }, page.next, page.is_at_end));
+            let beginnings = page.beginnings.into_iter().filter(|beginning| beginning.position <= to).map(Into::into).collect();
+            return Ok((Shown { beginnings, ..Shown::default() }, page.next, page.is_at_end));
         }
-        let slices = self.follow.slices;
-        let read = PositionsRead { from, events_max: SHARD_PAGE_EVENTS_MAX, bytes_max, include_deleted: false, slices };
-        let page = match &self.follow.tag {
-            Some(tag) => tables.read_tag(tag, read).await,
-            None => tables.read_positions(read).await,
-        };
-        let page = page.map_err(failed)?;
-        Ok((Shown { events: page.events, ..Shown::default() }, page.next, page.is_at_end))
+        let (tag, slices) = (self.follow.tag.as_deref(), self.follow.slices);
+        let read = PositionsRead { from, to, events_max: SHARD_PAGE_EVENTS_MAX, bytes_max, include_deleted: false, slices };
+        let page = tables.read_positions_into::<v1::EncodedShardEvents>(tag, read).await.map_err(failed)?;
+        Ok((page.events.into(), page.next, page.is_at_end))
     }
 
     fn response(&self, shown: Shown) -> v1::FollowShardResponse {
-        let events = shown.events.into_iter().map(|event| v1::ShardEvent {
-            persistence_id: event.persistence_id.as_str().to_owned(),
-            event: Some(event.event.into()),
-        });
-        v1::FollowShardResponse {
-            events: events.collect(),
-            followed_to: self.followed_to.to_wire(),
-            end: false,
-            state_to: self.end.map(Position::to_wire),
-            beginnings: shown.beginnings.into_iter().map(Into::into).collect(),
-        }
+        v1::FollowShardResponse { followed_to: self.followed_to.to_wire(), state_to: self.end.map(Position::to_wire), ..shown }
     }
 }
 

@@ -16,7 +16,7 @@ use tonic::{Status, Streaming};
 
 use crate::common::{
     self, Cluster, WAIT_MAX, channel, client_address, client_of, event, eventually, founder_settings, payload, reason,
-    replay_request, stored_event, strong, write_request,
+    replay_request, strong, write_request,
 };
 
 /// The next message of a shard that has events, as one may come before that only tells how far it is.
@@ -72,8 +72,7 @@ async fn a_follower_of_a_shard_gets_every_event_in_commit_order_and_filters_by_t
             assert!(message.followed_to >= followed_to);
             assert_eq!(message.state_to, Some(20), "who goes on elsewhere knows where to end");
             followed_to = message.followed_to;
-            let events = message.events.iter();
-            positions.extend(events.map(|event| stored_event(event.event.as_ref().expect("an event")).position.0));
+            positions.extend(message.decoded_events().map(|event| event.expect("an event").1.position.0));
         }
         (positions, followed_to)
     };
@@ -90,7 +89,8 @@ async fn a_follower_of_a_shard_gets_every_event_in_commit_order_and_filters_by_t
     let mut stream = cluster.journal(leader).follow_shard(live).await.expect("opens").into_inner();
     cluster.write("c", 1, b"c").await;
     let message = next_events(&mut stream).await.expect("goes on");
-    assert_eq!((message.events[0].persistence_id.as_str(), message.followed_to), ("c", 21));
+    let (persistence_id, _) = message.decoded_events().next().expect("there is one").expect("an event");
+    assert_eq!((persistence_id.as_str(), message.followed_to), ("c", 21));
     let unknown = v1::FollowShardRequest { shard: 7, ..Default::default() };
     assert_eq!(reason(cluster.journal(leader).follow_shard(unknown).await), Reason::NotFound);
 }

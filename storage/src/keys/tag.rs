@@ -28,12 +28,6 @@ pub(crate) struct Tagged {
     pub sequence_number: SequenceNumber,
 }
 
-impl From<TagRow> for Tagged {
-    fn from(TagRow { position, journal, sequence_number, .. }: TagRow) -> Self {
-        Self { position, journal, sequence_number }
-    }
-}
-
 /// The rows of one tag. Keys of different tags are in the order of the tags.
 pub(crate) fn rows(tag: &str, events: impl Iterator<Item = Tagged>) -> impl Iterator<Item = (Bytes, Bytes)> {
     let tag = escaped(tag);
@@ -84,11 +78,17 @@ fn decode_value(value: &[u8]) -> Result<(JournalId, SequenceNumber), DecodeError
 /// # Errors
 /// Malformed.
 pub fn decode(key: &[u8], value: &[u8]) -> Result<TagRow, DecodeError> {
+    let (tag, Tagged { position, journal, sequence_number }) = decode_escaped(key, value)?;
+    Ok(TagRow { tag: unescaped(tag)?, position, journal, sequence_number })
+}
+
+/// As [`decode`], for who knows the tag: that stays as it is in the key.
+pub(crate) fn decode_escaped<'a>(key: &'a [u8], value: &[u8]) -> Result<(&'a [u8], Tagged), DecodeError> {
     const WHAT: &str = "tag row";
     let rest = KeyReader::new(key, Family::Tag, WHAT)?.rest();
     let (tag, position) = rest.split_last_chunk::<8>().ok_or(malformed(WHAT))?;
     let (journal, sequence_number) = decode_value(value)?;
-    Ok(TagRow { tag: unescaped(tag)?, position: Position(u64::from_be_bytes(*position)), journal, sequence_number })
+    Ok((tag, Tagged { position: Position(u64::from_be_bytes(*position)), journal, sequence_number }))
 }
 
 fn unescaped(bytes: &[u8]) -> Result<String, DecodeError> {

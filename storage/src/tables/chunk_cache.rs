@@ -1,16 +1,24 @@
 //! Chunks that readers by position have decoded: their next events are scattered over many journals, and each chunk is met as
 //! often as it has events.
 //!
-//! Chunks never change, so that what is kept is never wrong; a removal is seen in the head. Bounded by bytes; the journal that was
-//! met first goes first.
+//! Chunks never change, so that what is kept is never wrong; a removal is seen in the head. A chunk goes when a reader is through with it.
+//! Bounded by bytes: a drawn journal makes way, so that a share is still found where more of them take turns than it holds.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::hash::BuildHasher;
+use std::sync::{Mutex, MutexGuard};
 
 use cairn_machine::{JournalId, SequenceNumber, StoredWrite};
+use indexmap::IndexMap;
+
+use crate::keys::chunk;
+use crate::memtable::{Seeded, writes_from};
 
 /// What a decoded write costs besides its body.
 const WRITE_BYTES: usize = 160;
+/// Chunks of one journal: as many readers that are far apart do not take each other's.
+const JOURNAL_CHUNKS_MAX: usize = 4;
+
+type Chunk = Vec<StoredWrite>;
 
 /// See the module.
 #[derive(Debug)]
@@ -19,51 +27,93 @@ pub(crate) struct ChunkCache {
     kept: Mutex<Kept>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Kept {
-    /// The newest chunk of each journal.
-    chunks: BTreeMap<JournalId, Arc<Vec<StoredWrite>>>,
-    /// Journals in the order in which they came.
-    order: VecDeque<JournalId>,
+    /// At least one of each journal, the oldest first.
+    chunks: IndexMap<JournalId, Vec<Chunk>, Seeded>,
     bytes: usize,
+    /// How many journals have made way.
+    evictions: u64,
 }
 
 impl ChunkCache {
-    pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, kept: Mutex::default() }
+    pub(crate) fn new(seed: Seeded, bytes_max: usize) -> Self {
+        Self { bytes_max, kept: Mutex::new(Kept { chunks: IndexMap::with_hasher(seed), bytes: 0, evictions: 0 }) }
     }
 
-    /// The journal's kept chunk, if it reaches over this number.
-    pub(crate) fn get(&self, journal: JournalId, number: SequenceNumber) -> Option<Arc<Vec<StoredWrite>>> {
-        let kept = self.kept();
-        let chunk = kept.chunks.get(&journal)?;
-        let (first, last) = (chunk.first()?.first, chunk.last()?.last);
-        (first..=last).contains(&number).then(|| Arc::clone(chunk))
-    }
-
-    /// Keeps a chunk in place of the journal's chunk before.
-    pub(crate) fn put(&self, journal: JournalId, chunk: &Arc<Vec<StoredWrite>>) {
-        let mut kept = self.kept();
-        kept.bytes += bytes_of(chunk);
-        match kept.chunks.insert(journal, Arc::clone(chunk)) {
-            Some(before) => kept.bytes -= bytes_of(&before),
-            None => kept.order.push_back(journal),
-        }
-        while kept.bytes > self.bytes_max {
-            let Some(oldest) = kept.order.pop_front() else { return };
-            if let Some(chunk) = kept.chunks.remove(&oldest) {
-                kept.bytes -= bytes_of(&chunk);
+    /// The first write that ends at this number or behind it, if a chunk is kept that reaches over the number.
+    pub(crate) fn take(&self, journal: JournalId, number: SequenceNumber) -> Option<StoredWrite> {
+        let kept = &mut *self.kept();
+        let chunks = kept.chunks.get_mut(&journal)?;
+        let place = chunks.iter().position(|chunk| reaches_over(chunk, number))?;
+        let rest = writes_from(&chunks[place], number);
+        let write = rest.first().cloned();
+        if !is_needed_again(rest) {
+            kept.bytes -= bytes_of(&chunks.remove(place));
+            if chunks.is_empty() {
+                kept.chunks.swap_remove(&journal);
             }
         }
+        write
+    }
+
+    /// The first write of a chunk that ends at this number or behind it. The chunk is kept if its reader will come back to it.
+    pub(crate) fn take_from(&self, mut chunk: Chunk, number: SequenceNumber) -> Option<StoredWrite> {
+        let rest = writes_from(&chunk, number);
+        let write = rest.first()?.clone();
+        if is_needed_again(rest) {
+            chunk.shrink_to_fit();
+            let mut kept = self.kept();
+            kept.put(write.journal, chunk);
+            while kept.bytes > self.bytes_max {
+                kept.evict();
+            }
+        }
+        Some(write)
     }
 
     /// Another generation has other chunks.
     pub(crate) fn clear(&self) {
-        *self.kept() = Kept::default();
+        let mut kept = self.kept();
+        kept.chunks.clear();
+        kept.bytes = 0;
     }
 
     fn kept(&self) -> MutexGuard<'_, Kept> {
         self.kept.lock().expect("nobody panics while holding it")
+    }
+}
+
+impl Kept {
+    fn put(&mut self, journal: JournalId, chunk: Chunk) {
+        let chunks = self.chunks.entry(journal).or_default();
+        if chunks.iter().any(|known| known[0].first == chunk[0].first) {
+            return;
+        }
+        if chunks.len() == JOURNAL_CHUNKS_MAX {
+            self.bytes -= bytes_of(&chunks.remove(0));
+        }
+        self.bytes += bytes_of(&chunk);
+        chunks.push(chunk);
+    }
+
+    fn evict(&mut self) {
+        self.evictions += 1;
+        let draw = self.chunks.hasher().hash_one(self.evictions.to_be_bytes()) as usize;
+        let (_, chunks) = self.chunks.swap_remove_index(draw % self.chunks.len()).expect("it is one of them");
+        self.bytes -= chunks.iter().map(|chunk| bytes_of(chunk)).sum::<usize>();
+    }
+}
+
+fn reaches_over(chunk: &[StoredWrite], number: SequenceNumber) -> bool {
+    chunk.first().zip(chunk.last()).is_some_and(|(first, last)| first.previous < number && number <= last.last)
+}
+
+/// Whether who takes the first of these writes comes back: for the others, or for more pages of a large one.
+fn is_needed_again(rest: &[StoredWrite]) -> bool {
+    match rest {
+        [only] => only.count > 1 && only.body.len() > chunk::BYTES_MAX,
+        _ => true,
     }
 }
 
@@ -78,34 +128,44 @@ mod tests {
     use bytes::Bytes;
     use cairn_machine::{Position, Timestamp, WriterId};
 
-    fn chunk(first: u64, last: u64) -> Arc<Vec<StoredWrite>> {
-        let write = StoredWrite {
-            journal: JournalId(1),
-            previous: SequenceNumber(first - 1),
-            first: SequenceNumber(first),
-            last: SequenceNumber(last),
+    /// Two writes of an event each, which take 1,000 bytes together.
+    fn chunk(journal: u64, first: u64) -> Chunk {
+        let write = |number| StoredWrite {
+            journal: JournalId(journal),
+            previous: SequenceNumber(number - 1),
+            first: SequenceNumber(number),
+            last: SequenceNumber(number),
             count: 1,
             position: Position(1),
             timestamp: Timestamp(0),
             writer: WriterId::default(),
-            body: Bytes::from(vec![0; 1000 - WRITE_BYTES]),
+            body: Bytes::from(vec![0; 500 - WRITE_BYTES]),
         };
-        Arc::new(vec![write])
+        vec![write(first), write(first + 1)]
     }
 
     #[test]
-    fn the_newest_chunks_are_kept_within_the_bound() {
-        let cache = ChunkCache::new(3_000);
-        for journal in 1..=3 {
-            cache.put(JournalId(journal), &chunk(5, 9));
+    fn chunks_of_readers_that_are_apart_are_kept_until_they_are_through_with_them() {
+        let cache = ChunkCache::new(Seeded(1), usize::MAX);
+        for first in [5, 5, 20] {
+            cache.take_from(chunk(1, first), SequenceNumber(first));
         }
-        let has = |journal, number| cache.get(JournalId(journal), SequenceNumber(number)).is_some();
-        assert!(has(1, 5) && has(1, 9) && !has(1, 4) && !has(1, 10));
-        cache.put(JournalId(2), &chunk(10, 20));
-        assert!(has(1, 5) && !has(2, 5) && has(2, 10), "a journal has one chunk");
-        cache.put(JournalId(4), &chunk(1, 2));
-        assert!(!has(1, 5) && has(2, 10) && has(3, 5) && has(4, 1), "the first one went");
+        let taken = [4, 7, 5, 6, 5, 21].map(|number| Some(cache.take(JournalId(1), SequenceNumber(number))?.first.0));
+        assert_eq!(taken, [None, None, Some(5), Some(6), None, Some(21)]);
+        assert_eq!(cache.take_from(chunk(1, 30), SequenceNumber(31)).map(|write| write.first.0), Some(31));
+        let kept = cache.kept();
+        assert_eq!((kept.bytes, kept.chunks.len()), (0, 0));
+    }
+
+    #[test]
+    fn as_many_chunks_are_kept_as_the_bound_allows() {
+        let cache = ChunkCache::new(Seeded(1), 3_000);
+        for journal in 1..=10 {
+            cache.take_from(chunk(journal, 5), SequenceNumber(5));
+        }
+        let found = || (1..=10).filter_map(|journal| cache.take(JournalId(journal), SequenceNumber(5))).count();
+        assert_eq!(found(), 3);
         cache.clear();
-        assert!(!has(2, 10));
+        assert_eq!(found(), 0);
     }
 }

@@ -16,7 +16,7 @@ use cairn_machine::{Head, PersistenceId, Position, SequenceNumber, StoredEvent};
 pub use beginnings::BeginningsPage;
 pub use events::{Replay, ReplayPage, Watermarks};
 pub use journals::JournalsPage;
-pub use positions::{PositionedEvent, PositionsPage, PositionsRead};
+pub use positions::{PositionedEvent, PositionedEvents, PositionsPage, PositionsRead};
 pub use snapshots::SnapshotsPage;
 
 use super::applying::read_head;

@@ -99,9 +99,9 @@ impl State {
         })
     }
 
-    /// The name of a journal that got something since the last flush.
-    pub(crate) fn name(&self, journal: JournalId) -> Option<&PersistenceId> {
-        self.memtables().find_map(|memtable| memtable.name(journal))
+    /// Name and head of a journal that got something since the last flush.
+    pub(crate) fn journal(&self, journal: JournalId) -> Option<(&PersistenceId, &Head)> {
+        self.memtables().find_map(|memtable| memtable.journal(journal))
     }
 
     /// What counts towards flushes in all memtables.

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use cairn_machine::{Beginning, Claim, Command, Criteria, Position, SequenceNumber, Slice, SnapshotData, WriterEpoch};
 
-use super::world::{Place, World, beginnings_all, delete, event, id, replay_all, replay_from, save, small, write, writer};
+use super::world::{
+    Place, World, beginnings_all, delete, event, id, positions_all, replay_all, replay_from, save, small, write, writer,
+};
 use crate::engine::Scan;
 use crate::keys::Family;
 use crate::memory_engine::MemoryDisk;
@@ -196,6 +198,40 @@ async fn a_thousand_removed_events_are_passed_with_a_handful_of_reads() {
         let reads = disk.reads() - before;
         assert!(reads < 10, "{reads} reads");
     }
+}
+
+#[tokio::test]
+async fn a_shard_of_many_steps_is_read_whole_from_the_engine_from_memory_and_across_both() {
+    let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+    for round in 0..400 {
+        // With gaps in the numbers, and so that steps by tag end within writes.
+        let events = [1, 2, 4, 5].map(|number| event(round * 6 + number, if number == 2 { &[] } else { &["most"] }));
+        world.apply(["a", "b", "c"].map(|name| write(name, &events)).into()).await;
+        if round == 199 {
+            world.flush().await;
+        }
+    }
+    world.apply(vec![delete("b", 602, true)]).await;
+    let all = world.model.events_from_position(Position(1), usize::MAX).expect("decodes");
+    let tagged: Vec<_> = all.iter().filter(|(_, stored)| !stored.event.tags.is_empty()).cloned().collect();
+    for events_max in [511, 512, 513, usize::MAX] {
+        let read = PositionsRead { events_max, ..PositionsRead::ALL };
+        assert_eq!(positions_all(world.tables(), None, read).await, all);
+        assert_eq!(positions_all(world.tables(), Some("most"), read).await, tagged);
+    }
+}
+
+#[tokio::test]
+async fn who_follows_some_slices_passes_other_journals_without_asking_the_engine_for_them_again() {
+    let disk = MemoryDisk::new();
+    let mut world = World::new(Place::Memory(disk.clone()), small(usize::MAX)).await;
+    world.apply((0..200).map(|journal| write(&journal.to_string(), &[event(1, &[])])).collect()).await;
+    world.flush().await;
+    let slice = Slice::of(&id("7")).number();
+    let read = PositionsRead { slices: Some((slice, slice)), ..PositionsRead::ALL };
+    let (first, before) = (positions_all(world.tables(), None, read).await, disk.reads());
+    assert_eq!((first.len(), positions_all(world.tables(), None, read).await), (1, first));
+    assert!(disk.reads() - before <= 3, "the records, the head and the chunk, and not {} reads", disk.reads() - before);
 }
 
 #[tokio::test]

@@ -309,15 +309,16 @@ async fn check_positions(tables: &Tables, model: &MemoryStore) {
     let mut tags: Vec<String> = all.iter().flat_map(|(_, event)| event.event.tags.clone()).collect();
     tags.sort();
     tags.dedup();
-    let slice = Slice::of(&id("a")).number();
+    let (slice, early, end) = (Slice::of(&id("a")).number(), Position(newest.0 * 3 / 4), PositionsRead::ALL.to);
     for include_deleted in [false, true] {
         let shown: Vec<_> = all.iter().filter(|(_, event)| include_deleted || !event.deleted).cloned().collect();
         for from in [Position(0), Position(newest.0 / 2), newest, Position(newest.0 + 1)] {
-            for (events_max, slices) in [(1, None), (7, None), (1000, None), (7, Some((slice, slice)))] {
-                let read = PositionsRead { from, events_max, include_deleted, slices, ..PositionsRead::ALL };
+            for (events_max, slices, to) in [(1, None, end), (7, None, early), (1000, None, end), (7, Some((slice, slice)), end)]
+            {
+                let read = PositionsRead { from, to, events_max, include_deleted, slices, ..PositionsRead::ALL };
                 let is_asked_for = |(persistence_id, event): &&(PersistenceId, StoredEvent)| {
                     let slice = Slice::of(persistence_id).number();
-                    event.position >= from && slices.is_none_or(|(first, last)| first <= slice && slice <= last)
+                    (from..=to).contains(&event.position) && slices.is_none_or(|(first, last)| first <= slice && slice <= last)
                 };
                 let expected: Vec<_> = shown.iter().filter(is_asked_for).cloned().collect();
                 assert_eq!(positions_all(tables, None, read).await, expected, "{read:?}");
@@ -330,7 +331,7 @@ async fn check_positions(tables: &Tables, model: &MemoryStore) {
     }
 }
 
-async fn positions_all(tables: &Tables, tag: Option<&str>, read: PositionsRead) -> Vec<(PersistenceId, StoredEvent)> {
+pub(crate) async fn positions_all(tables: &Tables, tag: Option<&str>, read: PositionsRead) -> Vec<(PersistenceId, StoredEvent)> {
     let mut read = read;
     let mut found = Vec::new();
     loop {

@@ -1,0 +1,129 @@
+//! `cairn.v1.FollowShardResponse`, whose events are bytes from where they are read until they are taken out, as those of a replay are.
+//!
+//! On the wire a message and bytes look the same. The type is laid out as a generated one, and the schema stays the reference.
+//!
+//! Invariant: what is not a legal event is told when the events are taken out.
+
+use bytes::Bytes;
+use cairn_machine::{Invalid, PersistenceId, StoredEvent};
+
+use crate::event::persistence_id;
+use crate::event_codec::{Field, MALFORMED, bytes_len, field, length_delimited_len, put_bytes, put_length};
+use crate::stored_event::{put_stored, stored_len, take_stored};
+use crate::v1::Beginning;
+
+// Numbers of the fields of `cairn.v1.ShardEvent`.
+const PERSISTENCE_ID: u32 = 1;
+const EVENT: u32 = 2;
+
+/// One page of a shard.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct FollowShardResponse {
+    /// Each a `cairn.v1.ShardEvent`, in order: see [`EncodedShardEvents`] and [`Self::decoded_events`].
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub events: Vec<Bytes>,
+    /// The position to resume after.
+    #[prost(int64, tag = "2")]
+    pub followed_to: i64,
+    /// Only in the last message of a stream with `current`.
+    #[prost(bool, tag = "3")]
+    pub end: bool,
+    /// Only with `current`: the newest position of the state at which the stream ends.
+    #[prost(int64, optional, tag = "4")]
+    pub state_to: Option<i64>,
+    /// Only with `beginnings`.
+    #[prost(message, repeated, tag = "5")]
+    pub beginnings: Vec<Beginning>,
+}
+
+impl FollowShardResponse {
+    /// Each event with its journal, or the first thing in it that no event of ours has. Payloads share the memory of the message.
+    pub fn decoded_events(&self) -> impl Iterator<Item = Result<(PersistenceId, StoredEvent), Invalid>> {
+        self.events.iter().map(decode)
+    }
+}
+
+fn decode(message: &Bytes) -> Result<(PersistenceId, StoredEvent), Invalid> {
+    let (mut rest, mut name, mut fields) = (&message[..], &[][..], &[][..]);
+    while !rest.is_empty() {
+        match field(&mut rest)? {
+            Field::Bytes(PERSISTENCE_ID, bytes) => name = bytes,
+            Field::Bytes(EVENT, bytes) => fields = bytes,
+            Field::Number(PERSISTENCE_ID | EVENT, _) | Field::Other(PERSISTENCE_ID | EVENT) => return Err(MALFORMED),
+            Field::Number(..) | Field::Bytes(..) | Field::Other(_) => {}
+        }
+    }
+    let mut stored = StoredEvent::default();
+    take_stored(&mut stored, message, fields)?;
+    Ok((persistence_id(name)?, stored))
+}
+
+/// The events of a [`FollowShardResponse`] while they are written, one behind the other.
+#[derive(Debug, Default)]
+pub struct EncodedShardEvents {
+    all: Vec<u8>,
+    /// Of each, in bytes.
+    lengths: Vec<usize>,
+}
+
+impl<'a> Extend<(&'a PersistenceId, &'a StoredEvent)> for EncodedShardEvents {
+    fn extend<Events: IntoIterator<Item = (&'a PersistenceId, &'a StoredEvent)>>(&mut self, events: Events) {
+        for (persistence_id, event) in events {
+            let (name, event_len) = (persistence_id.as_bytes(), stored_len(event));
+            let len = bytes_len(name.len()) + length_delimited_len(event_len);
+            self.all.reserve(len);
+            self.lengths.push(len);
+            put_bytes(&mut self.all, PERSISTENCE_ID, name);
+            put_length(&mut self.all, EVENT, event_len);
+            put_stored(&mut self.all, event);
+        }
+    }
+}
+
+impl From<EncodedShardEvents> for FollowShardResponse {
+    fn from(events: EncodedShardEvents) -> Self {
+        let mut all = Bytes::from(events.all);
+        Self { events: events.lengths.into_iter().map(|len| all.split_to(len)).collect(), ..Self::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_machine::{Position, SequenceNumber};
+    use proptest::prelude::*;
+    use prost::Message;
+
+    use super::*;
+    use crate::v1::ShardEvent;
+
+    fn event((name, payload, number): (String, Vec<u8>, u32)) -> (PersistenceId, StoredEvent) {
+        let mut stored = StoredEvent { position: Position(number.into()), ..StoredEvent::default() };
+        stored.event.sequence_number = SequenceNumber(number.into());
+        stored.event.payload.bytes = payload.into();
+        (PersistenceId::new(name).expect("not blank"), stored)
+    }
+
+    proptest! {
+        #[test]
+        fn events_are_the_bytes_that_generated_code_writes_and_come_back(
+            events in prop::collection::vec(("[a-zä|]{1,200}", any::<Vec<u8>>(), 1_u32..).prop_map(event), 0..5),
+        ) {
+            let mut encoded = EncodedShardEvents::default();
+            encoded.extend(events.iter().map(|(name, stored)| (name, stored)));
+            let response = FollowShardResponse::from(encoded);
+            for ((name, stored), bytes) in events.iter().zip(&response.events) {
+                let generated = ShardEvent { persistence_id: name.as_str().to_owned(), event: Some(stored.clone().into()) };
+                prop_assert_eq!(&generated.encode_to_vec()[..], &bytes[..]);
+                for cut in 0..=bytes_len(name.as_bytes().len()) {
+                    prop_assert!(decode(&bytes.slice(..cut)).is_err(), "without its event");
+                }
+            }
+            prop_assert_eq!(response.decoded_events().collect::<Result<Vec<_>, _>>(), Ok(events));
+        }
+
+        #[test]
+        fn no_bytes_make_the_reader_panic(bytes in prop::collection::vec(0_u8..24, 0..40)) {
+            drop(decode(&bytes.into()));
+        }
+    }
+}
