@@ -22,8 +22,8 @@ use super::stream::{End, ResponseStream, Sink, produce};
 use crate::core::{Core, Shard};
 use crate::failure;
 
-/// Most events in one message of a shard, and where it ends by its bytes. Larger than a replay's: each page looks its journals up anew, and
-/// at rows of the shard or of a tag that it may have no room for.
+/// Most events in one message of a shard, and where it ends by its bytes. Larger than a replay's: each page looks at the heads of its journals
+/// anew, and at rows of the shard or of a tag that it may have no room for.
 const SHARD_PAGE_EVENTS_MAX: usize = 2_048;
 const SHARD_PAGE_BYTES_TARGET: usize = 512 * 1024;
 /// What the next pages come to together, in bytes, if each that nobody has taken yet is as large. A follower that stands still has a few in
@@ -32,6 +32,8 @@ const PAGES_BYTES_TARGET: usize = 128 * 1024 * 1024;
 /// A follower of a shard that found nothing it asked for looks again after so long at the earliest. Else each of a thousand that follow what
 /// seldom happens would look at every commit.
 const VAIN_LOOK_PAUSE: Duration = Duration::from_millis(20);
+/// The same after it was shown something: else each entry of a busy shard would be a message to each follower.
+const LOOK_PAUSE: Duration = Duration::from_millis(1);
 /// How often a follower hears how far it has come while nothing happens.
 const PROGRESS_INTERVAL: Duration = cairn_api::FOLLOW_PROGRESS_INTERVAL;
 
@@ -233,8 +235,8 @@ impl Cursor<'_> {
                 self.tell(shown, sink).await?;
             }
             if is_at_end {
-                if is_vain && self.end.is_none() {
-                    tokio::time::sleep(VAIN_LOOK_PAUSE).await;
+                if self.end.is_none() {
+                    tokio::time::sleep(if is_vain { VAIN_LOOK_PAUSE } else { LOOK_PAUSE }).await;
                 }
                 return Ok(());
             }
