@@ -17,12 +17,14 @@ use std::sync::Arc;
 use cairn_machine::{PersistenceId, Position, StoredEvent};
 
 use crate::tables::{Inner, Tables, TablesError};
-use finding::{Finder, find_in_memory, keep_slices, name_in_memory};
+use finding::{Finder, bytes_in_memory, find_in_memory, keep_slices, name_in_memory};
 use index::{Index, STEP_ROWS};
 use page::Page;
 
 /// Writes or tags after which a page looks no further: where everything was deleted it comes back empty and moves on.
 const LOOKED_AT_MAX: usize = 4096;
+/// Writes that are gone through on the caller's runtime, in bytes: it carries consensus too.
+const NEWEST_BYTES_MAX: usize = 128 * 1024;
 
 /// What a read by position asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,6 +159,9 @@ impl Inner {
             return Ok(None);
         }
         keep_slices(self, &mut step.wanted, read.slices, |journal| name_in_memory(&state, journal))?;
+        if bytes_in_memory(&state, &step.wanted) > NEWEST_BYTES_MAX {
+            return Ok(None);
+        }
         page.fill(&step, |wanted| find_in_memory(&state, wanted).map(Some))?;
         Ok(Some(page.finish()))
     }
@@ -179,5 +184,45 @@ impl Inner {
             page.fill(&step, |wanted| finder.find(wanted))?;
         }
         Ok(page.finish())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tables::tests::world::{Place, World, delete, event, positions_all, small};
+
+    /// Writes of a megabyte, each with one small event that has a tag.
+    async fn world_of_large_writes(count: u64) -> World {
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        for number in 1..=count {
+            let mut large = event(2 * number - 1, &[]);
+            large.payload.bytes = vec![7; 1 << 20].into();
+            world.write("a", &[large, event(2 * number, &["small"])]).await;
+        }
+        world
+    }
+
+    #[tokio::test]
+    async fn a_large_write_is_left_to_a_thread_however_little_of_it_is_wanted() {
+        let mut world = world_of_large_writes(1).await;
+        world.write("a", &[event(3, &["small"])]).await;
+        let is_read_at_once = |from| {
+            let read = PositionsRead { from: Position(from), ..PositionsRead::ALL };
+            world.tables().inner.read_newest::<Kept>(Index::Tag("small"), read).expect("reads").is_some()
+        };
+        assert_eq!([2, 3].map(is_read_at_once), [false, true]);
+    }
+
+    #[tokio::test]
+    async fn a_page_ends_by_what_it_has_gone_through_without_showing_it() {
+        let mut world = world_of_large_writes(20).await;
+        world.flush().await;
+        let page = world.tables().read_tag("small", PositionsRead::ALL).await.expect("reads");
+        assert_eq!((page.events.len(), page.next, page.is_at_end), (16, Position(34), false));
+        world.apply(vec![delete("a", 39, false)]).await;
+        let page = world.tables().read_positions(PositionsRead::ALL).await.expect("reads");
+        assert_eq!((page.events.len(), page.next, page.is_at_end), (0, Position(33), false));
+        assert_eq!(positions_all(world.tables(), None, PositionsRead::ALL).await.len(), 1);
     }
 }

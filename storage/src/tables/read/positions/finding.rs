@@ -16,6 +16,9 @@ use crate::tables::read::{Watermarks, after};
 use crate::tables::state::State;
 use crate::tables::{Inner, TablesError};
 
+/// Longer names are not cached: the cache is bounded by their number.
+const CACHED_NAME_BYTES_MAX: usize = 128;
+
 /// A write, with its journal as it is now.
 pub(super) struct Found {
     pub persistence_id: PersistenceId,
@@ -57,11 +60,22 @@ pub(super) fn name_in_memory(state: &State, journal: JournalId) -> Result<Persis
 
 /// Of a position that is in memory, where removed writes stay, too.
 pub(super) fn find_in_memory(state: &State, wanted: &WriteRef) -> Result<Found, TablesError> {
-    let memtable = state.memtables().find(|memtable| memtable.first_position().is_some_and(|first| first <= wanted.position));
-    let write = memtable.and_then(|memtable| memtable.writes_from(wanted.journal, wanted.first).first());
+    let write = write_in_memory(state, wanted);
     let (write, (persistence_id, head)) =
         write.zip(state.journal(wanted.journal)).ok_or_else(|| missing(wanted.journal, wanted.first))?;
     Ok(Found { persistence_id: persistence_id.clone(), watermarks: head.into(), write: write.clone() })
+}
+
+/// What the writes take that hold these positions, in bytes.
+pub(super) fn bytes_in_memory(state: &State, wanted: &[WriteRef]) -> usize {
+    let mut before = None;
+    let writes = wanted.iter().filter_map(|wanted| write_in_memory(state, wanted));
+    writes.filter(|write| before.replace(write.position) != Some(write.position)).map(|write| write.body.len()).sum()
+}
+
+fn write_in_memory<'a>(state: &'a State, wanted: &WriteRef) -> Option<&'a StoredWrite> {
+    let memtable = state.memtables().find(|memtable| memtable.first_position().is_some_and(|first| first <= wanted.position))?;
+    memtable.writes_from(wanted.journal, wanted.first).first()
 }
 
 /// Finds the writes of one page, wherever they are. Blocks.
@@ -132,7 +146,9 @@ impl Sources<'_> {
             return Ok(persistence_id.clone());
         }
         let persistence_id = name::decode(&self.table.get(&name::key(journal))?.ok_or_else(|| nameless(journal))?)?;
-        self.inner.names.lock().put(journal, persistence_id.clone());
+        if persistence_id.as_bytes().len() <= CACHED_NAME_BYTES_MAX {
+            self.inner.names.lock().put(journal, persistence_id.clone());
+        }
         Ok(persistence_id)
     }
 

@@ -9,6 +9,9 @@ use crate::keys::position::WriteRef;
 use crate::tables::TablesError;
 use crate::tables::read::weight;
 
+/// Writes after which a page ends, in bytes, however little of them it shows: other reads wait for its thread.
+const FOUND_BYTES_MAX: usize = 16 * 1024 * 1024;
+
 /// See the module.
 pub(super) struct Page<Events> {
     read: PositionsRead,
@@ -20,6 +23,7 @@ pub(super) struct Page<Events> {
     events: Events,
     count: usize,
     bytes: usize,
+    found_bytes: usize,
 }
 
 impl<Events: PositionedEvents> Page<Events> {
@@ -27,7 +31,7 @@ impl<Events: PositionedEvents> Page<Events> {
     pub(super) fn new(read: PositionsRead, shard_end: Position) -> Self {
         let next = read.from.max(Position(1));
         let end = shard_end.min(Position(read.to.0.saturating_add(1))).max(next);
-        Self { read, next, end, at_hand: StoredEvent::default(), events: Events::default(), count: 0, bytes: 0 }
+        Self { read, next, end, at_hand: StoredEvent::default(), events: Events::default(), count: 0, bytes: 0, found_bytes: 0 }
     }
 
     pub(super) fn next(&self) -> Position {
@@ -35,7 +39,10 @@ impl<Events: PositionedEvents> Page<Events> {
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.next == self.end || self.count >= self.read.events_max || self.bytes >= self.read.bytes_max.max(1)
+        self.next == self.end
+            || self.count >= self.read.events_max
+            || self.bytes >= self.read.bytes_max.max(1)
+            || self.found_bytes >= FOUND_BYTES_MAX
     }
 
     pub(super) fn finish(self) -> PositionsPage<Events> {
@@ -54,10 +61,12 @@ impl<Events: PositionedEvents> Page<Events> {
             if self.is_done() {
                 return Ok(());
             }
-            wanted = match find(first)? {
-                Some(found) => self.take_write(&found, wanted)?,
+            let found = find(first)?;
+            wanted = match &found {
+                Some(found) => self.take_write(found, wanted)?,
                 None => rest,
             };
+            self.found_bytes += found.map_or(0, |found| found.write.body.len());
         }
         self.move_to(step.end);
         Ok(())
