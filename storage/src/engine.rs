@@ -88,6 +88,12 @@ impl<'a> Scan<'a> {
     pub fn descending(from: &'a [u8], to: &'a [u8], rows_max: usize, bytes_max: usize) -> Self {
         Self { from, to, order: Order::Descending, rows_max, bytes_max }
     }
+
+    /// Whether these rows have reached one of its limits. If not, there are no more.
+    #[must_use]
+    pub fn is_full(&self, rows: &[Row]) -> bool {
+        rows.len() >= self.rows_max || rows.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() >= self.bytes_max
+    }
 }
 
 /// Reads of one table.

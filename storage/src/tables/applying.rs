@@ -190,12 +190,16 @@ fn read_snapshots(
     let end = snapshot::end(journal, to);
     loop {
         let start = snapshot::key(journal, next);
-        let rows = table.scan(Scan::ascending(&start, &end, SNAPSHOT_ROWS, SNAPSHOT_BYTES))?;
+        let scan = Scan::ascending(&start, &end, SNAPSHOT_ROWS, SNAPSHOT_BYTES);
+        let rows = table.scan(scan)?;
         let Some((last, _)) = rows.last() else { return Ok(found) };
         next = SequenceNumber(snapshot::decode_key(last)?.1.0 + 1);
         for (_, value) in &rows {
             let record = bare(&snapshot::decode(value)?);
             found.insert(record.sequence_number, record);
+        }
+        if !scan.is_full(&rows) {
+            return Ok(found);
         }
     }
 }

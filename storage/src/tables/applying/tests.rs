@@ -98,6 +98,20 @@ async fn writes_that_come_again_are_looked_up_chunk_by_chunk() {
 }
 
 #[tokio::test]
+async fn a_deletion_reads_snapshots_once_if_they_are_few_and_on_to_their_end_if_they_are_many() {
+    for (count, scans) in [(3, 1), (100, 2)] {
+        let disk = MemoryDisk::new();
+        let mut world = World::new(Place::Memory(disk.clone()), small(64 << 20)).await;
+        world.apply((1..=count).map(large_save).collect()).await;
+        world.flush().await;
+        let reads = disk.reads();
+        world.apply(vec![delete_all()]).await;
+        assert_eq!(disk.reads() - reads, scans);
+        world.check().await;
+    }
+}
+
+#[tokio::test]
 async fn a_save_looks_at_no_other_snapshots_however_many_there_are() {
     let mut world = World::new(Place::memory(), small(64 << 20)).await;
     for number in 1..=40 {
