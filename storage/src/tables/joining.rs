@@ -32,6 +32,8 @@ const STEP_BYTES: usize = 1024 * 1024;
 const LOOK_UP_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// What looking up one journal counts for at least. One removed event pays for as much.
 const LOOK_UP_BYTES: usize = 16 * 1024;
+/// Removed events that pay for as much where the write turns out to be kept: it takes longer than to store several.
+const REMOVED_FOR_VAIN_LOOK_UP: u64 = 8;
 /// Journals that are remembered from step to step.
 const REMEMBERED_MAX: usize = 64 * 1024;
 
@@ -109,9 +111,7 @@ impl Joining {
             self.paid += ((key.len() + value.len()) as u64 * REMOVED_FOR_STEP).div_ceil(STEP_BYTES as u64);
             let known = writes.len();
             position::decode_behind(&mut writes, key, value)?;
-            let looked_up_bytes = self.look_up_all(table, &writes[known..])?;
-            self.paid += (looked_up_bytes / LOOK_UP_BYTES) as u64;
-            read_bytes += looked_up_bytes;
+            read_bytes += self.look_up_all(table, &writes[known..])?;
             rows_known += 1;
         }
         rows.truncate(rows_known);
@@ -130,7 +130,7 @@ impl Joining {
         Ok(rows_removed as u64)
     }
 
-    /// Looks up the journals of these writes where too little is known, and tells what that took.
+    /// Looks up the journals of these writes where too little is known, pays for it, and tells what that took.
     fn look_up_all(&mut self, table: &dyn Table, writes: &[WriteRef]) -> Result<usize, TablesError> {
         let mut read_bytes = 0;
         for write in writes.iter().filter(|write| !write.is_removed()) {
@@ -141,7 +141,10 @@ impl Joining {
             self.kept.insert(write.journal, Kept::ALL);
             let (kept, chunk_bytes) = look_up(table, write)?;
             self.kept.insert(write.journal, kept);
-            read_bytes += chunk_bytes.max(LOOK_UP_BYTES);
+            let bytes = chunk_bytes.max(LOOK_UP_BYTES);
+            let price = if write.first < kept.from { 1 } else { REMOVED_FOR_VAIN_LOOK_UP };
+            self.paid += (bytes / LOOK_UP_BYTES) as u64 * price;
+            read_bytes += bytes;
         }
         Ok(read_bytes)
     }
@@ -201,5 +204,24 @@ impl Inner {
             // Damage is not for this to mend.
             Err(error) => drop(self.note(error)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tables::tests::world::{Place, World, delete, small};
+
+    #[tokio::test]
+    async fn short_journals_that_are_removed_pay_for_their_own_joining() {
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        for name in (0..100).map(|journal| journal.to_string()) {
+            world.append(&name, 2).await;
+            world.apply(vec![delete(&name, 2, true)]).await;
+        }
+        world.flush().await;
+        let mut joining = Joining::default();
+        joining.step(&*world.tables().inner.table()).expect("joins");
+        assert!((100..=200).contains(&joining.paid), "200 events pay for {}", joining.paid);
     }
 }
