@@ -83,6 +83,15 @@ pub(crate) struct JournalPart {
     pub(crate) writes: Vec<StoredWrite>,
 }
 
+/// Numbers of a journal that were removed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Removal {
+    /// Those up to here are an earlier one's.
+    pub(crate) after: SequenceNumber,
+    /// The last, inclusive.
+    pub(crate) to: SequenceNumber,
+}
+
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Memtable {
@@ -104,7 +113,7 @@ pub(crate) struct Memtable {
     /// Saves whose chunks of before go, with how many there were; chunks that are in `snapshot_chunks` came later.
     pub(crate) dropped_saves: BTreeMap<(JournalId, SaveId), u32>,
     /// Journals whose events up to a number were removed.
-    pub(crate) removals: BTreeMap<JournalId, SequenceNumber>,
+    pub(crate) removals: BTreeMap<JournalId, Removal>,
     /// How many numbers these removals took.
     pub(crate) numbers_removed: u64,
     /// What counts towards its flush: its estimated memory, and commands that were refused.
@@ -147,7 +156,7 @@ impl Memtable {
     pub(crate) fn put_head(&mut self, persistence_id: &PersistenceId, head: Head, removed_before: SequenceNumber, is_new: bool) {
         let (journal, removed_to) = (head.journal, head.removed_to);
         if removed_to > removed_before {
-            self.removals.insert(journal, removed_to);
+            self.removals.entry(journal).or_insert(Removal { after: removed_before, to: removed_to }).to = removed_to;
             self.numbers_removed = self.numbers_removed.saturating_add(removed_to.0 - removed_before.0);
             self.bytes += ROW_BYTES;
         }

@@ -131,7 +131,7 @@ fn freeze_removals(weak: &Weak<Inner>) {
     }
 }
 
-/// A flusher that is gone must not be waited for.
+/// A flusher or a compaction that is gone must not be waited for.
 struct FailOnPanic(Weak<Inner>);
 
 impl Drop for FailOnPanic {
@@ -139,7 +139,7 @@ impl Drop for FailOnPanic {
         if std::thread::panicking()
             && let Some(inner) = self.0.upgrade()
         {
-            inner.fail(TablesError::broken("the flusher panicked"));
+            inner.fail(TablesError::broken("a flush or a compaction panicked"));
         }
     }
 }
@@ -320,7 +320,7 @@ impl Inner {
 }
 
 struct Written {
-    removals: Vec<(cairn_machine::JournalId, cairn_machine::SequenceNumber)>,
+    removals: Vec<(cairn_machine::JournalId, crate::memtable::Removal)>,
     rows_removed: u64,
     numbers_removed: u64,
     next_position: Position,
@@ -344,6 +344,7 @@ async fn compact_if_worth_it(inner: &Arc<Inner>) {
     let weak = Arc::downgrade(inner);
     let (idle, mut progress) = (inner.settings.compact_idle, inner.progress.subscribe());
     tokio::spawn(async move {
+        let _guard = FailOnPanic(Weak::clone(&weak));
         for _ in 0..COMPACT_WAITS_MAX {
             progress.mark_unchanged();
             // A passed time-out is an idle engine; otherwise the tables moved on, or are gone.

@@ -14,22 +14,14 @@ use super::joining::Joining;
 use crate::engine::{Scan, Table};
 use crate::keys::chunk::ChunkKey;
 use crate::keys::{chunk, removal, tag};
+use crate::memtable::Removal;
 
-/// Chunks that are to go.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Removal {
-    journal: JournalId,
-    /// Up to here they are gone already: a scan from the journal's beginning would pass by each of them again.
-    gone_to: SequenceNumber,
-    to: SequenceNumber,
-}
-
-/// Journals whose removed chunks are still there, with the number up to which they go.
+/// Journals whose removed chunks are still there.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
-    waiting: BTreeMap<JournalId, SequenceNumber>,
-    /// The journal that the last step did not finish, and how far it came.
-    begun: Option<(JournalId, SequenceNumber)>,
+    waiting: BTreeMap<JournalId, Removal>,
+    /// Where the next step begins.
+    turn: JournalId,
     /// Rows removed since the engine last gave space back.
     pub(crate) rows_removed: u64,
     /// What comes when no journal waits.
@@ -38,31 +30,35 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(crate) fn new(waiting: BTreeMap<JournalId, SequenceNumber>, rows_removed: u64, joining: Joining) -> Self {
-        Self { waiting, begun: None, rows_removed, joining }
+        let waiting = waiting.into_iter().map(|(journal, to)| (journal, Removal { after: SequenceNumber(0), to })).collect();
+        Self { waiting, turn: JournalId(0), rows_removed, joining }
     }
 
-    pub(crate) fn add(&mut self, removals: Vec<(JournalId, SequenceNumber)>) {
-        self.waiting.extend(removals);
+    pub(crate) fn add(&mut self, removals: Vec<(JournalId, Removal)>) {
+        for (journal, removal) in removals {
+            self.waiting.entry(journal).or_insert(removal).to = removal.to;
+        }
     }
 
     pub(crate) fn journals(&self) -> usize {
         self.waiting.len()
     }
 
-    /// The next journals to work on, a bounded number.
-    pub(crate) fn next(&self, journals_max: usize) -> Vec<Removal> {
-        let next = self.waiting.iter().take(journals_max).map(|(&journal, &to)| {
-            let begun = self.begun.filter(|(begun, _)| *begun == journal);
-            Removal { journal, gone_to: begun.map_or(SequenceNumber(0), |(_, gone_to)| gone_to), to }
-        });
-        next.collect()
+    /// The next journals to work on, a bounded number: in turn, so that none waits for ever behind those that remove all the time.
+    pub(crate) fn next(&self, journals_max: usize) -> Vec<(JournalId, Removal)> {
+        let in_turn = self.waiting.range(self.turn..).chain(self.waiting.range(..self.turn));
+        in_turn.take(journals_max).map(|(journal, removal)| (*journal, *removal)).collect()
     }
 
     pub(crate) fn done(&mut self, step: &Step) {
         for journal in &step.finished {
             self.waiting.remove(journal);
+            self.turn = JournalId(journal.0 + 1);
         }
-        self.begun = step.begun;
+        if let Some((journal, gone_to)) = step.begun {
+            self.waiting.entry(journal).and_modify(|removal| removal.after = gone_to);
+            self.turn = JournalId(journal.0 + 1);
+        }
         self.rows_removed += step.rows_removed;
     }
 }
@@ -71,21 +67,23 @@ impl Queue {
 #[derive(Debug, Default)]
 pub(crate) struct Step {
     finished: Vec<JournalId>,
+    /// The journal that it did not finish, and how far it came.
     begun: Option<(JournalId, SequenceNumber)>,
     rows_removed: u64,
 }
 
 /// Removes rows of these journals, chunks with their tags, until there are `rows_max` of them: a chunk goes whole, so that many tags
 /// of one may come on top, and a journal that is not finished is for the next step. Blocks.
-pub(crate) fn step(table: &dyn Table, removals: Vec<Removal>, rows_max: usize) -> Result<Step, TablesError> {
+pub(crate) fn step(table: &dyn Table, removals: Vec<(JournalId, Removal)>, rows_max: usize) -> Result<Step, TablesError> {
     let mut step = Step::default();
     let mut rows: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
-    for Removal { journal, gone_to, to } in removals {
+    for (journal, Removal { after, to }) in removals {
         let left = rows_max.saturating_sub(rows.len());
         if left == 0 {
             break;
         }
-        let (start, end) = (chunk::from(journal, gone_to), chunk::wholly_up_to(journal, to));
+        // A scan from the journal's beginning would pass by each chunk again that is gone.
+        let (start, end) = (chunk::from(journal, after), chunk::wholly_up_to(journal, to));
         let keys = table.scan_keys(Scan::ascending(&start, &end, left, usize::MAX))?;
         let mut is_finished = keys.len() < left;
         for key in keys {
@@ -142,16 +140,19 @@ mod tests {
         let table = world.tables().inner.table();
         let journal = |name| world.model.head(&id(name)).expect("reads").expect("was written").journal;
         let mut queue = Queue::default();
-        queue.add(["one", "two"].map(|name| (journal(name), SequenceNumber(20))).into());
+        for (after, to) in [(0, 10), (10, 20)] {
+            let removal = Removal { after: SequenceNumber(after), to: SequenceNumber(to) };
+            queue.add(["one", "two"].map(|name| (journal(name), removal)).into());
+        }
         let mut steps = Vec::new();
         while queue.journals() > 0 {
             let removals = queue.next(10);
-            steps.push(removals[0].gone_to.0);
+            steps.push(removals[0].1.after.0);
             let step = step(&*table, removals, 30).expect("removes");
             assert!(step.rows_removed <= 30 + TAGS.len() as u64, "a chunk goes whole: {step:?}");
             queue.done(&step);
         }
-        assert_eq!(steps, [0, 4, 8, 12, 16].repeat(2), "each goes on where the one before it ended");
+        assert_eq!(steps, [0, 0, 4, 4, 8, 8, 12, 12, 16, 16], "they take turns, and each goes on where it was");
         for family in [Family::Chunk, Family::Tag] {
             let (start, end) = (family.start(), family.end());
             let left = table.scan_keys(Scan::ascending(&start, &end, usize::MAX, usize::MAX));

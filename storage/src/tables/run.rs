@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cairn_machine::{JournalId, PersistenceId, Position, SequenceNumber, StoredWrite};
+use cairn_machine::{JournalId, PersistenceId, Position, StoredWrite};
 
 use super::error::TablesError;
 use super::state::Frozen;
@@ -11,7 +11,7 @@ use crate::engine::{RunRow, Scan, TableView};
 use crate::keys::chunk::ChunkKey;
 use crate::keys::tag::Tagged;
 use crate::keys::{self, beginning, chunk, head, meta, name, position, removal, snapshot, snapshot_chunk, tag};
-use crate::memtable::{JournalPart, Memtable};
+use crate::memtable::{JournalPart, Memtable, Removal};
 
 /// A save with up to this many chunks is removed without looking which of them are there.
 const BLIND_REMOVALS_MAX: u32 = 64;
@@ -38,11 +38,11 @@ impl<'a> Run<'a> {
     }
 
     /// Journals with events that were flushed before and are now removed.
-    pub(crate) fn removals(&self) -> Vec<(JournalId, SequenceNumber)> {
+    pub(crate) fn removals(&self) -> Vec<(JournalId, Removal)> {
         let memtable = &self.frozen.memtable;
         let is_new = |journal: &JournalId| memtable.part(*journal).is_some_and(|part| part.is_new);
         let removals = memtable.removals.iter().filter(|(journal, _)| !is_new(journal));
-        removals.map(|(journal, to)| (*journal, *to)).collect()
+        removals.map(|(journal, removal)| (*journal, *removal)).collect()
     }
 
     /// How many rows it removes.
@@ -70,7 +70,7 @@ impl<'a> Run<'a> {
         });
         let snapshot_chunks = self.snapshot_chunks.iter().map(|(key, value)| (key.clone(), value.clone()));
         let removals = self.removals().into_iter();
-        let removals = removals.map(|(journal, to)| (removal::key(journal), Some(removal::encode(to))));
+        let removals = removals.map(|(journal, Removal { to, .. })| (removal::key(journal), Some(removal::encode(to))));
         let beginnings = memtable.beginnings_from(Position(0)).iter().map(|found| {
             let (key, value) = beginning::encode(found);
             (key, Some(value))
@@ -100,7 +100,7 @@ pub(crate) fn chunk_rows(journal: JournalId, writes: &[StoredWrite]) -> impl Ite
 /// The writes that were not removed before they were ever flushed.
 fn live<'a>(memtable: &Memtable, part: &'a JournalPart) -> &'a [StoredWrite] {
     match memtable.removals.get(&part.head.journal) {
-        Some(removed_to) => &part.writes[part.writes.partition_point(|write| write.last <= *removed_to)..],
+        Some(removal) => &part.writes[part.writes.partition_point(|write| write.last <= removal.to)..],
         None => &part.writes,
     }
 }
@@ -109,7 +109,7 @@ fn live<'a>(memtable: &Memtable, part: &'a JournalPart) -> &'a [StoredWrite] {
 fn tag_rows(memtable: &Memtable) -> impl Iterator<Item = RunRow> + '_ {
     let mut tags: Vec<_> = memtable.tags.iter().collect();
     tags.sort_unstable_by_key(|(name, _)| *name);
-    let is_live = |event: &Tagged| memtable.removals.get(&event.journal).is_none_or(|to| event.sequence_number > *to);
+    let is_live = |event: &Tagged| memtable.removals.get(&event.journal).is_none_or(|removal| event.sequence_number > removal.to);
     let rows = tags.into_iter().flat_map(move |(name, events)| tag::rows(name, events.iter().copied().filter(is_live)));
     rows.map(|(key, value)| (key, Some(value)))
 }

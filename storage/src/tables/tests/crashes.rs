@@ -220,3 +220,30 @@ async fn a_flush_between_look_and_decision_changes_no_answer() {
     blocking.0.lock().expect("nobody panics").take();
     check(&tables, &model).await;
 }
+
+/// Panics in place of the first compaction of a disk.
+struct PanickingCompaction(MemoryDisk);
+
+#[async_trait::async_trait]
+impl crate::blocking::Blocking for PanickingCompaction {
+    async fn run_boxed(&self, job: crate::blocking::Job) {
+        let before = self.0.compactions();
+        job();
+        assert_eq!(self.0.compactions(), before, "on purpose");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_compaction_that_panics_breaks_the_tables() {
+    let disk = MemoryDisk::new();
+    let (engine, blocking) = (Arc::new(MemoryEngine::open(disk.clone())), Arc::new(PanickingCompaction(disk)));
+    let tables = Tables::open(engine, super::world::SHARD, blocking, None, small(1_000_000)).await.expect("opens");
+    tables.set_room_short(true);
+    for (index, command) in (1..).zip([write("a", &[event(1, &[])]), delete("a", 1, true)]) {
+        let batch = cairn_machine::Batch { moment: cairn_machine::Timestamp(1), commands: vec![command] };
+        tables.apply(EntryId { term: 1, leader: 1, index }, Some(&batch), None).await.expect("applies");
+        tables.flush().await.expect("flushes");
+    }
+    tokio::time::sleep(Duration::from_secs(3_600)).await;
+    assert!(tables.failed().borrow().is_some());
+}
