@@ -252,7 +252,7 @@ impl Cairn {
 
 /// An error unless the text is `host:port`.
 pub(crate) fn check_address(what: &str, address: &str) -> Result<(), Error> {
-    if address.parse::<http::uri::Authority>().is_ok_and(|authority| authority.port().is_some()) {
+    if cairn_api::is_address(address) {
         return Ok(());
     }
     Err(Error::Invalid { message: format!("{what} {address:?} is not host:port") })

@@ -46,3 +46,10 @@ pub const CLUSTER_ID_METADATA: &str = "cairn-cluster-id";
 
 /// How often a node tells a follower how far it has come, where nothing else is to be told.
 pub const FOLLOW_PROGRESS_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
+
+/// Whether a text is `host:port`, as a node is called.
+#[must_use]
+pub fn is_address(text: &str) -> bool {
+    let authority = text.parse::<tonic::codegen::http::uri::Authority>();
+    !text.contains('@') && authority.is_ok_and(|read| !read.host().is_empty() && read.port().is_some())
+}

@@ -222,8 +222,7 @@ impl Problems {
 
     fn address(&mut self, key: &str, address: &str) {
         // As those read it who call it: members keep their addresses for life.
-        let legal = address.parse::<http::uri::Authority>().is_ok_and(|read| !read.host().is_empty() && read.port().is_some());
-        self.unless(legal && !address.contains('@'), key, format_args!("{address:?} is not host:port"));
+        self.unless(cairn_api::is_address(address), key, format_args!("{address:?} is not host:port"));
     }
 }
 
