@@ -147,6 +147,11 @@ impl Error {
         Self::Protocol { message: message.into() }
     }
 
+    /// The answer is not one to the request.
+    pub(crate) fn of_another_kind() -> Self {
+        Self::protocol("an answer of another kind")
+    }
+
     /// A server's answer cannot be read. What is wrong with a caller's input is [`Error::Invalid`].
     pub(crate) fn unreadable(invalid: Invalid) -> Self {
         Self::protocol(invalid.to_string())

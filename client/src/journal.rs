@@ -22,7 +22,7 @@ use crate::pipeline::RequestKind;
 use crate::recover::RecoverRequest;
 use crate::replay::ReplayRequest;
 use crate::request::Request;
-use crate::router::{Effect, Target};
+use crate::router::Target;
 use crate::snapshot::Transfer;
 use crate::write::Write;
 use crate::writer::{JournalWriter, Knowledge};
@@ -292,27 +292,25 @@ impl Journal {
             writer: self.writer.clone(),
             epoch: self.epoch,
         };
-        let request = v1::DeleteToRequest::from(delete);
-        let attempt = |node: std::sync::Arc<crate::node::Node>| {
-            let request = request.clone();
-            async move {
-                let deleted = node.journal().delete_to(node.request(request)).await;
-                Ok(deleted?.into_inner())
-            }
-        };
-        match self.client.router().call(&self.target(), Effect::Command, deadline, attempt).await {
-            Ok(deleted) => DeleteReply::try_from(deleted).map_err(Error::unreadable),
+        let request = self.command(RequestKind::DeleteTo, &v1::DeleteToRequest::from(delete), deadline);
+        match request.call(self.client.router()).await {
+            Ok(response::Kind::DeleteTo(deleted)) => DeleteReply::try_from(deleted).map_err(Error::unreadable),
+            Ok(_) => Err(Error::of_another_kind()),
             Err(Error::Unknown { message }) => Err(Error::Unknown { message: format!("deletion up to {to}: {message}") }),
             Err(error) => Err(error),
         }
     }
 
+    /// A request for the pipeline of the journal's leader.
+    pub(crate) fn command(&self, kind: RequestKind, message: &impl Message, deadline: Instant) -> Request {
+        Request { target: self.target(), kind, body: message.encode_to_vec().into(), deadline }
+    }
+
     async fn send_claim(&self, claim: Claim, deadline: Instant) -> Result<ClaimReply, Error> {
-        let body = Bytes::from(v1::ClaimRequest::from(claim).encode_to_vec());
-        let request = Request { target: self.target(), kind: RequestKind::Claim, body, deadline };
+        let request = self.command(RequestKind::Claim, &v1::ClaimRequest::from(claim), deadline);
         match request.call(self.client.router()).await? {
             response::Kind::Claim(response) => ClaimReply::try_from(response).map_err(Error::unreadable),
-            _ => Err(Error::protocol("an answer of another kind")),
+            _ => Err(Error::of_another_kind()),
         }
     }
 
@@ -330,7 +328,7 @@ impl Journal {
         let request = Request { target: target.clone(), kind: RequestKind::Highest, body, deadline };
         match request.call(self.client.router()).await? {
             response::Kind::Highest(response) => HighestReply::try_from(response).map_err(Error::unreadable),
-            _ => Err(Error::protocol("an answer of another kind")),
+            _ => Err(Error::of_another_kind()),
         }
     }
 

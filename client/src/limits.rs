@@ -8,6 +8,8 @@ pub(crate) const PIPELINE_MESSAGE_REQUESTS_MAX: usize = 256;
 const _: () = assert!(PIPELINE_MESSAGE_REQUESTS_MAX <= cairn_api::PIPELINE_MESSAGE_REQUESTS_MAX);
 /// Gathering into one message of the pipeline stops at this size in bytes; one request alone may be larger.
 pub(crate) const PIPELINE_MESSAGE_BYTES_TARGET: usize = 1024 * 1024;
+/// A larger save of a snapshot is a call of its own, in bytes: in the pipeline writes would wait behind it.
+pub(crate) const PIPELINED_SAVE_BYTES_MAX: usize = 16 * 1024;
 /// What a request counts at least towards the bytes in flight: bounds their number too.
 pub(crate) const IN_FLIGHT_REQUEST_BYTES_MIN: usize = 1024;
 /// Requests without an answer on one pipeline before it is given up, as their callers gave up long ago.

@@ -52,13 +52,16 @@ pub(crate) enum RequestKind {
     /// A recovery that claims its journal.
     Recover,
     RecoverWithoutClaim,
+    DeleteTo,
+    Save,
+    DeleteSnapshots,
 }
 
 impl RequestKind {
     /// Whether it changes something: only a leader carries it out then.
     pub(crate) fn is_command(self) -> bool {
         match self {
-            Self::Write | Self::Claim | Self::Recover => true,
+            Self::Write | Self::Claim | Self::Recover | Self::DeleteTo | Self::Save | Self::DeleteSnapshots => true,
             Self::Highest | Self::Replay | Self::RecoverWithoutClaim => false,
         }
     }
@@ -117,8 +120,8 @@ impl Pipeline {
     /// Opens the stream in the background. A request that has no answer after `attempt_timeout` is given up. The stream ends if its node
     /// has said nothing for so long, or says nothing and leads nothing any more: then all its requests go elsewhere.
     pub(crate) fn open(calls: Calls, attempt_timeout: Duration, is_deposed: IsDeposed) -> Self {
-        // Writes are bounded by the bytes in flight that the client admits. Claims and reads are small, and as many as there are callers that
-        // wait for one.
+        // Writes are bounded by the bytes in flight that the client admits. The other requests have some kilobytes at most, and are as many as
+        // there are callers that wait for one.
         let (queue, submissions) = mpsc::unbounded_channel();
         let waiting = Arc::new(Mutex::new(Waiting::default()));
         let (ended, end) = oneshot::channel();

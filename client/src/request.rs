@@ -31,7 +31,7 @@ impl Request {
     /// Sends it until it is answered, or its deadline ends.
     pub(crate) async fn call(&self, router: &Arc<Router>) -> Result<response::Kind, Error> {
         let Some(node) = router.connected(&self.target) else {
-            return Box::pin(self.go_on(router, self.try_anew(router))).await;
+            return Box::pin(self.call_as_part(router, &mut false)).await;
         };
         let mut answer = self.submit(&node);
         let failed = match until_doubted(self.deadline, &mut answer).await {
@@ -46,18 +46,28 @@ impl Request {
             };
             tried.inspect_err(|failed| router.note(&self.target, node.address(), failed))
         };
-        Box::pin(self.go_on(router, first)).await
+        Box::pin(self.go_on(router, first, &mut false)).await
+    }
+
+    /// The same as one step of a longer call, as [`Router::call_as_part`] makes it.
+    pub(crate) async fn call_as_part(&self, router: &Arc<Router>, may_be_applied: &mut bool) -> Result<response::Kind, Error> {
+        self.go_on(router, self.try_anew(router), may_be_applied).await
     }
 
     /// Waits for the first try, and makes those after it.
-    async fn go_on(&self, router: &Arc<Router>, first: impl Future<Output = Answer>) -> Result<response::Kind, Error> {
+    async fn go_on(
+        &self,
+        router: &Arc<Router>,
+        first: impl Future<Output = Answer>,
+        may_be_applied: &mut bool,
+    ) -> Result<response::Kind, Error> {
         let effect = if self.kind.is_command() { Effect::Command } else { Effect::Read };
-        let (mut may_be_applied, mut retry) = (false, None);
+        let mut retry = None;
         let mut answer = first.await;
         loop {
             match answer {
                 Ok(kind) => return Ok(kind),
-                Err(failed) => router.wait_for_next_try(&failed, effect, &mut may_be_applied, &mut retry, self.deadline).await?,
+                Err(failed) => router.wait_for_next_try(&failed, effect, may_be_applied, &mut retry, self.deadline).await?,
             }
             answer = self.try_anew(router).await;
         }

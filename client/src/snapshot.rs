@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use cairn_api::v1::pipeline_response::response;
 use cairn_api::{SnapshotInfo, v1};
 use cairn_machine::limits::{SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
 use cairn_machine::{
     Criteria, DeleteSnapshot, DeleteSnapshots, Invalid, Payload, SaveId, SaveNumber, SaveReply, SaveSnapshot, SequenceNumber,
     SnapshotChunk, SnapshotData,
 };
+use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -16,8 +18,9 @@ use crate::attempt::Failed;
 use crate::error::Error;
 use crate::incoming::{Incoming, Incomplete};
 use crate::journal::Journal;
-use crate::limits::UPLOAD_TRIES_MAX;
+use crate::limits::{PIPELINED_SAVE_BYTES_MAX, UPLOAD_TRIES_MAX};
 use crate::node::Node;
+use crate::pipeline::RequestKind;
 use crate::router::Effect;
 use crate::save_turns::Place;
 
@@ -234,15 +237,11 @@ impl Journal {
             writer,
             epoch,
         };
-        let request = v1::DeleteSnapshotsRequest::from(delete);
-        let attempt = |node: Arc<Node>| {
-            let request = request.clone();
-            async move {
-                let deleted = node.snapshots().delete_matching(node.request(request)).await;
-                Ok(deleted?.into_inner().deleted)
-            }
-        };
-        self.client().router().call(&self.target(), Effect::Command, deadline, attempt).await
+        let request = self.command(RequestKind::DeleteSnapshots, &v1::DeleteSnapshotsRequest::from(delete), deadline);
+        match request.call(self.client().router()).await? {
+            response::Kind::DeleteSnapshots(response) => Ok(response.deleted),
+            _ => Err(Error::of_another_kind()),
+        }
     }
 
     /// How many saves there were: read before the first try, so that a retry is told from what came later.
@@ -252,6 +251,13 @@ impl Journal {
 
     async fn send_save(&self, save: SaveSnapshot, may_be_saved: &mut bool, deadline: Instant) -> Result<SaveReply, Error> {
         let request = v1::SaveRequest::from(save);
+        if request.encoded_len() <= PIPELINED_SAVE_BYTES_MAX {
+            let request = self.command(RequestKind::Save, &request, deadline);
+            return match request.call_as_part(self.client().router(), may_be_saved).await? {
+                response::Kind::Save(saved) => SaveReply::try_from(saved).map_err(Error::unreadable),
+                _ => Err(Error::of_another_kind()),
+            };
+        }
         let attempt = |node: Arc<Node>| {
             let request = request.clone();
             async move {

@@ -260,7 +260,7 @@ fn check_count(what: &'static str, found: usize, limit: usize) -> Result<(), Inv
 
 /// Reads the answer to a write of `count` atomic writes.
 pub(crate) fn reply_to_write(answer: response::Kind, count: usize) -> Result<WriteReply, Error> {
-    let response::Kind::Write(response) = answer else { return Err(Error::protocol("an answer of another kind")) };
+    let response::Kind::Write(response) = answer else { return Err(Error::of_another_kind()) };
     let reply = WriteReply::try_from(response).map_err(Error::unreadable)?;
     if reply.outcomes.len() != count {
         return Err(Error::protocol(format!("{} outcomes for {count} atomic writes", reply.outcomes.len())));

@@ -47,10 +47,11 @@ const ATOMIC_WRITES: Repeated = Repeated { field: 5, bytes: size_of::<crate::v1:
 const PIPELINED_ATOMIC_WRITES: Repeated = Repeated { field: 5, bytes: ATOMIC_WRITES.bytes + EVENTS.bytes, inside: &[] };
 const PIPELINED_WRITE: Repeated = Repeated { field: 2, bytes: 0, inside: &[PIPELINED_ATOMIC_WRITES] };
 const PIPELINED_RECOVERY: Repeated = Repeated { field: 6, bytes: size_of::<crate::v1::RecoverRequest>(), inside: &[] };
+const PIPELINED_SAVE: Repeated = Repeated { field: 8, bytes: size_of::<crate::v1::SaveRequest>(), inside: &[] };
 const REQUESTS: Repeated = Repeated {
     field: 1,
     bytes: size_of::<crate::v1::pipeline_request::Request>(),
-    inside: &[PIPELINED_WRITE, PIPELINED_RECOVERY],
+    inside: &[PIPELINED_WRITE, PIPELINED_RECOVERY, PIPELINED_SAVE],
 };
 
 impl Bounded for crate::v1::WriteRequest {

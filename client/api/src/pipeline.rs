@@ -29,14 +29,16 @@ pub mod pipeline_request {
         #[prost(uint64, tag = "1")]
         pub request_id: u64,
         /// What is asked.
-        #[prost(oneof = "request::Kind", tags = "2, 3, 4, 5, 6")]
+        #[prost(oneof = "request::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
         pub kind: Option<request::Kind>,
     }
 
     /// What a [`Request`] holds.
     pub mod request {
         use crate::pipeline::PipelinedWrite;
-        use crate::v1::{ClaimRequest, HighestRequest, RecoverRequest, ReplayRequest};
+        use crate::v1::{
+            ClaimRequest, DeleteSnapshotsRequest, DeleteToRequest, HighestRequest, RecoverRequest, ReplayRequest, SaveRequest,
+        };
 
         /// What is asked.
         #[derive(Clone, PartialEq, prost::Oneof)]
@@ -56,6 +58,15 @@ pub mod pipeline_request {
             /// What an actor needs at start, if that is little. In a box: every request would be as large.
             #[prost(message, boxed, tag = "6")]
             Recover(Box<RecoverRequest>),
+            /// To delete events.
+            #[prost(message, tag = "7")]
+            DeleteTo(DeleteToRequest),
+            /// To save a snapshot. In a box, too.
+            #[prost(message, boxed, tag = "8")]
+            Save(Box<SaveRequest>),
+            /// To delete snapshots.
+            #[prost(message, tag = "9")]
+            DeleteSnapshots(DeleteSnapshotsRequest),
         }
     }
 }

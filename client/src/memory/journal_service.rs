@@ -21,6 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::answers::{Messages, answered, broken, data_messages, short_answer, until_broken};
+use super::snapshot_service::SnapshotService;
 use super::world::{Trouble, World};
 
 /// Events in one message.
@@ -140,12 +141,7 @@ impl Journal for JournalService {
     }
 
     async fn delete_to(&self, request: Request<v1::DeleteToRequest>) -> Result<Response<v1::DeleteToResponse>, Status> {
-        let delete = DeleteTo::try_from(request.into_inner()).map_err(Failure::from)?;
-        let deleted = self.world.execute(self.node, Command::DeleteTo(delete)).and_then(|reply| match reply {
-            Reply::DeleteTo(reply) => Ok(reply::answer(reply)?),
-            _ => unreachable!("a reply is of its command's kind"),
-        });
-        answered(deleted).await
+        answered(self.execute_delete_to(request.into_inner())).await
     }
 
     async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {
@@ -212,6 +208,11 @@ impl JournalService {
             Some(request::Kind::Write(request)) => response::Kind::Write(self.execute_write(request)?),
             Some(request::Kind::Claim(request)) => response::Kind::Claim(self.execute_claim(request)?),
             Some(request::Kind::Highest(request)) => response::Kind::Highest(self.read_highest(request)?),
+            Some(request::Kind::DeleteTo(request)) => response::Kind::DeleteTo(self.execute_delete_to(request)?),
+            Some(request::Kind::Save(request)) => response::Kind::Save(self.snapshots().execute_save(*request)?),
+            Some(request::Kind::DeleteSnapshots(request)) => {
+                response::Kind::DeleteSnapshots(self.snapshots().execute_delete_matching(request)?)
+            }
             // Who has asked for streams to fail wants to see that.
             Some(request::Kind::Replay(_) | request::Kind::Recover(_)) if self.world.stream_end().is_some() => {
                 response::Kind::Short(v1::ShortAnswer::default())
@@ -281,6 +282,18 @@ impl JournalService {
         let write = request.try_into().map_err(Failure::from)?;
         match self.world.execute(self.node, Command::Write(write))? {
             Reply::Write(reply) => Ok(reply::write_response(reply)?),
+            _ => unreachable!("a reply is of its command's kind"),
+        }
+    }
+
+    fn snapshots(&self) -> SnapshotService {
+        SnapshotService { world: Arc::clone(&self.world), node: self.node }
+    }
+
+    fn execute_delete_to(&self, request: v1::DeleteToRequest) -> Result<v1::DeleteToResponse, Trouble> {
+        let delete = DeleteTo::try_from(request).map_err(Failure::from)?;
+        match self.world.execute(self.node, Command::DeleteTo(delete))? {
+            Reply::DeleteTo(reply) => Ok(reply::answer(reply)?),
             _ => unreachable!("a reply is of its command's kind"),
         }
     }

@@ -32,12 +32,7 @@ impl Snapshots for SnapshotService {
     }
 
     async fn save(&self, request: Request<v1::SaveRequest>) -> Result<Response<v1::SaveResponse>, Status> {
-        let save = SaveSnapshot::try_from(request.into_inner()).map_err(Failure::from)?;
-        let saved = self.world.execute(self.node, Command::SaveSnapshot(Box::new(save))).and_then(|reply| match reply {
-            Reply::SaveSnapshot(reply) => Ok(reply::answer(reply)?),
-            _ => unreachable!("a reply is of its command's kind"),
-        });
-        answered(saved).await
+        answered(self.execute_save(request.into_inner())).await
     }
 
     async fn load(&self, request: Request<v1::LoadRequest>) -> Result<Response<Self::LoadStream>, Status> {
@@ -81,12 +76,26 @@ impl Snapshots for SnapshotService {
         &self,
         request: Request<v1::DeleteSnapshotsRequest>,
     ) -> Result<Response<v1::DeleteSnapshotsResponse>, Status> {
-        let delete = DeleteSnapshots::try_from(request.into_inner()).map_err(Failure::from)?;
-        answered(self.delete_snapshots(Command::DeleteSnapshots(delete))).await
+        answered(self.execute_delete_matching(request.into_inner())).await
     }
 }
 
 impl SnapshotService {
+    pub(super) fn execute_save(&self, request: v1::SaveRequest) -> Result<v1::SaveResponse, Trouble> {
+        let save = SaveSnapshot::try_from(request).map_err(Failure::from)?;
+        match self.world.execute(self.node, Command::SaveSnapshot(Box::new(save)))? {
+            Reply::SaveSnapshot(reply) => Ok(reply::answer(reply)?),
+            _ => unreachable!("a reply is of its command's kind"),
+        }
+    }
+
+    pub(super) fn execute_delete_matching(
+        &self,
+        request: v1::DeleteSnapshotsRequest,
+    ) -> Result<v1::DeleteSnapshotsResponse, Trouble> {
+        self.delete_snapshots(Command::DeleteSnapshots(DeleteSnapshots::try_from(request).map_err(Failure::from)?))
+    }
+
     fn delete_snapshots(&self, command: Command) -> Result<v1::DeleteSnapshotsResponse, Trouble> {
         match self.world.execute(self.node, command)? {
             Reply::DeleteSnapshots(reply) => Ok(reply::answer(reply)?),

@@ -21,6 +21,9 @@ impl RequestKind {
             Self::Highest => 4,
             Self::Replay => 5,
             Self::Recover | Self::RecoverWithoutClaim => 6,
+            Self::DeleteTo => 7,
+            Self::Save => 8,
+            Self::DeleteSnapshots => 9,
         }
     }
 }

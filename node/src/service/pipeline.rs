@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use cairn_api::reply::{answer, write_response};
 use cairn_api::v1::{self, Failure, Reason, pipeline_request, pipeline_response};
 use cairn_api::{Freshness, HighestReply, PIPELINE_MESSAGE_REQUESTS_MAX, ReadHighest};
-use cairn_machine::{Claim, Command, Head, Invalid, Reply, ShardId, Write};
+use cairn_machine::{Claim, Command, Invalid, Reply, ShardId, Write};
 use futures::StreamExt;
 use futures::future::join_all;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -224,6 +224,9 @@ impl Inbound {
         let command = match kind {
             Some(Kind::Write(write)) => Command::Write(Write::try_from(write)?),
             Some(Kind::Claim(claim)) => Command::Claim(Claim::try_from(claim)?),
+            Some(Kind::DeleteTo(delete)) => Command::DeleteTo(delete.try_into()?),
+            Some(Kind::Save(save)) => Command::SaveSnapshot(Box::new((*save).try_into()?)),
+            Some(Kind::DeleteSnapshots(delete)) => Command::DeleteSnapshots(delete.try_into()?),
             Some(Kind::Highest(highest)) => {
                 let read = ReadHighest::try_from(highest)?;
                 let shard = self.core.shard_of(&read.persistence_id).id;
@@ -333,23 +336,16 @@ impl Inbound {
     }
 }
 
-/// Reads of one shard: one barrier for all strong ones.
+/// Reads of one shard, which are all fresh enough when the first one is.
 async fn read_all(core: &Arc<Core>, shard: &Shard, reads: Vec<(u64, ReadHighest)>) -> Ready {
     let deadline = Instant::now() + core.settings.request_deadline();
-    let strong = reads.iter().any(|(_, read)| read.freshness == Freshness::Strong);
-    let barrier = if strong { shard.barrier(deadline).await } else { Ok(()) };
+    let Some((_, first)) = reads.first() else { return Ready::new() };
+    let fresh = shard.freshen(&first.persistence_id, first.freshness, deadline).await;
     let mut ready = Vec::with_capacity(reads.len());
     for (request_id, read) in reads {
-        let head: Result<Head, Failure> = match read.freshness {
-            Freshness::Strong => match &barrier {
-                Ok(()) => shard.head(&read.persistence_id).await,
-                Err(failure) => Err(failure.clone()),
-            },
-            Freshness::Local => shard.head(&read.persistence_id).await,
-            Freshness::AtLeast(_) => match shard.freshen(&read.persistence_id, read.freshness, deadline).await {
-                Ok(()) => shard.head(&read.persistence_id).await,
-                Err(failure) => Err(failure),
-            },
+        let head = match &fresh {
+            Ok(()) => shard.head(&read.persistence_id).await,
+            Err(failure) => Err(failure.clone()),
         };
         let kind = match head {
             Ok(head) => ResponseKind::Highest(HighestReply::from(&head).into()),
@@ -438,7 +434,10 @@ fn kind_of(reply: Reply) -> Result<ResponseKind, Failure> {
     match reply {
         Reply::Write(reply) => Ok(ResponseKind::Write(write_response(reply)?)),
         Reply::Claim(reply) => Ok(ResponseKind::Claim(answer(reply)?)),
-        other => Err(unexpected(&other)),
+        Reply::DeleteTo(reply) => Ok(ResponseKind::DeleteTo(answer(reply)?)),
+        Reply::SaveSnapshot(reply) => Ok(ResponseKind::Save(answer(reply)?)),
+        Reply::DeleteSnapshots(reply) => Ok(ResponseKind::DeleteSnapshots(answer(reply)?)),
+        other @ Reply::SnapshotChunk(_) => Err(unexpected(&other)),
     }
 }
 

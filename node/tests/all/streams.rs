@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_api::v1::{self, Reason, pipeline_request};
-use cairn_machine::{Command, Decision, Refusal, Reply, Timestamp, WriterEpoch};
+use cairn_machine::{Command, Criteria, Decision, Refusal, Reply, Timestamp, WriterEpoch};
 use cairn_node::{Applying, CairnRules, Network, Node, Parts, Rules, Settings};
 use cairn_storage::TablesError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -57,6 +57,31 @@ async fn positions_are_dense_and_in_the_order_of_commits() {
         positions.push(stored(&write).position);
     }
     assert_eq!(positions, (1..=200).collect::<Vec<i64>>());
+}
+
+#[tokio::test]
+async fn saves_and_deletions_keep_their_order_among_the_writes_of_a_pipeline() {
+    let cluster = Cluster::of_founders(1, 1).await;
+    let mut pipeline = Pipeline::open(&cluster, 1).await;
+    let persistence_id = || "a".to_owned();
+    let data = Some(v1::save_request::Data::Inline("state".into()));
+    let save = v1::SaveRequest { persistence_id: persistence_id(), save_id: vec![7; 16].into(), data, ..Default::default() };
+    let criteria = Some(Criteria::LATEST.into());
+    let kinds = [
+        Kind::Write(write_request("a", 1, b"x").into()),
+        Kind::Save(Box::new(v1::SaveRequest { data: None, ..save.clone() })),
+        Kind::Save(Box::new(save)),
+        Kind::DeleteTo(v1::DeleteToRequest { persistence_id: persistence_id(), to: 2, ..Default::default() }),
+        Kind::DeleteSnapshots(v1::DeleteSnapshotsRequest { persistence_id: persistence_id(), criteria, ..Default::default() }),
+        Kind::Write(write_request("a", 2, b"y").into()),
+    ];
+    pipeline.send((1..).zip(kinds).map(|(id, kind)| request(id, kind)).collect()).await;
+    assert!(matches!(pipeline.answer(2).await, Answer::Failure(failure) if failure.reason() == Reason::Invalid));
+    assert!(matches!(pipeline.answer(3).await, Answer::Save(_)));
+    assert!(matches!(pipeline.answer(4).await, Answer::DeleteTo(deleted) if deleted.deleted_to == 1));
+    assert!(matches!(pipeline.answer(5).await, Answer::DeleteSnapshots(deleted) if deleted.deleted == 1));
+    assert!(matches!(pipeline.answer(6).await, Answer::Write(_)));
+    assert_eq!(cluster.payloads(1, "a").await, [b"y"]);
 }
 
 #[tokio::test]
@@ -353,7 +378,7 @@ async fn a_snapshot_that_is_replaced_while_it_is_loaded_gives_way_to_the_newer_o
     let room = Arc::new(Semaphore::new(1 << 20));
     let (told, mut transfers) = watch::channel(cairn_client::Transfer::default());
     let slow = client_with_room_for(&room, &cluster).await.journal("account-1").expect("a name").with_transfers_told(told);
-    let loading = tokio::spawn(async move { slow.load_snapshot(cairn_client::Criteria::LATEST).await });
+    let loading = tokio::spawn(async move { slow.load_snapshot(Criteria::LATEST).await });
     transfers.changed().await.expect("it has begun");
     journal.save_snapshot(snapshot(3)).await.expect("is saved");
     room.add_permits(Semaphore::MAX_PERMITS / 2);
@@ -372,7 +397,7 @@ async fn snapshots_with_much_metadata_are_all_listed_in_pages_and_refused_to_who
         let snapshot = cairn_client::NewSnapshot { sequence_number, metadata: Some(metadata), ..Default::default() };
         journal.save_snapshot(snapshot).await.expect("is saved");
     }
-    let listed = journal.snapshots(cairn_client::Criteria::LATEST).await.expect("are listed");
+    let listed = journal.snapshots(Criteria::LATEST).await.expect("are listed");
     let numbers: Vec<u64> = listed.iter().map(|info| info.sequence_number.0).collect();
     assert_eq!(numbers, (1..=SNAPSHOTS).collect::<Vec<_>>());
     // As callers do who know of no pages.
