@@ -9,6 +9,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::num::NonZero;
+use std::path::PathBuf;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex};
@@ -33,11 +34,17 @@ pub(crate) fn count() -> usize {
     std::thread::available_parallelism().map_or(1, NonZero::get)
 }
 
+/// The code that runs here, where the system can name it: in a run of hours a build may put other code at its path.
+pub(crate) fn this_program() -> anyhow::Result<PathBuf> {
+    let running = PathBuf::from("/proc/self/exe");
+    if running.exists() { Ok(running) } else { std::env::current_exe().context("find this program") }
+}
+
 /// Runs jobs on workers until there are none; `took` is told of each.
 pub(crate) fn run_all(jobs: impl Iterator<Item = Job> + Send, took: impl Fn(&Job, Summary) + Sync) -> anyhow::Result<()> {
     // Said once, and not by every worker.
     cairn_simulation::check()?;
-    let program = std::env::current_exe().context("find this program")?;
+    let program = this_program()?;
     let jobs = Mutex::new(jobs);
     let next = || jobs.lock().expect(SOUND).next();
     std::thread::scope(|scope| {

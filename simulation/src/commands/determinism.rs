@@ -71,7 +71,7 @@ struct Traces {
 
 impl Traces {
     fn of(seeds: Range<u64>, behind: u64) -> anyhow::Result<Self> {
-        let program = std::env::current_exe().context("find this program")?;
+        let program = crate::workers::this_program()?;
         let numbers = [("from", seeds.start), ("seeds", seeds.end - seeds.start), ("behind", behind)];
         let options = numbers.map(|(name, number)| format!("--{name}={number}"));
         let mut command = Command::new(program);
