@@ -250,6 +250,8 @@ impl World {
         self.until.stop();
         if self.guests.are_here() {
             self.see_guests_off()?;
+            // What they began after the drawn faults were over.
+            self.heal();
             self.come_back()?;
             self.check_replicas()?;
             self.converge()?;

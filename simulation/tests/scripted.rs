@@ -454,6 +454,17 @@ fn a_fault_begins_at_its_moment_and_ends_by_itself() {
 }
 
 #[test]
+fn faults_of_ones_own_strike_and_are_healed_also_after_the_drawn_ones() {
+    let (second, fault) = (Duration::from_secs(1), Fault::CrashAll { power_cut: false });
+    let report = Simulation::new(4).swarm().fault_at(70 * second, 3_600 * second, fault).run(async move |_| {
+        tokio::time::sleep(72 * second).await;
+        Ok(())
+    });
+    let struck = report.chronicle.lines.iter().rfind(|line| line.text.contains("CrashAll"));
+    assert!(struck.is_some_and(|line| line.at >= 70 * second));
+}
+
+#[test]
 fn the_same_seed_gives_the_same_run_and_another_one_another() {
     async fn work(cluster: Cluster) -> Ended {
         let mut account = cluster.client().journal("account-1")?.claim().await?;

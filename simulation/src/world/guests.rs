@@ -89,6 +89,7 @@ impl World {
                 let (ended, all, time) = (self.ended.get(), self.guests.count, self.guests.time_max);
                 return Err(self.violation("the workload", format!("{ended} of {all} closures have ended within {time:?}")));
             }
+            self.begin_faults();
             self.step()?;
         }
         if let Some(fault) = self.plan.faults.get(self.next_fault) {
