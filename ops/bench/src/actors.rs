@@ -64,6 +64,7 @@ pub(crate) async fn measure_persist(
     let measured = measure(run, &meter, load).await;
     // What is measured next has the machine for itself.
     actors.iter().for_each(ActorRef::stop);
+    futures::future::join_all(actors.iter().map(ActorRef::stopped)).await;
     measured
 }
 

@@ -29,7 +29,7 @@ pub use report::{Latency, PointReport, Report};
 use std::time::Duration;
 
 use cairn_actor::retention::Retention;
-use cairn_client::{Cairn, Deletion, Error, SequenceNumber};
+use cairn_client::{Cairn, Criteria, Deletion, Error, SequenceNumber};
 use futures::TryStreamExt;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -81,7 +81,7 @@ pub async fn run(cairn: &Cairn, gauge: &dyn Gauge, plan: &Plan, observer: &dyn O
     Ok(Report { run: run.name, seconds: begun.elapsed().as_secs_f64(), points })
 }
 
-/// Deletes all events of a run by its name; returns of how many journals. These stay, as empty ones. The nodes give the space back afterwards,
+/// Deletes all events and snapshots of a run by its name; returns of how many journals. These stay, as empty ones. The nodes give the space back afterwards,
 /// which whatever is measured meanwhile would show.
 ///
 /// # Errors
@@ -90,7 +90,10 @@ pub async fn delete_events(cairn: &Cairn, run: &str) -> Result<usize, Error> {
     let journals = futures::stream::try_unfold(cairn.journals(run), |mut journals| async move {
         Ok(journals.next().await?.map(|journal| (cairn.journal_of(journal.persistence_id), journals)))
     });
-    let deletions = journals.map_ok(|journal| async move { journal.delete_to(SequenceNumber::MAX, Deletion::Permanent).await });
+    let deletions = journals.map_ok(|journal| async move {
+        journal.delete_snapshots(Criteria::LATEST).await?;
+        journal.delete_to(SequenceNumber::MAX, Deletion::Permanent).await
+    });
     deletions.try_buffer_unordered(DELETIONS_IN_FLIGHT).try_fold(0, |count, _| async move { Ok(count + 1) }).await
 }
 
@@ -124,5 +127,51 @@ impl Run<'_> {
             }
             Point::Idle { actors } => actors::measure_idle(self, &prefix, actors).await,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_client::memory::MemoryCairn;
+    use futures::future::BoxFuture;
+
+    use super::*;
+
+    struct NoNodes;
+
+    impl Gauge for NoNodes {
+        fn read(&self) -> BoxFuture<'_, Vec<NodeUsage>> {
+            Box::pin(async { Vec::new() })
+        }
+
+        fn own_memory_bytes(&self) -> u64 {
+            0
+        }
+    }
+
+    fn run_on(cairn: &Cairn) -> Run<'_> {
+        Run { cairn, gauge: &NoNodes, name: "run".to_owned(), warm_up: Duration::ZERO, duration: Duration::from_secs(1) }
+    }
+
+    #[tokio::test]
+    async fn readers_by_tag_and_by_slices_are_given_the_events_of_their_own_point() {
+        let cairn = MemoryCairn::new().client();
+        let readers = [Readers::Tag, Readers::Slices(4)];
+        let catching_up = readers.map(|readers| Point::CatchUp { journals: 8, events_each: 3, payload_bytes: 16, readers });
+        let following = readers.map(|readers| Point::Follow { writers: 2, payload_bytes: 16, readers });
+        for (ordinal, point) in catching_up.iter().chain(&following).enumerate() {
+            assert!(run_on(&cairn).measure(point, ordinal).await.expect("is measured").events > 0, "{point}");
+        }
+    }
+
+    #[tokio::test]
+    async fn actors_with_retention_delete_behind_their_snapshots_and_a_run_leaves_none_of_those() {
+        let cairn = MemoryCairn::new().client();
+        run_on(&cairn).measure(&Point::Retain { actors: 1, payload_bytes: 16, snapshot_every: 2 }, 0).await.expect("is measured");
+        let listed = cairn.journals("run").next().await.expect("lists").expect("the actor's");
+        let journal = cairn.journal_of(listed.persistence_id);
+        assert!(journal.highest().await.expect("reads").deleted_to > SequenceNumber(0));
+        assert_eq!(delete_events(&cairn, "run").await.expect("deletes"), 1);
+        assert_eq!(journal.snapshots(Criteria::LATEST).await.expect("lists"), []);
     }
 }
