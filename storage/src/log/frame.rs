@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 pub(super) const VERSION: u8 = 1;
 /// Frames begin at multiples of this.
 pub(super) const FRAME_ALIGNMENT: usize = 8;
-/// The length of a frame's header. As many zeros follow the last frame where there is room.
+/// The length of a frame's header. At least as many zeros follow the last frame where there is room.
 pub(super) const HEADER_BYTES: usize = 64;
 
 /// Persisted.

@@ -397,7 +397,7 @@ impl Scan<'_> {
         }))
     }
 
-    /// The last frame, and the zeros behind it, as the writer wrote them.
+    /// The last frame, and the zeros that mark the end behind it.
     async fn write_last_frame_again(&self, end: &End) -> Result<(), LogError> {
         let files = &self.segments[&end.number];
         let mut frame = end.bytes[end.last_frame..end.offset].to_vec();

@@ -15,6 +15,7 @@ use super::last::{LastFile, Reached};
 use super::opening::{Opening, WrittenShard};
 use super::preparer::Preparer;
 use super::record::{self, RECORD_HEADER_BYTES, RecordKind};
+use super::settings::SEGMENT_ALIGNMENT;
 use super::shared::{OnDurable, Operation, Segment, SegmentFiles, Shared, Spare};
 use crate::EntryId;
 
@@ -310,8 +311,10 @@ impl WritingLoop {
         let frame_bytes = self.buffer.len();
         self.buffer[..HEADER_BYTES].copy_from_slice(&header.encode());
         // The zeros tell recovery that nothing was written behind, also where the file was used before.
-        let room = (segment.files.bytes - segment.offset) as usize;
-        self.buffer.resize((frame_bytes + HEADER_BYTES).min(room), 0);
+        // They go on to the end of a page: one that is written in part is first read from the disk, if it has left the page cache.
+        let begin = segment.offset as usize;
+        let end = (begin + frame_bytes + HEADER_BYTES).next_multiple_of(SEGMENT_ALIGNMENT as usize);
+        self.buffer.resize(end.min(segment.files.bytes as usize) - begin, 0);
         let written = segment.files.writing.write_at(u64::from(segment.offset), self.buffer.split().freeze()).await;
         written.map_err(|error| LogError::io("write", &segment.files.path, error))?;
         let synced = segment.files.writing.sync_data().await;

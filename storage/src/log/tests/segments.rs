@@ -249,3 +249,14 @@ async fn another_segment_size_takes_effect_with_the_next_segment() {
     append(&running.log.shard(A), entries(1, 90..120, 300)).await.expect("append");
     assert_eq!(content(&running.log, A).await.expect("read").entries, entries(1, 0..120, 300));
 }
+
+#[tokio::test]
+async fn a_frame_is_written_to_the_end_of_its_page_and_no_further() {
+    let (fs, name) = (MemoryFs::new(), "0000000001.segment");
+    let running = start(&fs, LogSettings { segment_bytes: 16384, ..small() }).await;
+    let shard = running.log.shard(A);
+    append(&shard, entries(1, 0..1, 2000)).await.expect("append");
+    overwrite(&fs, name, 8191, &[7, 7]).await;
+    append(&shard, entries(1, 1..2, 3000)).await.expect("append");
+    assert_eq!(file_bytes(&fs, name).await[8191..8193], [0, 7]);
+}
