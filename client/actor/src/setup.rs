@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cairn_client::Error;
+use cairn_client::{Error, PersistenceId};
 
 use crate::actor_ref::ActorRef;
 use crate::behavior::Behavior;
@@ -40,6 +40,14 @@ impl<B: Behavior> Setup<B> {
         Self { system, kind, persistence_id: persistence_id.into(), last: Arc::default() }
     }
 
+    /// Whose journal it is.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub fn persistence_id(&self) -> Result<PersistenceId, Error> {
+        parse_persistence_id(self.persistence_id.as_str())
+    }
+
     /// Starts an incarnation.
     ///
     /// # Errors
@@ -49,7 +57,7 @@ impl<B: Behavior> Setup<B> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let mailbox = match last.as_ref() {
             Some(last) => Mailbox::after(last, bound, || self.system.new_writer()),
-            None => Mailbox::active(parse_persistence_id(self.persistence_id.as_str())?, bound),
+            None => Mailbox::active(self.persistence_id()?, bound),
         };
         let mailbox = Arc::new(mailbox);
         *last = Some(mailbox.clone());

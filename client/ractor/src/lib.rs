@@ -4,7 +4,8 @@
 //! recovered is `cairn-actor`'s. `examples/ractor_account.rs` is a whole program.
 //!
 //! Invariants
-//! - A recovery that fails is supervised: what fails in `pre_start` ractor does not supervise, and only a name that is none does.
+//! - Recovery begins in `post_start`, when the actor is linked: one that fails is supervised, and a spawn that fails has claimed no journal.
+//!   What fails in `pre_start` ractor does not supervise, and only a name that is none does.
 //! - Both end together. A behaviour that fails ends its ractor actor as a failure, so that its supervisor decides what comes next; one
 //!   that is done ends it normally, and so does one whose journal another incarnation has taken, with the reason `Superseded`. One whose
 //!   actor is killed handles what it was sent before and stops, but nobody waits for it; what it was sent is dropped if the next one is
@@ -42,13 +43,23 @@ impl<B> Default for Persistent<B> {
 
 /// What ractor keeps of a persistent actor.
 pub struct Running<B: Behavior> {
-    actor: cairn_actor::ActorRef<B::Command>,
+    setup: Setup<B>,
+    /// From `post_start` on.
+    actor: Option<cairn_actor::ActorRef<B::Command>>,
+}
+
+impl<B: Behavior> Running<B> {
+    fn actor(&self) -> &cairn_actor::ActorRef<B::Command> {
+        self.actor.as_ref().expect("ractor handles and stops nothing before `post_start`")
+    }
 }
 
 impl<B: Behavior> Drop for Running<B> {
     /// An actor that is killed, or has panicked, comes to no `post_stop`.
     fn drop(&mut self) {
-        self.actor.stop();
+        if let Some(actor) = &self.actor {
+            actor.stop();
+        }
     }
 }
 
@@ -61,12 +72,13 @@ where
     type Arguments = Setup<B>;
 
     async fn pre_start(&self, _: ActorRef<B::Command>, setup: Setup<B>) -> Result<Running<B>, ActorProcessingErr> {
-        Ok(Running { actor: setup.start()? })
+        setup.persistence_id()?;
+        Ok(Running { setup, actor: None })
     }
 
-    /// Recovery goes on meanwhile; what is sent waits for it.
+    /// Begins the recovery. What is sent meanwhile waits for its end in the behaviour's mailbox, which a stop does not empty.
     async fn post_start(&self, myself: ActorRef<B::Command>, running: &mut Running<B>) -> Result<(), ActorProcessingErr> {
-        let watched = running.actor.clone();
+        let watched = running.actor.insert(running.setup.start()?).clone();
         tokio::spawn(async move {
             match watched.stopped().await {
                 StopReason::Done => myself.stop(None),
@@ -82,10 +94,12 @@ where
         command: B::Command,
         running: &mut Running<B>,
     ) -> Result<(), ActorProcessingErr> {
-        match running.actor.tell(command).await {
+        match running.actor().tell(command).await {
             Ok(()) => {}
             // Whoever asked is told so, as the command is dropped.
-            Err(TellError::Full(_)) => tracing::warn!(persistence_id = %running.actor.persistence_id(), "no room for a command"),
+            Err(TellError::Full(_)) => {
+                tracing::warn!(persistence_id = %running.actor().persistence_id(), "no room for a command")
+            }
             // The actor is being stopped, with the reason.
             Err(TellError::Stopped(_)) => {}
         }
@@ -94,8 +108,8 @@ where
 
     /// The behaviour handles what it was sent before, then it stops too.
     async fn post_stop(&self, _: ActorRef<B::Command>, running: &mut Running<B>) -> Result<(), ActorProcessingErr> {
-        running.actor.stop();
-        match running.actor.stopped().await {
+        running.actor().stop();
+        match running.actor().stopped().await {
             StopReason::Done | StopReason::Superseded => Ok(()),
             StopReason::Failed(reason) => Err(format!("the behaviour has failed: {reason}").into()),
         }

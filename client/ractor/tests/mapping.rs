@@ -235,3 +235,13 @@ async fn what_was_sent_before_it_drains_is_persisted_when_it_has_ended() {
     assert_eq!(world.stored().await, 10);
     assert_eq!(supervised.hears().await, Heard::Stopped("Drained".to_owned()));
 }
+
+#[tokio::test]
+async fn a_spawn_that_fails_takes_the_journal_from_nobody() {
+    let (world, supervised) = (World::new(), Supervised::new().await);
+    let mut owner = world.supersede().await;
+    supervised.supervisor.stop_and_wait(None, None).await.expect("ends");
+    supervised.spawn(setup(&world)).await.expect_err("its supervisor is gone");
+    owner.append("still its own").await.expect("is stored");
+    assert_eq!(world.store.calls(Call::Recover), 0);
+}
