@@ -165,18 +165,20 @@ impl<B: Behavior> Actor for Persistent<B> {
         Ok(ControlFlow::Break(ending))
     }
 
-    /// Also for who was killed.
-    async fn on_stop(&mut self, _: WeakActorRef<Self>, _: ActorStopReason) -> Result<(), PersistentError> {
-        self.end().await;
-        Ok(())
+    /// Also for who was killed. A stop is not called normal where the behaviour failed over what it was sent before.
+    async fn on_stop(&mut self, _: WeakActorRef<Self>, known: ActorStopReason) -> Result<(), PersistentError> {
+        match self.end().await {
+            failed @ StopReason::Failed(_) if matches!(known, ActorStopReason::Normal) => Err(PersistentError::Ended(failed)),
+            _ => Ok(()),
+        }
     }
 }
 
 impl<B: Behavior> Persistent<B> {
     /// The behaviour handles what it was sent before, then it stops too.
-    async fn end(&mut self) {
+    async fn end(&mut self) -> StopReason {
         self.actor.stop();
-        self.actor.stopped().await;
+        self.actor.stopped().await
     }
 }
 

@@ -301,3 +301,15 @@ async fn who_failed_and_is_started_again_leaves_the_journal_to_who_has_taken_it_
     assert_eq!(world.incarnations(), 2, "the second one has found out");
     newer.append("still its own").await.expect("is stored");
 }
+
+#[tokio::test]
+async fn a_stop_during_which_a_write_fails_says_so() {
+    let world = World::new();
+    world.store.next(Call::Recover, Fault::Delay(Duration::from_millis(50)));
+    world.store.next(Call::Write, Fault::Fail(Error::Invalid { message: "on purpose".to_owned() }));
+    let actor = Persistent::spawn(setup(&world));
+    tell(&actor, Command::Add(1)).await;
+    actor.stop_gracefully().await.expect("is asked to");
+    let ended = actor.wait_for_shutdown_result().await;
+    assert!(matches!(ended, Err(HookError::Error(PersistentError::Ended(StopReason::Failed(_))))), "{ended:?}");
+}
