@@ -1,6 +1,7 @@
 //! What the specifications of others leave open, and actors rely on: deletions and later events, gaps, duplicates, writers that
 //! were superseded, leaders that die.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_client::{Criteria, Deletion, Error, Event, NewSnapshot, SequenceNumber, Write, WriteOutcome};
@@ -14,6 +15,8 @@ use crate::store::Claim;
 
 /// How many readers and rounds look at what a writer does meanwhile.
 const LOOKS_MAX: u32 = 200;
+/// Atomic writes beside one disturbance, however long that takes.
+const DISTURBED_WRITES_MAX: u32 = 1000;
 /// How many moments there are at which a write is given up.
 const GIVEN_UP_ROUNDS: u32 = 20;
 /// Events of a journal that is longer than what may be sent ahead, and how long each is, in bytes.
@@ -128,12 +131,17 @@ pub(super) async fn the_same_write_again_is_stored_once_and_gets_the_first_answe
     sample.replays_events(6, NO_BOUND, NO_BOUND, &[event(6, "b-6"), event(7, "b-7")], 7).await
 }
 
+/// Lets all other tasks have so many turns.
+async fn turns(count: u32) {
+    for _ in 0..count {
+        tokio::task::yield_now().await;
+    }
+}
+
 /// The outcome of a call, unless its caller gives it up before: later in each round.
 async fn unless_given_up<T>(round: u32, call: impl Future<Output = T> + Unpin) -> Option<T> {
     let moment = async {
-        for _ in 0..round * 8 {
-            tokio::task::yield_now().await;
-        }
+        turns(round * 8).await;
         tokio::time::sleep(Duration::from_millis(u64::from(round / 8))).await;
     };
     match select(call, Box::pin(moment)).await {
@@ -296,19 +304,27 @@ pub(super) async fn an_atomic_write_is_whole_whatever_is_broken_meanwhile(examin
     let sample = examined.five_events().await?;
     let mut highest = 5;
     for round in 0..examined.effort().disturbances {
-        let breaking = examined.subject.disturb();
+        let is_mended = AtomicBool::new(false);
+        let breaking = async {
+            turns(round * 3).await;
+            examined.subject.disturb().await;
+            is_mended.store(true, Ordering::Relaxed);
+        };
         let writing = async {
             let mut acknowledged = highest;
-            // Writes go on through the whole disturbance, so that each of its moments meets one.
-            for write in 0..LOOKS_MAX {
-                let first = highest + u64::from(write) * 20 + 1;
-                let events: Vec<_> = (first..first + 20).map(|number| event(number, format!("in {round}"))).collect();
-                acknowledged = sample.store_all(vec![events]).await?.0;
-                tokio::time::sleep(LOOK_INTERVAL).await;
+            // Without a pause through the whole disturbance, so that each of its moments meets a write.
+            for _ in 0..DISTURBED_WRITES_MAX {
+                let events = (acknowledged + 1..=acknowledged + 20).map(|number| event(number, format!("in {round}"))).collect();
+                acknowledged += 20;
+                same("the highest number after a write", &sample.store_all(vec![events]).await?.0, &acknowledged)?;
+                if is_mended.load(Ordering::Relaxed) {
+                    break;
+                }
             }
             Ok::<_, Violation>(acknowledged)
         };
-        let ((), acknowledged) = join(breaking, writing).await;
+        // In this order: the first write is under way when the disturbance begins, and has come further in each round.
+        let (acknowledged, ()) = join(writing, breaking).await;
         highest = acknowledged?;
         let numbers: Vec<_> = sample.replay(1, NO_BOUND, NO_BOUND).await?.iter().map(|s| s.event.sequence_number.0).collect();
         same(&format!("disturbance {round}: the events"), &numbers, &(1..=highest).collect())?;

@@ -283,8 +283,8 @@ pub(super) async fn a_deleted_prefix_does_not_slow_a_replay_down(examined: &Exam
     let begun = Instant::now();
     are_all(plain.store.replay(&plain.persistence_id, 1..=NO_BOUND, NO_BOUND), 10).await?;
     let without_prefix = begun.elapsed();
-    let mut events_left = prefixed.store.replay(&prefixed.persistence_id, 1..=NO_BOUND, NO_BOUND);
     let begun = Instant::now();
+    let mut events_left = prefixed.store.replay(&prefixed.persistence_id, 1..=NO_BOUND, NO_BOUND);
     let first = events_left.next().await.ok_or_else(|| Violation::new("nothing is left"))??;
     let behind_prefix = begun.elapsed();
     same("the first event that is left", &first.event.sequence_number, &SequenceNumber(events + 1))?;

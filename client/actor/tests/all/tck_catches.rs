@@ -70,6 +70,8 @@ enum Bug {
     Overtakes,
     /// The deletion of snapshots takes all.
     DeletesAllSnapshots,
+    /// An atomic write that is under way when something breaks loses its last event.
+    TearsWhenDisturbed,
     /// It is none: it keeps no snapshots, and says so.
     KeepsNoSnapshots,
     /// It is none: atomic writes of several events are refused, and the store says that it cannot do them.
@@ -82,6 +84,8 @@ struct Buggy {
     meter: Metered,
     bug: Bug,
     is_cut_off: Arc<AtomicBool>,
+    /// Since the last write began.
+    is_disturbed: Arc<AtomicBool>,
 }
 
 impl Buggy {
@@ -93,6 +97,7 @@ impl Buggy {
             meter,
             bug,
             is_cut_off: Arc::default(),
+            is_disturbed: Arc::default(),
         }
     }
 }
@@ -106,7 +111,8 @@ impl Subject for Buggy {
         match capability {
             Capability::AtomicWrites => self.bug != Bug::TakesOneEventAtATime,
             Capability::Snapshots => self.bug != Bug::KeepsNoSnapshots,
-            Capability::Restart | Capability::Disturbance => false,
+            Capability::Disturbance => self.bug == Bug::TearsWhenDisturbed,
+            Capability::Restart => false,
             _ => true,
         }
     }
@@ -121,6 +127,10 @@ impl Subject for Buggy {
 
     fn sent_bytes(&self) -> Option<u64> {
         Some(self.meter.bytes())
+    }
+
+    fn disturb(&self) -> Hook<'_> {
+        Box::pin(async { self.is_disturbed.store(true, Ordering::Relaxed) })
     }
 
     fn cut_off(&self) -> Hook<'_> {
@@ -196,6 +206,13 @@ impl JournalStore for Buggy {
         Box::pin(async move {
             if self.bug == Bug::Overtakes && is_first_of_two {
                 tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            if self.bug == Bug::TearsWhenDisturbed {
+                self.is_disturbed.store(false, Ordering::Relaxed);
+                tokio::task::yield_now().await;
+                if self.is_disturbed.load(Ordering::Relaxed) {
+                    write.atomic_writes[0].pop();
+                }
             }
             let mut reply = JournalStore::write(&self.inner, &write).await?;
             let refused = reply.outcomes.iter().find(|outcome| matches!(outcome, WriteOutcome::Refused(_)));
@@ -340,6 +357,7 @@ async fn each_bug_breaks_the_claim_that_it_must() {
         (Bug::IgnoresTime, "no_snapshot_is_given_when_all_are_newer_than_the_bound_in_time"),
         (Bug::HidesFailedLoads, "a_load_that_fails_is_an_error_and_not_no_snapshot"),
         (Bug::Overtakes, "no_reader_sees_a_write_without_the_one_before_it"),
+        (Bug::TearsWhenDisturbed, "an_atomic_write_is_whole_whatever_is_broken_meanwhile"),
         (Bug::DeletesAllSnapshots, "all_snapshots_within_the_bounds_are_deleted"),
     ];
     for (bug, claim) in bugs {

@@ -93,11 +93,10 @@ impl Subject for ThreeNodes {
 
     fn disturb(&self) -> Hook<'_> {
         Box::pin(async {
-            let mut cluster = self.cluster.lock().await;
-            if cluster.running().len() < 3 {
-                drop(cluster);
-                return self.after("").await;
+            if self.cluster.lock().await.running().len() < 3 {
+                self.after("").await;
             }
+            let mut cluster = self.cluster.lock().await;
             let leader = cluster.leader(0).await;
             cluster.kill(leader);
             cluster.start(leader).await;
