@@ -98,7 +98,8 @@ impl<B: Behavior> Context<B> {
     }
 
     /// Runs a future beside the actor, and sends the actor what it ends with, as soon as there is room, also where the kind refuses
-    /// others; nothing if the actor has stopped by then.
+    /// others; nothing if the actor has stopped by then, was superseded, or was given up: so no timer takes a journal back. It does
+    /// outlive a restart after a failure, and wakes an entity that was passivated, unless another incarnation has claimed its journal since.
     ///
     /// A future that panics sends nothing, and the actor is not told: what must be known to have failed ends with a command that says
     /// so, and an actor that waits for it sets itself a time.
@@ -108,10 +109,10 @@ impl<B: Behavior> Context<B> {
         if let Some(piped) = &self.piped {
             return piped.lock().unwrap_or_else(PoisonError::into_inner).push(Box::pin(future));
         }
-        let mailbox = self.mailbox.clone();
+        let (mailbox, run) = (self.mailbox.clone(), self.mailbox.run());
         tokio::spawn(async move {
             // Nobody is there to try again: so it waits. An actor that has stopped has no use for it.
-            drop(mailbox.push_waiting(future.await).await);
+            drop(mailbox.push_waiting(future.await, Some(run)).await);
         });
     }
 }

@@ -6,8 +6,9 @@
 //! - At most so many wait as the mailbox has room for; whoever sends more waits, or is refused.
 //! - An actor goes to rest only while its mailbox is empty; the next command wakes it.
 //! - Nobody rests who was asked to stop: one that would is stopped for good.
-//! - Who comes back by itself claims the journal only from its own last incarnation, once it has had it; who is woken by a command, from
-//!   anybody.
+//! - Who comes back by itself claims the journal only from its own last incarnation, once it has had it; who is woken by a command of
+//!   somebody else, from anybody.
+//! - What an actor has piped to itself does not wake it once it has stopped itself, or was given up.
 //! - Of two incarnations that claim under one name the earlier one goes no further than that.
 
 use std::collections::VecDeque;
@@ -51,9 +52,14 @@ struct State<C> {
     task: Option<Waker>,
     asked: Asked,
     succession: Succession,
+    run: Run,
     /// Whether the next incarnation has been started, with a mailbox of its own.
     is_replaced: bool,
 }
+
+/// Counts how often an actor has stopped itself or was given up. Restarts and passivations are within one run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Run(u32);
 
 /// What the next incarnation claims the journal with; nothing if it is the first, or was woken.
 #[derive(Clone, Default)]
@@ -131,7 +137,7 @@ impl<C> Mailbox<C> {
     fn new(persistence_id: PersistenceId, bound: MailboxBound, life: Life, starter: Option<Arc<dyn Starter<C>>>) -> Self {
         let (returned, queue) = (VecDeque::new(), VecDeque::new());
         let (asked, succession) = (Asked::Nothing, Succession::default());
-        let state = State { returned, queue, life, task: None, asked, succession, is_replaced: false };
+        let state = State { returned, queue, life, task: None, asked, succession, run: Run(0), is_replaced: false };
         Self {
             persistence_id,
             state: Mutex::new(state),
@@ -149,16 +155,16 @@ impl<C> Mailbox<C> {
 
     /// Puts a command at the end as soon as there is room, or only if there is, as its kind has it.
     pub(crate) async fn push(self: &Arc<Self>, command: C) -> Result<(), TellError<C>> {
-        if self.overflow == MailboxOverflow::Refuse { self.try_push(command) } else { self.push_waiting(command).await }
+        if self.overflow == MailboxOverflow::Refuse { self.try_push(command) } else { self.push_waiting(command, None).await }
     }
 
-    /// Puts a command at the end as soon as there is room, whatever its kind has.
-    pub(crate) async fn push_waiting(self: &Arc<Self>, command: C) -> Result<(), TellError<C>> {
+    /// Puts a command at the end as soon as there is room, whatever its kind has; one for a run only while that lasts.
+    pub(crate) async fn push_waiting(self: &Arc<Self>, command: C, run: Option<Run>) -> Result<(), TellError<C>> {
         match self.room.acquire().await {
             Ok(permit) => permit.forget(),
             Err(_) => return Err(TellError::Stopped(command)),
         }
-        self.put(command)
+        self.put(command, run)
     }
 
     /// Puts a command at the end if there is room.
@@ -168,19 +174,24 @@ impl<C> Mailbox<C> {
             Err(tokio::sync::TryAcquireError::NoPermits) => return Err(TellError::Full(command)),
             Err(tokio::sync::TryAcquireError::Closed) => return Err(TellError::Stopped(command)),
         }
-        self.put(command)
+        self.put(command, None)
     }
 
-    fn put(self: &Arc<Self>, command: C) -> Result<(), TellError<C>> {
+    fn put(self: &Arc<Self>, command: C, run: Option<Run>) -> Result<(), TellError<C>> {
         let (task, starts) = {
             let mut state = self.lock();
-            if matches!(state.life, Life::Stopped(_)) || state.asked == Asked::Stop {
+            if matches!(state.life, Life::Stopped(_)) || state.asked == Asked::Stop || run.is_some_and(|run| run != state.run) {
+                drop(state);
+                self.room.add_permits(1);
                 return Err(TellError::Stopped(command));
             }
             state.queue.push_back(command);
             let starts = state.life == Life::Resting;
             if starts {
                 state.life = Life::Active;
+                if run.is_none() {
+                    state.succession = Succession::default();
+                }
             }
             (state.task.take(), starts)
         };
@@ -191,6 +202,18 @@ impl<C> Mailbox<C> {
             starter.start_rested(self.clone());
         }
         Ok(())
+    }
+
+    /// The present run.
+    pub(crate) fn run(&self) -> Run {
+        self.lock().run
+    }
+
+    /// Takes nothing more that is for the present run. The next one claims the journal from anybody.
+    pub(crate) fn end_run(&self) {
+        let mut state = self.lock();
+        state.run = Run(state.run.0.wrapping_add(1));
+        state.succession = Succession::default();
     }
 
     /// The next command, or what is asked for when there is none.
@@ -279,10 +302,9 @@ impl<C> Mailbox<C> {
     }
 
     /// Lets the actor rest; if its owner has asked it to stop, it is stopped for good, for this reason. False if commands have come
-    /// meanwhile: then it must go on, as one that they have woken.
+    /// meanwhile: then it must go on.
     pub(crate) fn rest(&self, reason: StopReason) -> bool {
         let mut state = self.lock();
-        state.succession = Succession::default();
         if !state.queue.is_empty() || !state.returned.is_empty() {
             return false;
         }

@@ -95,6 +95,9 @@ impl<B: Behavior> Supervisor<B> {
             if self.kind.shared().supervision.is_stable(recovered) {
                 failures = 0;
             }
+            if mailbox.can_rest() && matches!(ending, Ending::Done | Ending::DoneAtOnce) {
+                mailbox.end_run();
+            }
             let is_done_at_once = matches!(ending, Ending::DoneAtOnce);
             if std::mem::replace(&mut was_done_at_once, is_done_at_once) && is_done_at_once {
                 // What waits would start it for ever, each time with a claim.
@@ -164,6 +167,7 @@ impl<B: Behavior> Supervisor<B> {
             mailbox.stop(reason);
             return Next::Over;
         }
+        mailbox.end_run();
         mailbox.clear();
         rest(mailbox, reason)
     }

@@ -10,7 +10,7 @@ use cairn_actor::system::ActorSystem;
 use cairn_client::memory::MemoryCairn;
 
 use crate::common::meddled::{Fate, Meddled, unavailable};
-use crate::common::{Notes, PATIENCE, Scripted, Starting, Tell, make, persist, run, scripted, state, system};
+use crate::common::{Notes, PATIENCE, Scripted, Starting, Tell, known, make, persist, run, scripted, state, system};
 
 struct World {
     notes: Notes,
@@ -283,4 +283,54 @@ async fn entity_that_stops_whenever_it_has_recovered_is_not_started_for_ever_by_
         seconds(60).await;
         assert_eq!(world.recoveries(), 2);
     }
+}
+
+/// Has the actor persist an event in a minute.
+async fn set_timer(actor: &ActorRef<Tell>) {
+    let set = known(actor, |context| {
+        context.pipe_to_self(async {
+            seconds(60).await;
+            run(|_, _| Effect::persist("rang".to_owned()))
+        });
+    });
+    set.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn timer_of_a_superseded_entity_does_not_take_the_journal_back() {
+    let world = World::new();
+    let former = world.entities(None).get("actor").unwrap();
+    set_timer(&former).await;
+    let newer = system(world.store.clone(), 2).spawn(&scripted(&world.notes), "actor").unwrap();
+    persist(&newer, "a").await.unwrap();
+    assert_eq!(persist(&former, "stale").await, Err(AskError::NoAnswer));
+    seconds(100).await;
+    persist(&newer, "b").await.unwrap();
+    assert_eq!(world.recoveries(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn timer_ends_with_an_entity_that_stops_itself_and_outlives_passivation_and_restart() {
+    for (end, events) in [(Effect::stop(), 0), (Effect::none(), 1), (Effect::fail("on purpose"), 1)] {
+        let world = World::new();
+        // With room for one: a timer that is dropped leaves that room.
+        let kind = scripted(&world.notes).passivate_after(Duration::from_secs(10)).mailbox_room(1);
+        let actor = world.system.entities(kind).get("actor").unwrap();
+        set_timer(&actor).await;
+        make(&actor, |_, _| end).await;
+        seconds(100).await;
+        assert_eq!(state(&actor).await.unwrap().len(), events);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn timer_of_a_passivated_entity_does_not_take_the_journal_back_and_a_command_does() {
+    let world = World::new();
+    let former = world.entities(Some(Duration::from_secs(10))).get("actor").unwrap();
+    set_timer(&former).await;
+    let newer = system(world.store.clone(), 2).spawn(&scripted(&world.notes), "actor").unwrap();
+    persist(&newer, "a").await.unwrap();
+    seconds(100).await;
+    persist(&newer, "b").await.unwrap();
+    assert_eq!(state(&former).await.unwrap(), ["a", "b"]);
 }
