@@ -363,6 +363,7 @@ impl<B: Behavior> Cell<B> {
         };
         let Encoded { stored, numbers, bytes } = encoded;
         self.numbered = numbers.last;
+        self.context.pending_events += events.len();
         let storing = if stored.is_empty() { Storing::Nothing } else { Storing::Waits { stored, bytes } };
         self.register(Entry { stashes, work: Work::Persist(Persisted { events, numbers, storing, each, then }) });
     }
@@ -418,6 +419,7 @@ impl<B: Behavior> Cell<B> {
         let mut due = SnapshotDue::No;
         for (event, number) in events.iter().zip(numbers.iter()) {
             let last = std::mem::replace(&mut self.context.last_sequence_number, number);
+            self.context.pending_events -= 1;
             B::apply(&mut self.state, event);
             if let Err(refusal) = self.behavior.applied(&self.state, event, &mut self.context) {
                 return self.end(Ending::Failed(refusal.to_string()));

@@ -21,8 +21,9 @@ pub struct Context<B: Behavior> {
     /// Where futures are kept that are not to be run; none in an actor, which has a runtime.
     piped: Option<Box<Piped<B::Command>>>,
     pub(crate) is_recovering: bool,
+    pub(crate) pending_events: usize,
     pub(crate) last_sequence_number: SequenceNumber,
-    pub(crate) snapshot_sequence_number: SequenceNumber,
+    pub(crate) last_snapshot_number: SequenceNumber,
 }
 
 impl<B: Behavior> Context<B> {
@@ -31,8 +32,9 @@ impl<B: Behavior> Context<B> {
             mailbox,
             piped: None,
             is_recovering: true,
+            pending_events: 0,
             last_sequence_number: SequenceNumber(0),
-            snapshot_sequence_number: SequenceNumber(0),
+            last_snapshot_number: SequenceNumber(0),
         }
     }
 
@@ -84,7 +86,20 @@ impl<B: Behavior> Context<B> {
     /// Akka: `snapshotSequenceNr`, `SnapshotSequenceNr`
     #[must_use]
     pub fn snapshot_sequence_number(&self) -> SequenceNumber {
-        self.snapshot_sequence_number
+        self.last_sequence_number
+    }
+
+    /// The number of the snapshot that was recovered or saved last; 0 if there is none.
+    #[must_use]
+    pub fn last_snapshot_number(&self) -> SequenceNumber {
+        self.last_snapshot_number
+    }
+
+    /// How many events are being persisted, and are not in the state yet. A command meets some only after
+    /// [`persist_async`](crate::Effect::persist_async) and its kin.
+    #[must_use]
+    pub fn pending_events(&self) -> usize {
+        self.pending_events
     }
 
     /// Whether the actor could be woken again.

@@ -102,7 +102,8 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
         self.delivery.unconfirmed_count()
     }
 
-    /// Whether so many more messages could be delivered.
+    /// Whether so many more messages could be delivered. It knows nothing of events that are not applied yet: who persists asynchronously
+    /// asks for room for the messages of the [pending events](crate::Context::pending_events) too.
     #[must_use]
     pub fn has_room(&self, messages: usize) -> bool {
         self.delivery.has_room(messages)

@@ -167,7 +167,9 @@ impl Behavior for Account {
 
     fn handle(&mut self, state: &State, command: Command, context: &mut Context<Self>) -> Effect<Self> {
         match command {
-            Command::Pay { amount, reply_to, .. } if state.balance < amount => Effect::reply(reply_to, false),
+            Command::Pay { amount, reply_to, .. } if state.balance < amount || !self.outbox.has_room(1) => {
+                Effect::reply(reply_to, false)
+            }
             Command::Pay { name, to, amount, reply_to } => {
                 Effect::persist(Event::Sent { name, to, amount }).then_reply(reply_to, |_| true)
             }

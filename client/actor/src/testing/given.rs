@@ -1,6 +1,7 @@
 //! Given these events, when this command comes, then these events follow: a behavior by itself, without store, runtime or time.
 //!
-//! Handlers run in the order in which they would run in an actor whose writes all succeed. Messages of an
+//! Handlers run in the order in which they would run in an actor whose writes all succeed at once: an asynchronous persist is applied before
+//! the next command, so what commands do beside pending events takes a test with an actor. Messages of an
 //! [outbox](crate::behavior::Behavior::outbox) go out as they would there, once: no time passes, so that none is overdue.
 //!
 //! ```
@@ -351,7 +352,9 @@ impl<B: Behavior> Scenario<B> {
     }
 
     fn register_events(&mut self, mut persist: Persist<B>) {
-        match self.stored_counts(&mut persist.events) {
+        let counts = self.stored_counts(&mut persist.events);
+        self.context.pending_events += counts.as_ref().map_or(0, Vec::len);
+        match counts {
             Ok(counts) if counts.iter().all(|count| *count == 0) => self.register(Registered::Persist(persist, counts)),
             Ok(counts) => self.registered.push_back(Registered::Persist(persist, counts)),
             Err(error) => self.register(Registered::Rejected(persist.events.into_vec(), error)),
@@ -410,6 +413,7 @@ impl<B: Behavior> Scenario<B> {
         let Persist { events, mut each, then, .. } = persist;
         for (event, count) in events.iter().zip(counts) {
             self.context.last_sequence_number.0 += count;
+            self.context.pending_events -= 1;
             B::apply(&mut self.state, event);
             if let Err(refusal) = self.behavior.applied(&self.state, event, &mut self.context) {
                 self.finish(End::Failed(refusal.to_string()));

@@ -30,6 +30,7 @@ struct Sender {
 
 enum Command {
     Send(String, ReplyTo<()>),
+    SendAsync,
     Confirm(u64),
     Unconfirmed(ReplyTo<usize>),
     Warned(usize),
@@ -66,7 +67,10 @@ impl Behavior for Sender {
             Command::Send(text, reply_to) if self.outbox.has_room(1) => {
                 Effect::persist(Event::Sent(text)).then_reply(reply_to, |_| ())
             }
-            Command::Send(..) => Effect::none(),
+            Command::SendAsync if self.outbox.has_room(context.pending_events() + 1) => {
+                Effect::persist_async(Event::Sent("a".to_owned()))
+            }
+            Command::Send(..) | Command::SendAsync => Effect::none(),
             Command::Confirm(id) if self.outbox.is_waiting(DeliveryId(id)) => Effect::persist(Event::Confirmed(id)),
             Command::Confirm(_) => Effect::none(),
             Command::Unconfirmed(reply_to) => Effect::reply(reply_to, self.outbox.unconfirmed_count()),
@@ -443,4 +447,16 @@ async fn event_of_its_own_is_never_taken_for_one_of_another_incarnation() {
     assert_eq!(store.calls(Call::Highest), 1);
     assert_eq!(unconfirmed(&actor).await, 2);
     assert_eq!(world.notes.all().len(), 8 + 4, "each is sent every 5 s: {:?}", world.notes.all());
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_counts_its_pending_events_persists_as_many_messages_as_have_room() {
+    let world = World::new();
+    let actor = world.spawn(1, UNWARNED);
+    world.is_deaf.store(true, Ordering::Relaxed);
+    for waiting in [7, UNWARNED.unconfirmed_max] {
+        assert!((0..7).all(|_| actor.try_tell(Command::SendAsync).is_ok()));
+        seconds(1.0).await;
+        assert_eq!((unconfirmed(&actor).await, world.stored().await), (waiting, waiting as u64));
+    }
 }
