@@ -81,7 +81,7 @@ impl<B: Behavior> Context<B> {
         self.last_sequence_number
     }
 
-    /// The number of the snapshot that was recovered or saved last; 0 if there is none.
+    /// The number that a snapshot would have if it were saved now: that of the [last event](Self::last_sequence_number).
     ///
     /// Akka: `snapshotSequenceNr`, `SnapshotSequenceNr`
     #[must_use]

@@ -161,7 +161,7 @@ impl<B: Behavior> Effect<B> {
         Self::step(Step::Stash(command))
     }
 
-    /// Brings back the command that was put aside first: it is handled before any that came after it, but after what is being persisted.
+    /// Brings back the command that was put aside first: it is handled before any that came after it, but after a `persist` that is under way.
     ///
     /// Akka: `Stash.unstash`, `Stash.Unstash`
     pub fn unstash() -> Self {
@@ -170,7 +170,7 @@ impl<B: Behavior> Effect<B> {
 
     /// Brings back all that were put aside, in their order.
     ///
-    /// Akka: `thenUnstashAll`, `unstashAll`, `Stash.UnstashAll`
+    /// Akka: `Effect.unstashAll`, `unstashAll`, `Stash.UnstashAll`
     pub fn unstash_all() -> Self {
         Self::step(Step::Unstash(usize::MAX))
     }
@@ -233,30 +233,30 @@ impl<B: Behavior> Effect<B> {
         self
     }
 
-    /// Runs a handler for each event of the last step, after it was applied and before the next one is.
+    /// Runs a handler for each event of the last step that persists, after it was applied and before the next one is.
     ///
     /// Akka: the handler of `persistAll`
     pub fn for_each(mut self, handler: impl FnMut(&B::Event, &B::State, &mut Context<B>) -> Self + Send + 'static) -> Self {
-        if let Some(Step::Persist(persist)) = self.steps.last_mut() {
+        if let Some(Step::Persist(persist)) = self.steps.iter_mut().rfind(|step| matches!(step, Step::Persist(_))) {
             persist.each = Some(Box::new(handler));
         }
         self
     }
 
-    /// Runs a handler after the last step: if that persists or defers, when its events are applied and its turn has come; else at
-    /// once. What the handler gives back is done, too.
+    /// Runs a handler after the last step that persists or defers, when its events are applied and its turn has come, whatever other steps stand
+    /// between; at once if the effect has none. What the handler gives back is done, too.
     ///
     /// Akka: the handler of `persist`, `thenRun`
     pub fn then(mut self, handler: impl FnOnce(&B::State, &mut Context<B>) -> Self + Send + 'static) -> Self {
         let handler: Handler<B> = Box::new(handler);
-        match self.steps.last_mut() {
+        match self.steps.iter_mut().rfind(|step| matches!(step, Step::Persist(_) | Step::Defer(_))) {
             Some(Step::Persist(Persist { then, .. }) | Step::Defer(Defer { then, .. })) => then.push(handler),
             _ => self.steps.push(Step::Run(handler)),
         }
         self
     }
 
-    /// Runs something on the state after the last step.
+    /// Runs something on the state, when [`then`](Self::then) would.
     ///
     /// Akka: `thenRun`
     pub fn then_run(self, run: impl FnOnce(&B::State) + Send + 'static) -> Self {
@@ -266,7 +266,7 @@ impl<B: Behavior> Effect<B> {
         })
     }
 
-    /// Answers after the last step.
+    /// Answers, when [`then`](Self::then) would.
     ///
     /// Akka: `thenReply`
     pub fn then_reply<R: Send + 'static>(
@@ -277,7 +277,14 @@ impl<B: Behavior> Effect<B> {
         self.then_run(move |state| reply_to.send(answer(state)))
     }
 
-    /// Stops the actor after the last step.
+    /// Brings back all commands that were put aside, when [`then`](Self::then) would.
+    ///
+    /// Akka: `thenUnstashAll`
+    pub fn then_unstash_all(self) -> Self {
+        self.then(|_, _| Self::unstash_all())
+    }
+
+    /// Stops the actor, when [`then`](Self::then) would.
     ///
     /// Akka: `thenStop`
     pub fn then_stop(self) -> Self {

@@ -242,7 +242,7 @@ pub(crate) async fn recover<B: Behavior>(
             state = Some(usable);
             replay.last = number;
             context.last_sequence_number = number;
-            context.snapshot_sequence_number = number;
+            context.last_snapshot_number = number;
         }
         if unusable.is_some() && !is_replayed_from_first {
             let more = system.store().replay(&persistence_id, replay.last.0 + 1..=recovery.to.0, max);

@@ -20,7 +20,8 @@ use cairn_client::{
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
-/// What a call to a store gives.
+/// What a call to a store gives. A store does nothing before it is polled, as with an `async` block: an open circuit breaker drops it
+/// unpolled, and says that nothing was stored.
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
 /// What [`JournalStore::write_owned`] gives.
@@ -89,7 +90,7 @@ pub struct Recovered {
 pub trait JournalStore: Send + Sync + 'static {
     /// Claims, and reads what an actor needs at start.
     ///
-    /// Akka: `ReplayMessages` and `LoadSnapshot` of an actor that starts; `ReplayMessagesFailure`
+    /// Akka: `ReplayMessages` and `LoadSnapshot` of an actor that starts; `ReplayedMessage`, `RecoverySuccess`, `ReplayMessagesFailure`
     fn recover(&self, request: RecoverRequest) -> Answer<'_, Recovered>;
 
     /// Whether the journal can take the events of an atomic write, as far as that can be told from them alone. Persistent actors ask before
@@ -116,7 +117,7 @@ pub trait JournalStore: Send + Sync + 'static {
     ///
     /// Akka: `asyncWriteMessages`, `writeMessages`, `WriteMessagesAsync`, `WriteMessages` with its `messages`, `PersistentEnvelope`,
     /// `preparePersistentBatch`; `AtomicWrite` with its `AtomicWrite.payload`, `AtomicWrite.size`, `lowestSequenceNr` and
-    /// `highestSequenceNr`: the events, how many they are, the number of the first and of the last; `WriteMessageFailure`,
+    /// `highestSequenceNr`: the events, how many they are, the number of the first and of the last; `WriteMessageSuccess`; `WriteMessageFailure`,
     /// `JournalFailureException`, `NotSupportedException`: what kind of [`Error`] it is says what became of the write
     fn write<'a>(&'a self, write: &'a Write) -> Answer<'a, WriteReply>;
 

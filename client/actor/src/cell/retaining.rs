@@ -21,7 +21,7 @@ impl<B: Behavior> Cell<B> {
         if due == SnapshotDue::No {
             return;
         }
-        let newest = self.context.snapshot_sequence_number;
+        let newest = self.context.last_snapshot_number;
         if self.retention.get_or_insert_with(|| Box::new(RetentionCycle::after(newest))).begin(due) {
             self.save_snapshot(if due == SnapshotDue::WithRetention { Origin::Cycle } else { Origin::Actor });
         }
@@ -63,7 +63,7 @@ impl<B: Behavior> Cell<B> {
 
     pub(super) fn on_signal(&mut self, origin: Origin, signal: Signal<B::State>) {
         if let Signal::SnapshotSaved { number, .. } = signal {
-            self.context.snapshot_sequence_number = number;
+            self.context.last_snapshot_number = number;
         }
         if origin == Origin::Cycle {
             self.go_on_retaining(&signal);

@@ -175,7 +175,7 @@ impl<V: View> Cell<V> {
         if let Some((number, state)) = found.taken {
             self.state = state;
             self.context.last_sequence_number = number;
-            self.context.snapshot_sequence_number = number;
+            self.context.last_snapshot_number = number;
         }
         self.needed = found.unusable.filter(Unusable::is_of_events);
     }
@@ -249,7 +249,7 @@ impl<V: View> Cell<V> {
             Input::Letter(Letter::Update(update, reply_to)) => self.update(update, vec![reply_to]),
             Input::Signal(signal) => {
                 if let Signal::SnapshotSaved { number, .. } = signal {
-                    self.context.snapshot_sequence_number = number;
+                    self.context.last_snapshot_number = number;
                 }
                 self.view.on_signal(signal, &mut self.state, &mut self.context);
                 self.carry_out();

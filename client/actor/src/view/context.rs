@@ -21,7 +21,7 @@ pub struct ViewContext<M> {
     view: ViewRef<M>,
     pub(super) is_recovering: bool,
     pub(super) last_sequence_number: SequenceNumber,
-    pub(super) snapshot_sequence_number: SequenceNumber,
+    pub(super) last_snapshot_number: SequenceNumber,
     pub(super) steps: Vec<Step<M>>,
 }
 
@@ -44,7 +44,7 @@ impl<M> ViewContext<M> {
             view,
             is_recovering: true,
             last_sequence_number: SequenceNumber(0),
-            snapshot_sequence_number: SequenceNumber(0),
+            last_snapshot_number: SequenceNumber(0),
             steps: Vec::new(),
         }
     }
@@ -91,12 +91,18 @@ impl<M> ViewContext<M> {
         self.last_sequence_number
     }
 
-    /// The number of the snapshot that was taken at start or saved last; 0 if there is none.
+    /// The number that a snapshot would have if it were saved now: that of the [last event](Self::last_sequence_number).
     ///
     /// Akka: `PersistentView.snapshotSequenceNr`, `SnapshotSequenceNr`
     #[must_use]
     pub fn snapshot_sequence_number(&self) -> SequenceNumber {
-        self.snapshot_sequence_number
+        self.last_sequence_number
+    }
+
+    /// The number of the snapshot that was taken at start or saved last; 0 if there is none.
+    #[must_use]
+    pub fn last_snapshot_number(&self) -> SequenceNumber {
+        self.last_snapshot_number
     }
 
     /// Puts a message aside until it is unstashed.

@@ -111,7 +111,7 @@ impl View for Probe {
 
     fn on_signal(&mut self, signal: Signal<Vec<String>>, _: &mut Vec<String>, context: &mut ViewContext<Message>) {
         self.tell(match signal {
-            Signal::SnapshotSaved { number, .. } => format!("saved {number}, {}", context.snapshot_sequence_number()),
+            Signal::SnapshotSaved { number, .. } => format!("saved {number}, {}", context.last_snapshot_number()),
             Signal::SnapshotLoaded { snapshot } => format!("loaded {snapshot:?}"),
             Signal::SnapshotDeleted { number } => format!("deleted {number}"),
             Signal::SnapshotsDeleted { .. } => "deleted some".to_owned(),

@@ -19,7 +19,7 @@ const ABSENT: &[(&str, &str)] = &[
         "`match` in `Behavior::handle`: on the state, or on a field of the behavior, which a restart forgets",
     ),
     (
-        "CommandAsync CommandAnyAsync RunTask",
+        "CommandAsync CommandAnyAsync RunTask Effect.async",
         "`Context::pipe_to_self`; commands that shall wait for what comes back are put aside, by `Effect::stash`",
     ),
     (

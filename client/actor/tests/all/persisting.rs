@@ -8,7 +8,7 @@ use cairn_actor::effect::Effect;
 use cairn_actor::kind::{MailboxOverflow, StashOverflow, Supervision};
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_client::memory::MemoryCairn;
-use cairn_client::{Deletion, SequenceNumber};
+use cairn_client::{Deletion, Error, SequenceNumber};
 
 use crate::common::meddled::Meddled;
 use crate::common::{Notes, PATIENCE, Scripted, Starting, Tell, known, make, persist, run, scripted, state, system};
@@ -482,4 +482,43 @@ async fn who_asks_is_told_when_the_time_is_over_or_nobody_will_answer() {
     actor.stop();
     actor.stopped().await;
     assert_eq!(state(&actor).await, Err(AskError::Stopped));
+}
+
+#[tokio::test(start_paused = true)]
+async fn answer_waits_for_its_event_whatever_stands_between_them() {
+    let between: [fn() -> Effect<Scripted>; 3] = [Effect::unstash_all, Effect::save_snapshot, Effect::stop];
+    for between in between {
+        for (fault, answer) in [(None, Ok(vec![event("a")])), (Some("no"), Err(AskError::NoAnswer))] {
+            let store = FaultyStore::new(MemoryCairn::new().client());
+            if let Some(message) = fault {
+                store.next(Call::Write, Fault::Fail(Error::Invalid { message: message.to_owned() }));
+            }
+            let actor = system(store, 1).spawn(&scripted(&Notes::default()), "actor").unwrap();
+            let effect = Effect::persist(event("a")).and(between());
+            assert_eq!(actor.ask(PATIENCE, |reply_to| run(|_, _| effect.then_reply(reply_to, Clone::clone))).await, answer);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_is_unstashed_after_an_asynchronous_persist_sees_its_event() {
+    let world = World::new();
+    let actor = world.spawn();
+    let aside = run(note(&world.notes, "back"));
+    make(&actor, |_, _| Effect::stash(aside)).await;
+    make(&actor, |_, _| Effect::persist_async(event("a")).then_unstash_all()).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(world.noted(), ["back on [a]"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_sequence_number_is_that_of_the_next_snapshot() {
+    let world = World::new();
+    let actor = world.spawn();
+    let numbers = |context: &Context<Scripted>| (context.snapshot_sequence_number().0, context.last_snapshot_number().0);
+    persist(&actor, "a+b").await.unwrap();
+    assert_eq!(known(&actor, numbers).await, Ok((2, 0)));
+    make(&actor, |_, _| Effect::save_snapshot()).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(known(&actor, numbers).await, Ok((2, 2)));
 }

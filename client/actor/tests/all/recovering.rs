@@ -93,7 +93,7 @@ fn id() -> PersistenceId {
 }
 
 fn numbers(context: &Context<Scripted>) -> (u64, u64, bool) {
-    (context.last_sequence_number().0, context.snapshot_sequence_number().0, context.is_recovering())
+    (context.last_sequence_number().0, context.last_snapshot_number().0, context.is_recovering())
 }
 
 #[tokio::test(start_paused = true)]
