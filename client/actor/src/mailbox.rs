@@ -8,7 +8,7 @@
 //! - Nobody rests who was asked to stop: one that would is stopped for good.
 //! - Who comes back by itself claims the journal only from its own last incarnation, once it has had it; who is woken by a command of
 //!   somebody else, from anybody.
-//! - What an actor has piped to itself does not wake it once it has stopped itself, or was given up.
+//! - What an actor has piped to itself does not wake it once it has stopped itself, or was given up; what it has stashed is a command as any.
 //! - Of two incarnations that claim under one name the earlier one goes no further than that.
 
 use std::collections::VecDeque;
@@ -46,7 +46,7 @@ pub(crate) struct Mailbox<C> {
 struct State<C> {
     /// Before all others: what an earlier incarnation had stashed.
     returned: VecDeque<C>,
-    queue: VecDeque<C>,
+    queue: VecDeque<Queued<C>>,
     life: Life,
     /// The actor's task, waiting for a command.
     task: Option<Waker>,
@@ -55,6 +55,12 @@ struct State<C> {
     run: Run,
     /// Whether the next incarnation has been started, with a mailbox of its own.
     is_replaced: bool,
+}
+
+struct Queued<C> {
+    command: C,
+    /// Whether it is for the present run alone.
+    is_piped: bool,
 }
 
 /// Counts how often an actor has stopped itself or was given up. Restarts and passivations are within one run.
@@ -185,7 +191,7 @@ impl<C> Mailbox<C> {
                 self.room.add_permits(1);
                 return Err(TellError::Stopped(command));
             }
-            state.queue.push_back(command);
+            state.queue.push_back(Queued { command, is_piped: run.is_some() });
             let starts = state.life == Life::Resting;
             if starts {
                 state.life = Life::Active;
@@ -209,11 +215,15 @@ impl<C> Mailbox<C> {
         self.lock().run
     }
 
-    /// Takes nothing more that is for the present run. The next one claims the journal from anybody.
+    /// Drops what is for the present run, and takes no more of it. The next one claims the journal from anybody.
     pub(crate) fn end_run(&self) {
         let mut state = self.lock();
         state.run = Run(state.run.0.wrapping_add(1));
         state.succession = Succession::default();
+        let (piped, others) = state.queue.drain(..).partition(|queued| queued.is_piped);
+        state.queue = others;
+        drop(state);
+        self.room.add_permits(piped.len());
     }
 
     /// The next command, or what is asked for when there is none.
@@ -222,7 +232,7 @@ impl<C> Mailbox<C> {
         if let Some(command) = state.returned.pop_front() {
             return Poll::Ready(Taken::Command(command));
         }
-        if let Some(command) = state.queue.pop_front() {
+        if let Some(Queued { command, .. }) = state.queue.pop_front() {
             if state.queue.is_empty() && state.queue.capacity() > QUEUE_KEPT {
                 state.queue = VecDeque::new();
             }

@@ -334,3 +334,17 @@ async fn timer_of_a_passivated_entity_does_not_take_the_journal_back_and_a_comma
     persist(&newer, "b").await.unwrap();
     assert_eq!(state(&former).await.unwrap(), ["a", "b"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn what_an_entity_has_piped_and_waits_when_it_stops_itself_does_not_wake_it() {
+    let world = World::new();
+    let actor = world.system.entities(scripted(&world.notes).mailbox_room(1)).get("actor").unwrap();
+    make(&actor, |_, context| {
+        context.pipe_to_self(async { run(|_, _| Effect::persist("piped".to_owned())) });
+        Effect::persist("last".to_owned()).then_stop()
+    })
+    .await;
+    seconds(1).await;
+    assert_eq!(world.recoveries(), 1);
+    assert_eq!(state(&actor).await.unwrap(), ["last"]);
+}
