@@ -20,6 +20,8 @@ use crate::shared::Shared;
 
 /// How long a node may take to say what it uses: a node under full load answers late.
 const GAUGE_DEADLINE: Duration = Duration::from_secs(10);
+/// The same before there is any load. One that is down is left out: each point would wait for it twice, and read the others late.
+const GREETING_DEADLINE: Duration = Duration::from_secs(3);
 
 /// `cairn bench ..`
 #[derive(Debug, Args)]
@@ -163,8 +165,14 @@ struct Nodes(Vec<NodeClient>);
 impl Nodes {
     async fn find(shared: &Shared) -> anyhow::Result<Self> {
         let status = crate::cluster::any_status(shared).await?;
-        let nodes = status.nodes.iter().map(|node| NodeClient::new(&node.client_address, GAUGE_DEADLINE));
-        Ok(Self(nodes.collect::<Result<_, _>>()?))
+        let mut nodes = Vec::new();
+        for node in &status.nodes {
+            match NodeClient::new(&node.client_address, GREETING_DEADLINE)?.status().await {
+                Ok(_) => nodes.push(NodeClient::new(&node.client_address, GAUGE_DEADLINE)?),
+                Err(error) => remark(format_args!("CPU and memory are without node {}: {error}", node.node_id)),
+            }
+        }
+        Ok(Self(nodes))
     }
 }
 

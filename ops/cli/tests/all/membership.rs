@@ -99,3 +99,17 @@ fn a_node_that_has_another_secret_is_left_out_and_its_log_says_why() {
     cluster.start_node(3);
     cluster.ready();
 }
+
+#[test]
+fn a_load_is_measured_without_a_node_that_is_down() {
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let laid_out = Cluster::dev(temporary.path(), &[]);
+    let endpoints = laid_out.endpoints.clone();
+    assert_eq!(laid_out.stop(), 0);
+    let mut cluster = Cluster::nodes_of(temporary.path(), &endpoints, 3);
+    cluster.ready();
+    cluster.kill_node(3);
+    let ended = cluster.run(&["-o", "json", "bench", "--writers", "1", "--seconds", "2", "--warm-up-seconds", "0.2"]);
+    assert!(ended.err.contains("CPU and memory are without node 3"), "{ended:?}");
+    assert!(ended.json()["points"][0]["nodes_cpu_seconds"].as_f64() > Some(0.0));
+}
