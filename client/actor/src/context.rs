@@ -115,6 +115,7 @@ impl<B: Behavior> Context<B> {
     /// Runs a future beside the actor, and sends the actor what it ends with, as soon as there is room, also where the kind refuses
     /// others; nothing if the actor has stopped by then, was superseded, or was given up: so no timer takes a journal back. It does
     /// outlive a restart after a failure, and wakes an entity that was passivated, unless another incarnation has claimed its journal since.
+    /// Once the actor has stashed it, it is a command as any other: it outlives a stop, and the entity that it wakes claims its journal from anybody.
     ///
     /// A future that panics sends nothing, and the actor is not told: what must be known to have failed ends with a command that says
     /// so, and an actor that waits for it sets itself a time.

@@ -95,9 +95,6 @@ impl<B: Behavior> Supervisor<B> {
             if self.kind.shared().supervision.is_stable(recovered) {
                 failures = 0;
             }
-            if mailbox.can_rest() && matches!(ending, Ending::Done | Ending::DoneAtOnce) {
-                mailbox.end_run();
-            }
             let is_done_at_once = matches!(ending, Ending::DoneAtOnce);
             if std::mem::replace(&mut was_done_at_once, is_done_at_once) && is_done_at_once {
                 // What waits would start it for ever, each time with a claim.
@@ -129,7 +126,11 @@ impl<B: Behavior> Supervisor<B> {
 
     async fn next(&self, mailbox: &Mailbox<B::Command>, ending: Ending, failures: &mut u32) -> Next {
         match ending {
-            Ending::Rests | Ending::Done | Ending::DoneAtOnce if mailbox.can_rest() => rest(mailbox, StopReason::Done),
+            Ending::Rests if mailbox.can_rest() => rest(mailbox, StopReason::Done),
+            Ending::Done | Ending::DoneAtOnce if mailbox.can_rest() => {
+                mailbox.end_run();
+                rest(mailbox, StopReason::Done)
+            }
             Ending::Rests | Ending::Done | Ending::DoneAtOnce | Ending::Stopped => {
                 mailbox.stop(StopReason::Done);
                 Next::Over
