@@ -17,6 +17,8 @@ use crate::store::Claim;
 const LOOKS_MAX: u32 = 200;
 /// Atomic writes beside one disturbance, however long that takes.
 const DISTURBED_WRITES_MAX: u32 = 1000;
+/// And however short it is: a store may fail only in what comes after it.
+const DISTURBED_WRITES_MIN: u32 = 200;
 /// How many moments there are at which a write is given up.
 const GIVEN_UP_ROUNDS: u32 = 20;
 /// Events of a journal that is longer than what may be sent ahead, and how long each is, in bytes.
@@ -313,11 +315,11 @@ pub(super) async fn an_atomic_write_is_whole_whatever_is_broken_meanwhile(examin
         let writing = async {
             let mut acknowledged = highest;
             // Without a pause through the whole disturbance, so that each of its moments meets a write.
-            for _ in 0..DISTURBED_WRITES_MAX {
+            for writes in 1..=DISTURBED_WRITES_MAX {
                 let events = (acknowledged + 1..=acknowledged + 20).map(|number| event(number, format!("in {round}"))).collect();
                 acknowledged += 20;
                 same("the highest number after a write", &sample.store_all(vec![events]).await?.0, &acknowledged)?;
-                if is_mended.load(Ordering::Relaxed) {
+                if writes >= DISTURBED_WRITES_MIN && is_mended.load(Ordering::Relaxed) {
                     break;
                 }
             }
