@@ -12,6 +12,10 @@ use bytes::Bytes;
 use super::{DirLock, DiskSpace, File, Fs, OpenMode, in_context};
 use crate::blocking::{Blocking, BlockingExt};
 
+/// Most bytes of one write to the system. Linux keeps a file in pieces as large as the writes that brought it into memory, and ext4 walks all
+/// blocks of a piece for each later write and sync within it: the log's small frames would pay for the megabytes in which segments are filled.
+const WRITE_BYTES_MAX: usize = 32 * 1024;
+
 /// Real files. The system calls run where they are awaited, unless a [`Blocking`] part is given to run them.
 #[derive(Clone, Default)]
 pub struct OsFs {
@@ -161,7 +165,7 @@ impl File for OsFile {
 
     async fn write_at(&self, offset: u64, bytes: Bytes) -> io::Result<()> {
         let file = self.file.clone();
-        self.fs.run("write", &self.path, move |_| file.write_all_at(&bytes, offset)).await
+        self.fs.run("write", &self.path, move |_| write_full(&file, offset, &bytes)).await
     }
 
     async fn sync_data(&self) -> io::Result<()> {
@@ -178,6 +182,18 @@ impl File for OsFile {
         let file = self.file.clone();
         self.fs.run("resize", &self.path, move |_| file.set_len(len)).await
     }
+}
+
+fn write_full(file: &fs::File, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        // Up to a boundary of the file: a page that is written in two parts would be read from the disk first.
+        let room = WRITE_BYTES_MAX - (offset % WRITE_BYTES_MAX as u64) as usize;
+        let (piece, rest) = bytes.split_at(room.min(bytes.len()));
+        file.write_all_at(piece, offset)?;
+        offset += piece.len() as u64;
+        bytes = rest;
+    }
+    Ok(())
 }
 
 fn read_full(file: &fs::File, offset: u64, len: usize) -> io::Result<Bytes> {

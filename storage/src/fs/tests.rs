@@ -25,6 +25,19 @@ async fn files_read_back_what_was_written_and_end_where_they_end() {
 }
 
 #[tokio::test]
+async fn a_long_write_is_whole_wherever_it_begins() {
+    let (dir, disks) = disks().await;
+    let bytes: Bytes = (0..251).cycle().take(1 << 17).collect();
+    for fs in disks {
+        for offset in [0, 1, 32_767, 32_768, 100_000] {
+            let file = fs.open(&dir.path().join(offset.to_string()), OpenMode::Create).await.expect("open");
+            file.write_at(offset, bytes.clone()).await.expect("write");
+            assert!(file.read_at(offset, bytes.len() + 1).await.expect("read") == bytes, "at {offset}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn names_are_listed_in_order_renamed_and_removed() {
     let (dir, disks) = disks().await;
     for fs in disks {
