@@ -172,6 +172,7 @@ fn group_settings(settings: &Settings, shard: ShardId, known_peers: &BTreeSet<St
             election_min: Duration::from_millis(settings.raft.election_timeout_ms_min),
             election_max: Duration::from_millis(settings.raft.election_timeout_ms_max),
         },
+        trailing_max: Duration::from_millis(settings.raft.trailing_ms_max.min(settings.raft.heartbeat_interval_ms)),
         log_keep_entries: settings.raft.log_keep_entries,
         log_keep_bytes: settings.raft.log_keep_bytes,
         log_behind_bytes_max: settings.raft.log_keep_bytes.saturating_mul(BEHIND_KEEP_FACTOR).max(BEHIND_BYTES_MIN),

@@ -159,6 +159,9 @@ pub struct RaftSettings {
     pub election_timeout_ms_min: u64,
     /// Longest draw, and how long a leader's lease lasts, in milliseconds. Default: 240.
     pub election_timeout_ms_max: u64,
+    /// For so long at most entries are gathered for a follower that no commit waits for, while commits take less than a quarter of it, in
+    /// milliseconds; more than a heartbeat counts as a heartbeat. 0: every follower is sent every entry at once. Default: 8.
+    pub trailing_ms_max: u64,
     /// Entries kept in the log behind the tables, so that a slow follower needs no checkpoint. Default: 20000.
     pub log_keep_entries: u64,
     /// Bytes of such entries at most, in each shard; up to eight times as many while a follower is behind, and more where it needs a
@@ -288,12 +291,13 @@ impl Default for LimitSettings {
 
 impl Default for RaftSettings {
     fn default() -> Self {
-        let GroupSettings { timing, log_keep_entries, log_keep_bytes, .. } = GroupSettings::new(ShardId(0));
+        let GroupSettings { timing, trailing_max, log_keep_entries, log_keep_bytes, .. } = GroupSettings::new(ShardId(0));
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         Self {
             heartbeat_interval_ms: millis(timing.heartbeat),
             election_timeout_ms_min: millis(timing.election_min),
             election_timeout_ms_max: millis(timing.election_max),
+            trailing_ms_max: millis(trailing_max),
             log_keep_entries,
             log_keep_bytes,
             lag_entries_max: 5_000,

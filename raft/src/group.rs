@@ -45,6 +45,7 @@ use crate::runtime::Life;
 use crate::settings::GroupSettings;
 use crate::state_machine::{Shared, StateMachine};
 use crate::status::{self, GroupStatus, Leadership, Replication};
+use crate::trailing::Trailing;
 use crate::type_config::{Ballot, RaftLogId, Replies, Types};
 
 pub(crate) use lost_quorum::Silence;
@@ -81,6 +82,7 @@ struct Inner {
     log_floor: Arc<LogFloor>,
     receivers: Arc<Receivers>,
     commit_news: Arc<CommitNews>,
+    trailing: Arc<Trailing>,
     silence: Arc<Silence>,
     /// Room for proposals that are in flight.
     room: Arc<Semaphore>,

@@ -36,6 +36,7 @@ mod service;
 mod settings;
 mod state_machine;
 mod status;
+mod trailing;
 mod type_config;
 mod wire;
 

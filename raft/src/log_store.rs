@@ -21,6 +21,7 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 
 use crate::entry::{decode_ballot, decode_payload, encode_ballot, encode_payload};
 use crate::limits::APPEND_BYTES_TARGET;
+use crate::trailing::Trailing;
 use crate::type_config::{Ballot, RaftEntry, RaftLogId, Types, log_id};
 
 /// One read of the log takes at most this many bytes where a whole range is wanted; more follow.
@@ -39,12 +40,13 @@ pub(crate) fn raft_log_id(id: EntryId) -> RaftLogId {
 pub(crate) struct LogStore {
     log: ShardLog,
     meter: Arc<LogMeter>,
+    trailing: Arc<Trailing>,
     reads: Reads,
 }
 
 impl LogStore {
-    pub fn new(log: ShardLog, meter: Arc<LogMeter>) -> Self {
-        Self { log, meter, reads: Reads::default() }
+    pub fn new(log: ShardLog, meter: Arc<LogMeter>, trailing: Arc<Trailing>) -> Self {
+        Self { log, meter, trailing, reads: Reads::default() }
     }
 
     /// What is read of it, and of its clones.
@@ -155,6 +157,9 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> Result<(), io::Error> {
         self.log.save_committed(committed.as_ref().map(entry_id));
+        if let Some(committed) = committed {
+            self.trailing.committed(committed.index);
+        }
         Ok(())
     }
 
@@ -172,6 +177,9 @@ impl RaftLogStorage<Types> for LogStore {
             .map(|entry| LogEntry { id: entry_id(&entry.log_id), payload: encode_payload(&entry.payload) })
             .collect();
         self.meter.appended(&entries);
+        if let Some(last) = entries.last() {
+            self.trailing.appended(last.id.index, entries.iter().map(|entry| entry.payload.len()).sum());
+        }
         let on_durable = move |result: Result<(), LogError>| callback.io_completed(result.map_err(failed));
         self.log.append(entries, Box::new(on_durable));
         Ok(())

@@ -37,6 +37,7 @@ use crate::proto;
 use crate::receivers::Receivers;
 use crate::runtime;
 use crate::send_times::SendTimes;
+use crate::trailing::{Answers, Trailing};
 use crate::type_config::{Ballot, RaftEntry, Types};
 use crate::wire::{put_append, put_transfer, put_vote_request, take_append_result, take_ballot, take_log_id, take_vote_response};
 
@@ -58,6 +59,7 @@ pub(crate) struct PeerNetworks {
     pub receivers: Arc<Receivers>,
     pub acknowledged: Arc<Acknowledged>,
     pub commit_news: Arc<CommitNews>,
+    pub trailing: Arc<Trailing>,
     pub silence: Arc<Silence>,
     pub log_floor: Arc<LogFloor>,
 }
@@ -140,6 +142,7 @@ impl PeerNetwork {
         times.sent(first_bytes);
         let silence = self.shared.silence.clone();
         let rest = times.made(rest).take_while(move |request| std::future::ready(!silence.covers(&request.vote)));
+        let (rest, answers) = self.shared.trailing.stream(rest);
         let rest = times.leaving(self.shared.commit_news.carried_by_entries(rest), entry_bytes);
         let (requests, lent) = lend({
             let acknowledged = self.shared.acknowledged.clone();
@@ -165,6 +168,7 @@ impl PeerNetwork {
             _requests: requests,
             replies,
             times,
+            answers,
             has_answered: false,
             to,
             ballot,
@@ -220,6 +224,7 @@ struct AppendSession {
     _requests: Lender<proto::AppendRequest>,
     replies: Streaming<proto::AppendReply>,
     times: Arc<SendTimes>,
+    answers: Answers,
     /// Whether an answer was given out that openraft may not have taken in yet.
     has_answered: bool,
     to: Party,
@@ -251,6 +256,7 @@ impl AppendSession {
                     }
                     if let Ok(Some(stored)) = &result {
                         self.acknowledged.note(self.to, self.ballot, *stored);
+                        self.answers.stored(stored.index);
                         // openraft purges nothing that a stream reads, however slowly: it must end, for a checkpoint.
                         if self.log_floor.is_above(stored.index) {
                             return Err(Status::unavailable("the peer is so far behind that it needs a checkpoint"));

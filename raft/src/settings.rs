@@ -36,6 +36,8 @@ pub struct GroupSettings {
     pub shard: ShardId,
     /// How long nodes wait for each other.
     pub timing: Timing,
+    /// For so long at most entries are gathered for a follower that no commit waits for, while commits take less than a quarter of it. Zero: not at all.
+    pub trailing_max: Duration,
     /// So many flushed entries stay in the log for followers that are a little behind.
     pub log_keep_entries: u64,
     /// At most so many bytes of flushed entries stay in the log, whatever `log_keep_entries` says.
@@ -65,6 +67,7 @@ impl GroupSettings {
         Self {
             shard,
             timing: Timing::default(),
+            trailing_max: Duration::from_millis(8),
             log_keep_entries: 20_000,
             log_keep_bytes: 64 * 1024 * 1024,
             log_keep_time: Duration::from_secs(15),

@@ -14,4 +14,5 @@ mod silence;
 mod slow_links;
 mod strangers;
 mod suite;
+mod trailing;
 mod world;

@@ -50,6 +50,9 @@ pub struct Plan {
     pub latency_max: Duration,
     /// How many times slower than the default consensus is timed.
     pub timing_factor: u32,
+    /// Whether followers may trail for as long as a heartbeat: by the default bound no commit of a simulated world is quick.
+    #[serde(default)]
+    pub trailing: bool,
     /// How long disks take.
     pub disk_speed: DiskSpeed,
     /// How many of the calls of tables take time.
@@ -135,6 +138,7 @@ impl Plan {
             tick: Duration::from_millis(*shape.pick(&[2, 5, 10])),
             latency_max: Duration::from_millis(*shape.pick(&[2, 10, 40])),
             timing_factor: *shape.pick(&[1, 2, 4]),
+            trailing: dice.stream("trailing").chance(0.5),
             disk_speed,
             table_waits: *dice.stream("table waits").weighted(&[(2, 0.1), (1, 1.0)]),
             fjall: shape.chance(0.1),

@@ -491,6 +491,9 @@ fn settings(plan: &Plan, id: u64) -> Settings {
     settings.raft.heartbeat_interval_ms *= factor;
     settings.raft.election_timeout_ms_min *= factor;
     settings.raft.election_timeout_ms_max *= factor;
+    if plan.trailing {
+        settings.raft.trailing_ms_max = settings.raft.heartbeat_interval_ms;
+    }
     settings.disk.read_only_below_bytes = NEARLY_FULL_BYTES;
     settings.disk.writable_above_bytes = 30_000;
     // Most full disks are over before a node looks that looks as seldom as by default.

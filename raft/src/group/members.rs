@@ -262,6 +262,8 @@ impl Group {
         if !self.votes_on(to) {
             return Err(MembersError::Busy { reason: format!("whether node {to} votes is just changing") });
         }
+        // No writes are taken until the successor has the whole log.
+        self.inner.trailing.hurry();
         self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|_| MembersError::Stopped)?;
         let mut leadership = self.watch();
         let taken = leadership.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader.node_id != me));

@@ -91,6 +91,7 @@ impl Group {
         }
         let index = self.read_index(Instant::now() + QUESTION_MAX).await;
         // The follower waits until it has applied that.
+        self.inner.trailing.hurry();
         self.inner.commit_news.hurry();
         index
     }

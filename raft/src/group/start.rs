@@ -29,6 +29,7 @@ use crate::runtime::{Life, Ticks};
 use crate::settings::GroupSettings;
 use crate::state_machine::StateMachine;
 use crate::status::{self, Leadership};
+use crate::trailing::Trailing;
 use crate::type_config::Types;
 
 /// Messages that wait for a shard's core.
@@ -79,6 +80,7 @@ impl Group {
         let shared = state_machine.shared();
         let receivers = Arc::new(Receivers::new(&settings, meter.clone()));
         let commit_news = Arc::<CommitNews>::default();
+        let trailing = Arc::new(Trailing::new(settings.trailing_max));
         let silence = Arc::<Silence>::default();
         let log_floor = Arc::<LogFloor>::default();
         let networks = PeerNetworks {
@@ -87,10 +89,11 @@ impl Group {
             receivers: receivers.clone(),
             acknowledged: Arc::default(),
             commit_news: commit_news.clone(),
+            trailing: trailing.clone(),
             silence: silence.clone(),
             log_floor: log_floor.clone(),
         };
-        let store = LogStore::new(log.clone(), meter.clone());
+        let store = LogStore::new(log.clone(), meter.clone(), trailing.clone());
         let log_reads = store.reads();
         let id = peers.identity().node_id.0;
         let raft = life.scope(Raft::new(id, Arc::new(config), networks, store, state_machine)).await;
@@ -115,6 +118,7 @@ impl Group {
             log_floor,
             receivers,
             commit_news,
+            trailing,
             silence: silence.clone(),
             room: Arc::new(Semaphore::new(PROPOSALS_IN_FLIGHT_MAX)),
             reads,

@@ -44,7 +44,7 @@ impl StoreBuilder<Types, LogStore, StateMachine, Running> for Builder {
         let engine = Arc::new(MemoryEngine::open(MemoryDisk::new()));
         let tables = Tables::open(engine, SHARD, Arc::new(InlineBlocking), None, TablesSettings::default()).await;
         let state_machine = StateMachine::new(tables.expect("empty tables open")).expect("empty tables have no members");
-        Ok((running, LogStore::new(shard_log, Arc::default()), state_machine))
+        Ok((running, LogStore::new(shard_log, Arc::default(), Arc::default()), state_machine))
     }
 }
 
@@ -66,7 +66,7 @@ async fn append(log: &ShardLog, index: u64) -> Result<(), LogError> {
 #[tokio::test(start_paused = true)]
 async fn a_closed_stream_finds_nothing_where_entries_have_left_the_log() {
     let (_running, log) = new_log(&MemoryFs::new()).await;
-    let mut store = LogStore::new(log.clone(), Arc::default());
+    let mut store = LogStore::new(log.clone(), Arc::default(), Arc::default());
     for index in 0..6 {
         append(&log, index).await.expect("is taken");
     }
@@ -85,7 +85,7 @@ async fn a_closed_stream_finds_nothing_where_entries_have_left_the_log() {
 async fn entries_that_a_broken_log_refused_are_an_error_and_not_the_end_of_the_log() {
     let fs = MemoryFs::new();
     let (_running, log) = new_log(&fs).await;
-    let mut store = LogStore::new(log.clone(), Arc::default());
+    let mut store = LogStore::new(log.clone(), Arc::default(), Arc::default());
     append(&log, 1).await.expect("is taken");
     assert!(store.entries_stream(2..3).await.next().await.is_none(), "nothing lies behind the end");
     assert!(store.try_get_log_entries(2..3).await.expect("reads").is_empty());
@@ -100,7 +100,7 @@ async fn entries_that_a_broken_log_refused_are_an_error_and_not_the_end_of_the_l
 #[tokio::test(start_paused = true)]
 async fn entries_that_leave_the_log_while_others_are_read_are_an_error_and_not_the_end_of_the_log() {
     let (_running, log) = new_log(&MemoryFs::new()).await;
-    let mut store = LogStore::new(log.clone(), Arc::default());
+    let mut store = LogStore::new(log.clone(), Arc::default(), Arc::default());
     // More than one read takes.
     let payload = encode_payload(&EntryPayload::Normal(Record::new(&batch("a", 1, vec![0; 32 << 10].into()))));
     let entry = |index| LogEntry { id: EntryId { term: 1, leader: 1, index }, payload: payload.clone() };

@@ -221,6 +221,7 @@ impl Node {
             receivers: Arc::default(),
             acknowledged: Arc::default(),
             commit_news: Arc::default(),
+            trailing: Arc::default(),
             silence: Arc::default(),
             log_floor: Arc::default(),
         };
