@@ -177,13 +177,16 @@ impl Plan {
         let highest = [Point::Highest { clients: 128 }];
         let recover = |actors, events_each| Point::Recover { actors, events_each, payload_bytes: SMALL_BYTES };
         let persist = |actors, commands| Point::Persist { actors, payload_bytes: SMALL_BYTES, commands };
+        // What many actors are held against, before and after them: a cluster that has rested is quicker than one that has just been written to.
+        let client = Vec::from_iter((scope == Scope::Actors).then(|| append(1024, SMALL_BYTES, 1)));
         let actors = [
-            persist(1, Commands::Asked),
-            persist(1024, Commands::Asked),
-            persist(1024, Commands::Waiting),
-            recover(1, 10_000),
-            recover(1_000, 100),
-        ];
+            &[persist(1, Commands::Asked)][..],
+            &client,
+            &[persist(1024, Commands::Asked), persist(1024, Commands::Waiting)],
+            &client,
+            &[recover(1, 10_000), recover(1_000, 100)],
+        ]
+        .concat();
         let mut points = Vec::new();
         if matches!(scope, Scope::All | Scope::Append) {
             points.extend(appends);
@@ -193,10 +196,6 @@ impl Plan {
         }
         if matches!(scope, Scope::All | Scope::Highest) {
             points.extend(highest);
-        }
-        if scope == Scope::Actors {
-            // What their rate is held against.
-            points.push(append(1024, SMALL_BYTES, 1));
         }
         if matches!(scope, Scope::All | Scope::Actors) {
             points.extend(actors);
