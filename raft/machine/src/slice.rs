@@ -7,6 +7,8 @@ use crate::ids::{PersistenceId, ShardId};
 
 /// The number of slices. Persisted: never changes.
 pub const SLICES: u16 = 1024;
+/// Of Java's hash.
+const FACTOR: i32 = 31;
 
 /// 0..1023: the unit in which journals are spread over shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -16,13 +18,16 @@ impl Slice {
     /// The slice of a persistence id.
     #[must_use]
     pub fn of(persistence_id: &PersistenceId) -> Self {
-        Self::of_text(persistence_id.as_str())
+        let bytes = persistence_id.as_bytes();
+        // The bytes of ASCII are its code units.
+        if bytes.is_ascii() { Self::of_hash(hash_ascii(bytes)) } else { Self::of_text(persistence_id.as_str()) }
     }
 
     fn of_text(text: &str) -> Self {
-        let add = |hash: i32, unit: u16| hash.wrapping_mul(31).wrapping_add(i32::from(unit));
-        // The bytes of ASCII are its code units.
-        let hash = if text.is_ascii() { text.bytes().map(u16::from).fold(0, add) } else { text.encode_utf16().fold(0, add) };
+        Self::of_hash(text.encode_utf16().fold(0, add))
+    }
+
+    fn of_hash(hash: i32) -> Self {
         let remainder = (hash % i32::from(SLICES)).unsigned_abs();
         Self(u16::try_from(remainder).expect("a remainder by 1024 fits"))
     }
@@ -42,6 +47,18 @@ impl Slice {
     pub fn number(self) -> u16 {
         self.0
     }
+}
+
+/// The hash of a text that is one code unit longer.
+fn add(hash: i32, unit: impl Into<i32>) -> i32 {
+    hash.wrapping_mul(FACTOR).wrapping_add(unit.into())
+}
+
+/// Four units at a time, so that not each step waits for the one before: client and leader do this for every write.
+fn hash_ascii(bytes: &[u8]) -> i32 {
+    let (fours, rest) = bytes.as_chunks::<4>();
+    let add_four = |hash: i32, four: &[u8; 4]| hash.wrapping_mul(FACTOR.pow(4)).wrapping_add(four.iter().copied().fold(0, add));
+    rest.iter().copied().fold(fours.iter().fold(0, add_four), add)
 }
 
 #[cfg(test)]
@@ -64,6 +81,15 @@ mod tests {
         ];
         for (text, slice) in vectors {
             assert_eq!(Slice::of_text(text).number(), slice, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_persistence_id_of_any_length_has_the_slice_of_its_text() {
+        let mut text = String::new();
+        for character in ('!'..='~').chain(['ü', '😀', 'a']) {
+            text.push(character);
+            assert_eq!(Slice::of(&PersistenceId::new(text.clone()).unwrap()), Slice::of_text(&text), "{text:?}");
         }
     }
 
