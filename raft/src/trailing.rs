@@ -74,7 +74,7 @@ impl Trailing {
         let (mut commits, now) = (self.commits(), NodeInstant::now());
         // Where entries are few there is nothing to gather, and their writer may be waiting to read the last one on a follower.
         if bytes > APPEND_BYTES_MAX || commits.last.is_some_and(|last| last.late_at <= now) {
-            commits.quick_in_a_row = 0;
+            self.end_row(&mut commits);
         }
         let appended = Appended { index, late_at: now + self.pause_max / COMMITS_PER_PAUSE_MIN };
         commits.last = Some(appended);
@@ -87,21 +87,28 @@ impl Trailing {
         let mut commits = self.commits();
         commits.committed = Some(index);
         let Some(timed) = commits.timed.filter(|timed| timed.index <= index) else { return };
-        commits.quick_in_a_row =
-            if NodeInstant::now() < timed.late_at { (commits.quick_in_a_row + 1) % QUICK_COMMITS_MAX } else { 0 };
+        commits.quick_in_a_row += 1;
+        if timed.late_at <= NodeInstant::now() || commits.quick_in_a_row == QUICK_COMMITS_MAX {
+            self.end_row(&mut commits);
+        }
         commits.timed = commits.last.filter(|last| last.index > index);
     }
 
     /// Somebody waits for a follower: all pauses end.
     pub fn hurry(&self) {
-        self.commits().quick_in_a_row = 0;
-        self.changed.notify_waiters();
+        self.end_row(&mut self.commits());
     }
 
     /// The requests to one follower with their pauses, and what must be told of its answers.
     pub fn stream<S>(self: &Arc<Self>, requests: S) -> (Pausing<S>, Answers) {
         let follower = Arc::new(Follower { trailing: self.clone(), is_outrun: AtomicBool::new(false) });
         (Pausing { requests, follower: follower.clone(), pause: None }, Answers { follower, stored: None })
+    }
+
+    fn end_row(&self, commits: &mut Commits) {
+        if std::mem::take(&mut commits.quick_in_a_row) >= QUICK_COMMITS_MIN {
+            self.changed.notify_waiters();
+        }
     }
 
     fn commits(&self) -> MutexGuard<'_, Commits> {

@@ -91,7 +91,8 @@ async fn nobody_trails_where_entries_are_few() {
 #[tokio::test(start_paused = true)]
 async fn followers_race_on_equal_terms_now_and_then() {
     let mut leader = Leader::ahead(PAUSE);
-    leader.commit_quickly(QUICK_COMMITS_MAX - QUICK_COMMITS_MIN);
+    let fills_the_row = async |leader: &mut Leader| leader.commit_quickly(QUICK_COMMITS_MAX - QUICK_COMMITS_MIN);
+    assert_eq!(leader.pause_behind(leader.last, fills_the_row).await, MOMENT);
     assert_eq!(leader.pause().await, Duration::ZERO);
 }
 
