@@ -575,3 +575,22 @@ async fn a_long_journal_is_replayed_whole_while_it_is_flushed_and_written() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn of_two_bodies_under_one_request_id_and_number_the_second_is_refused() {
+    let cluster = Cluster::of_calm_founders(1, 1).await;
+    let mut pipeline = Pipeline::open(&cluster, 1).await;
+    pipeline.send([b"x", b"y"].map(|body| request(7, Kind::Write(write_request("a", 1, body).into()))).into()).await;
+    let mut answers = Vec::new();
+    while answers.len() < 2 {
+        answers.extend(pipeline.responses.message().await.expect("goes on").expect("is not over").responses);
+    }
+    assert!(answers.iter().all(|answer| answer.request_id == 7));
+    let (Some(Answer::Write(first)), Some(Answer::Write(second))) = (answers[0].kind.take(), answers[1].kind.take()) else {
+        panic!("both are answered")
+    };
+    stored(&first);
+    let second = cairn_machine::WriteReply::try_from(second).expect("can be read").outcomes;
+    assert!(matches!(second[..], [cairn_machine::WriteOutcome::Refused(Refusal::Conflict { .. })]), "{second:?}");
+    assert_eq!(cluster.payloads(1, "a").await, [b"x"]);
+}
