@@ -177,7 +177,7 @@ impl Plan {
         let highest = [Point::Highest { clients: 128 }];
         let recover = |actors, events_each| Point::Recover { actors, events_each, payload_bytes: SMALL_BYTES };
         let persist = |actors, commands| Point::Persist { actors, payload_bytes: SMALL_BYTES, commands };
-        // What many actors are held against, before and after them: a cluster that has rested is quicker than one that has just been written to.
+        // What many actors are held against, before and after them: it drifts by a tenth within seconds.
         let client = Vec::from_iter((scope == Scope::Actors).then(|| append(1024, SMALL_BYTES, 1)));
         let actors = [
             &[persist(1, Commands::Asked)][..],
