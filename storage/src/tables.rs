@@ -14,6 +14,7 @@
 mod applied;
 mod applying;
 mod chunk_cache;
+mod compacting;
 mod damage;
 mod error;
 mod flushing;
@@ -26,12 +27,11 @@ mod read;
 mod reclaiming;
 mod rules;
 mod run;
+mod settings;
 mod state;
 
-use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_machine::{
@@ -64,6 +64,7 @@ pub use read::{
 };
 
 pub use rules::{CairnRules, Rules};
+pub use settings::TablesSettings;
 
 pub(crate) use generations::{drop_others, make_current, read_meta};
 pub(crate) use run::chunk_rows;
@@ -77,76 +78,6 @@ const READS_MAX: usize = 2;
 const NAMES_CACHED_MAX: u64 = 64 * 1024;
 /// Journals whose slices they find there, six bytes each. Each reader of some slices asks for those of all journals.
 const SLICES_CACHED_MAX: u64 = 1024 * 1024;
-
-/// How tables behave.
-#[derive(Clone)]
-pub struct TablesSettings {
-    /// A memtable is flushed at the latest when it takes this many bytes, with the commands that were refused, and up to a quarter
-    /// earlier, as it is drawn; up to three are in memory.
-    pub memtable_bytes_max: usize,
-    /// Heads kept in memory after they were flushed or looked up, so that journals in use never touch the engine.
-    pub cached_heads_max: usize,
-    /// Memory for chunks that readers by position come back to, in bytes; used only while somebody reads what was flushed.
-    pub chunk_cache_bytes_max: usize,
-    /// Followers of single journals at one time.
-    pub subscriptions_max: usize,
-    /// Rows that one background step removes at most.
-    pub reclaim_rows_max: usize,
-    /// The engine gives space back when this many rows were removed since it last did, and they are worth the work.
-    pub compact_after_rows_removed: u64,
-    /// For how long nothing may have been written before the engine gives space back; it waits at most ten times as long.
-    pub compact_idle: Duration,
-    /// A memtable that gives space back below it, by a permanent deletion or a snapshot that went, is flushed when nothing was
-    /// applied for this time, however little is in it; it waits at most ten times as long.
-    pub flush_removals_after: Duration,
-    /// The turns to flush, which all shards of a node share, as they do its disk and the threads that reads need.
-    pub flush_turns: Arc<Semaphore>,
-    /// What the installation of a checkpoint leaves free on the disk at least, in bytes: the log and flushes go on beside it, and a full
-    /// disk stops the node.
-    pub install_free_bytes_min: u64,
-    /// Seeds the hash maps, so that nobody outside can choose what collides, and draws the sizes of memtables.
-    pub hash_seed: u64,
-    /// What decides commands. Replicas that do not have the same diverge.
-    pub rules: Arc<dyn Rules>,
-    /// Hears of every entry that was applied.
-    pub applied: Option<Arc<dyn AppliedObserver>>,
-}
-
-impl Default for TablesSettings {
-    fn default() -> Self {
-        Self {
-            memtable_bytes_max: 16 * 1024 * 1024,
-            cached_heads_max: 64 * 1024,
-            chunk_cache_bytes_max: 16 * 1024 * 1024,
-            subscriptions_max: 100_000,
-            reclaim_rows_max: 8 * 1024,
-            compact_after_rows_removed: 256,
-            compact_idle: Duration::from_secs(1),
-            flush_removals_after: Duration::from_secs(2),
-            flush_turns: Arc::new(Semaphore::new(1)),
-            install_free_bytes_min: 64 * 1024 * 1024,
-            hash_seed: 0,
-            rules: Arc::new(CairnRules),
-            applied: None,
-        }
-    }
-}
-
-impl fmt::Debug for TablesSettings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TablesSettings")
-            .field("memtable_bytes_max", &self.memtable_bytes_max)
-            .field("cached_heads_max", &self.cached_heads_max)
-            .field("chunk_cache_bytes_max", &self.chunk_cache_bytes_max)
-            .field("subscriptions_max", &self.subscriptions_max)
-            .field("reclaim_rows_max", &self.reclaim_rows_max)
-            .field("compact_after_rows_removed", &self.compact_after_rows_removed)
-            .field("compact_idle", &self.compact_idle)
-            .field("flush_removals_after", &self.flush_removals_after)
-            .field("install_free_bytes_min", &self.install_free_bytes_min)
-            .finish_non_exhaustive()
-    }
-}
 
 /// A change of membership, as consensus encodes it: opaque here.
 #[derive(Clone, Debug, PartialEq, Eq)]

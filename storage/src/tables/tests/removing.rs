@@ -12,7 +12,8 @@ use super::world::{Place, World, delete, event, id, save, small, write};
 use crate::engine::{Compaction, Scan};
 use crate::keys::{Family, position};
 use crate::memory_engine::MemoryDisk;
-use crate::tables::flushing::{COMPACTED_BYTES_FOR_EACH_REMOVED_MAX, RUNS_MAX};
+use crate::tables::compacting::COMPACTED_BYTES_FOR_EACH_REMOVED_MAX;
+use crate::tables::flushing::RUNS_MAX;
 use crate::tables::joining::{Joining, REMOVED_FOR_STEP};
 use crate::tables::{PositionsRead, TablesSettings};
 
