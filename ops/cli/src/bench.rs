@@ -20,8 +20,6 @@ use crate::shared::Shared;
 
 /// How long a node may take to say what it uses: a node under full load answers late.
 const GAUGE_DEADLINE: Duration = Duration::from_secs(10);
-/// The same before there is any load. One that is down is left out: each point would wait for it twice, and read the others late.
-const GREETING_DEADLINE: Duration = Duration::from_secs(3);
 
 /// `cairn bench ..`
 #[derive(Debug, Args)]
@@ -166,8 +164,11 @@ impl Nodes {
     async fn find(shared: &Shared) -> anyhow::Result<Self> {
         let status = crate::cluster::any_status(shared).await?;
         let mut nodes = Vec::new();
-        for node in &status.nodes {
-            match NodeClient::new(&node.client_address, GREETING_DEADLINE)?.status().await {
+        // One that is down is left out: each point would wait for it twice, and read the others late.
+        let deadline = crate::cluster::node_deadline(shared);
+        let asked = status.nodes.iter().map(|node| async { NodeClient::new(&node.client_address, deadline)?.status().await });
+        for (node, answer) in status.nodes.iter().zip(futures::future::join_all(asked).await) {
+            match answer {
                 Ok(_) => nodes.push(NodeClient::new(&node.client_address, GAUGE_DEADLINE)?),
                 Err(error) => remark(format_args!("CPU and memory are without node {}: {error}", node.node_id)),
             }

@@ -3,7 +3,7 @@
 mod catching_up;
 mod status;
 
-pub use status::any_status;
+pub use status::{any_status, node_deadline};
 
 use cairn_client::Cluster;
 use cairn_machine::{NodeId, ShardId};

@@ -152,7 +152,7 @@ pub async fn shards(shared: &Shared) -> Vec<ShardView> {
 }
 
 /// How long one node may take.
-fn node_deadline(shared: &Shared) -> Duration {
+pub fn node_deadline(shared: &Shared) -> Duration {
     shared.deadline.min(NODE_DEADLINE)
 }
 
