@@ -140,6 +140,7 @@ async fn open_shard(
     let tables_settings = TablesSettings {
         memtable_bytes_max: settings.storage.memtable_bytes,
         cached_heads_max: settings.storage.heads_cached_max,
+        mass_deletion_events_min: settings.storage.mass_deletion_events_min / u64::from(settings.cluster.shards),
         // Of what is reserved a checkpoint may take half: the rest is for what goes on beside it.
         install_free_bytes_min: (settings.disk.read_only_below_bytes / 2).max(defaults.install_free_bytes_min),
         subscriptions_max: settings.limits.follows_max + settings.limits.in_flight_commands_max,

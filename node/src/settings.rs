@@ -188,6 +188,9 @@ pub struct StorageSettings {
     pub table_cache_bytes: u64,
     /// Heads of journals kept in memory, for each shard: 300 bytes each, 2 KiB after many writers and snapshots. Default: 65536.
     pub heads_cached_max: usize,
+    /// So many events over all shards, deleted permanently at one time, give their space back also where they are as little as a 64th of
+    /// their files, which are written anew for that. Default: 100000.
+    pub mass_deletion_events_min: u64,
 }
 
 /// When a disk counts as nearly full.
@@ -314,6 +317,7 @@ impl Default for StorageSettings {
             memtable_bytes: 8 * 1024 * 1024,
             table_cache_bytes: 16 * 1024 * 1024,
             heads_cached_max: 65_536,
+            mass_deletion_events_min: 100_000,
         }
     }
 }

@@ -154,6 +154,10 @@ impl Table for MeasuredTable {
         Ok(compaction)
     }
 
+    fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+        self.real.sweep(is_wanted)
+    }
+
     fn compacted_bytes(&self) -> u64 {
         self.size().bytes
     }

@@ -91,6 +91,7 @@ impl Table for TableOnDisk {
     delegate! {
         to self.real {
             fn view(&self) -> Box<dyn TableView>;
+            fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
             fn compacted_bytes(&self) -> u64;
             fn rows_removed_estimate(&self) -> Result<u64, EngineError>;
             fn disk_bytes(&self) -> u64;

@@ -196,5 +196,7 @@ fn compaction_changes_no_answer(place: &impl Reopen) {
     let before = all();
     assert_eq!(table.compact(), Ok(Compaction::Done));
     assert_eq!(all(), before);
+    assert_eq!(table.sweep(&|| true), Ok(Compaction::Done));
+    assert_eq!(all(), before);
     assert!(!before.is_empty());
 }

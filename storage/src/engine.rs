@@ -128,7 +128,7 @@ pub enum Compaction {
         /// What is in its way.
         reason: String,
     },
-    /// Another table is being compacted, or a view keeps what would be given back. Nothing was done.
+    /// Another table is being compacted, or a view keeps what would be given back. The table holds the same rows.
     NotItsTurn,
 }
 
@@ -149,6 +149,14 @@ pub trait Table: TableView {
     /// # Errors
     /// The node stops.
     fn compact(&self) -> Result<Compaction, EngineError>;
+
+    /// Gives back what compactions have found and left, as it is a small part of the files that it lies in. For each such byte up to 64
+    /// are written, a bounded amount at a time and as far as there is room: it may take minutes. Before each amount it asks whether it
+    /// `is_wanted` still; else the rest is not its turn.
+    ///
+    /// # Errors
+    /// The node stops.
+    fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
 
     /// Bytes on disk that [`Table::compact`] writes anew whatever was removed: keys, and the values that are kept with them. Cheap.
     fn compacted_bytes(&self) -> u64;

@@ -31,9 +31,11 @@ mod contents;
 mod counting;
 mod levels;
 mod merging;
+mod moving;
 mod room;
 mod runs;
 mod suspicion;
+mod sweeping;
 mod unread;
 
 /// A key that no family has and that no scan sees: its removal moves the table on by one version.
@@ -64,6 +66,8 @@ pub struct FjallSettings {
     pub value_file_bytes: u64,
     /// A table whose sorted runs take more than so many bytes is compacted level by level, so that merges go on meanwhile.
     pub compacted_at_once_bytes_max: u64,
+    /// One pass of a sweep moves so many bytes of values at most, or a multiple of the sorted runs, which each pass writes anew.
+    pub swept_at_once_bytes_max: u64,
     /// Compress values: less space, more time.
     pub is_compressed: bool,
     /// Files kept open.
@@ -77,6 +81,7 @@ impl Default for FjallSettings {
             staleness: 0.25,
             value_file_bytes: 64 * 1024 * 1024,
             compacted_at_once_bytes_max: 256 * 1024 * 1024,
+            swept_at_once_bytes_max: 512 * 1024 * 1024,
             is_compressed: false,
             open_files_max: 512,
         }
@@ -152,6 +157,7 @@ impl FjallEngine {
         let opened = Database::builder(dir)
             .cache_size(settings.cache_bytes)
             .max_cached_files(Some(settings.open_files_max))
+            .with_compaction_filter_factories(Arc::new(|_| Some(Arc::new(moving::Filters))))
             .worker_threads(1)
             .manual_journal_persist(true)
             .open();
@@ -271,8 +277,8 @@ impl Engine for FjallEngine {
         sync_dir(&self.shared.tables_dir)?;
         self.merger.look_at(&keyspace);
         let (database, shared, merger) = (self.database.clone(), Arc::clone(&self.shared), Arc::clone(&self.merger));
-        let (compacted_at_once_bytes_max, let_go_at_version) = (self.settings.compacted_at_once_bytes_max, AtomicU64::new(0));
-        Ok(Arc::new(FjallTable { database, keyspace, shared, merger, compacted_at_once_bytes_max, let_go_at_version }))
+        let (settings, let_go_at_version) = (self.settings.clone(), AtomicU64::new(0));
+        Ok(Arc::new(FjallTable { database, keyspace, shared, merger, settings, let_go_at_version }))
     }
 
     fn drop_table(&self, name: &str) -> Result<(), EngineError> {
@@ -302,8 +308,7 @@ struct FjallTable {
     keyspace: Keyspace,
     shared: Arc<Shared>,
     merger: Arc<Merger>,
-    /// See [`FjallSettings`].
-    compacted_at_once_bytes_max: u64,
+    settings: FjallSettings,
     /// fjall's number of the table's version when a compaction last removed the files that were replaced.
     let_go_at_version: AtomicU64,
 }
@@ -373,6 +378,11 @@ impl Table for FjallTable {
     fn compact(&self) -> Result<Compaction, EngineError> {
         self.check()?;
         compacting::compact(self)
+    }
+
+    fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+        self.check()?;
+        sweeping::sweep(self, is_wanted)
     }
 
     fn compacted_bytes(&self) -> u64 {

@@ -26,8 +26,10 @@ struct Disk {
     ingestions: AtomicU64,
     reads: AtomicU64,
     compactions: AtomicU64,
+    sweeps: AtomicU64,
     /// What the next compactions come to instead of being done.
     undone_compactions: Mutex<Vec<Compaction>>,
+    undone_sweeps: Mutex<Vec<Compaction>>,
     /// How many runs each table says it has, if that is more than its one.
     runs: AtomicUsize,
     is_merging_held_up: AtomicBool,
@@ -56,6 +58,11 @@ impl MemoryDisk {
         *lock(&self.0.undone_compactions) = vec![outcome.clone(); count];
     }
 
+    /// The next `count` sweeps are not done, and say this.
+    pub fn leave_sweeps(&self, count: usize, outcome: &Compaction) {
+        *lock(&self.0.undone_sweeps) = vec![outcome.clone(); count];
+    }
+
     /// From now on each table says that it has so many runs, as one that is not merged.
     pub fn set_runs(&self, runs: usize) {
         self.0.runs.store(runs, Ordering::SeqCst);
@@ -70,6 +77,12 @@ impl MemoryDisk {
     #[must_use]
     pub fn compactions(&self) -> u64 {
         self.0.compactions.load(Ordering::SeqCst)
+    }
+
+    /// How many sweeps were asked for so far.
+    #[must_use]
+    pub fn sweeps(&self) -> u64 {
+        self.0.sweeps.load(Ordering::SeqCst)
     }
 
     /// How often rows or keys were read so far, views aside.
@@ -195,6 +208,12 @@ impl Table for MemoryTable {
         let Some(disk) = self.disk.upgrade() else { return Ok(Compaction::Done) };
         disk.compactions.fetch_add(1, Ordering::SeqCst);
         Ok(lock(&disk.undone_compactions).pop().unwrap_or(Compaction::Done))
+    }
+
+    fn sweep(&self, _: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+        let Some(disk) = self.disk.upgrade() else { return Ok(Compaction::Done) };
+        disk.sweeps.fetch_add(1, Ordering::SeqCst);
+        Ok(lock(&disk.undone_sweeps).pop().unwrap_or(Compaction::Done))
     }
 
     fn compacted_bytes(&self) -> u64 {

@@ -22,6 +22,7 @@ mod generations;
 mod head_cache;
 mod joining;
 mod journal_cache;
+mod mass_deletion;
 mod observers;
 mod read;
 mod reclaiming;
@@ -38,6 +39,7 @@ use cairn_machine::{
     Batch, Decision, PersistenceId, Position, Reply, SaveId, ShardId, ShardState, Slice, Timestamp, apply_batch_by,
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::Instant;
 
 use crate::blocking::{Blocking, BlockingExt};
 use crate::engine::{Engine, Table};
@@ -49,6 +51,7 @@ use applying::{Loaded, plan};
 use chunk_cache::ChunkCache;
 use joining::Joining;
 use journal_cache::JournalCache;
+use mass_deletion::MassDeletion;
 use observers::Observers;
 use state::State;
 
@@ -153,10 +156,13 @@ pub(crate) struct Inner {
     names: JournalCache<PersistenceId, NAMES_CACHED_MAX>,
     slices: JournalCache<Slice, SLICES_CACHED_MAX>,
     reclaim: Mutex<reclaiming::Queue>,
+    mass_deletion: Mutex<MassDeletion>,
     damages: Damages,
     flushes: AtomicU64,
     unplanned_reads: AtomicU64,
     is_compacting: AtomicBool,
+    /// A sweep was due, and is not done.
+    is_sweep_owed: AtomicBool,
     /// How often the compaction that is due was postponed.
     compactions_postponed: AtomicU32,
     /// The disk is nearly full.
@@ -213,10 +219,12 @@ impl Tables {
             names: JournalCache::new(),
             slices: JournalCache::new(),
             reclaim: Mutex::new(reclaiming::Queue::new(opened.removals, opened.rows_removed, joining)),
+            mass_deletion: Mutex::new(MassDeletion::new(settings.mass_deletion_events_min, Instant::now())),
             damages: Damages::default(),
             flushes: AtomicU64::new(0),
             unplanned_reads: AtomicU64::new(0),
             is_compacting: AtomicBool::new(false),
+            is_sweep_owed: AtomicBool::new(false),
             compactions_postponed: AtomicU32::new(0),
             is_room_short: AtomicBool::new(false),
             settings,

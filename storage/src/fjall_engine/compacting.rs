@@ -1,6 +1,7 @@
 //! Giving back the space of what was removed, as far as there is [room](super::room) for that.
 //!
-//! fjall keeps the files that a merge has replaced as long as a view is open, of whichever table, and then until it is told to look again.
+//! fjall keeps the files that a merge has replaced as long as a view is open or a read is under way, of whichever table, and then until it
+//! is told to look again.
 //!
 //! Invariants
 //! - No compaction begins while a view is open: it would take room, and give none.
@@ -8,11 +9,13 @@
 
 use std::sync::TryLockError;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use fjall::{AbstractTree, Error, LsmError};
 
 use super::merging::{is_left_to_us, levels_of};
+use super::moving::{self, Files};
 use super::room::Estimate;
 use super::{FjallTable, NO_KEY};
 use crate::engine::{Compaction, EngineError, Table};
@@ -22,9 +25,15 @@ use crate::fs;
 const PASSES_MAX: usize = 4;
 /// Values without a key are worth another pass, which writes all sorted runs anew, if they take this part of those.
 const KEYLESS_PART: u64 = 16;
+/// How long reads are waited for that have begun before a table was moved on, in milliseconds. Each look is one run more.
+const READS_PAUSES_MS: [u64; 5] = [0, 10, 50, 250, 1_000];
 
-/// Compacts a table if no other one is being compacted: each is judged by what is free when it begins.
 pub(super) fn compact(table: &FjallTable) -> Result<Compaction, EngineError> {
+    in_turn(table, || passes(table))
+}
+
+/// Goes over a table if no other one is being compacted or swept: each is judged by what is free when it begins.
+pub(super) fn in_turn(table: &FjallTable, passes: impl FnOnce() -> fjall::Result<Compaction>) -> Result<Compaction, EngineError> {
     let _turn = match table.shared.compacting.try_lock() {
         Ok(turn) => turn,
         Err(TryLockError::WouldBlock) => return Ok(Compaction::NotItsTurn),
@@ -34,27 +43,29 @@ pub(super) fn compact(table: &FjallTable) -> Result<Compaction, EngineError> {
     if table.shared.has_open_view() {
         return Ok(Compaction::NotItsTurn);
     }
-    match passes(table) {
+    match passes() {
         Err(error) if is_full_disk(&error) => Ok(postponed(&format!("the disk is full: {error}"))),
         outcome => outcome.map_err(table.shared.failed("compact")),
     }
 }
 
-fn passes(table: &FjallTable) -> fjall::Result<Compaction> {
+pub(super) fn passes(table: &FjallTable) -> fjall::Result<Compaction> {
     let mut may_take_long_way = is_left_to_us(&table.keyspace);
     for number in 0..PASSES_MAX {
         let room = room_without_replaced_files(table)?;
         if !room.suffices_with(0) {
-            return Ok(postponed(&format!("it may write {} bytes, and {} are free", room.need_bytes, room.free_bytes)));
+            return Ok(without_room(&room, 0));
         }
         let levels = levels_of(&table.keyspace);
-        let is_large = levels.bytes.iter().sum::<u64>() > table.compacted_at_once_bytes_max;
+        let is_large = levels.bytes.iter().sum::<u64>() > table.settings.compacted_at_once_bytes_max;
         let is_long = may_take_long_way && is_large && room.suffices_with(levels.detour_bytes());
-        let is_through = pass(table, if is_long { Way::LevelByLevel } else { Way::AtOnce })?;
-        if table.shared.has_open_view() {
-            return Ok(postponed("a checkpoint has begun meanwhile, and keeps the files that were replaced"));
+        if !move_on(table)? {
+            return Ok(behind_a_reader());
         }
-        let_go(table)?;
+        let is_through = pass(table, if is_long { Way::LevelByLevel } else { Way::AtOnce }, &Emptied::default())?;
+        if !let_go(table)? {
+            return Ok(behind_a_reader());
+        }
         may_take_long_way &= is_through;
         if is_through && !is_another_pass_worth_it(table, number) {
             break;
@@ -63,14 +74,19 @@ fn passes(table: &FjallTable) -> fjall::Result<Compaction> {
     Ok(Compaction::Done)
 }
 
-fn room_without_replaced_files(table: &FjallTable) -> fjall::Result<Estimate> {
+pub(super) fn room_without_replaced_files(table: &FjallTable) -> fjall::Result<Estimate> {
     let room = table.shared.room.for_compaction(&table.keyspace)?;
     // Letting go adds a run: not again and again to a table that stays as it is.
-    if room.suffices_with(0) || table.let_go_at_version.load(Ordering::Relaxed) == version(table) {
+    if room.suffices_with(0) || has_let_go(table) {
         return Ok(room);
     }
     let_go(table)?;
     Ok(table.shared.room.for_compaction(&table.keyspace)?)
+}
+
+/// Whether nothing has become of the table since replaced files were removed.
+pub(super) fn has_let_go(table: &FjallTable) -> bool {
+    table.let_go_at_version.load(Ordering::Relaxed) == version(table)
 }
 
 fn version(table: &FjallTable) -> u64 {
@@ -87,7 +103,7 @@ fn is_another_pass_worth_it(table: &FjallTable, number: usize) -> bool {
 
 /// How a pass writes the sorted runs anew.
 #[derive(Clone, Copy)]
-enum Way {
+pub(super) enum Way {
     /// It writes least, and nothing is merged meanwhile.
     AtOnce,
     /// What is flushed meanwhile is merged, too. One step may leave files of values stale that the next one writes anew, so that each
@@ -95,37 +111,68 @@ enum Way {
     LevelByLevel,
 }
 
-/// False if it has ended on its way, for lack of room.
-fn pass(table: &FjallTable, way: Way) -> fjall::Result<bool> {
-    move_on(table)?;
-    let has_room = || Ok(table.shared.room.for_compaction(&table.keyspace)?.suffices_with(0));
+/// Files of values that a pass is to empty, beside those that fjall finds stale enough.
+#[derive(Default)]
+pub(super) struct Emptied {
+    pub files: Files,
+    pub live_bytes: u64,
+}
+
+/// Of a table that was [moved on](move_on). False if it has ended on its way, for lack of room.
+pub(super) fn pass(table: &FjallTable, way: Way, emptied: &Emptied) -> fjall::Result<bool> {
+    let has_room = || Ok(table.shared.room.for_compaction(&table.keyspace)?.suffices_with(emptied.live_bytes));
     match way {
-        Way::AtOnce => table.keyspace.major_compact().map(|()| true),
-        Way::LevelByLevel => Ok(table.merger.merge_down(&table.database, &table.keyspace, has_room)?),
+        Way::AtOnce => moving::merge(&table.keyspace, &emptied.files, || table.keyspace.major_compact()).map(|()| true),
+        Way::LevelByLevel => Ok(table.merger.merge_down(&table.database, &table.keyspace, &emptied.files, has_room)?),
     }
 }
 
 /// Removes the files that were replaced. Else they would stay until the next merge, which never comes where nobody writes.
-fn let_go(table: &FjallTable) -> fjall::Result<()> {
+/// False if somebody keeps them.
+pub(super) fn let_go(table: &FjallTable) -> fjall::Result<bool> {
     let let_old_versions_go = || {
-        move_on(table)?;
-        Ok::<_, Error>(table.merger.let_old_versions_go(&table.database, &table.keyspace)?)
+        let is_moved_on = move_on(table)?;
+        if is_moved_on {
+            table.merger.let_old_versions_go(&table.database, &table.keyspace)?;
+        }
+        Ok::<_, Error>(is_moved_on)
     };
     let before = table.keyspace.tree.current_version().blob_files.list_ids().copied().collect::<Vec<_>>();
-    let_old_versions_go()?;
-    // That has replaced a version, too, if it has found files of values that hold nothing any more.
-    if before.iter().any(|file| table.keyspace.tree.current_version().blob_files.get(*file).is_none()) {
-        let_old_versions_go()?;
+    let has_all_files = || before.iter().all(|file| table.keyspace.tree.current_version().blob_files.get(*file).is_some());
+    // The first time has replaced a version, too, if it has found files of values that hold nothing any more.
+    let are_gone = let_old_versions_go()? && (has_all_files() || let_old_versions_go()?);
+    if are_gone {
+        table.let_go_at_version.store(version(table), Ordering::Relaxed);
     }
-    table.let_go_at_version.store(version(table), Ordering::Relaxed);
-    Ok(())
+    Ok(are_gone)
 }
 
-/// Moves the table on by one version: fjall lets go of what was removed or replaced only when there has been an ingestion since.
-fn move_on(table: &FjallTable) -> fjall::Result<()> {
-    let mut ingestion = table.keyspace.start_ingestion()?;
-    ingestion.write_tombstone(Bytes::from_static(&NO_KEY))?;
-    ingestion.finish()
+/// Moves the table on: fjall lets go of what was removed or replaced only when there has been an ingestion since, at whose end nobody read
+/// what was before. False if somebody goes on doing so.
+pub(super) fn move_on(table: &FjallTable) -> fjall::Result<bool> {
+    let readers = &table.database.supervisor.snapshot_tracker;
+    let before = readers.get();
+    for pause_ms in READS_PAUSES_MS.into_iter().take_while(|_| !table.shared.has_open_view()) {
+        #[expect(clippy::disallowed_methods, reason = "it waits for reads on other threads, of which a simulation has none")]
+        std::thread::sleep(Duration::from_millis(pause_ms));
+        let mut ingestion = table.keyspace.start_ingestion()?;
+        ingestion.write_tombstone(Bytes::from_static(&NO_KEY))?;
+        ingestion.finish()?;
+        if readers.get_seqno_safe_to_gc() >= before {
+            return Ok(true);
+        }
+        // No pass may follow that would merge this run.
+        table.merger.look_at(&table.keyspace);
+    }
+    Ok(false)
+}
+
+pub(super) fn without_room(room: &Estimate, more_bytes: u64) -> Compaction {
+    postponed(&format!("it may write {} bytes, and {} are free", room.need_bytes + more_bytes, room.free_bytes))
+}
+
+pub(super) fn behind_a_reader() -> Compaction {
+    postponed("a checkpoint or a long read keeps the files that were replaced")
 }
 
 fn postponed(reason: &str) -> Compaction {
@@ -138,7 +185,7 @@ pub(super) fn is_full_disk(error: &Error) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::io;
     use std::ops::RangeInclusive;
     use std::path::Path;
@@ -163,7 +210,7 @@ mod tests {
         (engine, free)
     }
 
-    fn key(number: u32) -> Bytes {
+    pub fn key(number: u32) -> Bytes {
         Bytes::copy_from_slice(&[b"k".as_slice(), &number.to_be_bytes()].concat())
     }
 
@@ -172,7 +219,7 @@ mod tests {
     }
 
     /// What the files below a folder take, whoever still counts them. Without fjall's journal, which is made large and stays empty.
-    fn bytes_below(dir: &Path) -> u64 {
+    pub fn bytes_below(dir: &Path) -> u64 {
         let entries = std::fs::read_dir(dir).expect("lists").map(|entry| entry.expect("lists").path());
         let bytes = entries.map(|path| match path.extension() {
             None if path.is_dir() => bytes_below(&path),
@@ -262,6 +309,19 @@ mod tests {
             Ok(u64::MAX)
         });
         assert!(matches!(table.compact(), Ok(Compaction::Postponed { .. })));
+    }
+
+    #[test]
+    fn a_compaction_whose_replaced_files_a_read_keeps_is_not_done() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
+        let table = engine.open("t").expect("opens");
+        let full = fill_and_remove_three_quarters(&*table);
+        let read = engine.database.keyspace("other", || engine.options()).expect("opens").iter();
+        assert!(matches!(table.compact(), Ok(Compaction::Postponed { .. })));
+        drop(read);
+        assert_eq!(table.compact(), Ok(Compaction::Done));
+        assert!(bytes_below(dir.path()) < full * 2 / 5);
     }
 
     #[test]

@@ -25,6 +25,7 @@ use fjall::{AbstractTree, Database, Keyspace};
 use lsm_tree::compaction::{CompactionStrategy, Leveled, PullDown};
 
 use super::levels::{FILE_BYTES, LEVELS, Levels, Merge};
+use super::moving::{self, Files};
 use super::room::Room;
 
 /// More bytes than any level has.
@@ -134,11 +135,12 @@ impl Merger {
 
     /// Merges all that a table holds now into its last level, on the caller's thread; what is ingested meanwhile is merged above it. Each
     /// step but the first is made only if `may_go_on` says so; false if one was not. For one table at a time, which
-    /// [is left to us](is_left_to_us).
+    /// [is left to us](is_left_to_us). In the last step values leave the `emptied` files.
     pub(super) fn merge_down(
         &self,
         database: &Database,
         table: &Keyspace,
+        emptied: &Files,
         may_go_on: impl Fn() -> std::io::Result<bool>,
     ) -> lsm_tree::Result<bool> {
         let loan = Loan::of_all_levels(&self.queue, table);
@@ -149,7 +151,9 @@ impl Merger {
                 return Ok(false);
             }
             // The last level is written anew in any case: that is where what was removed goes.
-            if levels_of(table).bytes[from] > 0 || into == LEVELS - 1 {
+            if into == LEVELS - 1 {
+                make_emptying(database, table, whole(from, into), emptied)?;
+            } else if levels_of(table).bytes[from] > 0 {
                 make(database, table, whole(from, into))?;
             }
         }
@@ -299,7 +303,16 @@ fn whole(from: usize, into: usize) -> Arc<dyn CompactionStrategy> {
 }
 
 fn make(database: &Database, table: &Keyspace, merge: Arc<dyn CompactionStrategy>) -> lsm_tree::Result<()> {
-    table.tree.compact(merge, database.supervisor.snapshot_tracker.get_seqno_safe_to_gc())
+    make_emptying(database, table, merge, &Files::new())
+}
+
+fn make_emptying(
+    database: &Database,
+    table: &Keyspace,
+    merge: Arc<dyn CompactionStrategy>,
+    emptied: &Files,
+) -> lsm_tree::Result<()> {
+    moving::merge(table, emptied, || table.tree.compact(merge, database.supervisor.snapshot_tracker.get_seqno_safe_to_gc()))
 }
 
 #[cfg(test)]

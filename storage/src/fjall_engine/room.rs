@@ -8,7 +8,6 @@
 //! when the tables are opened again, as fjall then removes every file that no manifest names. So to ask before is what helps.
 
 use std::collections::BTreeMap;
-use std::fs::Metadata;
 use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -26,6 +25,9 @@ use crate::fs;
 pub(super) const FREE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// Beside that it leaves this part of its own need, as that is an estimate.
 const FREE_PART: u64 = 4;
+
+/// What a file of values holds beside each, in bytes: fjall's header, and a key like that of a chunk.
+const BESIDE_A_VALUE_BYTES: u64 = 38 + 18;
 
 const ALL_LEVELS: RangeInclusive<usize> = 0..=LEVELS - 1;
 
@@ -109,7 +111,7 @@ impl Room {
         let mut moved = 0;
         for (file, values) in files_of_values(table, levels)? {
             // Keys and checksums count as stale here, so that it is too much rather than too little.
-            let size = bytes_of(std::fs::metadata(table.path().join(VALUES_DIR).join(file.to_string())))?;
+            let size = bytes_of(table, file)?;
             moved += if is_stale(size, values.live_bytes, self.staleness) { values.live_bytes } else { 0 };
         }
         Ok(moved)
@@ -118,6 +120,24 @@ impl Room {
 
 fn fits(need_bytes: u64, left_bytes_min: u64, free_bytes: u64) -> bool {
     free_bytes >= need_bytes.saturating_add((need_bytes / FREE_PART).max(left_bytes_min))
+}
+
+/// A file of values of which some have lost their keys.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StaleFile {
+    pub number: u64,
+    pub live_bytes: u64,
+    pub stale_bytes: u64,
+}
+
+/// All of them, with estimates of their bytes.
+pub(super) fn stale_files(table: &Keyspace) -> io::Result<Vec<StaleFile>> {
+    let files = files_of_values(table, &ALL_LEVELS)?.into_iter().filter(|(_, values)| values.live_rows < values.rows);
+    let measured = files.map(|(number, values)| {
+        let live_bytes = values.live_bytes + values.live_rows * BESIDE_A_VALUE_BYTES;
+        Ok(StaleFile { number, live_bytes, stale_bytes: bytes_of(table, number)?.saturating_sub(live_bytes) })
+    });
+    measured.collect()
 }
 
 /// What is in a file of values, and what of it sorted runs refer to.
@@ -154,9 +174,9 @@ fn is_stale(all: u64, live: u64, staleness: f32) -> bool {
     all.saturating_sub(live) as f64 >= all as f64 * f64::from(staleness)
 }
 
-/// The length of a file; none of one that a merge has just removed.
-fn bytes_of(metadata: io::Result<Metadata>) -> io::Result<u64> {
-    match metadata {
+/// The length of a file of values; none of one that a merge has just removed.
+fn bytes_of(table: &Keyspace, file: u64) -> io::Result<u64> {
+    match std::fs::metadata(table.path().join(VALUES_DIR).join(file.to_string())) {
         Ok(metadata) => Ok(metadata.len()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
         Err(error) => Err(error),

@@ -1,7 +1,8 @@
 //! Chunks: (journal, last sequence number, flags) -> the atomic writes of one stretch of a journal, in order.
 //!
-//! A chunk holds at most [`EVENTS_MAX`] events or [`BYTES_MAX`] bytes, unless its only write is larger. It is written once and
-//! never changed. The flags stand in the key so that removing chunks need not read those that have nothing else to remove.
+//! A chunk holds at most [`EVENTS_MAX`] events or [`BYTES_MAX`] bytes, unless its only write is larger. Its writes never
+//! change; removed ones may leave its beginning. The flags stand in the key so that removing chunks need not read
+//! those that have nothing else to remove.
 
 use bytes::{Buf, Bytes};
 use cairn_machine::{DecodeError, JournalId, Position, SequenceNumber, StoredWrite, Timestamp, WriterId};

@@ -1,7 +1,7 @@
 //! Chunks that readers by position have decoded: their next events are scattered over many journals, and each chunk is met as
 //! often as it has events.
 //!
-//! Chunks never change, so that what is kept is never wrong; a removal is seen in the head. A chunk goes when a reader is through with it.
+//! Writes never change, so that what is kept is never wrong; a removal is seen in the head. A chunk goes when a reader is through with it.
 //! Bounded by bytes: a drawn journal makes way, so that a share is still found where more of them take turns than it holds.
 
 use std::hash::BuildHasher;

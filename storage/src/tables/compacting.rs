@@ -1,21 +1,25 @@
 //! When the engine gives back the space of removed rows: one task at a time for each shard, which the flusher starts (decision 25).
+//!
+//! Mostly that is a compaction, which waits until it is worth its work. Where somebody waits for the space, after a
+//! [mass deletion](super::mass_deletion) or on a disk that is nearly full, it waits for less, and a sweep follows it (decision 46).
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Inner;
 use super::flushing::FailOnPanic;
+use super::mass_deletion::{MassDeletion, Span};
 use crate::blocking::BlockingExt;
-use crate::engine::Compaction;
+use crate::engine::{Compaction, EngineError};
 
 /// A compaction waits at most this many times the idle time for an idle engine.
 const COMPACT_WAITS_MAX: u32 = 10;
 /// After a compaction the next one waits this many times as long as it took.
 const COMPACT_REST: u32 = 10;
-/// On a disk that is nearly full it waits this many times the idle time at most, whatever became of the last one.
+/// Where somebody waits for the space it waits this many times the idle time at most.
 const COMPACT_SHORT_REST: u32 = 4;
 /// One that was postponed is tried again after the idle time, doubled each time, so often at most.
 const COMPACT_DOUBLINGS_MAX: u32 = 10;
@@ -23,10 +27,40 @@ const COMPACT_DOUBLINGS_MAX: u32 = 10;
 /// most so many bytes for each: however large a table is, its work stays in proportion. A tenth of all rows always suffices, as no row is
 /// larger there than some 600 bytes. How large the values were that are kept apart an engine learns only in a merge.
 pub(crate) const COMPACTED_BYTES_FOR_EACH_REMOVED_MAX: u64 = 6 * 1024;
+/// After a mass deletion, as many for each of its events, of which one row may hold thousands: one event of 64 always suffices.
+const COMPACTED_BYTES_FOR_EACH_EVENT_MAX: u64 = 40 * 1024;
+/// A mass deletion of so many times the least size ends the rest after a compaction.
+const HURRYING_MASS_DELETIONS: u64 = 5;
+
+impl Inner {
+    pub(super) fn mass_deletion(&self) -> MutexGuard<'_, MassDeletion> {
+        self.mass_deletion.lock().expect("nobody panics while holding it")
+    }
+
+    /// The mass deletion whose rows are all removed, and whose space is not given back.
+    fn mass_deletion_over(&self) -> Option<Span> {
+        let uncounted = self.state().numbers_removed();
+        let over = self.mass_deletion().over(uncounted, Instant::now());
+        over.filter(|_| self.reclaim().journals() == 0)
+    }
+
+    /// Writers may be refused until the next compaction, whatever became of the last one: room may have come for it, or more may have been
+    /// deleted. A mass deletion does not hurry what was postponed.
+    fn is_space_awaited(&self) -> bool {
+        let hurries = |span: Span| span.events / HURRYING_MASS_DELETIONS >= self.settings.mass_deletion_events_min;
+        self.is_room_short.load(Ordering::Acquire)
+            || self.compactions_postponed.load(Ordering::Relaxed) == 0 && self.mass_deletion_over().is_some_and(hurries)
+    }
+}
 
 /// Lets the engine give space back if enough rows were removed, once it is idle.
 pub(super) async fn compact_if_worth_it(inner: &Arc<Inner>) {
-    if inner.is_compacting.load(Ordering::Acquire) || !is_compaction_worth_it(inner).await {
+    if inner.is_compacting.load(Ordering::Acquire) {
+        return;
+    }
+    // Nothing wakes the flusher when a mass deletion is over: the task looks again and again.
+    let is_unsettled = inner.mass_deletion().is_unsettled() || inner.is_sweep_owed.load(Ordering::Acquire);
+    if !is_unsettled && !is_compaction_worth_it(inner, None).await {
         return;
     }
     if inner.is_compacting.swap(true, Ordering::AcqRel) {
@@ -37,6 +71,9 @@ pub(super) async fn compact_if_worth_it(inner: &Arc<Inner>) {
     tokio::spawn(async move {
         let _guard = FailOnPanic(Weak::clone(&weak));
         for _ in 0..COMPACT_WAITS_MAX {
+            if weak.upgrade().is_some_and(|inner| inner.mass_deletion_over().is_some()) {
+                break;
+            }
             progress.mark_unchanged();
             // A passed time-out is an idle engine; otherwise the tables moved on, or are gone.
             if timeout(idle, progress.changed()).await.is_err() {
@@ -45,66 +82,99 @@ pub(super) async fn compact_if_worth_it(inner: &Arc<Inner>) {
             sleep(idle).await;
         }
         let Some(inner) = weak.upgrade() else { return };
-        let Some(rest) = compact(&inner).await else { return };
+        let Some(rest) = give_back(&inner).await else { return };
         drop(inner);
-        rest_unless_room_is_short(&weak, rest, idle * COMPACT_SHORT_REST).await;
+        rest_unless_space_is_awaited(&weak, rest, idle * COMPACT_SHORT_REST).await;
         let Some(inner) = weak.upgrade() else { return };
         inner.is_compacting.store(false, Ordering::Release);
         inner.wake_flusher.notify_one();
     });
 }
 
-/// Rests step by step. Writers may be refused until the next compaction: room may have come for it, or more may have been deleted.
-async fn rest_unless_room_is_short(weak: &Weak<Inner>, mut rest: Duration, step: Duration) {
+async fn rest_unless_space_is_awaited(weak: &Weak<Inner>, mut rest: Duration, step: Duration) {
     while rest > step && !step.is_zero() {
         sleep(step).await;
         rest -= step;
-        if weak.upgrade().is_none_or(|inner| inner.is_room_short.load(Ordering::Acquire)) {
+        if weak.upgrade().is_none_or(|inner| inner.is_space_awaited()) {
             return;
         }
     }
     sleep(rest).await;
 }
 
-async fn is_compaction_worth_it(inner: &Inner) -> bool {
+async fn is_compaction_worth_it(inner: &Inner, mass_deletion: Option<Span>) -> bool {
     let removed = inner.reclaim().rows_removed;
     if inner.is_room_short.load(Ordering::Acquire) {
         // Whoever deletes on a full disk waits for the space, and there are no writes beside whose work this would be.
         return removed > 0;
     }
-    if removed < inner.settings.compact_after_rows_removed {
-        return false;
-    }
+    let for_rows = removed.saturating_mul(COMPACTED_BYTES_FOR_EACH_REMOVED_MAX);
+    let bytes_max = match mass_deletion {
+        Some(span) if removed > 0 => span.events.saturating_mul(COMPACTED_BYTES_FOR_EACH_EVENT_MAX).max(for_rows),
+        _ if removed >= inner.settings.compact_after_rows_removed => for_rows,
+        _ => return false,
+    };
     let table = inner.table();
-    let bytes = inner.blocking.run(move || table.compacted_bytes()).await;
-    removed.saturating_mul(COMPACTED_BYTES_FOR_EACH_REMOVED_MAX) >= bytes
+    inner.blocking.run(move || table.compacted_bytes()).await <= bytes_max
 }
 
-/// Compacts, and says for how long the next one is to wait; none if it failed.
-async fn compact(inner: &Inner) -> Option<Duration> {
+/// Compacts and sweeps, each if it is due, and says for how long the next time is to wait; none if it failed.
+async fn give_back(inner: &Arc<Inner>) -> Option<Duration> {
+    let mass_deletion = inner.mass_deletion_over();
+    let compacts = is_compaction_worth_it(inner, mass_deletion).await;
+    inner.is_sweep_owed.fetch_or(compacts && inner.is_room_short.load(Ordering::Acquire), Ordering::AcqRel);
+    let sweeps = mass_deletion.is_some() || inner.is_sweep_owed.load(Ordering::Acquire);
+    if !compacts && !sweeps {
+        return Some(Duration::ZERO);
+    }
+    let began = Instant::now();
+    let mut outcome = if compacts { compact(inner).await } else { Ok(Compaction::Done) };
+    if sweeps && outcome == Ok(Compaction::Done) {
+        outcome = sweep(inner, mass_deletion).await;
+    }
+    rest_after(inner, outcome, began.elapsed())
+}
+
+async fn compact(inner: &Inner) -> Result<Compaction, EngineError> {
     let table = inner.table();
     let removed = std::mem::take(&mut inner.reclaim().rows_removed);
-    let began = Instant::now();
-    let outcome = inner.blocking.run_in_background(move || table.compact()).await;
-    let took = began.elapsed();
+    let compaction = inner.blocking.run_in_background(move || table.compact()).await?;
+    if compaction != Compaction::Done {
+        inner.reclaim().rows_removed += removed;
+    }
+    Ok(compaction)
+}
+
+async fn sweep(inner: &Arc<Inner>, mass_deletion: Option<Span>) -> Result<Compaction, EngineError> {
+    let table = inner.table();
+    // By anybody but this task.
+    let weak = Arc::downgrade(inner);
+    let is_held = move || weak.strong_count() > 1;
+    let compaction = inner.blocking.run_in_background(move || table.sweep(&is_held)).await?;
+    inner.is_sweep_owed.store(compaction != Compaction::Done, Ordering::Release);
+    if let (Compaction::Done, Some(span)) = (&compaction, mass_deletion) {
+        inner.mass_deletion().settle(span);
+    }
+    Ok(compaction)
+}
+
+fn rest_after(inner: &Inner, outcome: Result<Compaction, EngineError>, took: Duration) -> Option<Duration> {
     match outcome {
         Ok(Compaction::Done) => {
-            tracing::debug!(shard = inner.shard.0, removed, ?took, "gave back the space of removed rows");
+            tracing::debug!(shard = inner.shard.0, ?took, "gave back the space of removed rows");
             inner.compactions_postponed.store(0, Ordering::Relaxed);
             // However much is removed, this stays a small part of the work.
             Some(took * COMPACT_REST)
         }
         Ok(Compaction::NotItsTurn) => {
-            inner.reclaim().rows_removed += removed;
-            tracing::debug!(shard = inner.shard.0, removed, "a compaction waits for another one, or for a checkpoint");
+            tracing::debug!(shard = inner.shard.0, "a compaction waits for another one, or for a checkpoint");
             Some(inner.settings.compact_idle)
         }
         Ok(Compaction::Postponed { reason }) => {
-            inner.reclaim().rows_removed += removed;
             let before = inner.compactions_postponed.fetch_add(1, Ordering::Relaxed);
             let rest = inner.settings.compact_idle * 2_u32.pow(before.min(COMPACT_DOUBLINGS_MAX));
             if (before + 1).is_power_of_two() {
-                tracing::warn!(shard = inner.shard.0, removed, reason, "the space of removed rows is given back later");
+                tracing::warn!(shard = inner.shard.0, reason, "the space of removed rows is given back later");
             }
             // It may have made a whole pass.
             Some(rest.max(took * COMPACT_REST))

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::compacting::compact_if_worth_it;
 use super::error::TablesError;
-use super::reclaiming;
+use super::reclaiming::{self, Occasion};
 use super::run::Run;
 use super::state::Frozen;
 use super::{FROZEN_MAX, Generation, Inner, Tables, drop_others};
@@ -221,16 +221,18 @@ impl Inner {
         drop(turn);
         match outcome {
             Ok(written) => {
-                self.cache_heads(frozen).await;
-                let rest = self.state_mut().thaw();
-                self.blocking.run_in_background(move || drop(rest)).await;
-                self.flushes.fetch_add(1, Ordering::Relaxed);
                 {
                     let mut queue = self.reclaim();
                     queue.add(written.removals);
                     queue.rows_removed += written.rows_removed;
                     queue.joining.add_removed(written.numbers_removed, written.next_position);
                 }
+                // While the memtable is there, and after its removals wait: in between a mass deletion would seem to be over.
+                self.mass_deletion().count(written.numbers_removed, Instant::now());
+                self.cache_heads(frozen).await;
+                let rest = self.state_mut().thaw();
+                self.blocking.run_in_background(move || drop(rest)).await;
+                self.flushes.fetch_add(1, Ordering::Relaxed);
                 let flushed = self.state().flushed;
                 self.progress.send_modify(|progress| progress.flushed = flushed);
                 true
@@ -294,7 +296,10 @@ impl Inner {
             return true;
         }
         let (table, rows_max) = (self.table(), self.settings.reclaim_rows_max);
-        match self.blocking.run_in_background(move || reclaiming::step(&*table, removals, rows_max)).await {
+        // Trimming writes before anything is given back: not on a disk that is nearly full.
+        let trims = self.mass_deletion().is_sudden() && !self.is_room_short.load(Ordering::Acquire);
+        let occasion = if trims { Occasion::MassDeletion } else { Occasion::Steady };
+        match self.blocking.run_in_background(move || reclaiming::step(&*table, removals, rows_max, occasion)).await {
             Ok(step) => {
                 self.reclaim().done(&step);
                 true

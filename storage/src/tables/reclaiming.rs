@@ -1,20 +1,39 @@
 //! Giving back what permanent deletions removed: chunks wholly below the removal, and the tags of their events, in bounded steps
-//! behind the flushes.
+//! behind the flushes. In a mass deletion the chunk that reaches beyond the removal loses its removed writes, too.
 //!
 //! A removal is a row that the flush writes together with the head that says so; it goes with the last chunk. So a restart goes
-//! on where it was, and nothing that the head still shows is ever touched.
+//! on where it was, and nothing that the head still shows is ever taken.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
-use cairn_machine::{JournalId, SequenceNumber};
+use cairn_machine::{JournalId, SequenceNumber, StoredWrite};
 
 use super::error::TablesError;
 use super::joining::Joining;
+use super::run::chunk_rows;
 use crate::engine::{Scan, Table};
 use crate::keys::chunk::ChunkKey;
-use crate::keys::{chunk, removal, tag};
+use crate::keys::{self, chunk, removal, tag};
 use crate::memtable::Removal;
+
+/// What one step reads of chunks in order to trim them, in bytes: flushes wait for that.
+const TRIMMED_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// In a mass deletion so many keys of chunks are read at once, of as many journals at most: that takes as long as to find the first.
+const KEYS_AHEAD: usize = 128;
+
+/// What a step writes.
+type Rows = BTreeMap<Bytes, Option<Bytes>>;
+
+/// What removals are a part of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    /// The chunk in which one ends stays whole until a later one takes it.
+    Steady,
+    /// That chunk is written anew, without the writes that are gone as a whole; and neighbouring journals are likely to have removals, too.
+    MassDeletion,
+}
 
 /// Journals whose removed chunks are still there.
 #[derive(Debug, Default)]
@@ -74,17 +93,22 @@ pub(crate) struct Step {
 
 /// Removes rows of these journals, chunks with their tags, until there are `rows_max` of them: a chunk goes whole, so that many tags
 /// of one may come on top, and a journal that is not finished is for the next step. Blocks.
-pub(crate) fn step(table: &dyn Table, removals: Vec<(JournalId, Removal)>, rows_max: usize) -> Result<Step, TablesError> {
+pub(crate) fn step(
+    table: &dyn Table,
+    removals: Vec<(JournalId, Removal)>,
+    rows_max: usize,
+    occasion: Occasion,
+) -> Result<Step, TablesError> {
     let mut step = Step::default();
-    let mut rows: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
+    let (mut rows, mut trimmed_bytes) = (Rows::new(), 0);
+    let mut chunks = ChunkKeys::new(table, occasion);
     for (journal, Removal { after, to }) in removals {
         let left = rows_max.saturating_sub(rows.len());
-        if left == 0 {
+        if left == 0 || trimmed_bytes >= TRIMMED_BYTES_MAX {
             break;
         }
         // A scan from the journal's beginning would pass by each chunk again that is gone.
-        let (start, end) = (chunk::from(journal, after), chunk::wholly_up_to(journal, to));
-        let keys = table.scan_keys(Scan::ascending(&start, &end, left, usize::MAX))?;
+        let keys = chunks.first_within(journal, &(chunk::from(journal, after)..chunk::wholly_up_to(journal, to)), left)?;
         let mut is_finished = keys.len() < left;
         for key in keys {
             if rows.len() >= rows_max {
@@ -92,14 +116,18 @@ pub(crate) fn step(table: &dyn Table, removals: Vec<(JournalId, Removal)>, rows_
                 break;
             }
             let ChunkKey { last, has_tags, .. } = chunk::decode_key(&key)?;
-            if has_tags {
-                remove_tags(table, &key, &mut rows)?;
+            if has_tags && let Some(value) = table.get(&key)? {
+                remove_tags(&chunk::decode(&value)?, &mut rows)?;
             }
             step.begun = Some((journal, last));
             rows.insert(key, None);
         }
         if !is_finished {
             break;
+        }
+        let ends_with_a_chunk = step.begun == Some((journal, to));
+        if occasion == Occasion::MassDeletion && !ends_with_a_chunk {
+            trimmed_bytes += trim(&mut chunks, journal, to, &mut rows)?;
         }
         rows.insert(removal::key(journal), None);
         step.finished.push(journal);
@@ -111,9 +139,52 @@ pub(crate) fn step(table: &dyn Table, removals: Vec<(JournalId, Removal)>, rows_
     Ok(step)
 }
 
-fn remove_tags(table: &dyn Table, key: &Bytes, rows: &mut BTreeMap<Bytes, Option<Bytes>>) -> Result<(), TablesError> {
-    let Some(value) = table.get(key)? else { return Ok(()) };
-    for write in chunk::decode(&value)? {
+/// The keys of a table's chunks, while nothing is ingested. Each search looks into every run, so that small journals share one.
+struct ChunkKeys<'a> {
+    table: &'a dyn Table,
+    occasion: Occasion,
+    /// Where there are no others than `keys`.
+    known: Range<Bytes>,
+    keys: Vec<Bytes>,
+}
+
+impl<'a> ChunkKeys<'a> {
+    fn new(table: &'a dyn Table, occasion: Occasion) -> Self {
+        Self { table, occasion, known: Range::default(), keys: Vec::new() }
+    }
+
+    /// Of a range of this journal.
+    fn first_within(&mut self, journal: JournalId, range: &Range<Bytes>, keys_max: usize) -> Result<Vec<Bytes>, TablesError> {
+        let scan = |end: &[u8], keys_max| self.table.scan_keys(Scan::ascending(&range.start, end, keys_max, usize::MAX));
+        if self.occasion == Occasion::MassDeletion && !self.known.contains(&range.start) {
+            let end = chunk::end(JournalId(journal.0.saturating_add(KEYS_AHEAD as u64)));
+            self.keys = scan(&end, KEYS_AHEAD)?;
+            self.known = range.start.clone()..self.keys.get(KEYS_AHEAD - 1).map_or(end, |last| keys::after(last));
+        }
+        let from = self.keys.partition_point(|key| *key < range.start);
+        let found: Vec<_> = self.keys[from..].iter().take_while(|key| **key < range.end).take(keys_max).cloned().collect();
+        if found.len() == keys_max || range.end <= self.known.end { Ok(found) } else { Ok(scan(&range.end, keys_max)?) }
+    }
+}
+
+/// Replaces the chunk that reaches beyond `to`, if it begins with writes that do not; and tells how many bytes were read.
+fn trim(chunks: &mut ChunkKeys<'_>, journal: JournalId, to: SequenceNumber, rows: &mut Rows) -> Result<usize, TablesError> {
+    let beyond = chunk::wholly_up_to(journal, to)..chunk::end(journal);
+    let Some(key) = chunks.first_within(journal, &beyond, 1)?.pop() else { return Ok(0) };
+    let Some(value) = chunks.table.get(&key)? else { return Ok(0) };
+    let writes = chunk::decode(&value)?;
+    let (gone, kept) = writes.split_at(writes.partition_point(|write| write.last <= to));
+    if !gone.is_empty() {
+        remove_tags(gone, rows)?;
+        // What is kept has the same key, unless all tags are gone.
+        rows.insert(key, None);
+        rows.extend(chunk_rows(journal, kept));
+    }
+    Ok(value.len())
+}
+
+fn remove_tags(writes: &[StoredWrite], rows: &mut Rows) -> Result<(), TablesError> {
+    for write in writes {
         write.visit_tags(|name, event| drop(rows.insert(tag::key(name, event.position), None)))?;
     }
     Ok(())
@@ -125,7 +196,31 @@ mod tests {
 
     use super::*;
     use crate::keys::Family;
+    use crate::memory_engine::MemoryDisk;
     use crate::tables::tests::world::{Place, World, event, id, small};
+
+    #[tokio::test]
+    async fn keys_that_are_read_ahead_are_those_of_a_search_and_small_journals_share_one() {
+        let disk = MemoryDisk::new();
+        let world = World::new(Place::Memory(disk.clone()), small(1_000_000)).await;
+        let table = world.tables().inner.table();
+        let of_journal = |journal: u64| {
+            let key =
+                move |last| chunk::key(ChunkKey { journal: JournalId(journal), last: SequenceNumber(last), has_tags: false });
+            (1..=if journal == 300 { 300 } else { journal % 4 }).map(key)
+        };
+        table.ingest(&mut (0..600).flat_map(of_journal).map(|key| (key, Some(Bytes::new())))).expect("ingests");
+        for keys_max in [1, 2, 200, 1_000] {
+            let mut chunks = ChunkKeys::new(&*table, Occasion::MassDeletion);
+            let reads = disk.reads();
+            for journal in (200..600).chain(0..200).map(JournalId) {
+                let found =
+                    chunks.first_within(journal, &(chunk::from(journal, SequenceNumber(0))..chunk::end(journal)), keys_max);
+                assert_eq!(found, Ok(of_journal(journal.0).take(keys_max).collect()), "{keys_max} of journal {journal}");
+            }
+            assert!(disk.reads() - reads < 30, "{} searches", disk.reads() - reads);
+        }
+    }
 
     #[tokio::test]
     async fn a_step_is_bounded_in_tags_too_and_steps_go_on_until_all_is_removed() {
@@ -148,7 +243,7 @@ mod tests {
         while queue.journals() > 0 {
             let removals = queue.next(10);
             steps.push(removals[0].1.after.0);
-            let step = step(&*table, removals, 30).expect("removes");
+            let step = step(&*table, removals, 30, Occasion::Steady).expect("removes");
             assert!(step.rows_removed <= 30 + TAGS.len() as u64, "a chunk goes whole: {step:?}");
             queue.done(&step);
         }

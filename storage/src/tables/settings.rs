@@ -24,6 +24,8 @@ pub struct TablesSettings {
     pub reclaim_rows_max: usize,
     /// The engine gives space back when this many rows were removed since it last did, and they are worth the work.
     pub compact_after_rows_removed: u64,
+    /// So many events, removed at one time, are a mass deletion: their space is given back also where they are a small part of their files.
+    pub mass_deletion_events_min: u64,
     /// For how long nothing may have been written before the engine gives space back; it waits at most ten times as long.
     pub compact_idle: Duration,
     /// A memtable that gives space back below it, by a permanent deletion or a snapshot that went, is flushed when nothing was
@@ -51,6 +53,7 @@ impl Default for TablesSettings {
             subscriptions_max: 100_000,
             reclaim_rows_max: 8 * 1024,
             compact_after_rows_removed: 256,
+            mass_deletion_events_min: 50_000,
             compact_idle: Duration::from_secs(1),
             flush_removals_after: Duration::from_secs(2),
             flush_turns: Arc::new(Semaphore::new(1)),
@@ -71,6 +74,7 @@ impl fmt::Debug for TablesSettings {
             .field("subscriptions_max", &self.subscriptions_max)
             .field("reclaim_rows_max", &self.reclaim_rows_max)
             .field("compact_after_rows_removed", &self.compact_after_rows_removed)
+            .field("mass_deletion_events_min", &self.mass_deletion_events_min)
             .field("compact_idle", &self.compact_idle)
             .field("flush_removals_after", &self.flush_removals_after)
             .field("install_free_bytes_min", &self.install_free_bytes_min)

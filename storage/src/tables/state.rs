@@ -51,6 +51,11 @@ impl State {
         Self { table, generation, seed, active, draw: seed.0, frozen, cached, meta, flushed, removals: None }
     }
 
+    /// How many sequence numbers were removed by deletions that are not flushed.
+    pub(crate) fn numbers_removed(&self) -> u64 {
+        self.frozen.iter().map(|frozen| frozen.memtable.numbers_removed).fold(self.active.numbers_removed, u64::saturating_add)
+    }
+
     pub(crate) fn shard(&self) -> &ShardState {
         &self.meta.shard
     }

@@ -5,6 +5,7 @@ mod crashes;
 mod damage;
 pub(crate) mod fixture;
 mod flushing;
+mod mass_deletions;
 mod model;
 mod parts;
 mod reading;

@@ -9,6 +9,7 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::world::{Place, World, event, id, open, save, small, writer};
+use crate::tables::TablesSettings;
 
 /// One step of a history; what it means is worked out against the model when it is done.
 #[derive(Clone, Debug)]
@@ -175,7 +176,9 @@ fn saves(world: &World, number: u8) -> u64 {
 }
 
 async fn run(place: Place, memtable_bytes_max: usize, steps: Vec<Step>) {
-    let mut world = World::new(place, small(memtable_bytes_max)).await;
+    // Chunks are trimmed in some histories, and in parts of others.
+    let settings = TablesSettings { mass_deletion_events_min: 3, ..small(memtable_bytes_max) };
+    let mut world = World::new(place, settings).await;
     for step in steps {
         match step {
             Step::Entry(proposals) => {

@@ -17,7 +17,7 @@ use crate::tables::flushing::RUNS_MAX;
 use crate::tables::joining::{Joining, REMOVED_FOR_STEP};
 use crate::tables::{PositionsRead, TablesSettings};
 
-fn rows(world: &World, family: Family) -> usize {
+pub(super) fn rows(world: &World, family: Family) -> usize {
     let table = world.tables().inner.table();
     table.scan_keys(Scan::ascending(&family.start(), &family.end(), usize::MAX, usize::MAX)).expect("scans").len()
 }

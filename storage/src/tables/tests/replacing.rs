@@ -61,6 +61,10 @@ impl Table for Interrupted {
         self.real.compact()
     }
 
+    fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+        self.real.sweep(is_wanted)
+    }
+
     fn compacted_bytes(&self) -> u64 {
         self.real.compacted_bytes()
     }
