@@ -9,6 +9,7 @@ use cairn_actor::tck::{self, Case, Effort, Hook, Subject};
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{Cairn, Payload};
 use metered::Metered;
+use tokio::sync::Mutex;
 
 /// More than an atomic write may have, and more than metadata may have.
 const TOO_MANY_BYTES: usize = 5 * 1024 * 1024;
@@ -68,6 +69,39 @@ mod in_memory {
     use super::*;
 
     cairn_actor::store_tests!(InMemory::new());
+}
+
+/// Notes its hooks, and whether anything has been written then.
+struct Hooked(Cairn, Mutex<Vec<(String, bool)>>);
+
+impl Hooked {
+    fn note(&self, hook: String) -> Hook<'_> {
+        Box::pin(async {
+            let journals = self.0.journals("").collect_all().await.expect("lists");
+            self.1.lock().await.push((hook, !journals.is_empty()));
+        })
+    }
+}
+
+impl Subject for Hooked {
+    fn store(&self) -> &dyn Store {
+        &self.0
+    }
+
+    fn before<'a>(&'a self, case: &'a str) -> Hook<'a> {
+        self.note(format!("before {case}"))
+    }
+
+    fn after<'a>(&'a self, case: &'a str) -> Hook<'a> {
+        self.note(format!("after {case}"))
+    }
+}
+
+#[tokio::test]
+async fn hooks_run_before_a_case_has_written_and_after_it() {
+    let subject = Hooked(MemoryCairn::new().client(), Mutex::default());
+    let case = tck::examine(&subject, &tck::cases()[0]).await.name;
+    assert_eq!(subject.1.into_inner(), [(format!("before {case}"), false), (format!("after {case}"), true)]);
 }
 
 async fn come_in_time(cases: &[Case]) {

@@ -522,3 +522,12 @@ async fn snapshot_sequence_number_is_that_of_the_next_snapshot() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(known(&actor, numbers).await, Ok((2, 2)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_actor_goes_on_after_a_command_that_it_does_not_handle_and_is_reached_by_its_own_reference() {
+    let actor = World::new().spawn();
+    actor.tell(run(|_, _| Effect::unhandled())).await.unwrap();
+    let myself = actor.ask(PATIENCE, |reply_to| run(|_, context| Effect::reply(reply_to, context.myself()))).await.unwrap();
+    persist(&myself, "a").await.unwrap();
+    assert_eq!(state(&actor).await.unwrap(), ["a"]);
+}

@@ -147,8 +147,10 @@ async fn three_nodes_keep_the_contract_though_the_leader_is_killed_in_every_case
 }
 
 #[tokio::test]
-async fn three_nodes_pass_the_performance_cases() {
-    let report = tck::run(&ThreeNodes::new(false).await, &tck::performance_cases()).await;
-    assert!(report.is_passed(), "{report}");
-    println!("{report}");
+async fn three_nodes_pass_the_performance_cases_whether_or_not_the_leader_is_killed_in_each() {
+    for is_leader_killed in [false, true] {
+        let report = tck::run(&ThreeNodes::new(is_leader_killed).await, &tck::performance_cases()).await;
+        assert!(report.is_passed(), "{report}");
+        println!("{report}");
+    }
 }
