@@ -5,9 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_actor::adapter::Format;
 use cairn_actor::codec::{Cbor, Versioned};
+use cairn_actor::format::Codec;
 use cairn_actor::retention::Retention;
 use cairn_actor::{ActorKind, ActorRef, ActorSystem, AskError, Behavior, Context, Effect, ReplyTo};
-use cairn_client::Error;
+use cairn_client::{Error, NewEvent};
 use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
@@ -147,7 +148,16 @@ pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> 
 }
 
 fn counters() -> ActorKind<Counter> {
-    ActorKind::new(|_| Counter, Format::new(Versioned::new("counter-event", Cbor)))
+    ActorKind::new(|_| Counter, Format::new(event_codec()))
+}
+
+fn event_codec() -> Versioned<Added, Cbor> {
+    Versioned::new("counter-event", Cbor)
+}
+
+/// What an actor stores for a payload of so many bytes.
+pub(crate) fn encoded_event(payload_bytes: usize) -> NewEvent {
+    event_codec().encode(&Added { payload: payload(payload_bytes) }).expect("CBOR has bytes").into()
 }
 
 fn spawn_all(run: &Run<'_>, kind: &ActorKind<Counter>, prefix: &str, actors: usize) -> Result<Vec<ActorRef<Command>>, Error> {

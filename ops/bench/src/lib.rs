@@ -105,6 +105,9 @@ impl Run<'_> {
             Point::Append { writers, payload_bytes, batch, tags } => {
                 append::measure_append(self, &prefix, writers, append::tagged(payload_bytes, tags), batch).await
             }
+            Point::AppendEncoded { writers, payload_bytes } => {
+                append::measure_append(self, &prefix, writers, actors::encoded_event(payload_bytes), 1).await
+            }
             Point::Replay { journals, events_each, payload_bytes } => {
                 read::measure_replay(self, &prefix, journals, events_each, payload_bytes).await
             }

@@ -25,6 +25,14 @@ pub enum Point {
         /// Tags of each event, the same for all.
         tags: usize,
     },
+    /// Such writers, of the very events that the actors of [`Point::Persist`] store, encoded beforehand: with manifest and CBOR they are
+    /// some 30 bytes larger than their payload.
+    AppendEncoded {
+        /// How many writers.
+        writers: usize,
+        /// Payload of one event, before it is encoded.
+        payload_bytes: usize,
+    },
     /// Whole replays, again and again.
     Replay {
         /// How many journals.
@@ -178,12 +186,13 @@ impl Plan {
         let recover = |actors, events_each| Point::Recover { actors, events_each, payload_bytes: SMALL_BYTES };
         let persist = |actors, commands| Point::Persist { actors, payload_bytes: SMALL_BYTES, commands };
         // What many actors are held against, before and after them: it drifts by a tenth within seconds.
-        let client = Vec::from_iter((scope == Scope::Actors).then(|| append(1024, SMALL_BYTES, 1)));
+        let (bare, encoded) = (append(1024, SMALL_BYTES, 1), Point::AppendEncoded { writers: 1024, payload_bytes: SMALL_BYTES });
+        let client = |points: [Point; 2]| if scope == Scope::Actors { points.to_vec() } else { Vec::new() };
         let actors = [
             &[persist(1, Commands::Asked)][..],
-            &client,
+            &client([bare, encoded]),
             &[persist(1024, Commands::Asked), persist(1024, Commands::Waiting)],
-            &client,
+            &client([encoded, bare]),
             &[recover(1, 10_000), recover(1_000, 100)],
         ]
         .concat();
@@ -238,6 +247,9 @@ impl fmt::Display for Point {
             }
             &Self::Append { writers, payload_bytes, batch, tags } => {
                 write!(f, "{}, {tags} tags", Self::Append { writers, payload_bytes, batch, tags: 0 })
+            }
+            Self::AppendEncoded { writers, payload_bytes } => {
+                write!(f, "append, {writers} writers of the actors' events, {payload_bytes} B")
             }
             Self::Replay { journals: 1, events_each, payload_bytes } => {
                 write!(f, "replay one journal of {events_each}, {payload_bytes} B")
