@@ -149,7 +149,7 @@ pub trait Behavior: Sized + Send + 'static {
     /// Akka: `onRecoveryFailure`, `RecoveryFailed`, `RecoveryFailure`, `OnRecoveryFailure`, `OnReplayFailure`,
     /// `ReplayMessagesFailure`
     fn recovery_failed(&mut self, failure: &RecoveryFailure, persistence_id: &PersistenceId) {
-        tracing::error!(%persistence_id, %failure, "recovery failed");
+        failure.log(persistence_id);
     }
 
     /// Told, in its place among the handlers, that an atomic write was rejected: it is not stored, took no number, was not
@@ -163,7 +163,7 @@ pub trait Behavior: Sized + Send + 'static {
         context: &mut Context<Self>,
     ) -> Effect<Self> {
         let _ = state;
-        tracing::error!(persistence_id = %context.persistence_id(), error = %rejected.error, "events were rejected");
+        rejected.log(context.persistence_id());
         Effect::none()
     }
 
@@ -171,16 +171,7 @@ pub trait Behavior: Sized + Send + 'static {
     ///
     /// Akka: `onPersistFailure`, `JournalPersistFailed`, `OnPersistFailure`, `JournalFailureException`, `WriteMessageFailure`
     fn on_persist_failure(&mut self, failure: &PersistFailure<'_, Self::Event>, context: &mut Context<Self>) {
-        let [first, behind @ ..] = &failure.atomic_writes[..] else { return };
-        tracing::error!(
-            persistence_id = %context.persistence_id(),
-            outcome = ?first.outcome,
-            numbers = ?first.numbers,
-            events = first.events.len(),
-            atomic_writes_behind = behind.len(),
-            error = %failure.error,
-            "events were not persisted"
-        );
+        failure.log(context.persistence_id());
     }
 
     /// Told how a snapshot's save, load or deletion ended, or a deletion of events. Logs failures unless it is overridden.
@@ -200,6 +191,12 @@ pub struct PersistRejected<E> {
     pub events: Vec<E>,
     /// Why.
     pub error: RejectedError,
+}
+
+impl<E> PersistRejected<E> {
+    pub(crate) fn log(&self, persistence_id: &PersistenceId) {
+        tracing::error!(%persistence_id, error = %self.error, "events were rejected");
+    }
 }
 
 /// Why events were rejected.
@@ -223,6 +220,21 @@ pub struct PersistFailure<'a, E> {
     pub error: &'a Error,
     /// What the write held, and what was to be written after it, in order; at least one.
     pub atomic_writes: Vec<FailedAtomicWrite<'a, E>>,
+}
+
+impl<E> PersistFailure<'_, E> {
+    pub(crate) fn log(&self, persistence_id: &PersistenceId) {
+        let [first, behind @ ..] = &self.atomic_writes[..] else { return };
+        tracing::error!(
+            %persistence_id,
+            outcome = ?first.outcome,
+            numbers = ?first.numbers,
+            events = first.events.len(),
+            atomic_writes_behind = behind.len(),
+            error = %self.error,
+            "events were not persisted"
+        );
+    }
 }
 
 /// The events of one `persist` or `persist_all`, none of which was applied.

@@ -36,3 +36,7 @@ pub mod testing {
 pub mod guarantees {
     #![doc = include_str!("book/guarantees.md")]
 }
+
+pub mod durable_state {
+    #![doc = include_str!("book/durable_state.md")]
+}

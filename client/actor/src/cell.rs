@@ -11,7 +11,6 @@ pub(crate) mod encoding;
 mod pending;
 mod redelivering;
 mod retaining;
-mod writing;
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -35,11 +34,11 @@ use crate::stash::Stash;
 use crate::store::{Claim, is_outage};
 use crate::supervisor::panic_message;
 use crate::system::ActorSystem;
+use crate::writing::{WriteFailure, Writing};
 
 use encoding::{Encoded, encode};
 use pending::{Entry, Front, Pending, Persisted, Storing, Work};
 use redelivering::Redelivering;
-use writing::{WriteFailure, Writing};
 
 /// Handlers that may be pending before commands are kept back, whatever kind they are.
 const PENDING_MAX: usize = 4096;
@@ -83,6 +82,8 @@ pub(crate) struct Cell<B: Behavior> {
     maintenance: Maintenance<B::State>,
     /// In a box, and from the first snapshot that is due on: most actors keep no room for it.
     retention: Option<Box<RetentionCycle>>,
+    /// Whether events before the last one are being removed, of a kind without history.
+    is_removing_history: bool,
     redelivering: Redelivering,
     stash: Stash<B::Command>,
     idle: Idle,
@@ -157,6 +158,7 @@ impl<B: Behavior> Cell<B> {
             is_partial,
             numbered: context.last_sequence_number,
             retention: None,
+            is_removing_history: false,
             context,
             stores,
             highest,
@@ -202,6 +204,9 @@ impl<B: Behavior> Cell<B> {
 
     fn on_recovered(&mut self, replayed: u64) {
         self.snapshot_if(self.kind.shared().retention.due_after_recovery(replayed));
+        if replayed > 1 {
+            self.remove_history();
+        }
         if let Some(outbox) = self.behavior.outbox() {
             self.stash.bring(outbox.recovered(Instant::now()));
         }
@@ -434,6 +439,7 @@ impl<B: Behavior> Cell<B> {
             }
         }
         self.snapshot_if(due);
+        self.remove_history();
         then.into_iter().for_each(|handler| self.run_handler(handler));
     }
 
@@ -487,7 +493,7 @@ impl<B: Behavior> Cell<B> {
                     Some(WriteOutcome::Refused(refusal)) => {
                         self.on_write_failure(&WriteFailure::from(Error::from(refusal)));
                     }
-                    None => self.on_write_failure(&missing_outcome()),
+                    None => self.on_write_failure(&WriteFailure::missing_outcome()),
                 },
                 Front::Stop | Front::Empty | Front::Waits => break,
             }
@@ -515,10 +521,4 @@ impl<B: Behavior> Cell<B> {
         let reason = failure.error.to_string();
         self.end(if is_outage(&failure.error) { Ending::Unreached(reason) } else { Ending::Failed(reason) });
     }
-}
-
-/// An answer that leaves out an atomic write says nothing of it.
-fn missing_outcome() -> WriteFailure {
-    let message = "the answer has too few outcomes".to_owned();
-    Error::Protocol { message }.into()
 }

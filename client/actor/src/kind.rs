@@ -28,7 +28,7 @@ const WRITE_TIME_DEFAULT: Duration = Duration::from_secs(120);
 /// The name of events that were given none. Persisted.
 const EVENT_NAME: &str = "event";
 /// The name of states that were given none. Persisted.
-const STATE_NAME: &str = "state";
+pub(crate) const STATE_NAME: &str = "state";
 
 /// A kind of actor. Cheap to clone.
 ///
@@ -51,6 +51,8 @@ pub(crate) struct Shared<B: Behavior> {
     pub(crate) passivate_after: Option<Duration>,
     pub(crate) retention: Retention<B::State, B::Event>,
     pub(crate) filtering: Filtering,
+    /// False if the last event says all: the others are not applied, and are removed.
+    pub(crate) has_history: bool,
 }
 
 /// What becomes of a command for which a mailbox has no room.
@@ -177,6 +179,7 @@ impl<B: Behavior> Clone for Shared<B> {
             passivate_after: self.passivate_after,
             retention: self.retention.clone(),
             filtering: self.filtering.clone(),
+            has_history: self.has_history,
         }
     }
 }
@@ -198,6 +201,7 @@ impl<B: Behavior> ActorKind<B> {
             passivate_after: None,
             retention: Retention::disabled(),
             filtering: Filtering::default(),
+            has_history: true,
         };
         Self { shared: Arc::new(shared) }
     }
@@ -312,6 +316,10 @@ impl<B: Behavior> ActorKind<B> {
     #[must_use]
     pub fn passivate_after(self, idle: Duration) -> Self {
         self.with(|shared| shared.passivate_after = Some(idle))
+    }
+
+    pub(crate) fn without_history(self) -> Self {
+        self.with(|shared| shared.has_history = false)
     }
 
     fn with(mut self, set: impl FnOnce(&mut Shared<B>)) -> Self {

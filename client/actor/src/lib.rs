@@ -6,8 +6,8 @@
 //!
 //! Of the code, [`behavior`] is what an actor is and has a whole one; [`effect`] is what it can ask for, [`kind`] how all of a
 //! kind are set up, [`registry`] how they start, rest and start again. [`format`](mod@format), [`codec`] and [`adapter`] make events into bytes;
-//! [`outbox`] delivers at least once; [`view`] and [`query`] read; [`testing`] and [`tck`] are for tests. Items that correspond to a
-//! member of Akka say so.
+//! [`outbox`] delivers at least once; [`view`] and [`query`] read; [`durable_state`] keeps a state without its history; [`testing`] and
+//! [`tck`] are for tests. Items that correspond to a member of Akka say so.
 
 pub mod actor_ref;
 pub mod adapter;
@@ -20,6 +20,7 @@ pub mod circuit_breaker;
 pub mod codec;
 pub mod context;
 pub mod delivery;
+pub mod durable_state;
 pub mod effect;
 pub mod format;
 pub mod kind;
@@ -41,6 +42,7 @@ pub mod system;
 pub mod tck;
 pub mod testing;
 pub mod view;
+mod writing;
 
 pub use actor_ref::{ActorRef, AskError, ReplyTo, StopReason, TellError};
 pub use behavior::Behavior;

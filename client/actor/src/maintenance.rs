@@ -42,6 +42,8 @@ pub(crate) enum Origin {
     Actor,
     /// A cycle of retention.
     Cycle,
+    /// A kind that keeps its last event alone.
+    History,
 }
 
 /// A request that waits for its turn, and may take so long then.

@@ -155,6 +155,10 @@ pub enum RecoveryFailure {
 }
 
 impl RecoveryFailure {
+    pub(crate) fn log(&self, persistence_id: &PersistenceId) {
+        tracing::error!(%persistence_id, failure = %self, "recovery failed");
+    }
+
     /// Whether the store was not reached, so that nothing is known to be wrong with the actor.
     pub(crate) fn is_outage(&self) -> bool {
         match self {
@@ -197,6 +201,7 @@ pub(crate) async fn recover<B: Behavior>(
     context: &mut Context<B>,
 ) -> Result<Restored<B::State>, RecoveryFailure> {
     let settings = kind.shared();
+    let recovery = if settings.has_history { recovery } else { Recovery::without_snapshot() };
     let idle = settings.recovery_idle;
     let max = recovery.max.min(SequenceNumber::MAX.0);
     let persistence_id = context.persistence_id().clone();
@@ -321,7 +326,9 @@ impl<B: Behavior> Replay<'_, B> {
             self.last = number.max(self.last);
             self.count += 1;
             context.last_sequence_number = self.last;
-            self.apply(&stored, state, behavior, context)?;
+            if self.kind.shared().has_history || number == self.highest {
+                self.apply(&stored, state, behavior, context)?;
+            }
         }
         Ok(())
     }
@@ -357,7 +364,7 @@ impl<B: Behavior> Replay<'_, B> {
     fn note_gap(&mut self, to: SequenceNumber) {
         self.gaps += 1;
         self.lacks_first |= self.count == 0;
-        if self.gaps <= GAPS_TOLD_MAX {
+        if self.gaps <= GAPS_TOLD_MAX && self.kind.shared().has_history {
             let (persistence_id, from) = (self.persistence_id, self.last.0 + 1);
             tracing::warn!(%persistence_id, from, %to, "no events have these numbers: if they were deleted, the state lacks them");
         }

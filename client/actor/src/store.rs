@@ -41,6 +41,20 @@ pub(crate) fn is_superseded(error: &Error) -> bool {
     matches!(error, Error::Fenced { .. } | Error::EpochMoved { .. })
 }
 
+/// How often something is begun that others overtake each time.
+pub(crate) const OVERTAKEN_TRIES_MAX: u32 = 16;
+
+/// Reads the newest of something, anew if that is removed meanwhile in favour of a newer one.
+pub(crate) async fn again_if_gone<T, Read: Future<Output = Result<T, Error>>>(read: impl Fn() -> Read) -> Result<T, Error> {
+    for _ in 1..OVERTAKEN_TRIES_MAX {
+        match read().await {
+            Err(Error::Gone { .. }) => {}
+            outcome => return outcome,
+        }
+    }
+    read().await
+}
+
 /// In whose name deletions and saves are made: a later claim fences them.
 ///
 /// Akka: the `writerUuid` of an incarnation, to which a claim gives force

@@ -29,6 +29,7 @@
 
 mod beyond;
 mod cases;
+mod durable_state;
 mod journal;
 mod performance;
 mod report;
@@ -37,7 +38,7 @@ mod snapshots;
 mod subject;
 mod violation;
 
-pub use cases::{Case, case_named, cases, journal_cases, performance_cases, snapshot_cases};
+pub use cases::{Case, case_named, cases, durable_state_cases, journal_cases, performance_cases, snapshot_cases};
 pub use report::{CaseReport, Measured, Outcome, Report};
 pub use subject::{Capability, Effort, Hook, Subject};
 pub use violation::{Verdict, Violation};

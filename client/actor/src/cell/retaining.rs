@@ -65,14 +65,33 @@ impl<B: Behavior> Cell<B> {
         if let Signal::SnapshotSaved { number, .. } = signal {
             self.context.last_snapshot_number = number;
         }
-        if origin == Origin::Cycle {
-            self.go_on_retaining(&signal);
+        match origin {
+            Origin::Actor => {}
+            Origin::Cycle => self.go_on_retaining(&signal),
+            Origin::History => self.go_on_removing_history(&signal),
         }
         // Before the effect, which may register events: they are not written any more, and told as superseded.
         self.superseded = signal.fenced().cloned().map(Box::new);
         let effect = self.behavior.on_signal(signal, &self.state, &mut self.context);
         self.carry_out(effect);
         self.end_if_superseded();
+    }
+
+    /// Removes all events but the last, of a kind without history. One deletion at a time: the next one takes all that came meanwhile.
+    pub(super) fn remove_history(&mut self) {
+        let SequenceNumber(last) = self.context.last_sequence_number;
+        if !self.kind.shared().has_history && last > 1 && !std::mem::replace(&mut self.is_removing_history, true) {
+            self.delete_events(Origin::History, SequenceNumber(last - 1), Deletion::Permanent);
+        }
+    }
+
+    fn go_on_removing_history(&mut self, signal: &Signal<B::State>) {
+        self.is_removing_history = false;
+        if let Signal::EventsDeleted { to } | Signal::EventsNotDeleted { to, .. } = signal
+            && to.0 + 1 < self.context.last_sequence_number.0
+        {
+            self.remove_history();
+        }
     }
 
     fn go_on_retaining(&mut self, signal: &Signal<B::State>) {

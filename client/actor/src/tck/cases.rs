@@ -5,7 +5,7 @@ use futures::future::LocalBoxFuture;
 use super::sample::Examined;
 use super::subject::Capability;
 use super::violation::Verdict;
-use super::{beyond, journal, performance, snapshots};
+use super::{beyond, durable_state, journal, performance, snapshots};
 
 /// One claim about a store.
 #[derive(Clone, Copy)]
@@ -26,6 +26,7 @@ enum Group {
     journal,
     beyond,
     snapshots,
+    durable_state,
     performance,
 }
 
@@ -38,8 +39,12 @@ impl std::fmt::Debug for Case {
 impl Case {
     /// What a store must be able to do for it, and for all cases of its kind.
     pub(super) fn all_needs(&self) -> impl Iterator<Item = Capability> {
-        let of_kind = (self.group == Group::snapshots).then_some(Capability::Snapshots);
-        of_kind.into_iter().chain(self.needs.iter().copied())
+        let of_kind: &[Capability] = match self.group {
+            Group::snapshots => &[Capability::Snapshots],
+            Group::durable_state => &[Capability::Actors, Capability::Duplicates, Capability::Serialization],
+            Group::journal | Group::beyond | Group::performance => &[],
+        };
+        of_kind.iter().chain(self.needs).copied()
     }
 }
 
@@ -67,6 +72,14 @@ pub fn journal_cases() -> Vec<Case> {
 #[must_use]
 pub fn snapshot_cases() -> Vec<Case> {
     of(|group| group == Group::snapshots)
+}
+
+/// The cases of durable states.
+///
+/// Akka: `DurableStateStoreSpec`, with `supportsDeleteWithRevisionCheck`, `supportsUpsertWithRevisionCheck` and `supportsSoftDelete` on.
+#[must_use]
+pub fn durable_state_cases() -> Vec<Case> {
+    of(|group| group == Group::durable_state)
 }
 
 /// The cases of performance.
@@ -208,6 +221,16 @@ macro_rules! store_tests {
             snapshots saves_that_are_under_way_together_are_applied_in_the_order_in_which_they_began [OrderedSaves];
             snapshots snapshots_and_events_do_not_touch_each_other [];
             snapshots a_recovery_offers_the_newest_snapshot_and_the_events_after_it [ManySnapshots];
+            durable_state a_state_that_was_never_stored_has_no_value_and_the_revision_0 [];
+            durable_state a_state_comes_back_with_its_revision [];
+            durable_state the_next_revision_replaces_a_state [];
+            durable_state a_deleted_state_has_no_value [];
+            durable_state states_do_not_touch_each_other [];
+            durable_state a_deleted_state_goes_on_with_the_revision_after_its_deletion [];
+            durable_state the_deletion_of_a_state_with_another_revision_than_the_next_is_refused [];
+            durable_state a_revision_of_a_state_that_is_taken_is_refused [];
+            durable_state serializer_and_manifest_of_a_state_come_back_as_they_were_stored [];
+            durable_state a_state_is_deleted_regardless_of_its_revision [];
             performance events_persisted_one_after_the_other_come_in_time [Performance, Actors];
             performance events_persisted_fifty_at_once_come_in_time [Performance, Actors, AtomicWrites];
             performance events_persisted_without_waiting_come_in_time [Performance, Actors];

@@ -60,7 +60,7 @@ pub enum Capability {
     Metered,
     /// Is worth being measured.
     Performance,
-    /// Persistent actors are measured on it ([`Subject::actors`]).
+    /// Persistent actors and durable states are tried on it ([`Subject::actors`]).
     Actors,
 }
 

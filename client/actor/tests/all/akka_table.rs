@@ -29,14 +29,6 @@ const ABSENT: &[(&str, &str)] = &[
     ),
     ("forState forStateType forNullState forNonNullState forAnyState", "`match` on the state, in the handler"),
     ("Config", "settings are values that are handed in, to `ActorSystem::builder` and `ActorKind`, not a file's"),
-    (
-        "DurableStateBehavior DurableStateSignal DurableStateStore DurableStateUpdateStore getObject upsertObject deleteObject",
-        "not built: events alone; an event that holds the whole state, with `Retention`, comes nearest",
-    ),
-    (
-        "changes currentChanges changesBySlices currentChangesBySlices",
-        "not built: `ReadJournal::events_by_tag` and `ReadJournal::events_by_slices` tell of each event, not of the last one alone",
-    ),
     ("Effect.asyncReply", "`Context::pipe_to_self`, and the reply as an effect of what comes back"),
     ("EffectFactories", "the functions of `Effect`"),
     ("EventHandlerBuilder newEventHandlerBuilder onEvent onAnyEvent", "`match` on the event in `Behavior::apply`"),

@@ -11,6 +11,7 @@ mod nodes;
 mod akka_table;
 mod chaos;
 mod delivering;
+mod durable_state;
 mod entities;
 mod failing;
 mod faulty;

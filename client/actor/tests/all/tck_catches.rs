@@ -345,6 +345,8 @@ async fn each_bug_breaks_the_claim_that_it_must() {
         (Bug::ReadsAhead, "a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends_when_it_is_dropped"),
         (Bug::LosesManifests, "serializer_manifest_and_bytes_come_back_as_they_were_written"),
         (Bug::LosesAdapterManifests, "the_manifest_of_an_event_adapter_is_kept_beside_that_of_the_serializer"),
+        (Bug::LosesManifests, "serializer_and_manifest_of_a_state_come_back_as_they_were_stored"),
+        (Bug::LosesAdapterManifests, "a_state_comes_back_with_its_revision"),
         (Bug::LosesMetadata, "metadata_of_an_event_comes_back_as_it_was_written"),
         (Bug::LosesTags, "tags_are_kept_apart_from_the_payload"),
         (Bug::FollowsLate, "a_replay_that_is_followed_shows_what_is_there_and_then_what_comes"),

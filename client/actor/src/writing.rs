@@ -4,23 +4,25 @@
 //! - Every try is the same write, so that it is stored once, whatever became of the tries before.
 //! - An outcome is called unknown only when the time for trying is over, or no try can find it out any more.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use cairn_client::{Error, ReturnedWrite, Write, WriteReply};
 use futures::future::BoxFuture;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::backoff::Backoff;
 use crate::behavior::PersistOutcome;
+use crate::kind::WriteRetry;
 use crate::store::{OwnedAnswer, Store, is_superseded};
 use crate::system::ActorSystem;
 
 /// Why a write has no answer.
 #[derive(Debug)]
-pub(super) struct WriteFailure {
-    pub(super) outcome: PersistOutcome,
-    pub(super) error: Error,
+pub(crate) struct WriteFailure {
+    pub(crate) outcome: PersistOutcome,
+    pub(crate) error: Error,
 }
 
 impl From<Error> for WriteFailure {
@@ -38,31 +40,36 @@ impl From<Error> for WriteFailure {
 
 impl WriteFailure {
     /// What a write comes to that is not handed in, as others have taken the journal.
-    pub(super) fn superseded(error: Error) -> Self {
+    pub(crate) fn superseded(error: Error) -> Self {
         Self { outcome: PersistOutcome::Superseded, error }
     }
 
     /// The time is over in the middle of a try.
-    pub(super) fn out_of_time() -> Self {
+    pub(crate) fn out_of_time() -> Self {
         Error::Unknown { message: "no answer came in time".to_owned() }.into()
+    }
+
+    /// An answer that leaves out an atomic write says nothing of it.
+    pub(crate) fn missing_outcome() -> Self {
+        Error::Protocol { message: "the answer has too few outcomes".to_owned() }.into()
     }
 }
 
 /// A write on its way.
-pub(super) enum Writing {
+pub(crate) enum Writing {
     /// The first try: nearly always the only one.
     First(OwnedAnswer),
     Again(BoxFuture<'static, Result<WriteReply, WriteFailure>>),
 }
 
 impl Writing {
-    pub(super) fn begin(store: Arc<dyn Store>, write: Write) -> Self {
+    pub(crate) fn begin(store: Arc<dyn Store>, write: Write) -> Self {
         Self::First(store.write_owned(write))
     }
 
     /// Ready when its outcome is known, or no other try is worth while before the deadline. Whoever waits for this gives it up at the
     /// deadline.
-    pub(super) fn poll(
+    pub(crate) fn poll(
         &mut self,
         system: &ActorSystem,
         backoff: Backoff,
@@ -82,6 +89,14 @@ impl Writing {
             }
         }
     }
+}
+
+/// All of [`Writing`], for who has nothing else to do meanwhile.
+pub(crate) async fn write_until_known(system: &ActorSystem, write: Write, retry: WriteRetry) -> Result<WriteReply, WriteFailure> {
+    let deadline = Instant::now().checked_add(retry.time);
+    let mut writing = Writing::begin(system.store().clone(), write);
+    let written = poll_fn(|cx| writing.poll(system, retry.backoff, deadline, cx));
+    timeout(retry.time, written).await.unwrap_or_else(|_| Err(WriteFailure::out_of_time()))
 }
 
 /// Hands a write in again after the error of its first try.

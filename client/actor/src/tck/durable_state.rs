@@ -1,0 +1,126 @@
+//! What [durable states](crate::durable_state) need of a journal: the ten cases of contract section 2.4, in their order.
+
+use cairn_client::{Payload, PersistenceId};
+
+use super::sample::{Examined, text_payload};
+use super::violation::{Verdict, Violation, same};
+use crate::durable_state::{DurableStates, Revised, Revision, StateError, StateFormat};
+use crate::format::{Codec, FormatError};
+
+/// Values that are what is stored.
+struct AsIs;
+
+impl Codec<Payload> for AsIs {
+    fn encode(&self, value: &Payload) -> Result<Payload, FormatError> {
+        Ok(value.clone())
+    }
+
+    fn decode(&self, payload: &Payload) -> Result<Payload, FormatError> {
+        Ok(payload.clone())
+    }
+}
+
+impl From<StateError> for Violation {
+    fn from(error: StateError) -> Self {
+        Self::new(error.to_string())
+    }
+}
+
+/// A state of the case's own.
+struct State {
+    states: DurableStates<Payload>,
+    id: PersistenceId,
+}
+
+impl State {
+    fn new(examined: &Examined<'_>, name: &str) -> Self {
+        let system = examined.subject.actors().expect("the case is skipped without");
+        Self { states: DurableStates::new(system, StateFormat::new(AsIs)), id: examined.journal(name).persistence_id }
+    }
+
+    /// One whose revision 1 is "first", and what might go wrong after that.
+    async fn with_first(examined: &Examined<'_>) -> Result<Self, Violation> {
+        let state = Self::new(examined, "1");
+        state.upsert(1, "first").await?;
+        examined.between().await;
+        Ok(state)
+    }
+
+    async fn upsert(&self, revision: u64, text: &'static str) -> Result<(), StateError> {
+        self.states.upsert(&self.id, Revision(revision), &text_payload(text)).await
+    }
+
+    async fn delete(&self, revision: u64) -> Result<(), StateError> {
+        self.states.delete(&self.id, Revision(revision)).await
+    }
+
+    async fn is(&self, text: Option<&'static str>, revision: u64) -> Verdict {
+        let expected = Revised { value: text.map(text_payload), revision: Revision(revision) };
+        same("the state", &self.states.get(&self.id).await?, &expected)
+    }
+}
+
+fn conflict_with_first(offered: u64) -> Result<(), StateError> {
+    Err(StateError::Conflict { offered: Revision(offered), present: Revision(1) })
+}
+
+pub(super) async fn a_state_that_was_never_stored_has_no_value_and_the_revision_0(examined: &Examined<'_>) -> Verdict {
+    State::new(examined, "1").is(None, 0).await
+}
+
+pub(super) async fn a_state_comes_back_with_its_revision(examined: &Examined<'_>) -> Verdict {
+    State::with_first(examined).await?.is(Some("first"), 1).await
+}
+
+pub(super) async fn the_next_revision_replaces_a_state(examined: &Examined<'_>) -> Verdict {
+    let state = State::with_first(examined).await?;
+    state.upsert(2, "second").await?;
+    state.is(Some("second"), 2).await
+}
+
+pub(super) async fn a_deleted_state_has_no_value(examined: &Examined<'_>) -> Verdict {
+    let state = State::with_first(examined).await?;
+    state.delete(2).await?;
+    state.is(None, 2).await
+}
+
+pub(super) async fn states_do_not_touch_each_other(examined: &Examined<'_>) -> Verdict {
+    let state = State::with_first(examined).await?;
+    let other = State::new(examined, "2");
+    other.upsert(1, "other").await?;
+    other.is(Some("other"), 1).await?;
+    state.is(Some("first"), 1).await
+}
+
+pub(super) async fn a_deleted_state_goes_on_with_the_revision_after_its_deletion(examined: &Examined<'_>) -> Verdict {
+    let state = State::with_first(examined).await?;
+    state.delete(2).await?;
+    state.upsert(3, "third").await?;
+    state.is(Some("third"), 3).await
+}
+
+pub(super) async fn the_deletion_of_a_state_with_another_revision_than_the_next_is_refused(examined: &Examined<'_>) -> Verdict {
+    let state = State::with_first(examined).await?;
+    same("the deletion", &state.delete(99).await, &conflict_with_first(99))?;
+    state.is(Some("first"), 1).await
+}
+
+pub(super) async fn a_revision_of_a_state_that_is_taken_is_refused(examined: &Examined<'_>) -> Verdict {
+    let state = State::with_first(examined).await?;
+    same("the change", &state.upsert(1, "again").await, &conflict_with_first(1))?;
+    state.is(Some("first"), 1).await
+}
+
+pub(super) async fn serializer_and_manifest_of_a_state_come_back_as_they_were_stored(examined: &Examined<'_>) -> Verdict {
+    let State { states, id } = State::new(examined, "1");
+    let value = Payload { serializer_id: 666, manifest: "own".to_owned(), ..text_payload("first") };
+    states.upsert(&id, Revision(1), &value).await?;
+    examined.between().await;
+    same("the state", &states.get(&id).await?, &Revised { value: Some(value), revision: Revision(1) })
+}
+
+pub(super) async fn a_state_is_deleted_regardless_of_its_revision(examined: &Examined<'_>) -> Verdict {
+    let state = State::with_first(examined).await?;
+    state.states.delete_regardless(&state.id).await?;
+    state.is(None, 2).await
+}
