@@ -26,6 +26,7 @@
 //!   client's deadline ends the stream with its error.
 
 mod envelope;
+mod from_snapshots;
 mod merged;
 mod offset;
 
@@ -39,6 +40,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 
 pub use envelope::{Envelope, QueryError, typed};
+pub use from_snapshots::{SnapshotOrEvent, SnapshotsAndEvents};
 pub use offset::{Offset, OffsetError};
 
 use merged::{ALL_SLICES, Selection, Until, merged};
@@ -54,9 +56,7 @@ pub type NamesWithOffsets = BoxStream<'static, Result<(PersistenceId, Offset), E
 
 /// Asks a cluster what is stored.
 ///
-/// Not here, of what Akka has: slices that start from snapshots (`eventsBySlicesStartingFromSnapshots`), the firehose, and queries of
-/// durable state, which Cairn does not hold. Offsets are commit positions, so that nothing has to be read backwards for what became
-/// visible late (`TimestampOffset`, backtracking).
+/// Offsets are commit positions, so that nothing has to be read backwards for what became visible late (`TimestampOffset`, backtracking).
 ///
 /// Akka: `PersistenceQuery.readJournalFor`, `ReadJournal`.
 #[derive(Clone, Debug)]

@@ -1,8 +1,9 @@
 //! What several shards show, as one stream.
 
+use std::future::ready;
 use std::ops::RangeInclusive;
 
-use cairn_client::{Cairn, Error, FollowShardRequest, InShard, PersistenceId, Position, ShardEvent, ShardId};
+use cairn_client::{Cairn, Error, FollowShardRequest, InShard, Listing, PersistenceId, Position, ShardEvent, ShardId, Slice};
 use cairn_machine::SLICES;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream, select_all};
@@ -93,14 +94,26 @@ impl Selection {
     /// What is stored after an offset.
     pub(super) async fn events(self, cairn: &Cairn, offset: &Offset, until: Until) -> Result<Envelopes, Error> {
         let slices = self.slices.clone().unwrap_or(ALL_SLICES);
-        let entity_type = self.entity_type.clone();
+        let selection = self.clone();
         // What the cluster does not look at.
-        let is_meant = move |event: &ShardEvent| {
-            entity_type.as_deref().is_none_or(|entity_type| entity_type == entity_type_of(&event.persistence_id))
-        };
+        let is_meant = move |event: &ShardEvent| selection.has_entity_type_of(&event.persistence_id);
         let request = |shard, after| self.request(cairn, shard, after);
         let events = merged(cairn, slices, offset, until, request, is_meant).await?;
         Ok(events.map_ok(|(event, offset)| Envelope::new(event.persistence_id, event.stored, offset)).boxed())
+    }
+
+    /// The journals of its slices and its entity type.
+    pub(super) fn journals(self, cairn: &Cairn) -> BoxStream<'static, Result<Listing, Error>> {
+        let journals = cairn.journals(self.entity_type.clone().unwrap_or_default());
+        let listed =
+            stream::try_unfold(journals, |mut journals| async { Ok(journals.next().await?.map(|next| (next, journals))) });
+        let slices = self.slices.clone().unwrap_or(ALL_SLICES);
+        let is_meant = move |name: &PersistenceId| self.has_entity_type_of(name) && slices.contains(&Slice::of(name).number());
+        listed.try_filter(move |journal| ready(is_meant(&journal.persistence_id))).boxed()
+    }
+
+    fn has_entity_type_of(&self, persistence_id: &PersistenceId) -> bool {
+        self.entity_type.as_deref().is_none_or(|entity_type| entity_type == entity_type_of(persistence_id))
     }
 
     fn request(&self, cairn: &Cairn, shard: ShardId, after: Position) -> FollowShardRequest<ShardEvent> {

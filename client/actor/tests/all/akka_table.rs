@@ -67,9 +67,8 @@ const ABSENT: &[(&str, &str)] = &[
         "each test begins with a `given`, or a `MemoryCairn`, of its own",
     ),
     (
-        "eventsByPersistenceIdStartingFromSnapshot currentEventsByPersistenceIdStartingFromSnapshot \
-         eventsBySlicesStartingFromSnapshots currentEventsBySlicesStartingFromSnapshots",
-        "not built: `SnapshotStore::load`, and `ReadJournal::events_by_persistence_id` from the number after it",
+        "EventsBySliceFirehoseQuery",
+        "`ReadJournal::events_by_slices` gives the same events: they are pushed, so that there are no polls to share",
     ),
     (
         "eventsByPersistenceIdTyped currentEventsByPersistenceIdTyped",

@@ -495,6 +495,7 @@ mod events_by_slices {
     }
 }
 
+mod from_snapshots;
 mod persistence_ids;
 
 #[tokio::test]

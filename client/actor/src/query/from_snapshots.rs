@@ -1,0 +1,241 @@
+//! Queries in which the newest snapshot of a journal stands for the events that it covers (contract section 4.2).
+//!
+//! Snapshots have no place in the order of a shard. So they come first, and move no offset: who stops among them gets all of them again.
+//!
+//! Invariants
+//! - Within a stream the numbers of a journal rise, of snapshots and events alike.
+//! - An event that does not follow the last number of its journal is given only after a look for a snapshot that fills the gap: retention
+//!   goes on while a reader catches up.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::ops::RangeInclusive;
+
+use cairn_client::{Cairn, Criteria, Error, Listing, PersistenceId, Position, SequenceNumber, Snapshot, StoredEvent};
+use futures::future::try_join_all;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+
+use super::merged::{Selection, Until};
+use super::{Envelope, Envelopes, Offset, ReadJournal};
+use crate::store::again_if_gone;
+
+/// Snapshots that are loaded together, and held until the reader takes them.
+const SNAPSHOTS_AHEAD_MAX: usize = 8;
+
+/// What a query that starts from snapshots gives.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SnapshotOrEvent {
+    /// Stands for all events of its journal up to its number. It has no offset: the reader keeps the one that it has.
+    Snapshot(Snapshot),
+    /// One that no snapshot before it covers.
+    Event(Envelope<StoredEvent>),
+}
+
+/// Snapshots, and the events after them; ends after its first error.
+pub type SnapshotsAndEvents = BoxStream<'static, Result<SnapshotOrEvent, Error>>;
+
+type Starts = BoxStream<'static, Result<Start, Error>>;
+
+impl ReadJournal {
+    /// As [`ReadJournal::events_by_persistence_id`], but the newest snapshot at one of these numbers comes in the place of the events that it covers.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    ///
+    /// Akka: `eventsByPersistenceIdStartingFromSnapshot`.
+    pub async fn events_by_persistence_id_from_snapshot(
+        &self,
+        persistence_id: &PersistenceId,
+        numbers: RangeInclusive<u64>,
+    ) -> Result<SnapshotsAndEvents, Error> {
+        self.journal_from_snapshot(persistence_id, numbers, Until::Never).await
+    }
+
+    /// As [`ReadJournal::events_by_persistence_id_from_snapshot`], of the events that are stored now.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    ///
+    /// Akka: `currentEventsByPersistenceIdStartingFromSnapshot`.
+    pub async fn current_events_by_persistence_id_from_snapshot(
+        &self,
+        persistence_id: &PersistenceId,
+        numbers: RangeInclusive<u64>,
+    ) -> Result<SnapshotsAndEvents, Error> {
+        self.journal_from_snapshot(persistence_id, numbers, Until::Now).await
+    }
+
+    /// As [`ReadJournal::events_by_slices`], but the newest snapshot of each journal comes first, unless the offset is past it, and the events
+    /// that it covers are left out. For a new reader of long journals, and of those whose first events are deleted.
+    ///
+    /// Who asks again after an offset misses nothing, and may be given again what a snapshot has covered: leave out what is not above the last
+    /// number of its journal. The stream keeps that number for each journal that it meets, and covered events are still sent to it.
+    ///
+    /// # Errors
+    /// As [`ReadJournal::events_by_slices`].
+    ///
+    /// Akka: `eventsBySlicesStartingFromSnapshots`.
+    pub async fn events_by_slices_from_snapshots(
+        &self,
+        entity_type: Option<&str>,
+        slices: RangeInclusive<u16>,
+        offset: &Offset,
+    ) -> Result<SnapshotsAndEvents, Error> {
+        self.slices_from_snapshots(Selection::of_slices(entity_type, slices)?, offset, Until::Never).await
+    }
+
+    /// As [`ReadJournal::events_by_slices_from_snapshots`], of the events that are stored now. A snapshot is the newest when its turn comes.
+    ///
+    /// # Errors
+    /// As [`ReadJournal::events_by_slices`].
+    ///
+    /// Akka: `currentEventsBySlicesStartingFromSnapshots`.
+    pub async fn current_events_by_slices_from_snapshots(
+        &self,
+        entity_type: Option<&str>,
+        slices: RangeInclusive<u16>,
+        offset: &Offset,
+    ) -> Result<SnapshotsAndEvents, Error> {
+        self.slices_from_snapshots(Selection::of_slices(entity_type, slices)?, offset, Until::Now).await
+    }
+
+    async fn journal_from_snapshot(
+        &self,
+        persistence_id: &PersistenceId,
+        numbers: RangeInclusive<u64>,
+        until: Until,
+    ) -> Result<SnapshotsAndEvents, Error> {
+        let (from, to) = numbers.into_inner();
+        let start = match newest_snapshot(&self.cairn, persistence_id, from.max(1)..=to).await? {
+            Some(snapshot) => Start::of(snapshot),
+            None => {
+                Start { persistence_id: persistence_id.clone(), last: SequenceNumber(from.saturating_sub(1)), snapshot: None }
+            }
+        };
+        let after = start.last.0 + 1..=to;
+        let events = match until {
+            Until::Now => self.current_events_by_persistence_id(persistence_id, after).await?,
+            Until::Never => self.events_by_persistence_id(persistence_id, after),
+        };
+        Ok(Reader::stream(self.cairn.clone(), stream::iter([Ok(start)]).boxed(), events, to))
+    }
+
+    async fn slices_from_snapshots(
+        &self,
+        selection: Selection,
+        offset: &Offset,
+        until: Until,
+    ) -> Result<SnapshotsAndEvents, Error> {
+        let events = selection.clone().events(&self.cairn, offset, until).await?;
+        let (cairn, positions) = (self.cairn.clone(), offset.positions(self.cairn.shards().await?)?);
+        // The snapshots of a view have a name under which there never was an event.
+        let listed = selection.journals(&cairn).try_filter(|journal| ready(journal.snapshots > 0 && journal.known.highest.0 > 0));
+        let starts = listed.map_ok(move |journal| {
+            let after = positions.get(&journal.shard).copied();
+            Start::after(cairn.clone(), journal, after)
+        });
+        // None is left half done while the reader is busy: its deadline would pass.
+        let loaded = starts.try_chunks(SNAPSHOTS_AHEAD_MAX).map_err(|failed| failed.1).and_then(try_join_all);
+        let starts = loaded.map_ok(|starts| stream::iter(starts.into_iter().flatten().map(Ok))).try_flatten();
+        Ok(Reader::stream(self.cairn.clone(), starts.boxed(), events, u64::MAX))
+    }
+}
+
+/// Where a journal begins for a reader.
+struct Start {
+    persistence_id: PersistenceId,
+    /// Events up to this are not given.
+    last: SequenceNumber,
+    /// What stands for them; none if the reader has no need of it.
+    snapshot: Option<Snapshot>,
+}
+
+impl Start {
+    fn of(snapshot: Snapshot) -> Self {
+        Self {
+            persistence_id: snapshot.info.persistence_id.clone(),
+            last: snapshot.info.sequence_number,
+            snapshot: Some(snapshot),
+        }
+    }
+
+    /// For a reader that has come to this position of the journal's shard, if to any; none if there is no snapshot.
+    async fn after(cairn: Cairn, journal: Listing, position: Option<Position>) -> Result<Option<Self>, Error> {
+        let Some(snapshot) = newest_snapshot(&cairn, &journal.persistence_id, 1..=u64::MAX).await? else { return Ok(None) };
+        let mut start = Self::of(snapshot);
+        if let Some(position) = position {
+            // The last event that it covers, or else the first one after it.
+            let mut events = cairn.journal_of(journal.persistence_id).replay(start.last.0..).max(1).start();
+            if events.try_next().await?.is_some_and(|stored| stored.position <= position) {
+                start.snapshot = None;
+            }
+        }
+        Ok(Some(start))
+    }
+}
+
+async fn newest_snapshot(
+    cairn: &Cairn,
+    persistence_id: &PersistenceId,
+    numbers: RangeInclusive<u64>,
+) -> Result<Option<Snapshot>, Error> {
+    let sequence_number_min = SequenceNumber(*numbers.start());
+    let sequence_number_max = SequenceNumber(*numbers.end()).min(SequenceNumber::MAX);
+    if sequence_number_min > sequence_number_max {
+        return Ok(None);
+    }
+    let journal = cairn.journal_of(persistence_id.clone());
+    again_if_gone(|| journal.load_snapshot(Criteria { sequence_number_min, sequence_number_max, ..Criteria::LATEST })).await
+}
+
+/// Gives the snapshots, and then the events that are not covered.
+struct Reader {
+    cairn: Cairn,
+    starts: Starts,
+    events: Envelopes,
+    /// No snapshot above this number is given.
+    to: u64,
+    /// How far each journal has come.
+    last: BTreeMap<PersistenceId, SequenceNumber>,
+    /// An event before which a snapshot was put.
+    held: Option<Envelope<StoredEvent>>,
+}
+
+impl Reader {
+    fn stream(cairn: Cairn, starts: Starts, events: Envelopes, to: u64) -> SnapshotsAndEvents {
+        let reader = Self { cairn, starts: starts.fuse().boxed(), events, to, last: BTreeMap::new(), held: None };
+        stream::try_unfold(reader, |mut reader| async move { Ok(reader.next().await?.map(|next| (next, reader))) }).boxed()
+    }
+
+    async fn next(&mut self) -> Result<Option<SnapshotOrEvent>, Error> {
+        while let Some(Start { persistence_id, last, snapshot }) = self.starts.try_next().await? {
+            self.last.insert(persistence_id, last);
+            if let Some(snapshot) = snapshot {
+                return Ok(Some(SnapshotOrEvent::Snapshot(snapshot)));
+            }
+        }
+        while let Some(envelope) = self.next_event().await? {
+            let number = envelope.sequence_number;
+            let last = self.last.entry(envelope.persistence_id.clone()).or_default();
+            if number.0 > last.0 + 1
+                && let Some(snapshot) = newest_snapshot(&self.cairn, &envelope.persistence_id, number.0 - 1..=self.to).await?
+            {
+                (*last, self.held) = (snapshot.info.sequence_number, Some(envelope));
+                return Ok(Some(SnapshotOrEvent::Snapshot(snapshot)));
+            }
+            if number > *last {
+                *last = number;
+                return Ok(Some(SnapshotOrEvent::Event(envelope)));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn next_event(&mut self) -> Result<Option<Envelope<StoredEvent>>, Error> {
+        match self.held.take() {
+            Some(held) => Ok(Some(held)),
+            None => self.events.try_next().await,
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Snapshots in the place of the events that they cover.
+
+use std::collections::BTreeMap;
+
+use cairn_actor::query::{SnapshotOrEvent, SnapshotsAndEvents};
+
+use super::*;
+
+const ALL: RangeInclusive<u16> = 0..=1023;
+
+/// "a-3" is an event, "a..3" a snapshot.
+fn told(item: SnapshotOrEvent) -> String {
+    match item {
+        SnapshotOrEvent::Snapshot(snapshot) => format!("{}..{}", snapshot.info.persistence_id, snapshot.info.sequence_number),
+        SnapshotOrEvent::Event(envelope) => text(&envelope),
+    }
+}
+
+async fn next(stream: &mut SnapshotsAndEvents, count: usize) -> Vec<String> {
+    tokio::time::timeout(WAIT_MAX, stream.take(count).map_ok(told).try_collect()).await.expect("they come").expect("is read")
+}
+
+async fn all(stream: Result<SnapshotsAndEvents, Error>) -> Vec<String> {
+    next(&mut stream.expect("begins"), usize::MAX).await
+}
+
+impl World {
+    /// A journal with so many events, a snapshot, and what is deleted behind it.
+    async fn retained(&self, name: &str, events: u32, snapshot: u64, deleted_to: u64) {
+        self.persist_numbered(name, 1..=events).await;
+        self.save_snapshot(name, snapshot).await;
+        self.delete(name, deleted_to).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_journal_starts_from_its_newest_snapshot_within_the_numbers() {
+    let world = world();
+    world.retained("a", 6, 2, 0).await;
+    world.save_snapshot("a", 0).await;
+    world.save_snapshot("a", 4).await;
+    let cases: [(u64, u64, &[&str]); 7] = [
+        (0, 6, &["a..4", "a-5", "a-6"]),
+        (4, 4, &["a..4"]),
+        (1, 3, &["a..2", "a-3"]),
+        (5, 6, &["a-5", "a-6"]),
+        (0, 1, &["a-1"]),
+        (0, 0, &[]),
+        (4, 2, &[]),
+    ];
+    for (from, to, expected) in cases {
+        assert_eq!(all(world.read.current_events_by_persistence_id_from_snapshot(&id("a"), from..=to).await).await, expected);
+        assert_eq!(all(world.read.events_by_persistence_id_from_snapshot(&id("a"), from..=to).await).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_that_retention_overtakes_is_given_the_newer_snapshot_and_then_what_comes() {
+    for deleted_to in [3, 5] {
+        let world = world();
+        world.retained("a", 6, 2, 0).await;
+        let mut streams = [
+            world.read.events_by_persistence_id_from_snapshot(&id("a"), 0..=u64::MAX).await.expect("begins"),
+            world.read.events_by_slices_from_snapshots(None, ALL, &Offset::START).await.expect("begins"),
+        ];
+        for stream in &mut streams {
+            assert_eq!(next(stream, 1).await, ["a..2"]);
+        }
+        world.save_snapshot("a", 5).await;
+        world.delete("a", deleted_to).await;
+        for stream in &mut streams {
+            assert_eq!(next(stream, 2).await, ["a..5", "a-6"]);
+            assert_silent(stream).await;
+        }
+        world.persist_numbered("a", 7..=7).await;
+        world.save_snapshot("a", 7).await;
+        for stream in &mut streams {
+            assert_eq!(next(stream, 1).await, ["a-7"]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slices_start_from_the_snapshots_of_their_own_journals_also_where_no_event_is_left() {
+    let world = world();
+    world.retained("t|a", 3, 2, 0).await;
+    world.retained("t|b", 2, 2, 2).await;
+    world.persist_numbered("t|c", 1..=1).await;
+    world.retained("tt|a", 1, 1, 0).await;
+    world.retained("bare", 1, 1, 0).await;
+    world.save_snapshot("t|view", 3).await;
+    let asked = async |entity_type, slices| {
+        all(world.read.current_events_by_slices_from_snapshots(entity_type, slices, &Offset::START).await).await
+    };
+    let mut of_type = asked(Some("t"), ALL).await;
+    of_type[2..].sort();
+    assert_eq!(of_type, ["t|a..2", "t|b..2", "t|a-3", "t|c-1"]);
+    assert_eq!(asked(Some(""), ALL).await, ["bare..1"]);
+    let slice = ReadJournal::slice_of(&id("t|b"));
+    assert_eq!(asked(None, slice..=slice).await, ["t|b..2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_comes_only_to_a_reader_that_has_not_seen_all_that_it_covers() {
+    let world = world();
+    world.retained("a", 4, 2, 0).await;
+    let events = take(&mut world.read.current_all_events(&Offset::START).await.expect("begins"), 4).await;
+    let expected: [&[&str]; 4] = [&["a..2", "a-3", "a-4"], &["a-3", "a-4"], &["a-4"], &[]];
+    for (event, expected) in events.iter().zip(expected) {
+        assert_eq!(all(world.read.current_events_by_slices_from_snapshots(None, ALL, &event.offset).await).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_that_stops_anywhere_and_goes_on_after_its_offset_comes_to_the_end_of_every_journal_without_a_gap() {
+    let world = world();
+    let names: Vec<_> = (0..12).map(|index| format!("{index}-journal")).collect();
+    for (index, name) in (0..).zip(&names) {
+        world.retained(name, 3, index % 4, (index % 4).min(index / 3)).await;
+    }
+    for stops_after in 0..30 {
+        let (mut offset, mut reached) = (Offset::START, BTreeMap::new());
+        for count in [stops_after, usize::MAX] {
+            let mut stream =
+                world.read.current_events_by_slices_from_snapshots(None, ALL, &offset).await.expect("begins").take(count);
+            while let Some(item) = stream.try_next().await.expect("is read") {
+                match item {
+                    SnapshotOrEvent::Snapshot(snapshot) => {
+                        let number = snapshot.info.sequence_number.0;
+                        assert!(reached.insert(snapshot.info.persistence_id, number) <= Some(number));
+                    }
+                    SnapshotOrEvent::Event(event) => {
+                        let number = event.sequence_number.0;
+                        assert_eq!(reached.insert(event.persistence_id, number).unwrap_or(0), number - 1);
+                        offset = event.offset;
+                    }
+                }
+            }
+        }
+        assert_eq!(reached, names.iter().map(|name| (id(name), 3)).collect());
+    }
+}
