@@ -8,7 +8,8 @@
 //! Invariants
 //! - A revision is the sequence number of its event. A deletion is a revision as any other, so that none is used twice.
 //! - A revision is removed only after a later one is stored. What a failure has left goes with the next one.
-//! - A journal whose events are no revisions is neither read as a state nor changed.
+//! - A journal whose last event is no revision, or is deleted, is not read as a state, and neither gains nor loses an event. An actor finds
+//!   that out after it has claimed it.
 
 mod behavior;
 mod format;

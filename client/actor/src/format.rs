@@ -27,6 +27,11 @@ impl FormatError {
     pub fn about(payload: &Payload, message: impl Into<String>) -> Self {
         Self { message: message.into(), serializer_id: payload.serializer_id, manifest: payload.manifest.clone() }
     }
+
+    /// A durable state keeps its last revision, also if that is a deletion: a journal without any may be that of an actor with snapshots.
+    pub(crate) fn of_emptied_journal() -> Self {
+        Self::about(&Payload::default(), "all events of the journal are deleted: it holds no durable state")
+    }
 }
 
 /// One kind of value as bytes: the state of an actor, say.

@@ -351,6 +351,9 @@ impl<B: Behavior> Replay<'_, B> {
 
     /// A replay in the place of a snapshot has given at least one event, unless it was not to give any.
     fn check_end(&mut self, recovery: Recovery) -> Result<(), RecoveryFailure> {
+        if !self.kind.shared().has_history && self.last < self.highest {
+            return Err(RecoveryFailure::Format { number: self.highest, error: FormatError::of_emptied_journal() });
+        }
         if self.count == 0 && recovery.replays() {
             self.snapshot_needed()?;
             if self.last < self.highest && !recovery.is_short_of(self.highest) {

@@ -58,6 +58,8 @@ impl<B: Behavior> Cell<B> {
 
     fn delete_events(&mut self, origin: Origin, to: SequenceNumber, deletion: Deletion) {
         let last = self.context.last_sequence_number;
+        // Without history the last event is the state.
+        let to = if self.kind.shared().has_history { to } else { to.min(SequenceNumber(last.0.saturating_sub(1))) };
         self.maintenance.delete_events(origin, self.stores.clone(), to, last, deletion);
     }
 

@@ -42,7 +42,7 @@ pub struct Revised<S> {
 /// Why a state was not read, or is not known to be changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
-    /// Nothing was changed: read the state and decide anew.
+    /// This call changed nothing: read the state and decide anew.
     ///
     /// Akka: `DeleteRevisionException`
     #[error("revision {offered} does not follow the present one, which is {present}")]
@@ -58,7 +58,8 @@ pub enum StateError {
     /// The store failed, or does not take the value. Nothing was changed.
     #[error(transparent)]
     Store(#[from] Error),
-    /// The change may be stored, or may be later. Offering the same revision again stores no second one.
+    /// The change may be stored, or may be later. Offering the same revision again stores no second one, but the conflict
+    /// that it may meet can be with this very change: only the value can tell, by the id of a request in it, say.
     #[error("the change may be stored: {0}")]
     Unknown(Error),
 }
@@ -150,13 +151,11 @@ impl<S: 'static> DurableStates<S> {
         let read = || again_if_gone(|| self.last_event(persistence_id));
         let stored = match read().await? {
             Some(stored) => stored,
-            None => {
-                // A journal that has numbers was either begun just now, or emptied by an operator.
-                let highest = self.system.store().highest(persistence_id).await?;
-                let begun = if highest.0 > 0 { read().await? } else { None };
-                let Some(stored) = begun else { return Ok(Revised { value: None, revision: highest.into() }) };
-                stored
+            None if self.system.store().highest(persistence_id).await?.0 == 0 => {
+                return Ok(Revised { value: None, revision: Revision(0) });
             }
+            // It may have been begun just now.
+            None => read().await?.ok_or_else(FormatError::of_emptied_journal)?,
         };
         let has_value = change_of(&stored)? != Change::Deleted;
         Ok(Revised { revision: stored.event.sequence_number.into(), value: has_value.then_some(stored) })

@@ -215,6 +215,10 @@ async fn an_actor_whose_next_revision_is_removed_already_does_not_take_the_state
 async fn a_journal_of_events_is_neither_read_as_a_state_nor_changed() {
     let world = World::new();
     world.append_events(world.id.as_str()).await;
+    assert_two_events_are_refused(&world, "holds events, and no durable state").await;
+}
+
+async fn assert_two_events_are_refused(world: &World, reason: &str) {
     world.spawn(&world.kind().recovery(Recovery::none())).await;
     let told = [
         world.notes.all().remove(0),
@@ -222,7 +226,7 @@ async fn a_journal_of_events_is_neither_read_as_a_state_nor_changed() {
         world.upsert(3, "c").await.unwrap_err().to_string(),
         world.states.delete_regardless(&world.id).await.unwrap_err().to_string(),
     ];
-    assert!(told.iter().all(|told| told.contains("holds events, and no durable state")), "{told:?}");
+    assert!(told.iter().all(|told| told.contains(reason)), "{told:?}");
     assert_eq!(world.kept().await, [1, 2]);
 }
 
@@ -285,12 +289,30 @@ async fn a_read_that_a_change_overtakes_gives_the_new_value() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_state_whose_journal_was_emptied_keeps_its_revision() {
+async fn a_journal_whose_events_are_all_hidden_is_no_deleted_state_and_keeps_them() {
+    let world = World::new();
+    world.append_events(world.id.as_str()).await;
+    world.cairn.journal_of(world.id.clone()).delete_to(SequenceNumber::MAX, Deletion::Logical).await.unwrap();
+    assert_two_events_are_refused(&world, "all events of the journal are deleted").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_actor_that_deletes_all_events_keeps_its_state() {
+    struct Tidy;
+    impl DurableBehavior for Tidy {
+        type State = String;
+        type Command = ();
+
+        fn handle(&mut self, _: &String, (): (), _: &mut Context<Durable<Self>>) -> Effect<Durable<Self>> {
+            Effect::delete_events(SequenceNumber::MAX, Deletion::Permanent).then_stop()
+        }
+    }
     let world = World::new();
     world.upsert(1, "a").await.unwrap();
-    world.cairn.journal_of(world.id.clone()).delete_to(SequenceNumber::MAX, Deletion::Permanent).await.unwrap();
-    world.assert_is(None, 1).await;
-    world.upsert(2, "b").await.unwrap();
+    let actor = world.system.spawn(&ActorKind::durable(|_| Tidy, format()), world.id.as_str()).unwrap();
+    actor.tell(()).await.unwrap();
+    assert_eq!(actor.stopped().await, StopReason::Done);
+    world.assert_is(Some("a"), 1).await;
 }
 
 #[tokio::test(start_paused = true)]
