@@ -262,7 +262,7 @@ impl<B: Behavior> ActorKind<B> {
     /// cannot be used, come within this time as a whole, and each answer within the [deadline](cairn_client::Builder::deadline) of the client:
     /// raise both for large snapshots on a slow link.
     ///
-    /// Akka: `recovery-event-timeout`
+    /// Akka: `recovery-event-timeout`, `recovery-timeout`
     #[must_use]
     pub fn recovery_idle(self, recovery_idle: Duration) -> Self {
         self.with(|shared| shared.recovery_idle = recovery_idle)

@@ -224,7 +224,7 @@ impl ReadJournal {
     /// # Errors
     /// [`Error::Unavailable`] if no node answers.
     ///
-    /// Akka: `PagedPersistenceIdsQuery`.
+    /// Akka: `PagedPersistenceIdsQuery`; `DurableStateStorePagedPersistenceIdsQuery`, as durable states are among them.
     pub async fn persistence_ids_page(&self, after: Option<&PersistenceId>, limit: usize) -> Result<Vec<PersistenceId>, Error> {
         let mut journals = self.cairn.journals("").after(after.map_or("", PersistenceId::as_str)).first_page_of(limit);
         let mut page = Vec::new();
@@ -265,9 +265,26 @@ impl ReadJournal {
         Ok(replayed.next().await?.map(|stored| Envelope::of_journal(persistence_id.clone(), stored)))
     }
 
+    /// The entity type and the entity id of a journal: what stands before and after the first `|` of its name. Without one the type is empty
+    /// (contract 4.3).
+    ///
+    /// ```
+    /// # use {cairn_actor::query::ReadJournal, cairn_client::PersistenceId};
+    /// assert_eq!(ReadJournal::entity_of(&PersistenceId::new("account|1")?), ("account", "1"));
+    /// assert_eq!(ReadJournal::entity_of(&PersistenceId::new("ledger")?), ("", "ledger"));
+    /// # Ok::<(), cairn_client::Invalid>(())
+    /// ```
+    ///
+    /// Akka: `extractEntityType`, `extractEntityId`, `entityTypeHint`, `entityId`, `EventEnvelope.entityType`.
+    #[must_use]
+    pub fn entity_of(persistence_id: &PersistenceId) -> (&str, &str) {
+        let name = persistence_id.as_str();
+        name.split_once('|').unwrap_or(("", name))
+    }
+
     /// The slice of a journal.
     ///
-    /// Akka: `sliceForPersistenceId`.
+    /// Akka: `sliceForPersistenceId`, `EventEnvelope.slice`.
     #[must_use]
     pub fn slice_of(persistence_id: &PersistenceId) -> u16 {
         Slice::of(persistence_id).number()

@@ -5,13 +5,13 @@
 //! Invariants
 //! - Within a stream the numbers of a journal rise, of snapshots and events alike.
 //! - An event that does not follow the last number of its journal is given only after a look for a snapshot that fills the gap: retention
-//!   goes on while a reader catches up.
+//!   goes on while a reader catches up. A stream that ends looks for those behind its last events, too.
 
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::ops::RangeInclusive;
 
-use cairn_client::{Cairn, Criteria, Error, Listing, PersistenceId, Position, SequenceNumber, Snapshot, StoredEvent};
+use cairn_client::{Cairn, Criteria, Error, PersistenceId, Position, SequenceNumber, Snapshot, SnapshotInfo, StoredEvent};
 use futures::future::try_join_all;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
@@ -24,6 +24,8 @@ use crate::store::again_if_gone;
 const SNAPSHOTS_AHEAD_MAX: usize = 8;
 
 /// What a query that starts from snapshots gives.
+///
+/// Akka: `EventEnvelope.source`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotOrEvent {
     /// Stands for all events of its journal up to its number. It has no offset: the reader keeps the one that it has.
@@ -36,6 +38,9 @@ pub enum SnapshotOrEvent {
 pub type SnapshotsAndEvents = BoxStream<'static, Result<SnapshotOrEvent, Error>>;
 
 type Starts = BoxStream<'static, Result<Start, Error>>;
+
+/// Journals, each with the number up to which its events are deleted when the stream is first polled, or later.
+type Deletions = BoxStream<'static, Result<(PersistenceId, SequenceNumber), Error>>;
 
 impl ReadJournal {
     /// As [`ReadJournal::events_by_persistence_id`], but the newest snapshot at one of these numbers comes in the place of the events that it covers.
@@ -118,7 +123,9 @@ impl ReadJournal {
             Until::Now => self.current_events_by_persistence_id(persistence_id, after).await?,
             Until::Never => self.events_by_persistence_id(persistence_id, after),
         };
-        Ok(Reader::stream(self.cairn.clone(), stream::iter([Ok(start)]).boxed(), events, to))
+        let journal = self.cairn.journal_of(persistence_id.clone());
+        let deletions = stream::once(async move { Ok((journal.persistence_id().clone(), journal.highest().await?.deleted_to)) });
+        Ok(Reader::stream(self.cairn.clone(), stream::iter([Ok(start)]).boxed(), events, deletions.boxed(), to))
     }
 
     async fn slices_from_snapshots(
@@ -130,15 +137,18 @@ impl ReadJournal {
         let events = selection.clone().events(&self.cairn, offset, until).await?;
         let (cairn, positions) = (self.cairn.clone(), offset.positions(self.cairn.shards().await?)?);
         // The snapshots of a view have a name under which there never was an event.
-        let listed = selection.journals(&cairn).try_filter(|journal| ready(journal.snapshots > 0 && journal.known.highest.0 > 0));
+        let listed =
+            selection.clone().journals(&cairn).try_filter(|journal| ready(journal.snapshots > 0 && journal.known.highest.0 > 0));
         let starts = listed.map_ok(move |journal| {
             let after = positions.get(&journal.shard).copied();
-            Start::after(cairn.clone(), journal, after)
+            Start::after(cairn.clone(), journal.persistence_id, after)
         });
         // None is left half done while the reader is busy: its deadline would pass.
         let loaded = starts.try_chunks(SNAPSHOTS_AHEAD_MAX).map_err(|failed| failed.1).and_then(try_join_all);
         let starts = loaded.map_ok(|starts| stream::iter(starts.into_iter().flatten().map(Ok))).try_flatten();
-        Ok(Reader::stream(self.cairn.clone(), starts.boxed(), events, u64::MAX))
+        let listed = selection.journals(&self.cairn).try_filter(|journal| ready(journal.snapshots > 0));
+        let deletions = listed.map_ok(|journal| (journal.persistence_id, journal.known.deleted_to));
+        Ok(Reader::stream(self.cairn.clone(), starts.boxed(), events, deletions.boxed(), u64::MAX))
     }
 }
 
@@ -161,17 +171,17 @@ impl Start {
     }
 
     /// For a reader that has come to this position of the journal's shard, if to any; none if there is no snapshot.
-    async fn after(cairn: Cairn, journal: Listing, position: Option<Position>) -> Result<Option<Self>, Error> {
-        let Some(snapshot) = newest_snapshot(&cairn, &journal.persistence_id, 1..=u64::MAX).await? else { return Ok(None) };
-        let mut start = Self::of(snapshot);
-        if let Some(position) = position {
+    async fn after(cairn: Cairn, persistence_id: PersistenceId, position: Option<Position>) -> Result<Option<Self>, Error> {
+        let journal = cairn.journal_of(persistence_id.clone());
+        if let Some(position) = position
+            && let Some(SnapshotInfo { sequence_number: last, .. }) = journal.snapshots(Criteria::LATEST).await?.pop()
             // The last event that it covers, or else the first one after it.
-            let mut events = cairn.journal_of(journal.persistence_id).replay(start.last.0..).max(1).start();
-            if events.try_next().await?.is_some_and(|stored| stored.position <= position) {
-                start.snapshot = None;
-            }
+            && let Some(stored) = journal.replay(last.0..).max(1).start().next().await?
+            && stored.position <= position
+        {
+            return Ok(Some(Self { persistence_id, last, snapshot: None }));
         }
-        Ok(Some(start))
+        Ok(newest_snapshot(&cairn, &persistence_id, 1..=u64::MAX).await?.map(Self::of))
     }
 }
 
@@ -194,6 +204,7 @@ struct Reader {
     cairn: Cairn,
     starts: Starts,
     events: Envelopes,
+    deletions: Deletions,
     /// No snapshot above this number is given.
     to: u64,
     /// How far each journal has come.
@@ -203,8 +214,9 @@ struct Reader {
 }
 
 impl Reader {
-    fn stream(cairn: Cairn, starts: Starts, events: Envelopes, to: u64) -> SnapshotsAndEvents {
-        let reader = Self { cairn, starts: starts.fuse().boxed(), events, to, last: BTreeMap::new(), held: None };
+    fn stream(cairn: Cairn, starts: Starts, events: Envelopes, deletions: Deletions, to: u64) -> SnapshotsAndEvents {
+        let (starts, events) = (starts.fuse().boxed(), events.fuse().boxed());
+        let reader = Self { cairn, starts, events, deletions, to, last: BTreeMap::new(), held: None };
         stream::try_unfold(reader, |mut reader| async move { Ok(reader.next().await?.map(|next| (next, reader))) }).boxed()
     }
 
@@ -217,19 +229,38 @@ impl Reader {
         }
         while let Some(envelope) = self.next_event().await? {
             let number = envelope.sequence_number;
-            let last = self.last.entry(envelope.persistence_id.clone()).or_default();
-            if number.0 > last.0 + 1
-                && let Some(snapshot) = newest_snapshot(&self.cairn, &envelope.persistence_id, number.0 - 1..=self.to).await?
-            {
-                (*last, self.held) = (snapshot.info.sequence_number, Some(envelope));
+            if let Some(snapshot) = self.fill_gap(&envelope.persistence_id, SequenceNumber(number.0 - 1)).await? {
+                self.held = Some(envelope);
                 return Ok(Some(SnapshotOrEvent::Snapshot(snapshot)));
             }
-            if number > *last {
-                *last = number;
+            if number > self.last_of(&envelope.persistence_id) {
+                self.last.insert(envelope.persistence_id.clone(), number);
                 return Ok(Some(SnapshotOrEvent::Event(envelope)));
             }
         }
+        while let Some((persistence_id, deleted_to)) = self.deletions.try_next().await? {
+            if let Some(snapshot) = self.fill_gap(&persistence_id, deleted_to).await? {
+                return Ok(Some(SnapshotOrEvent::Snapshot(snapshot)));
+            }
+        }
         Ok(None)
+    }
+
+    /// A snapshot that brings a journal further, if that has not come to a number up to which no event will.
+    async fn fill_gap(&mut self, persistence_id: &PersistenceId, gap_to: SequenceNumber) -> Result<Option<Snapshot>, Error> {
+        let last = self.last_of(persistence_id);
+        if last >= gap_to {
+            return Ok(None);
+        }
+        let snapshot = newest_snapshot(&self.cairn, persistence_id, last.0 + 1..=self.to).await?;
+        if let Some(snapshot) = &snapshot {
+            self.last.insert(persistence_id.clone(), snapshot.info.sequence_number);
+        }
+        Ok(snapshot)
+    }
+
+    fn last_of(&self, persistence_id: &PersistenceId) -> SequenceNumber {
+        self.last.get(persistence_id).copied().unwrap_or_default()
     }
 
     async fn next_event(&mut self) -> Result<Option<Envelope<StoredEvent>>, Error> {

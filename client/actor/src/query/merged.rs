@@ -9,9 +9,9 @@ use futures::future::join_all;
 use futures::stream::{self, BoxStream, select_all};
 use futures::{StreamExt, TryStreamExt};
 
-use super::Envelopes;
 use super::envelope::Envelope;
 use super::offset::Offset;
+use super::{Envelopes, ReadJournal};
 
 /// All slices.
 pub(super) const ALL_SLICES: RangeInclusive<u16> = 0..=SLICES - 1;
@@ -74,11 +74,6 @@ pub(super) struct Selection {
     entity_type: Option<String>,
 }
 
-/// What stands before the first `|` of a name; nothing if there is none (contract 4.3).
-fn entity_type_of(persistence_id: &PersistenceId) -> &str {
-    persistence_id.as_str().split_once('|').map_or("", |(entity_type, _)| entity_type)
-}
-
 impl Selection {
     pub(super) fn of_tag(tag: impl Into<String>) -> Self {
         Self { tag: Some(tag.into()), ..Self::default() }
@@ -113,7 +108,7 @@ impl Selection {
     }
 
     fn has_entity_type_of(&self, persistence_id: &PersistenceId) -> bool {
-        self.entity_type.as_deref().is_none_or(|entity_type| entity_type == entity_type_of(persistence_id))
+        self.entity_type.as_deref().is_none_or(|entity_type| entity_type == ReadJournal::entity_of(persistence_id).0)
     }
 
     fn request(&self, cairn: &Cairn, shard: ShardId, after: Position) -> FollowShardRequest<ShardEvent> {

@@ -60,7 +60,7 @@ pub fn cases() -> Vec<Case> {
 
 /// The cases of journals.
 ///
-/// Akka: `JournalSpec`.
+/// Akka: `JournalSpec`, `JournalSerializationSpec`.
 #[must_use]
 pub fn journal_cases() -> Vec<Case> {
     of(|group| matches!(group, Group::journal | Group::beyond))
@@ -68,7 +68,7 @@ pub fn journal_cases() -> Vec<Case> {
 
 /// The cases of snapshot stores.
 ///
-/// Akka: `SnapshotStoreSpec`.
+/// Akka: `SnapshotStoreSpec`, `SnapshotStoreSaveSnapshotSpec`, `SnapshotStoreSerializationSpec`.
 #[must_use]
 pub fn snapshot_cases() -> Vec<Case> {
     of(|group| group == Group::snapshots)
@@ -214,6 +214,7 @@ macro_rules! store_tests {
             snapshots a_save_replaces_the_one_at_the_same_number [ManySnapshots];
             snapshots a_large_snapshot_is_saved_whole [];
             snapshots serializer_and_manifest_of_a_snapshot_come_back_as_they_were_saved [Serialization];
+            snapshots deliveries_in_a_snapshot_come_back_whether_some_are_unconfirmed_or_none [Serialization];
             snapshots metadata_of_a_snapshot_comes_back_as_it_was_saved [Metadata];
             snapshots a_given_timestamp_is_kept_as_it_is [ManySnapshots];
             snapshots the_last_of_several_saves_at_one_number_wins [];

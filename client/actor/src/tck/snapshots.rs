@@ -8,6 +8,9 @@ use tokio::time::timeout;
 
 use super::sample::{Examined, NO_BOUND, Sample, event, settled, text_payload};
 use super::violation::{Verdict, Violation, holds, same};
+use crate::codec::Cbor;
+use crate::delivery::{DeliveryId, DeliverySnapshot, UnconfirmedDelivery};
+use crate::format::Codec;
 
 /// How long a load is waited for whose store is out of reach.
 const LOAD_TIME: Duration = Duration::from_secs(2);
@@ -187,6 +190,19 @@ pub(super) async fn serializer_and_manifest_of_a_snapshot_come_back_as_they_were
         let snapshot = NewSnapshot { payload, ..snapshot(number, "") };
         let timestamp = sample.save(snapshot.clone()).await?;
         loads(&sample, Criteria::LATEST, Some(&Saved { snapshot, timestamp })).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn deliveries_in_a_snapshot_come_back_whether_some_are_unconfirmed_or_none(examined: &Examined<'_>) -> Verdict {
+    let (sample, _) = five_snapshots(examined).await?;
+    for (current_delivery_id, count) in [(17, 3), (13, 0)] {
+        let delivery = |id| UnconfirmedDelivery { id: DeliveryId(id), destination: "receiver".to_owned(), message: 40 + id };
+        let deliveries = DeliverySnapshot { current_delivery_id, unconfirmed: (1..=count).map(delivery).collect() };
+        let payload = Cbor.encode(&deliveries).expect("CBOR has numbers and texts");
+        sample.save(NewSnapshot { payload, ..snapshot(100, "") }).await?;
+        let loaded = sample.load(Criteria::LATEST).await?.map(|loaded| Cbor.decode(&loaded.into()));
+        same("the deliveries", &loaded, &Some(Ok(deliveries)))?;
     }
     Ok(())
 }

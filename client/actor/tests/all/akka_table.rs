@@ -33,7 +33,7 @@ const ABSENT: &[(&str, &str)] = &[
     ("EffectFactories", "the functions of `Effect`"),
     ("EventHandlerBuilder newEventHandlerBuilder onEvent onAnyEvent", "`match` on the event in `Behavior::apply`"),
     ("EventSourcedProducerQueue", "not built: an actor that delivers has an `Outbox`"),
-    ("FilteredPayload", "a `ReadEventAdapter` that makes no event of what is stored"),
+    ("FilteredPayload EventEnvelope.filtered", "a `ReadEventAdapter` that makes no event of what is stored"),
     ("ExtendedActorSystem", "adapters are values: whoever makes one hands it what it needs"),
     ("IActorContext", "a store is no actor and needs no context"),
     ("IJournalRequest", "a store's methods are its requests"),
@@ -74,10 +74,7 @@ const ABSENT: &[(&str, &str)] = &[
         "eventsByPersistenceIdTyped currentEventsByPersistenceIdTyped",
         "`ReadJournal::events_by_persistence_id` and its `current_` one",
     ),
-    (
-        "PersistenceId.concat extractEntityId extractEntityType entityId entityTypeHint",
-        "a persistence id is a text, with a bar between the type and the id",
-    ),
+    ("PersistenceId.concat", "a persistence id is a text, with a bar between the type and the id"),
     (
         "journalPluginId withJournalPluginId snapshotPluginId withSnapshotPluginId",
         "a system has one store: another store is another `ActorSystem`",

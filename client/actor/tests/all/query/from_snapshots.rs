@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_actor::query::{SnapshotOrEvent, SnapshotsAndEvents};
+use cairn_client::{Write, WriterId};
 
 use super::*;
 
@@ -139,4 +140,30 @@ async fn a_reader_that_stops_anywhere_and_goes_on_after_its_offset_comes_to_the_
         }
         assert_eq!(reached, names.iter().map(|name| (id(name), 3)).collect());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_whose_last_events_are_deleted_before_it_reads_them_ends_with_their_snapshot() {
+    let world = world();
+    world.retained("a", 6, 2, 0).await;
+    let current = world.read.current_events_by_persistence_id_from_snapshot(&id("a"), 0..=NO_BOUND).await;
+    let bounded = world.read.events_by_persistence_id_from_snapshot(&id("a"), 0..=8).await;
+    let mut slices = world.read.current_events_by_slices_from_snapshots(None, ALL, &Offset::START).await;
+    assert_eq!(next(slices.as_mut().expect("begins"), 1).await, ["a..2"]);
+    world.retained("a", 2, 8, 8).await;
+    assert_eq!(all(current).await, ["a..2", "a..8"]);
+    assert_eq!(all(bounded).await, ["a..2", "a..8"]);
+    assert_eq!(all(slices).await.last().expect("something comes"), "a..8");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_fills_the_part_of_a_gap_that_its_writer_did_not_leave() {
+    let world = world();
+    world.retained("a", 2, 2, 0).await;
+    let stream = world.read.events_by_persistence_id_from_snapshot(&id("a"), 0..=7).await;
+    world.retained("a", 3, 5, 5).await;
+    let (writer, event) = (WriterId::new("foreign").expect("a name"), NewEvent::from("a-7").numbered(SequenceNumber(7)));
+    let write = Write { persistence_id: id("a"), writer, epoch: None, after: None, atomic_writes: vec![vec![event]] };
+    world.cairn.write(&write).await.expect("is stored");
+    assert_eq!(all(stream).await, ["a..2", "a..5", "a-7"]);
 }
