@@ -34,6 +34,8 @@ struct Shared {
     accounts: OnceLock<Entities<Account>>,
     /// How often money was sent.
     sends: AtomicU64,
+    /// How often an incarnation had sent it before.
+    redeliveries: AtomicU64,
 }
 
 impl Shared {
@@ -55,10 +57,10 @@ impl Branch {
         Self { accounts, shared }
     }
 
-    /// How often money was sent so far, repetitions included.
+    /// How often money was sent so far, and how many of these were repetitions.
     #[allow(dead_code, reason = "not every program that has accounts shows it")]
-    pub fn sends(&self) -> u64 {
-        self.shared.sends.load(Ordering::Relaxed)
+    pub fn sends(&self) -> (u64, u64) {
+        (self.shared.sends.load(Ordering::Relaxed), self.shared.redeliveries.load(Ordering::Relaxed))
     }
 }
 
@@ -135,8 +137,11 @@ impl Account {
     fn new(persistence_id: &PersistenceId, shared: Arc<Shared>) -> Self {
         let (from, ways) = (persistence_id.as_str().to_owned(), shared.clone());
         let settings = DeliverySettings { redeliver_interval: REDELIVER_INTERVAL, ..DeliverySettings::default() };
+        let mut newest = DeliveryId(0);
         let outbox = Outbox::new(persistence_id.clone(), settings, move |delivery: UnconfirmedDelivery<String, Credit>| {
             ways.sends.fetch_add(1, Ordering::Relaxed);
+            ways.redeliveries.fetch_add(u64::from(delivery.id <= newest), Ordering::Relaxed);
+            newest = newest.max(delivery.id);
             ways.send(&delivery.destination, Command::Take { from: from.clone(), credit: delivery.message });
         });
         Self { outbox, shared }

@@ -70,7 +70,7 @@ async fn main() -> anyhow::Result<()> {
 
     let seeing = pay_all(&branch, &arguments, &mut nodes).await?;
     settle(&branch.accounts, arguments.accounts).await?;
-    let sends = branch.sends();
+    let (sends, redeliveries) = branch.sends();
     println!(
         "{} payments made, {} declined, {} without an answer; the longest time without an answer was {:?}",
         seeing.paid.len(),
@@ -78,8 +78,7 @@ async fn main() -> anyhow::Result<()> {
         seeing.unanswered,
         seeing.longest_gap
     );
-    let first_times = seeing.paid.len() as u64 + seeing.unanswered;
-    println!("money was sent {sends} times, {} of them again", sends.saturating_sub(first_times));
+    println!("money was sent {sends} times, {redeliveries} of them again");
 
     let after = show(&cairn, arguments.accounts).await?;
     ensure!(before == after, "there were {before}, and there are {after}: money appeared or vanished");
