@@ -2,6 +2,7 @@
 //! beside this folder says why.
 
 mod commands;
+mod durable_state;
 mod readme;
 
 // The test that the book of persistent actors shows. It looks for the account of the first chapter at the root.
