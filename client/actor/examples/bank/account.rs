@@ -57,7 +57,7 @@ impl Branch {
         Self { accounts, shared }
     }
 
-    /// How often money was sent so far, and how many of these were repetitions.
+    /// How often money was sent so far, and how many of these were repetitions by one incarnation.
     #[allow(dead_code, reason = "not every program that has accounts shows it")]
     pub fn sends(&self) -> (u64, u64) {
         (self.shared.sends.load(Ordering::Relaxed), self.shared.redeliveries.load(Ordering::Relaxed))
