@@ -57,19 +57,6 @@ struct Inner {
     save_turns: SaveTurns,
 }
 
-/// The bytes of a request, with the room that they take among those in flight: a copy that waits to leave keeps it, also when its caller
-/// has given up.
-struct Admitted {
-    body: Bytes,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl AsRef<[u8]> for Admitted {
-    fn as_ref(&self) -> &[u8] {
-        &self.body
-    }
-}
-
 impl Cairn {
     /// Connects to a cluster through any of its nodes: one that answers is enough, the others are learnt from it.
     ///
@@ -178,8 +165,7 @@ impl Cairn {
         };
         let count = write.atomic_writes.len();
         Box::pin(async move {
-            // From a copy: the bytes hold their room among those in flight.
-            let returned = |body: &Bytes, error| ReturnedWrite::boxed(Write::decode(Bytes::copy_from_slice(body)), error);
+            let returned = |body: &Bytes, error| ReturnedWrite::boxed(Write::decode(body.clone()), error);
             client.admit_request(&mut request).await.map_err(|error| returned(&request.body, error))?;
             let answer = request.call(client.router()).await;
             answer.and_then(|answer| reply_to_write(answer, count)).map_err(|error| returned(&request.body, error))
@@ -188,13 +174,13 @@ impl Cairn {
 
     fn write_request(&self, write: &Write, body: Bytes) -> Request {
         let target = Target::Slice(Slice::of(&write.persistence_id));
-        Request { target, kind: RequestKind::Write, body, deadline: self.deadline() }
+        Request { target, kind: RequestKind::Write, body: body.into(), deadline: self.deadline() }
     }
 
     /// Waits until a request may be in flight; its bytes hold their room from then on.
     async fn admit_request(&self, request: &mut Request) -> Result<(), Error> {
         let permit = self.admit(request.body.len(), request.deadline).await?;
-        request.body = Bytes::from_owner(Admitted { body: std::mem::take(&mut request.body), _permit: permit });
+        request.body.admit(permit);
         Ok(())
     }
 
@@ -448,7 +434,8 @@ mod tests {
     fn bytes_are_in_flight_until_the_last_copy_of_them_is_gone() {
         let admission = Arc::new(Semaphore::new(10));
         let permit = admission.clone().try_acquire_many_owned(7).expect("there is room");
-        let body = Bytes::from_owner(Admitted { body: Bytes::from_static(b"x"), _permit: permit });
+        let mut body = crate::pipeline::Body::from("x");
+        body.admit(permit);
         let queued = body.clone();
         drop(body);
         assert_eq!(admission.available_permits(), 3);

@@ -3,7 +3,6 @@
 use std::ops::RangeBounds;
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::v1::{self, pipeline_response::response};
 use cairn_api::{Freshness, HighestReply};
 use cairn_machine::limits::SNAPSHOT_CHUNK_BYTES_MAX;
@@ -324,7 +323,7 @@ impl Journal {
             persistence_id: self.persistence_id.as_str().to_owned(),
             freshness: (freshness != Freshness::Strong).then(|| freshness.into()),
         };
-        let body = Bytes::from(request.encode_to_vec());
+        let body = request.encode_to_vec().into();
         let request = Request { target: target.clone(), kind: RequestKind::Highest, body, deadline };
         match request.call(self.client.router()).await? {
             response::Kind::Highest(response) => HighestReply::try_from(response).map_err(Error::unreadable),

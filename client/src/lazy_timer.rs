@@ -5,6 +5,8 @@ use std::task::{Context, Poll};
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use crate::prefetch::prefetch;
+
 /// A timer for deadlines that move often and are hardly ever reached, such as those of calls.
 ///
 /// It stays set for the earliest moment that matters, and is set anew when it ends, not whenever the deadline moves. It takes memory from
@@ -16,6 +18,13 @@ impl LazyTimer {
     /// Gives its memory back if the moment for which it is set has come, to which it wakes its task; whether it did.
     pub fn release_elapsed(&mut self) -> bool {
         self.0.take_if(|timer| timer.is_elapsed()).is_some()
+    }
+
+    /// Asks for its memory, which is about to be used.
+    pub fn prefetch(&self) {
+        if let Some(timer) = &self.0 {
+            prefetch(&**timer);
+        }
     }
 
     /// Ready when the deadline, which may be another one at each call, has come.

@@ -28,6 +28,7 @@ mod listing;
 pub mod memory;
 mod node;
 mod pipeline;
+mod prefetch;
 mod recover;
 mod replay;
 mod request;
@@ -54,6 +55,9 @@ pub use journal::{Deletion, Journal};
 #[doc(hidden)]
 pub use lazy_timer::LazyTimer;
 pub use listing::Journals;
+// The actor layer has such writes too.
+#[doc(hidden)]
+pub use prefetch::prefetch;
 pub use recover::{RecoverRequest, Recovered};
 pub use replay::{Replay, ReplayEnd, ReplayRequest};
 pub use snapshot::{NewSnapshot, Snapshot, Transfer};

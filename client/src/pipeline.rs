@@ -11,6 +11,7 @@
 //! - How long a request may take counts from when it left.
 //! - A command waits for a silent node no longer than that node may lead: if others say that it leads nothing, its pipeline ends.
 
+mod body;
 mod frame;
 mod waiting;
 
@@ -21,7 +22,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::MESSAGE_BYTES_MAX;
 use cairn_api::v1::pipeline_response::response;
 use futures::future::BoxFuture;
@@ -38,6 +38,8 @@ use crate::limits::{
 };
 use frame::{Frame, PipelineCodec};
 use waiting::Waiting;
+
+pub(crate) use body::Body;
 
 /// What the server answered, or why there is no answer.
 pub(crate) type Answer = Result<response::Kind, Failed>;
@@ -103,8 +105,7 @@ impl Waiter {
 /// One request on its way.
 pub(crate) struct Submission {
     pub(crate) kind: RequestKind,
-    /// The request as encoded.
-    pub(crate) body: Bytes,
+    pub(crate) body: Body,
     pub(crate) waiter: Waiter,
 }
 
@@ -146,7 +147,7 @@ impl Pipeline {
     }
 
     /// Submits a request at once, and gives what waits for its answer.
-    pub(crate) fn call(&self, kind: RequestKind, body: Bytes) -> impl Future<Output = Answer> + Unpin + use<> {
+    pub(crate) fn call(&self, kind: RequestKind, body: Body) -> impl Future<Output = Answer> + Unpin + use<> {
         let (sender, answer) = oneshot::channel();
         if let Err(refused) = self.submit(Submission { kind, body, waiter: Waiter::Once(sender) }) {
             refused.waiter.answer(Err(Failed::NotSent("the connection is closed".to_owned())));
@@ -437,7 +438,7 @@ mod tests {
     async fn a_request_that_nobody_waits_for_any_more_does_not_leave() {
         let (queue, submissions) = mpsc::unbounded_channel();
         let submit = |sender| {
-            let submission = Submission { kind: RequestKind::Write, body: Bytes::new(), waiter: Waiter::Once(sender) };
+            let submission = Submission { kind: RequestKind::Write, body: Vec::new().into(), waiter: Waiter::Once(sender) };
             assert!(queue.send(submission).is_ok());
         };
         let unsent = Arc::new(Mutex::new(Unsent { submissions, spilled: VecDeque::new() }));
@@ -462,13 +463,13 @@ mod tests {
         let _outbound = Outbound { unsent: unsent.clone(), waiting: Arc::default(), end: Some(end_of_stream) };
         let waiting = tokio::spawn({
             let pipeline = pipeline.clone();
-            async move { pipeline.call(RequestKind::Write, Bytes::new()).await }
+            async move { pipeline.call(RequestKind::Write, Vec::new().into()).await }
         });
         tokio::task::yield_now().await;
         end(&unsent);
         assert!(matches!(waiting.await, Ok(Err(Failed::NotSent(_)))));
         assert!(pipeline.is_closed());
-        assert!(matches!(pipeline.call(RequestKind::Write, Bytes::new()).await, Err(Failed::NotSent(_))));
+        assert!(matches!(pipeline.call(RequestKind::Write, Vec::new().into()).await, Err(Failed::NotSent(_))));
     }
 
     /// Counts the answers.
@@ -499,7 +500,7 @@ mod tests {
                 let submitting = scope.spawn(|| {
                     let submit = |ticket| {
                         let waiter = Waiter::Ticket(heard.clone(), ticket);
-                        pipeline.submit(Submission { kind: RequestKind::Highest, body: Bytes::new(), waiter })
+                        pipeline.submit(Submission { kind: RequestKind::Highest, body: Vec::new().into(), waiter })
                     };
                     has_begun.store(true, Ordering::Release);
                     (0..).take_while(|ticket| submit(*ticket).is_ok()).count()

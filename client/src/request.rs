@@ -5,24 +5,24 @@
 //!
 //! Invariant: a try is made, waited for and learnt from as in [`Router::call`], whether it is the first or not.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::v1::pipeline_response::response;
+use futures::FutureExt;
 use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::node::Node;
-use crate::pipeline::{Answer, RequestKind};
+use crate::pipeline::{Answer, Body, RequestKind};
 use crate::router::{Effect, Router, Target, until_doubted};
 
 /// See the module.
 pub(crate) struct Request {
     pub(crate) target: Target,
     pub(crate) kind: RequestKind,
-    /// The request as encoded.
-    pub(crate) body: Bytes,
+    pub(crate) body: Body,
     /// Of all its tries together.
     pub(crate) deadline: Instant,
 }
@@ -33,7 +33,11 @@ impl Request {
         let Some(node) = router.connected(&self.target) else {
             return Box::pin(self.call_as_part(router, &mut false)).await;
         };
-        let mut answer = self.submit(&node);
+        let mut submitted = self.submit(&node);
+        let mut answer = poll_fn(move |context| {
+            self.body.prefetch();
+            submitted.poll_unpin(context)
+        });
         let failed = match until_doubted(self.deadline, &mut answer).await {
             Ok(Ok(kind)) => return Ok(kind),
             Ok(Err(failed)) => Some(failed),

@@ -17,7 +17,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll};
 
-use cairn_client::{Error, LazyTimer, SequenceNumber, Write, WriteOutcome, WriteReply};
+use cairn_client::{Error, LazyTimer, SequenceNumber, Write, WriteOutcome, WriteReply, prefetch};
 use futures::FutureExt;
 use tokio::time::Instant;
 
@@ -195,11 +195,31 @@ impl<B: Behavior> Cell<B> {
             if let Some(ending) = self.ending.take() {
                 return ending;
             }
-            let input = std::future::poll_fn(|cx| self.poll_input(cx)).await;
+            let mut has_waited = false;
+            let input = std::future::poll_fn(|cx| {
+                if std::mem::replace(&mut has_waited, true) {
+                    self.prefetch();
+                }
+                self.poll_input(cx)
+            });
+            let input = input.await;
             self.on_input(input);
             // A busy actor lets others have their turn.
             tokio::task::coop::consume_budget().await;
         }
+    }
+
+    /// Asks for the memory that an answer and the next command need, all at once: it has left the processor's cache while the actor waited.
+    fn prefetch(&self) {
+        prefetch(self);
+        if let Some(InFlight { writing: Writing::First(answer), .. }) = &self.write {
+            prefetch(&**answer);
+        }
+        self.patience.prefetch();
+        self.pending.prefetch_front();
+        // Last, as these wait for what tells them where to look.
+        self.stash.prefetch();
+        self.pending.prefetch_handlers();
     }
 
     fn on_recovered(&mut self, replayed: u64) {

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use cairn_client::{PersistenceId, WriterEpoch, WriterId};
+use cairn_client::{PersistenceId, WriterEpoch, WriterId, prefetch};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::actor_ref::{StopReason, TellError};
@@ -224,6 +224,12 @@ impl<C> Mailbox<C> {
         state.queue = others;
         drop(state);
         self.room.add_permits(piped.len());
+    }
+
+    /// Asks for the memory that taking the next command needs.
+    pub(crate) fn prefetch(&self) {
+        prefetch(self);
+        self.lock().queue.front().into_iter().for_each(prefetch);
     }
 
     /// The next command, or what is asked for when there is none.

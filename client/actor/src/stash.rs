@@ -122,6 +122,11 @@ impl<C> Stash<C> {
         self.mailbox.release();
     }
 
+    /// See [`Mailbox::prefetch`].
+    pub(crate) fn prefetch(&self) {
+        self.mailbox.prefetch();
+    }
+
     /// The next command, or what is asked for when there is none.
     pub(crate) fn poll_take(&mut self, cx: &mut Context<'_>) -> Poll<Taken<C>> {
         if let Some(command) = self.stashed.take() {

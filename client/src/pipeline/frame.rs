@@ -1,13 +1,13 @@
 //! A message of the pipeline, made of requests that are encoded already.
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut};
 use cairn_api::v1::PipelineResponse;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-use super::RequestKind;
+use super::{Body, RequestKind};
 
 // The field numbers of `cairn.v1.PipelineRequest`; a test compares with the generated code.
 const REQUESTS: u32 = 1;
@@ -31,12 +31,12 @@ impl RequestKind {
 /// Encodes to the same bytes as a `PipelineRequest` with these requests.
 #[derive(Default)]
 pub(super) struct Frame {
-    requests: Vec<(u64, RequestKind, Bytes)>,
+    requests: Vec<(u64, RequestKind, Body)>,
     encoded_len: usize,
 }
 
 impl Frame {
-    pub(super) fn push(&mut self, request_id: u64, kind: RequestKind, body: Bytes) {
+    pub(super) fn push(&mut self, request_id: u64, kind: RequestKind, body: Body) {
         let len = request_len(request_id, &body);
         self.encoded_len += 1 + encoded_len_varint(len as u64) + len;
         self.requests.push((request_id, kind, body));
@@ -58,12 +58,12 @@ impl Frame {
             encode_varint(request_id, buffer);
             encode_key(kind.field(), WireType::LengthDelimited, buffer);
             encode_varint(body.len() as u64, buffer);
-            buffer.put(body);
+            buffer.put_slice(&body);
         }
     }
 }
 
-fn request_len(request_id: u64, body: &Bytes) -> usize {
+fn request_len(request_id: u64, body: &[u8]) -> usize {
     2 + encoded_len_varint(request_id) + encoded_len_varint(body.len() as u64) + body.len()
 }
 

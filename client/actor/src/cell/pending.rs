@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use cairn_client::SequenceNumber;
+use cairn_client::{SequenceNumber, prefetch};
 use cairn_machine::Event;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX};
 
@@ -114,6 +114,17 @@ impl<B: Behavior> Pending<B> {
     /// The handlers of an entry that was taken have run.
     pub(super) fn ran(&mut self, stashes: bool) {
         self.stashing -= usize::from(stashes);
+    }
+
+    pub(super) fn prefetch_front(&self) {
+        self.entries.front().into_iter().for_each(prefetch);
+    }
+
+    /// Those of the front.
+    pub(super) fn prefetch_handlers(&self) {
+        if let Some(Entry { work: Work::Persist(persisted), .. }) = self.entries.front() {
+            persisted.then.iter().for_each(|handler| prefetch(&**handler));
+        }
     }
 
     pub(super) fn front(&self) -> Front {
