@@ -100,3 +100,9 @@ fn every_part_of_openraft_is_pinned_so_that_no_later_alpha_comes_where_there_is_
         assert!(required.contains(&(name.to_owned(), format!("={version}"))), "cairn-raft requires {name} with ={version}");
     }
 }
+
+#[test]
+fn openraft_gets_the_histograms_that_take_no_memory() {
+    let lock = include_str!("../../../../Cargo.lock");
+    assert!(!lock.contains("[[patch.unused]]"), "an update has passed a patch by, of which cargo only warns");
+}
