@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_api::{Freshness, Listing, v1};
+use futures::{Stream, TryStreamExt, stream};
 
 use crate::cairn::Cairn;
 use crate::error::Error;
@@ -87,12 +88,13 @@ impl Journals {
     ///
     /// # Errors
     /// See [`Error`].
-    pub async fn collect_all(mut self) -> Result<Vec<Listing>, Error> {
-        let mut listings = Vec::new();
-        while let Some(listing) = self.next().await? {
-            listings.push(listing);
-        }
-        Ok(listings)
+    pub async fn collect_all(self) -> Result<Vec<Listing>, Error> {
+        self.into_stream().try_collect().await
+    }
+
+    /// All that are left, as a stream that ends after its first error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Listing, Error>> + Send {
+        stream::try_unfold(self, |mut journals| async { Ok(journals.next().await?.map(|listing| (listing, journals))) })
     }
 
     async fn fetch(&mut self) -> Result<(), Error> {

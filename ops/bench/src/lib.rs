@@ -87,9 +87,7 @@ pub async fn run(cairn: &Cairn, gauge: &dyn Gauge, plan: &Plan, observer: &dyn O
 /// # Errors
 /// The first failure.
 pub async fn delete_events(cairn: &Cairn, run: &str) -> Result<usize, Error> {
-    let journals = futures::stream::try_unfold(cairn.journals(run), |mut journals| async move {
-        Ok(journals.next().await?.map(|journal| (cairn.journal_of(journal.persistence_id), journals)))
-    });
+    let journals = cairn.journals(run).into_stream().map_ok(|listing| cairn.journal_of(listing.persistence_id));
     let deletions = journals.map_ok(|journal| async move {
         journal.delete_snapshots(Criteria::LATEST).await?;
         journal.delete_to(SequenceNumber::MAX, Deletion::Permanent).await

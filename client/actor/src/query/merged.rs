@@ -99,9 +99,7 @@ impl Selection {
 
     /// The journals of its slices and its entity type.
     pub(super) fn journals(self, cairn: &Cairn) -> BoxStream<'static, Result<Listing, Error>> {
-        let journals = cairn.journals(self.entity_type.clone().unwrap_or_default());
-        let listed =
-            stream::try_unfold(journals, |mut journals| async { Ok(journals.next().await?.map(|next| (next, journals))) });
+        let listed = cairn.journals(self.entity_type.clone().unwrap_or_default()).into_stream();
         let slices = self.slices.clone().unwrap_or(ALL_SLICES);
         let is_meant = move |name: &PersistenceId| self.has_entity_type_of(name) && slices.contains(&Slice::of(name).number());
         listed.try_filter(move |journal| ready(is_meant(&journal.persistence_id))).boxed()
