@@ -5,7 +5,7 @@
 //! - A change reads first. Of a write at a number whose event is removed the journal can only say that it has forgotten it, and a caller who
 //!   is merely late deserves a definite answer.
 
-use cairn_client::{Deletion, Error, NewEvent, PersistenceId, SequenceNumber, StoredEvent, Write, WriteOutcome};
+use cairn_client::{Deletion, Error, NewEvent, Payload, PersistenceId, SequenceNumber, StoredEvent, Write, WriteOutcome};
 use futures::TryStreamExt;
 
 use super::format::change_of;
@@ -93,7 +93,7 @@ impl<S: 'static> DurableStates<S> {
     /// Akka: `getObject`
     pub async fn get(&self, persistence_id: &PersistenceId) -> Result<Revised<S>, StateError> {
         let Revised { value, revision } = self.newest(persistence_id).await?;
-        let change = value.as_ref().map_or(Ok(Change::Deleted), change_of)?;
+        let change = value.as_ref().map_or(Change::Deleted, Change::Updated);
         Ok(Revised { value: self.format.decode(change)?.into_value(), revision })
     }
 
@@ -103,8 +103,15 @@ impl<S: 'static> DurableStates<S> {
     /// See [`StateError`].
     ///
     /// Akka: `upsertObject`
-    pub async fn upsert(&self, persistence_id: &PersistenceId, revision: Revision, value: &S) -> Result<(), StateError> {
-        self.change(persistence_id, revision, self.format.update(value)?).await
+    pub fn upsert<'a>(
+        &'a self,
+        persistence_id: &'a PersistenceId,
+        revision: Revision,
+        value: &S,
+    ) -> impl Future<Output = Result<(), StateError>> + Send + use<'a, S> {
+        // At once: a future that held the value could change threads only if that is `Sync`.
+        let event = self.format.update(value);
+        async move { self.change(persistence_id, revision, event?).await }
     }
 
     /// Deletes the value, as this revision, which must be the next one.
@@ -146,8 +153,8 @@ impl<S: 'static> DurableStates<S> {
         self.store_after(persistence_id, present, event).await
     }
 
-    /// The newest revision, with its event if that holds a value.
-    async fn newest(&self, persistence_id: &PersistenceId) -> Result<Revised<StoredEvent>, StateError> {
+    /// The newest revision, with its value as bytes.
+    async fn newest(&self, persistence_id: &PersistenceId) -> Result<Revised<Payload>, StateError> {
         let read = || again_if_gone(|| self.last_event(persistence_id));
         let stored = match read().await? {
             Some(stored) => stored,
@@ -157,8 +164,7 @@ impl<S: 'static> DurableStates<S> {
             // It may have been begun just now.
             None => read().await?.ok_or_else(FormatError::of_emptied_journal)?,
         };
-        let has_value = change_of(&stored)? != Change::Deleted;
-        Ok(Revised { revision: stored.event.sequence_number.into(), value: has_value.then_some(stored) })
+        Ok(Revised { revision: stored.event.sequence_number.into(), value: change_of(&stored)?.into_value().cloned() })
     }
 
     /// The last event, or the first that is no revision: there may be millions behind that.
