@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::PersistenceId;
+use cairn_client::{PersistenceId, StoredEvent};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -12,7 +12,7 @@ use crate::adapter::Format;
 use crate::backoff::Backoff;
 use crate::behavior::Behavior;
 use crate::codec::Cbor;
-use crate::format::{Codec, EventFormat};
+use crate::format::{Codec, EventFormat, FormatError};
 use crate::mailbox::{Mailbox, MailboxBound};
 use crate::recovery::Recovery;
 use crate::replay_filter::{Anomaly, Filtering, ReplayFilterSettings};
@@ -51,8 +51,22 @@ pub(crate) struct Shared<B: Behavior> {
     pub(crate) passivate_after: Option<Duration>,
     pub(crate) retention: Retention<B::State, B::Event>,
     pub(crate) filtering: Filtering,
-    /// False if the last event says all: the others are not applied, and are removed.
-    pub(crate) has_history: bool,
+    pub(crate) history: History,
+}
+
+/// What becomes of the events before the last one.
+#[derive(Clone, Copy)]
+pub(crate) enum History {
+    /// They make the state.
+    Kept,
+    /// The last one says all: they are not applied, and are removed. One that fails the check is somebody else's, and fails the recovery.
+    Removed { check: fn(&StoredEvent) -> Result<(), FormatError> },
+}
+
+impl History {
+    pub(crate) fn is_kept(self) -> bool {
+        matches!(self, Self::Kept)
+    }
 }
 
 /// What becomes of a command for which a mailbox has no room.
@@ -179,7 +193,7 @@ impl<B: Behavior> Clone for Shared<B> {
             passivate_after: self.passivate_after,
             retention: self.retention.clone(),
             filtering: self.filtering.clone(),
-            has_history: self.has_history,
+            history: self.history,
         }
     }
 }
@@ -201,7 +215,7 @@ impl<B: Behavior> ActorKind<B> {
             passivate_after: None,
             retention: Retention::disabled(),
             filtering: Filtering::default(),
-            has_history: true,
+            history: History::Kept,
         };
         Self { shared: Arc::new(shared) }
     }
@@ -318,8 +332,8 @@ impl<B: Behavior> ActorKind<B> {
         self.with(|shared| shared.passivate_after = Some(idle))
     }
 
-    pub(crate) fn without_history(self) -> Self {
-        self.with(|shared| shared.has_history = false)
+    pub(crate) fn history(self, history: History) -> Self {
+        self.with(|shared| shared.history = history)
     }
 
     fn with(mut self, set: impl FnOnce(&mut Shared<B>)) -> Self {

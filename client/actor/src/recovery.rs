@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use crate::behavior::Behavior;
 use crate::context::Context;
 use crate::format::FormatError;
-use crate::kind::ActorKind;
+use crate::kind::{ActorKind, History};
 use crate::mailbox::Mailbox;
 use crate::newest_snapshot::{Found, Newest, Search, SearchFailure, TimeLimit, Unusable};
 use crate::store::{Claim, Events, RecoverRequest, Recovered, Store, is_outage, is_superseded};
@@ -201,7 +201,7 @@ pub(crate) async fn recover<B: Behavior>(
     context: &mut Context<B>,
 ) -> Result<Restored<B::State>, RecoveryFailure> {
     let settings = kind.shared();
-    let recovery = if settings.has_history { recovery } else { Recovery::without_snapshot() };
+    let recovery = if settings.history.is_kept() { recovery } else { Recovery::without_snapshot() };
     let idle = settings.recovery_idle;
     let max = recovery.max.min(SequenceNumber::MAX.0);
     let persistence_id = context.persistence_id().clone();
@@ -326,8 +326,11 @@ impl<B: Behavior> Replay<'_, B> {
             self.last = number.max(self.last);
             self.count += 1;
             context.last_sequence_number = self.last;
-            if self.kind.shared().has_history || number == self.highest {
-                self.apply(&stored, state, behavior, context)?;
+            match self.kind.shared().history {
+                History::Removed { check } if number < self.highest => {
+                    check(&stored).map_err(|error| RecoveryFailure::Format { number, error })?;
+                }
+                _ => self.apply(&stored, state, behavior, context)?,
             }
         }
         Ok(())
@@ -351,7 +354,7 @@ impl<B: Behavior> Replay<'_, B> {
 
     /// A replay in the place of a snapshot has given at least one event, unless it was not to give any.
     fn check_end(&mut self, recovery: Recovery) -> Result<(), RecoveryFailure> {
-        if !self.kind.shared().has_history && self.last < self.highest {
+        if !self.kind.shared().history.is_kept() && self.last < self.highest {
             return Err(RecoveryFailure::Format { number: self.highest, error: FormatError::of_emptied_journal() });
         }
         if self.count == 0 && recovery.replays() {
@@ -367,7 +370,7 @@ impl<B: Behavior> Replay<'_, B> {
     fn note_gap(&mut self, to: SequenceNumber) {
         self.gaps += 1;
         self.lacks_first |= self.count == 0;
-        if self.gaps <= GAPS_TOLD_MAX && self.kind.shared().has_history {
+        if self.gaps <= GAPS_TOLD_MAX && self.kind.shared().history.is_kept() {
             let (persistence_id, from) = (self.persistence_id, self.last.0 + 1);
             tracing::warn!(%persistence_id, from, %to, "no events have these numbers: if they were deleted, the state lacks them");
         }

@@ -59,7 +59,7 @@ impl<B: Behavior> Cell<B> {
     fn delete_events(&mut self, origin: Origin, to: SequenceNumber, deletion: Deletion) {
         let last = self.context.last_sequence_number;
         // Without history the last event is the state.
-        let to = if self.kind.shared().has_history { to } else { to.min(SequenceNumber(last.0.saturating_sub(1))) };
+        let to = if self.kind.shared().history.is_kept() { to } else { to.min(SequenceNumber(last.0.saturating_sub(1))) };
         self.maintenance.delete_events(origin, self.stores.clone(), to, last, deletion);
     }
 
@@ -82,7 +82,7 @@ impl<B: Behavior> Cell<B> {
     /// Removes all events but the last, of a kind without history. One deletion at a time: the next one takes all that came meanwhile.
     pub(super) fn remove_history(&mut self) {
         let SequenceNumber(last) = self.context.last_sequence_number;
-        if !self.kind.shared().has_history && last > 1 && !std::mem::replace(&mut self.is_removing_history, true) {
+        if !self.kind.shared().history.is_kept() && last > 1 && !std::mem::replace(&mut self.is_removing_history, true) {
             self.delete_events(Origin::History, SequenceNumber(last - 1), Deletion::Permanent);
         }
     }

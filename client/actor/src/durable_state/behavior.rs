@@ -2,11 +2,12 @@
 
 use cairn_client::PersistenceId;
 
+use super::format::change_of;
 use super::{Change, Revision, StateFormat};
 use crate::behavior::{Behavior, PersistFailure, PersistRejected};
 use crate::context::Context;
 use crate::effect::Effect;
-use crate::kind::ActorKind;
+use crate::kind::{ActorKind, History};
 use crate::recovery::RecoveryFailure;
 
 /// A kind of actor that stores its state, and no events: see [`ActorKind::durable`].
@@ -110,7 +111,8 @@ impl<D: DurableBehavior> ActorKind<Durable<D>> {
     ///
     /// Akka: `DurableStateBehavior.apply`
     pub fn durable(make: impl Fn(&PersistenceId) -> D + Send + Sync + 'static, format: StateFormat<D::State>) -> Self {
-        Self::new(move |persistence_id| Durable(make(persistence_id)), format).without_history()
+        Self::new(move |persistence_id| Durable(make(persistence_id)), format)
+            .history(History::Removed { check: |stored| change_of(stored).map(drop) })
     }
 }
 

@@ -7,6 +7,7 @@ use cairn_actor::codec::Json;
 use cairn_actor::durable_state::{
     Change, Durable, DurableBehavior, DurableStates, Revised, Revision, StateError, StateFormat, changes,
 };
+use cairn_actor::format::EventFormat;
 use cairn_actor::query::{Envelopes, Offset, ReadJournal};
 use cairn_actor::recovery::RecoveryFailure;
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
@@ -215,6 +216,15 @@ async fn an_actor_whose_next_revision_is_removed_already_does_not_take_the_state
 async fn a_journal_of_events_is_neither_read_as_a_state_nor_changed() {
     let world = World::new();
     world.append_events(world.id.as_str()).await;
+    assert_two_events_are_refused(&world, "holds events, and no durable state").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_is_not_removed_as_an_old_revision_although_a_revision_follows_it() {
+    let world = World::new();
+    let mut writer = world.cairn.journal_of(world.id.clone()).claim().await.unwrap();
+    writer.append(NewEvent::from("a")).await.unwrap();
+    writer.append(format().to_journal(&updated("b")).unwrap().remove(0)).await.unwrap();
     assert_two_events_are_refused(&world, "holds events, and no durable state").await;
 }
 
