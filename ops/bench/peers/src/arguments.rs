@@ -8,7 +8,7 @@ use cairn_bench_peers::{Plan, Point, Sizes};
 use clap::{Parser, ValueEnum};
 
 /// How long data must not change until it counts as settled: longer than any system rests between two of its clean-ups.
-const CALM: Duration = Duration::from_secs(2);
+const CALM: Duration = Duration::from_secs(10);
 
 /// Runs the same work on Cairn and on what a user would pick instead, in turn, and compares them.
 ///

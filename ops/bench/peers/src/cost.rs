@@ -12,7 +12,7 @@ use crate::machine::{ProcessorTime, disk_bytes, memory_bytes};
 use crate::report::{Flow, Sample, Usage};
 
 /// How long data may take to settle.
-const SETTLE_DEADLINE: Duration = Duration::from_secs(20);
+const SETTLE_DEADLINE: Duration = Duration::from_secs(60);
 /// How often its size is looked at.
 const SIZE_INTERVAL: Duration = Duration::from_millis(200);
 
