@@ -29,7 +29,15 @@ use crate::wire::{AppendResult, put_append, take_append_result};
 /// One heartbeat on its way.
 struct Beat {
     append: proto::AppendRequest,
-    answer: oneshot::Sender<Result<AppendResult, Status>>,
+    held_by_all_end: u64,
+    answer: oneshot::Sender<Result<Answer, Status>>,
+}
+
+/// What a follower says to a heartbeat.
+pub(crate) struct Answer {
+    pub append: AppendResult,
+    /// See [`crate::held_by_all`].
+    pub held_end: u64,
 }
 
 /// Hands heartbeats to the task that owns the stream.
@@ -56,9 +64,10 @@ impl BeatLine {
         shard: cairn_machine::ShardId,
         request: AppendEntriesRequest<Types>,
         acknowledged: Option<RaftLogId>,
-    ) -> Result<AppendResult, Status> {
+        held_by_all_end: u64,
+    ) -> Result<Answer, Status> {
         let (answer, answered) = oneshot::channel();
-        let beat = Beat { append: put_append(shard, request, acknowledged), answer };
+        let beat = Beat { append: put_append(shard, request, acknowledged), held_by_all_end, answer };
         self.queue.try_send(beat).map_err(|_| Status::unavailable("too many heartbeats are waiting for this peer"))?;
         answered.await.unwrap_or_else(|_| Err(Status::unavailable("the heartbeat stream ended")))
     }
@@ -98,7 +107,7 @@ async fn carry(from: Identity, link: Weak<PeerLink>, to: Party, mut beats: mpsc:
 /// One stream, from opening to breaking.
 struct Session {
     outgoing: mpsc::Sender<proto::Beats>,
-    waiting: BTreeMap<u64, oneshot::Sender<Result<AppendResult, Status>>>,
+    waiting: BTreeMap<u64, oneshot::Sender<Result<Answer, Status>>>,
     next_ticket: u64,
 }
 
@@ -157,14 +166,14 @@ impl Session {
         let ticket = self.next_ticket;
         self.next_ticket += 1;
         self.waiting.insert(ticket, beat.answer);
-        proto::Beat { ticket, append: Some(beat.append) }
+        proto::Beat { ticket, append: Some(beat.append), held_by_all_end: beat.held_by_all_end }
     }
 
     fn answer(&mut self, replies: proto::BeatReplies) {
         for reply in replies.replies {
             let Some(answer) = self.waiting.remove(&reply.ticket) else { continue };
             let result = match &reply.append {
-                Some(append) => take_append_result(append),
+                Some(append) => take_append_result(append).map(|append| Answer { append, held_end: reply.held_end }),
                 None => Err(Status::unavailable("the shard is not open on the peer")),
             };
             let _ = answer.send(result);

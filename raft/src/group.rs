@@ -37,6 +37,7 @@ use crate::acknowledged;
 use crate::commit_news::CommitNews;
 use crate::entry::Record;
 use crate::error::{Fatal, ProposeError};
+use crate::held_by_all::HeldByAll;
 use crate::identity::NodeInfo;
 use crate::log_store::{LogFloor, LogMeter};
 use crate::peers::Peers;
@@ -81,6 +82,7 @@ struct Inner {
     is_disk_hung: AtomicBool,
     log_floor: Arc<LogFloor>,
     receivers: Arc<Receivers>,
+    held_by_all: Arc<HeldByAll>,
     commit_news: Arc<CommitNews>,
     trailing: Arc<Trailing>,
     silence: Arc<Silence>,
@@ -273,7 +275,13 @@ impl Group {
     /// # Errors
     /// A text if tables or core have failed.
     pub async fn compact_log(&self) -> Result<(), String> {
-        upkeep::compact(&self.inner).await
+        self.inner.tables.flush().await.map_err(|error| error.to_string())?;
+        self.purge_log().await
+    }
+
+    /// The same without a flush.
+    pub(crate) async fn purge_log(&self) -> Result<(), String> {
+        upkeep::purge_now(&self.inner).await
     }
 
     /// Tells what the tables take on disk, in bytes: of what was not written lately the log keeps no more than that. Until it is told, the log
@@ -339,6 +347,16 @@ impl Group {
             None => Ok(()),
             Some(lost) => Err(Status::data_loss(lost.clone())),
         }
+    }
+
+    /// How far this member holds the log: see [`crate::held_by_all`].
+    pub(crate) fn held_end(&self) -> u64 {
+        self.inner.log.committed_on_disk_end()
+    }
+
+    /// How far every member does.
+    pub(crate) fn held_by_all(&self) -> &HeldByAll {
+        &self.inner.held_by_all
     }
 
     /// The way to the other nodes.

@@ -20,6 +20,7 @@ mod entry;
 mod error;
 mod group;
 mod groups;
+mod held_by_all;
 mod identity;
 mod lent;
 pub mod limits;

@@ -7,7 +7,10 @@
 //! - At most half of the segments that are held, and a few, hold nothing that is live, except while much is written: so what left the log
 //!   gives its space back, and what a follower reads, or needs behind its checkpoint, does not hold what other shards wrote.
 //! - No more is copied than is written: a shard that was copied holds twice what is live again only when so much was written since.
+//! - A log that nobody writes to shrinks to the current segment and the spare, as far as its entries are [held by all](crate::held_by_all).
+//!   That costs each shard one flush at most for each segment that was begun (decision 50).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,24 +25,55 @@ const SEGMENTS_EMPTY_MAX: u32 = 3;
 /// A log that has begun no segment for so many looks is at rest. One that is written to lets go by itself, and the shards beside it need not
 /// be flushed for it all the time.
 const LOOKS_AT_REST: u32 = 5;
+/// One that has written nothing at all for so many looks is idle.
+const LOOKS_IDLE: u32 = 2;
 
 /// Frees segments for as long as it runs; the node spawns it. Before the log is at rest a shard is acted upon only when it holds more than
 /// `segments_max` segments behind the current one: more than all shards together keep for their followers, or busy shards would be flushed
 /// all the time.
 pub async fn release_log_pins(log: Log, groups: Arc<Groups>, segments_max: u32, interval: Duration) {
-    let (mut newest_segment, mut looks_at_rest) = (0, 0);
+    let (mut at_rest, mut idle) = (Unchanged::default(), Unchanged::default());
+    let mut flushed_at = BTreeMap::new();
     loop {
         tokio::time::sleep(interval).await;
-        let pins = log.pins();
-        let newest = pins.first().map_or(0, |pin| pin.oldest_segment + pin.segments_behind);
-        looks_at_rest = if newest == newest_segment { looks_at_rest + 1 } else { 0 };
-        newest_segment = newest;
-        let segments_min = if looks_at_rest < LOOKS_AT_REST { segments_max } else { 0 };
-        for Pin { shard, segments_behind, .. } in pins {
+        if idle.looks(log.operations()) >= LOOKS_IDLE {
+            shrink(&log, &groups, &mut flushed_at).await;
+        }
+        let segments_min = if at_rest.looks(log.current_segment().into()) < LOOKS_AT_REST { segments_max } else { 0 };
+        for Pin { shard, segments_behind, .. } in log.pins() {
             let twice_what_is_live = log.segments_filled().saturating_mul(2).saturating_add(SEGMENTS_EMPTY_MAX);
             if segments_behind > twice_what_is_live.max(segments_min) {
                 release(&log, shard, groups.get(shard)).await;
             }
+        }
+    }
+}
+
+/// For how long a count has stood still.
+#[derive(Default)]
+struct Unchanged {
+    seen: u64,
+    looks: u32,
+}
+
+impl Unchanged {
+    /// Takes a look; says how many before it, in a row, have seen the same.
+    fn looks(&mut self, now: u64) -> u32 {
+        self.looks = if now == self.seen { self.looks.saturating_add(1) } else { 0 };
+        self.seen = now;
+        self.looks
+    }
+}
+
+/// Gives back what can go without a copy. `flushed_at` is the segment that was current when a shard was last flushed for this.
+async fn shrink(log: &Log, groups: &Groups, flushed_at: &mut BTreeMap<ShardId, u32>) {
+    log.shrink();
+    let current = log.current_segment();
+    for group in log.pins().into_iter().filter(|pin| pin.segments_behind > 0).filter_map(|pin| groups.get(pin.shard)) {
+        let is_flushed = flushed_at.insert(group.shard(), current) == Some(current);
+        let purged = if is_flushed { group.purge_log().await } else { group.compact_log().await };
+        if let Err(reason) = purged {
+            tracing::debug!(shard = %group.shard(), reason, "an idle log keeps its segments until the next look");
         }
     }
 }

@@ -28,6 +28,7 @@ use crate::acknowledged::Acknowledged;
 use crate::checkpoint::{self, CheckpointHandle};
 use crate::commit_news::CommitNews;
 use crate::group::Silence;
+use crate::held_by_all::HeldByAll;
 use crate::identity::{NodeInfo, Party};
 use crate::lent::{Lender, lend};
 use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, STREAM_OPEN_MAX, STREAM_STALL_MAX, TERM_LEAP_MAX, travel_time};
@@ -58,6 +59,7 @@ pub(crate) struct PeerNetworks {
     pub shard: ShardId,
     pub receivers: Arc<Receivers>,
     pub acknowledged: Arc<Acknowledged>,
+    pub held_by_all: Arc<HeldByAll>,
     pub commit_news: Arc<CommitNews>,
     pub trailing: Arc<Trailing>,
     pub silence: Arc<Silence>,
@@ -122,12 +124,14 @@ impl PeerNetwork {
         let acknowledged = self.shared.acknowledged.to(self.party(), &request.vote);
         runtime::heartbeat_sent();
         let asked = request.vote;
-        match line.send(self.shared.shard, request, acknowledged).await {
-            Ok(Err(StreamAppendError::HigherVote(answered))) if check_answered(&answered, &asked).is_err() => {
-                Err(unreachable(&absurd_term(&answered)))
-            }
-            answered => answered.map_err(|status| unreachable(&status)),
+        let held_by_all = &self.shared.held_by_all;
+        let answer = line.send(self.shared.shard, request, acknowledged, held_by_all.end()).await;
+        let answer = answer.map_err(|status| unreachable(&status))?;
+        if let Err(StreamAppendError::HigherVote(answered)) = &answer.append {
+            check_answered(answered, &asked).map_err(|status| unreachable(&status))?;
         }
+        held_by_all.note(self.node.node_id, answer.held_end);
+        Ok(answer.append)
     }
 
     async fn open_append<S>(&self, first: AppendEntriesRequest<Types>, rest: S) -> Result<AppendSession, Status>

@@ -329,13 +329,17 @@ async fn answer_beat(service: PeerService, from: Party, beat: proto::Beat) -> pr
         let last = append.entries.last().map(|entry| entry.log_id).or(previous);
         group.life().enter(runtime::heartbeat_heard);
         let response = group.life().scope(group.raft().append_entries(append)).await.map_err(|error| stopped(&error))?;
-        Ok::<_, Status>(put_append_result(append_result(response, previous, last)))
+        if response.is_success() {
+            group.held_by_all().set_end(beat.held_by_all_end);
+        }
+        Ok::<_, Status>((put_append_result(append_result(response, previous, last)), group.held_end()))
     };
     // Whoever sent it has given it up by then. A core that is stuck would take the place of all others' heartbeats for ever.
     let answer = tokio::time::timeout(STREAM_STALL_MAX, answer).await;
     let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("the shard's core does not answer")));
-    let append = answer.inspect_err(|status| tracing::debug!(%from, %status, "a heartbeat was not answered")).ok();
-    proto::BeatReply { ticket: beat.ticket, append }
+    let answer = answer.inspect_err(|status| tracing::debug!(%from, %status, "a heartbeat was not answered")).ok();
+    let (append, held_end) = answer.unzip();
+    proto::BeatReply { ticket: beat.ticket, append, held_end: held_end.unwrap_or(0) }
 }
 
 /// A stream that brings nothing holds nothing.

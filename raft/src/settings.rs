@@ -38,7 +38,7 @@ pub struct GroupSettings {
     pub timing: Timing,
     /// For so long at most entries are gathered for a follower that no commit waits for, while commits take less than a quarter of it. Zero: not at all.
     pub trailing_max: Duration,
-    /// So many flushed entries stay in the log for followers that are a little behind.
+    /// So many flushed entries stay in the log for followers that are a little behind, unless all members hold them.
     pub log_keep_entries: u64,
     /// At most so many bytes of flushed entries stay in the log, whatever `log_keep_entries` says.
     pub log_keep_bytes: u64,

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod given_up;
+mod held_by_all;
 mod held_tables;
 mod kept_log;
 mod lost_tables;

@@ -136,6 +136,16 @@ impl Log {
         pins
     }
 
+    /// The number of the segment that is written now; it only rises.
+    pub fn current_segment(&self) -> u32 {
+        self.shared.lock().current
+    }
+
+    /// How often the log was asked to write since it was opened.
+    pub fn operations(&self) -> u64 {
+        self.shared.lock().submitted
+    }
+
     /// How many segments the live entries of all shards would fill.
     pub fn segments_filled(&self) -> u32 {
         let bytes: u64 = self.shared.lock().shards.values().map(|shard| shard.index.live_bytes()).sum();
@@ -145,6 +155,15 @@ impl Log {
     /// How many segment files may hold live entries.
     pub fn segment_count(&self) -> usize {
         self.shared.lock().segments.len()
+    }
+
+    /// Keeps no freed segment to be used again, until the next segment is begun: for a log that nobody writes to. The spare stays.
+    pub fn shrink(&self) {
+        let mut state = self.shared.lock();
+        let current = state.current;
+        if state.shrunk_at.replace(current) != Some(current) {
+            self.shared.housework.notify_one();
+        }
     }
 
     /// Writes the live entries of a shard that lie in older segments into the current one, so that the old ones can go. Says

@@ -19,6 +19,7 @@ use super::{Group, Inner, RaftGroup, pulse, read, upkeep};
 use crate::checkpoint;
 use crate::commit_news::CommitNews;
 use crate::error::{Fatal, StartError};
+use crate::held_by_all::HeldByAll;
 use crate::limits::{APPEND_ENTRIES_MAX, PROPOSALS_IN_FLIGHT_MAX, READS_WAITING_MAX};
 use crate::log_store::{LogFloor, LogMeter, LogStore};
 use crate::network::PeerNetworks;
@@ -79,6 +80,7 @@ impl Group {
         let state_machine = StateMachine::new(tables.clone()).map_err(|error| broken(format!("members: {error}")))?;
         let shared = state_machine.shared();
         let receivers = Arc::new(Receivers::new(&settings, meter.clone()));
+        let held_by_all = Arc::<HeldByAll>::default();
         let commit_news = Arc::<CommitNews>::default();
         let trailing = Arc::new(Trailing::new(settings.trailing_max));
         let silence = Arc::<Silence>::default();
@@ -88,6 +90,7 @@ impl Group {
             shard,
             receivers: receivers.clone(),
             acknowledged: Arc::default(),
+            held_by_all: held_by_all.clone(),
             commit_news: commit_news.clone(),
             trailing: trailing.clone(),
             silence: silence.clone(),
@@ -117,6 +120,7 @@ impl Group {
             is_disk_hung: AtomicBool::new(false),
             log_floor,
             receivers,
+            held_by_all,
             commit_news,
             trailing,
             silence: silence.clone(),

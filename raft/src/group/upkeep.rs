@@ -6,8 +6,10 @@
 //! - Nothing leaves the log that is not flushed.
 //! - What a follower reads does not leave, within a bound in bytes; nor does what one lacks that is sent a checkpoint, or catches up
 //!   behind it, as long as the node has room, files and memory for it (see [`crate::receivers`]).
-//! - What was written lately stays, within bounds in entries and bytes: a follower that was only started again needs no checkpoint. Of what
-//!   is older the log keeps no more than the tables weigh, as a checkpoint is the shorter way then: so deleted events leave the log too.
+//! - What every member holds is kept for nobody (see [`crate::held_by_all`]).
+//! - Of the rest, what was written lately stays, within bounds in entries and bytes: a follower that was only started again needs no
+//!   checkpoint. Of what is older the log keeps no more than the tables weigh, as a checkpoint is the shorter way then: so deleted events
+//!   leave the log too.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -44,6 +46,7 @@ pub(super) async fn run(group: Weak<Inner>) {
         disk_progress.attend(&inner).await;
         note_checkpoint(&inner).await;
         lately.look(&inner);
+        look_what_all_hold(&inner);
         purge(&inner, &lately).await;
         joint_before = end_joint(&inner, joint_before).await;
         drop(inner);
@@ -63,6 +66,14 @@ async fn note_checkpoint(inner: &Inner) {
         && let Err(error) = inner.raft.trigger().snapshot().await
     {
         tracing::debug!(shard = %inner.settings.shard, %error, "the core took no checkpoint");
+    }
+}
+
+fn look_what_all_hold(inner: &Inner) {
+    if inner.raft.is_leader() {
+        let members = inner.raft.metrics().borrow_watched().membership_config.clone();
+        let others = members.nodes().map(|(_, node)| node.node_id).filter(|member| *member != inner.peers.identity().node_id);
+        inner.held_by_all.look(inner.log.committed_on_disk_end(), others);
     }
 }
 
@@ -123,7 +134,7 @@ fn is_short(inner: &Inner) -> bool {
 
 /// Up to which entry nobody needs the log.
 fn purge_to(inner: &Inner, checkpoint: u64, lately_from: u64) -> u64 {
-    let kept_from = kept_from(inner, checkpoint, lately_from);
+    let kept_from = kept_from(inner, checkpoint, lately_from).max(inner.held_by_all.end());
     let needed_from = inner.receivers.log_from().map_or(kept_from, |log_from| log_from.min(kept_from));
     needed_from.saturating_sub(1).min(checkpoint)
 }
@@ -156,10 +167,9 @@ async fn end_joint(inner: &Inner, before: Option<RaftLogId>) -> Option<RaftLogId
     now
 }
 
-/// Flushes everything applied, and lets leave the log what no follower needs.
-pub(super) async fn compact(inner: &Inner) -> Result<(), String> {
-    let flushed = inner.tables.flush().await.map_err(|error| error.to_string())?;
-    let Some(flushed) = flushed.map(|id| id.index) else { return Ok(()) };
+/// Lets leave the log what is flushed and no follower needs, however little that is, and waits for it.
+pub(super) async fn purge_now(inner: &Inner) -> Result<(), String> {
+    let Some(flushed) = inner.tables.flushed().map(|id| id.index) else { return Ok(()) };
     let end = Instant::now() + COMPACT_MAX;
     loop {
         let (checkpoint, purged_next) = {

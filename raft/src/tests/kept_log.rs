@@ -97,8 +97,7 @@ async fn sending_a_checkpoint(log_segments_max: usize) -> (World, [usize; 3]) {
     until("it needs a checkpoint", || (world.nodes[leader].group().status().purged > Some(200)).then_some(())).await;
     throttle(&world, leader, behind, Some(20_000));
     // It purges nothing by itself: its log begins where its last checkpoint ends.
-    let settings = &mut world.nodes[behind].settings;
-    (settings.log_keep_entries, settings.log_keep_bytes) = (u64::MAX, u64::MAX);
+    world.nodes[behind].settings.upkeep_interval = Duration::from_secs(3600);
     world.start(behind).await;
     until("the checkpoint is on its way", || world.nodes[leader].group().is_sending_checkpoint().then_some(())).await;
     (world, [leader, behind, (leader + 2) % 3])
@@ -195,11 +194,10 @@ async fn a_shard_that_fills_the_segments_that_it_holds_is_not_copied() {
     }
     let node = &world.nodes[0];
     let log = node.log();
-    let newest = || log.pins().first().map_or(0, |pin| pin.oldest_segment + pin.segments_behind);
-    let written = newest();
+    let written = log.current_segment();
     node.runtime().spawn(release_log_pins(log.clone(), node.groups().clone(), 1, LOOK_INTERVAL));
     tokio::time::sleep(LOOK_INTERVAL * 100).await;
-    assert_eq!(newest(), written);
+    assert_eq!(log.current_segment(), written);
 }
 
 /// Whoever lacks it is better served with a checkpoint, which has no more than is left.

@@ -90,6 +90,7 @@ async fn a_follower_that_was_away_finds_what_it_lacks_in_the_log_although_segmen
     let mut world = World::born_calm(3).await;
     let away = (world.leader().await + 1) % 3;
     world.nodes[away].kill();
+    let before = world.nodes[world.leader().await].group().status().last;
     for node in world.nodes.iter().filter(|node| node.is_running()) {
         let (log, interval) = (node.log().clone(), Duration::from_millis(20));
         node.runtime().spawn(crate::release_log_pins(log, node.groups().clone(), 1, interval));
@@ -103,11 +104,13 @@ async fn a_follower_that_was_away_finds_what_it_lacks_in_the_log_although_segmen
     // What is held back is flushed then; there is too little of it to be flushed by itself.
     let is_let_go = |node: &super::world::Node| !node.is_running() || node.group().status().flushed.is_some();
     until("segments are given back", || world.nodes.iter().all(is_let_go).then_some(())).await;
+    for node in world.nodes.iter().filter(|node| node.is_running()) {
+        node.group().purge_log().await.expect("what may go has gone");
+        assert!(node.group().status().purged <= before, "{}", node.info);
+    }
     world.start(away).await;
     world.converge("a", &(1..=1_500).collect::<Vec<_>>()).await;
-    for node in &world.nodes {
-        assert_eq!(node.group().status().purged, None, "{}", node.info);
-    }
+    assert_eq!(world.nodes[away].group().status().checkpoint, None);
 }
 
 #[tokio::test]

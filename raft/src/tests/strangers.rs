@@ -415,7 +415,7 @@ async fn a_shard_whose_core_is_stuck_does_not_keep_other_heartbeats_unanswered()
     let beat = move |ticket: u64, shard: u32| {
         let ballot = proto::Ballot { term: term + 9, node_id: 2, committed: true };
         let append = proto::AppendRequest { shard, ballot: Some(ballot), ..Default::default() };
-        proto::Beats { beats: vec![proto::Beat { ticket, append: Some(append) }] }
+        proto::Beats { beats: vec![proto::Beat { ticket, append: Some(append), held_by_all_end: 0 }] }
     };
     let (beats, stream) = tokio::sync::mpsc::channel(64);
     let request = peers.request(tokio_stream::wrappers::ReceiverStream::new(stream), Some(target));

@@ -220,6 +220,7 @@ impl Node {
             shard: SHARD,
             receivers: Arc::default(),
             acknowledged: Arc::default(),
+            held_by_all: Arc::default(),
             commit_news: Arc::default(),
             trailing: Arc::default(),
             silence: Arc::default(),

@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout_at};
 use super::error::LogError;
 use super::last::{LastFile, Reached};
 use super::settings::LogSettings;
-use super::shared::{SegmentFiles, Shared, Spare};
+use super::shared::{SegmentFiles, Shared, Spare, State};
 use crate::fs::{Fs, OpenMode};
 
 /// Zeros are written and synced in such steps, so that the writer's syncs never wait behind a whole file.
@@ -130,7 +130,7 @@ impl Preparer {
         if state.broken.is_some() {
             return Task::Stop;
         }
-        if state.freed.len() > self.freed_kept_max(state.disk_full)
+        if state.freed.len() > self.freed_kept_max(&state)
             && let Some((freed, files)) = state.freed.pop_front()
         {
             return Task::Remove { freed, files };
@@ -155,9 +155,12 @@ impl Preparer {
         }
     }
 
-    /// One freed segment stays in any case, to become the next spare.
-    fn freed_kept_max(&self, is_disk_full: bool) -> usize {
-        if is_disk_full || Instant::now() >= self.busy_until {
+    /// One freed segment stays to become the next spare, unless the log has a spare and was told to shrink.
+    fn freed_kept_max(&self, state: &State) -> usize {
+        if state.shrunk_at == Some(state.current) && state.spare.is_some() {
+            return 0;
+        }
+        if state.disk_full || Instant::now() >= self.busy_until {
             return 1;
         }
         (FREED_KEPT_BYTES_MAX / self.shared.settings.segment_bytes as usize).clamp(1, FREED_KEPT_MAX)

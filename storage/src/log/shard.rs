@@ -194,6 +194,11 @@ impl ShardLog {
         }
     }
 
+    /// The index of the first entry of which a restart may not know that it is committed. It follows the disk within a second.
+    pub fn committed_on_disk_end(&self) -> u64 {
+        self.shared.lock().shard(self.shard).committed_on_disk.map_or(0, |index| index + 1)
+    }
+
     /// Reads what the log holds of a range, one entry after the other without a gap. Ends early only because of `bytes_max` payload
     /// bytes, and then after one entry at least.
     ///

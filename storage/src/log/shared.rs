@@ -84,6 +84,8 @@ pub(super) struct State {
     pub stopping: bool,
     /// The last task of the preparer found no room.
     pub disk_full: bool,
+    /// No freed segment is kept as long as this one is the current one: see [`super::Log::shrink`].
+    pub shrunk_at: Option<u32>,
     next_serial: u32,
 }
 
@@ -93,6 +95,8 @@ pub(super) struct ShardState {
     pub committed: Option<EntryId>,
     /// The committed entry changed since the writer last looked.
     pub committed_waits: bool,
+    /// The index of a committed entry that was noted in a frame which is synced.
+    pub committed_on_disk: Option<u64>,
     pub durable: watch::Sender<Option<u64>>,
 }
 
@@ -234,6 +238,7 @@ impl State {
             broken: None,
             stopping: false,
             disk_full: false,
+            shrunk_at: None,
             next_serial: 0,
         }
     }
@@ -305,7 +310,7 @@ impl State {
 impl ShardState {
     pub fn new(index: ShardIndex, vote: Option<Bytes>, committed: Option<EntryId>) -> Self {
         let durable = watch::Sender::new(index.last_stored());
-        Self { index, vote, committed, committed_waits: false, durable }
+        Self { index, vote, committed, committed_waits: false, committed_on_disk: committed.map(|id| id.index), durable }
     }
 
     /// Raises the durable index to `index`, if it is higher.

@@ -395,7 +395,13 @@ impl WritingLoop {
     /// Has the preparer note how far the log has come: nobody waits for that.
     fn tell_reached(&mut self) {
         let committed = self.written.iter().filter_map(|(shard, written)| Some((*shard, written.committed?.index))).collect();
-        self.shared.lock().reached = Some(Reached { batch: self.position.next_batch - 1, committed });
+        let reached = Reached { batch: self.position.next_batch - 1, committed };
+        let mut state = self.shared.lock();
+        for (shard, index) in &reached.committed {
+            state.shard(*shard).committed_on_disk = Some(*index);
+        }
+        state.reached = Some(reached);
+        drop(state);
         self.shared.housework.notify_one();
         self.reached_at = Instant::now();
     }

@@ -65,6 +65,21 @@ async fn a_busy_log_uses_what_was_freed_in_a_burst_again_and_gives_the_rest_back
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_log_that_was_told_to_shrink_keeps_no_freed_segment_until_it_begins_another() {
+    let fs = MemoryFs::new();
+    let running = start(&fs, small()).await;
+    let a = running.log.shard(A);
+    let next = free_in_a_burst(&a).await;
+    running.log.shrink();
+    tokio::time::sleep(BUSY_TIME / 10).await;
+    assert_eq!(segment_names(&fs).await.len(), 2, "the current one and the spare");
+    append(&a, entries(1, next..next + 3, 3_000)).await.expect("append");
+    a.purge(id(1, next + 2)).await.expect("purge");
+    tokio::time::sleep(2 * BUSY_TIME).await;
+    assert_eq!(segment_names(&fs).await.len(), SEGMENTS_AT_REST);
+}
+
+#[tokio::test(start_paused = true)]
 async fn freed_segments_that_wait_bring_nothing_back_after_a_power_cut() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
