@@ -59,13 +59,12 @@ pub(super) fn passes(table: &FjallTable) -> fjall::Result<Compaction> {
         let levels = levels_of(&table.keyspace);
         let is_large = levels.bytes.iter().sum::<u64>() > table.settings.compacted_at_once_bytes_max;
         let is_long = may_take_long_way && is_large && room.suffices_with(levels.detour_bytes());
-        if !move_on(table)? {
-            return Ok(behind_a_reader());
-        }
-        let is_through = pass(table, if is_long { Way::LevelByLevel } else { Way::AtOnce }, &Emptied::default())?;
-        if !let_go(table)? {
-            return Ok(behind_a_reader());
-        }
+        let way = if is_long { Way::LevelByLevel } else { Way::AtOnce };
+        let is_through = match pass(table, way, &Emptied::default())? {
+            Passed::Through => true,
+            Passed::OutOfRoom => false,
+            Passed::BehindAReader => return Ok(behind_a_reader()),
+        };
         may_take_long_way &= is_through;
         if is_through && !is_another_pass_worth_it(table, number) {
             break;
@@ -118,13 +117,29 @@ pub(super) struct Emptied {
     pub live_bytes: u64,
 }
 
-/// Of a table that was [moved on](move_on). False if it has ended on its way, for lack of room.
-pub(super) fn pass(table: &FjallTable, way: Way, emptied: &Emptied) -> fjall::Result<bool> {
-    let has_room = || Ok(table.shared.room.for_compaction(&table.keyspace)?.suffices_with(emptied.live_bytes));
-    match way {
-        Way::AtOnce => moving::merge(&table.keyspace, &emptied.files, || table.keyspace.major_compact()).map(|()| true),
-        Way::LevelByLevel => Ok(table.merger.merge_down(&table.database, &table.keyspace, &emptied.files, has_room)?),
+/// How a pass has ended.
+pub(super) enum Passed {
+    Through,
+    /// On its way.
+    OutOfRoom,
+    /// It has not begun, or the files that it has replaced stay.
+    BehindAReader,
+}
+
+/// Writes the sorted runs anew, and removes the files that this replaces.
+pub(super) fn pass(table: &FjallTable, way: Way, emptied: &Emptied) -> fjall::Result<Passed> {
+    if !move_on(table)? {
+        return Ok(Passed::BehindAReader);
     }
+    let has_room = || Ok(table.shared.room.for_compaction(&table.keyspace)?.suffices_with(emptied.live_bytes));
+    let is_through = match way {
+        Way::AtOnce => moving::merge(&table.keyspace, &emptied.files, || table.keyspace.major_compact()).map(|()| true)?,
+        Way::LevelByLevel => table.merger.merge_down(&table.database, &table.keyspace, &emptied.files, has_room)?,
+    };
+    if !let_go(table)? {
+        return Ok(Passed::BehindAReader);
+    }
+    Ok(if is_through { Passed::Through } else { Passed::OutOfRoom })
 }
 
 /// Removes the files that were replaced. Else they would stay until the next merge, which never comes where nobody writes.
@@ -149,7 +164,7 @@ pub(super) fn let_go(table: &FjallTable) -> fjall::Result<bool> {
 
 /// Moves the table on: fjall lets go of what was removed or replaced only when there has been an ingestion since, at whose end nobody read
 /// what was before. False if somebody goes on doing so.
-pub(super) fn move_on(table: &FjallTable) -> fjall::Result<bool> {
+fn move_on(table: &FjallTable) -> fjall::Result<bool> {
     let readers = &table.database.supervisor.snapshot_tracker;
     let before = readers.get();
     for pause_ms in READS_PAUSES_MS.into_iter().take_while(|_| !table.shared.has_open_view()) {

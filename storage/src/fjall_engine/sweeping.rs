@@ -13,7 +13,7 @@ use fjall::AbstractTree;
 
 use super::FjallTable;
 use super::compacting::{
-    self, Emptied, Way, behind_a_reader, has_let_go, in_turn, let_go, move_on, pass, room_without_replaced_files, without_room,
+    self, Emptied, Passed, Way, behind_a_reader, has_let_go, in_turn, let_go, pass, room_without_replaced_files, without_room,
 };
 use super::merging::{is_left_to_us, levels_of};
 use super::room::{StaleFile, stale_files};
@@ -44,19 +44,13 @@ fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Com
         if !room.suffices_with(least_bytes) {
             return Ok(without_room(&room, least_bytes));
         }
-        if !move_on(table)? {
-            return Ok(behind_a_reader());
-        }
         let bytes_max = table.settings.swept_at_once_bytes_max.max(table.compacted_bytes() * MOVED_FOR_RUNS).max(least_bytes);
         let emptied = those_that_fit(&left, |bytes| bytes <= bytes_max && room.suffices_with(bytes));
         let is_long = may_take_long_way && room.suffices_with(emptied.live_bytes + levels_of(&table.keyspace).detour_bytes());
-        if pass(table, if is_long { Way::LevelByLevel } else { Way::AtOnce }, &emptied)? {
-            left.retain(|file| !emptied.files.contains(&file.number));
-        } else {
-            may_take_long_way = false;
-        }
-        if !let_go(table)? {
-            return Ok(behind_a_reader());
+        match pass(table, if is_long { Way::LevelByLevel } else { Way::AtOnce }, &emptied)? {
+            Passed::Through => left.retain(|file| !emptied.files.contains(&file.number)),
+            Passed::OutOfRoom => may_take_long_way = false,
+            Passed::BehindAReader => return Ok(behind_a_reader()),
         }
     }
     // A value whose row was removed or replaced during its pass has stayed, and its file with it: that is stale enough for fjall now.
