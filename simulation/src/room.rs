@@ -82,16 +82,16 @@ impl Table for TableOnDisk {
     }
 
     fn compact(&self) -> Result<Compaction, EngineError> {
-        match self.disk.room() {
-            None => self.real.compact(),
-            Some(free) => Ok(Compaction::Postponed { reason: format!("{free} bytes are free") }),
-        }
+        with_room(&self.disk, || self.real.compact())
+    }
+
+    fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+        with_room(&self.disk, || self.real.sweep(is_wanted))
     }
 
     delegate! {
         to self.real {
             fn view(&self) -> Box<dyn TableView>;
-            fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
             fn compacted_bytes(&self) -> u64;
             fn rows_removed_estimate(&self) -> Result<u64, EngineError>;
             fn disk_bytes(&self) -> u64;
@@ -100,6 +100,11 @@ impl Table for TableOnDisk {
             fn is_merging_held_up(&self) -> bool;
         }
     }
+}
+
+/// What writes a table anew waits while its disk is short of room.
+fn with_room(disk: &SimulatedDisk, work: impl FnOnce() -> Result<Compaction, EngineError>) -> Result<Compaction, EngineError> {
+    disk.room().map_or_else(work, |free| Ok(Compaction::Postponed { reason: format!("{free} bytes are free") }))
 }
 
 #[cfg(test)]
