@@ -239,6 +239,7 @@ fn queries() -> [Point; 6] {
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Append { writers: 1, payload_bytes, batch: 1, tags: 0 } => write!(f, "append, one writer, {payload_bytes} B"),
             Self::Append { writers, payload_bytes, batch: 1, tags: 0 } => {
                 write!(f, "append, {writers} writers, {payload_bytes} B")
             }
@@ -258,6 +259,9 @@ impl fmt::Display for Point {
                 write!(f, "replay {journals} journals of {events_each}, {payload_bytes} B")
             }
             Self::Highest { clients } => write!(f, "highest number, {clients} clients"),
+            Self::Persist { actors: 1, payload_bytes, commands: Commands::Asked } => {
+                write!(f, "persist, one actor that is asked, {payload_bytes} B")
+            }
             Self::Persist { actors, payload_bytes, commands: Commands::Asked } => {
                 write!(f, "persist, {actors} actors that are asked, {payload_bytes} B")
             }
