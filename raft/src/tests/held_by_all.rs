@@ -138,5 +138,6 @@ async fn an_idle_log_is_flushed_once_and_shrinks_to_one_segment_when_the_last_me
     write(&world, 17..=17).await;
     until_all_know_of(&world, flushed).await;
     until("the older segment is given back", || (log.segment_count() == 1).then_some(())).await;
+    until("the current one and the spare are left", || (world.nodes[leader].segment_files() == 2).then_some(())).await;
     assert_eq!(group.status().flushed, Some(flushed));
 }

@@ -163,6 +163,12 @@ impl Node {
         self.disk = MemoryDisk::new();
     }
 
+    /// How many segments the log has on disk, in use or not.
+    pub fn segment_files(&self) -> usize {
+        let names = futures::FutureExt::now_or_never(Fs::list(&self.fs, "/log".as_ref()));
+        names.expect("memory does not wait").expect("it lists").iter().filter(|name| name.ends_with(".segment")).count()
+    }
+
     /// The log's files as they are now.
     pub fn copy_log(&self) -> MemoryFs {
         self.fs.duplicate()

@@ -188,6 +188,24 @@ async fn a_shutdown_writes_what_waits_and_closes_the_log() {
     assert_eq!((state.last, state.committed), (Some(id(1, 2)), Some(id(1, 2))));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_commit_is_not_said_to_be_on_disk_before_it_is_synced() {
+    let fs = MemoryFs::new();
+    let running = start(&fs, small()).await;
+    let a = running.log.shard(A);
+    append(&a, entries(1, 0..3, 30)).await.expect("append");
+    a.save_committed(Some(id(1, 2)));
+    for (is_held, next, expected) in [(true, 3, 0), (false, 4, 3)] {
+        fs.hold_syncs(is_held);
+        a.append(entries(1, next..next + 1, 30), Box::new(|_| {}));
+        tokio::time::sleep(2 * small().idle_close_after).await;
+        let cut = fs.duplicate();
+        cut.crash(|| false);
+        let (restarted, _writer, _) = open(&cut, small()).await.expect("it opens");
+        assert_eq!([a.committed_on_disk_end(), restarted.shard(A).committed_on_disk_end()], [expected; 2]);
+    }
+}
+
 #[tokio::test]
 async fn an_idle_log_closes_its_last_batch_once() {
     let fs = MemoryFs::new();
