@@ -127,9 +127,7 @@ impl PeerNetwork {
         let held_by_all = &self.shared.held_by_all;
         let answer = line.send(self.shared.shard, request, acknowledged, held_by_all.end()).await;
         let answer = answer.map_err(|status| unreachable(&status))?;
-        if let Err(StreamAppendError::HigherVote(answered)) = &answer.append {
-            check_answered(answered, &asked).map_err(|status| unreachable(&status))?;
-        }
+        check_appended(&answer.append, &asked).map_err(|status| unreachable(&status))?;
         held_by_all.note(self.node.node_id, answer.held_end);
         Ok(answer.append)
     }
@@ -255,9 +253,7 @@ impl AppendSession {
                     }
                     self.has_answered = true;
                     let result = take_append_result(&reply)?;
-                    if let Err(StreamAppendError::HigherVote(answered)) = &result {
-                        check_answered(answered, &self.ballot)?;
-                    }
+                    check_appended(&result, &self.ballot)?;
                     if let Ok(Some(stored)) = &result {
                         self.acknowledged.note(self.to, self.ballot, *stored);
                         self.answers.stored(stored.index);
@@ -392,12 +388,19 @@ fn entry_bytes(request: &AppendEntriesRequest<Types>) -> usize {
 
 /// Terms grow by one: who answers with one that is far beyond the question is damaged, and must not end this node's terms.
 fn check_answered(answered: &Ballot, asked: &Ballot) -> Result<(), Status> {
-    let term_max = asked.leader_id.term.saturating_add(TERM_LEAP_MAX);
-    if answered.leader_id.term > term_max { Err(absurd_term(answered)) } else { Ok(()) }
+    let term = answered.leader_id.term;
+    if term > asked.leader_id.term.saturating_add(TERM_LEAP_MAX) {
+        return Err(Status::permission_denied(format!("the peer answers with term {term}, which is absurd")));
+    }
+    Ok(())
 }
 
-fn absurd_term(answered: &Ballot) -> Status {
-    Status::permission_denied(format!("the peer answers with term {}, which is absurd", answered.leader_id.term))
+/// The same of the answer to an append, where it names a ballot.
+fn check_appended(result: &StreamAppendResult<Types>, asked: &Ballot) -> Result<(), Status> {
+    match result {
+        Err(StreamAppendError::HigherVote(answered)) => check_answered(answered, asked),
+        Ok(_) | Err(StreamAppendError::Conflict(_)) => Ok(()),
+    }
 }
 
 /// Why a leader sends nothing that has no quorum, slow links, or a disk that hangs.
