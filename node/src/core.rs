@@ -168,7 +168,7 @@ impl Core {
     /// Room for commands to a shard that wait for their answer.
     pub(crate) fn admit(&self, shard: &Shard, commands: usize, bytes: usize) -> Result<Admitted, Failure> {
         self.admission.admit(commands, bytes).ok_or_else(|| {
-            self.metrics.overloaded.increment(commands as u64);
+            self.metrics.overloaded.inc_by(commands as u64);
             self.full(std::slice::from_ref(shard), "commands that wait for their answer", RETRY_SOON)
         })
     }

@@ -15,12 +15,14 @@ use tokio::sync::{OnceCell, watch};
 use crate::condemned;
 use crate::core::{Core, Shard};
 use crate::failed::Failed;
-use crate::metrics::{ShardMetrics, UPKEEP_INTERVAL};
+use crate::metrics::ShardMetrics;
 use crate::open::Opening;
 use crate::readiness::NotReady;
 
 /// Between two looks at the shards. An idle node spends next to nothing on it.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// Between two looks at what takes longer to find out: the size of the tables, and their damage.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// Between two questions whether a shard has a leader with a quorum and how far it is: while all is well, and while it is not.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL_NOT_READY: Duration = Duration::from_millis(100);
@@ -214,10 +216,10 @@ impl Monitor {
         metrics.committed.set(status.committed.unwrap_or(0) as f64);
         metrics.applied.set(status.applied.unwrap_or(0) as f64);
         // Positions are dense: the newest one is the number of events ever stored.
-        metrics.append_events.absolute(shard.newest_position().0);
+        metrics.append_events.inc_by(shard.newest_position().0.saturating_sub(metrics.append_events.get()));
         let leader = status.leader.as_ref().map(|leader| leader.node_id.0);
         if leader.is_some() && leader != seen.leader {
-            metrics.leader_changes.increment(1);
+            metrics.leader_changes.inc();
             seen.leader = leader;
         }
         for (node, follower) in &status.replication {
@@ -242,9 +244,8 @@ impl Monitor {
             damages += statistics.damages;
         }
         // On top of what was found when the engine was opened.
-        metrics.corruption.increment(damages - *damages_counted);
+        metrics.corruption.inc_by(damages - *damages_counted);
         *damages_counted = damages;
-        metrics.upkeep();
     }
 }
 

@@ -254,7 +254,7 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
     let dir = settings.data_dir.clone().unwrap_or_else(|| PathBuf::from("memory"));
     let mut random = StdRng::from_seed(parts.seed);
     let identity = take_directory(&settings, &parts, &dir, &mut random, &begun).await?;
-    let metrics = Metrics::new();
+    let metrics = Metrics::new(settings.cluster.shards);
     let failed = begun.failed.subscribe();
     let (readiness_sender, readiness) = watch::channel(vec![NotReady::Recovering(0)]);
     let Begun { stop, cut, .. } = &*begun;

@@ -66,7 +66,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: Std
     begun.log.get_or_init(|| log.clone());
     parts.log_runner.run(writer).map_err(StartError::LogWriter)?;
     let engine = open_engine(settings, parts, opening.dir).await?;
-    opening.metrics.corruption.increment(engine.damages());
+    opening.metrics.corruption.inc_by(engine.damages());
 
     let shards: Vec<ShardId> = (0..settings.cluster.shards).map(ShardId).collect();
     let logs: Vec<ShardLog> = shards.iter().map(|shard| log.shard(*shard)).collect();
@@ -247,8 +247,8 @@ struct SyncMeter(Metrics);
 
 impl LogObserver for SyncMeter {
     fn synced(&self, took: Duration, bytes: usize, _records: usize) {
-        self.0.sync_duration.record(took.as_secs_f64());
-        self.0.sync_bytes.increment(bytes as u64);
+        self.0.sync_duration.observe(took.as_secs_f64());
+        self.0.sync_bytes.inc_by(bytes as u64);
     }
 }
 

@@ -326,7 +326,7 @@ impl Gatherer {
         let deadline = self.settings.deadline;
         while self.waiting.front().is_some_and(|submission| is_stuck || submission.arrived.elapsed() >= deadline) {
             let submission = self.waiting.pop_front().expect("there is a first one");
-            self.metrics.overloaded.increment(submission.items.len() as u64);
+            self.metrics.overloaded.inc_by(submission.items.len() as u64);
             submission.refuse(match is_stuck {
                 true => Failure::new(Reason::Unavailable, "the shard does not answer: it waits for its disk, or for a quorum"),
                 false => Failure::overloaded("commands that wait to be proposed", RETRY_LATER),
@@ -337,7 +337,7 @@ impl Gatherer {
     fn propose(&mut self) -> impl Future<Output = Proposed> + Send + use<> {
         let Gathered { commands, parts, .. } = Gathered::from_waiting(&mut self.waiting);
         #[expect(clippy::cast_precision_loss, reason = "at most 1024")]
-        self.metrics.batch_commands.record(commands.len() as f64);
+        self.metrics.batch_commands.observe(commands.len() as f64);
         let mut reply = self.target.propose(Batch { moment: self.clock.now(), commands });
         let deadline = self.settings.deadline;
         async move {
@@ -357,15 +357,15 @@ impl Gatherer {
                 self.count(&replies);
                 let mut replies = replies.into_iter();
                 for part in proposed.parts {
-                    self.metrics.append_duration.record(part.arrived.elapsed().as_secs_f64());
+                    self.metrics.append_duration.observe(part.arrived.elapsed().as_secs_f64());
                     let of_part = replies.by_ref().take(part.tickets.len()).collect();
                     part.answer(Ok(of_part));
                 }
             }
             Err(failure) => {
                 for part in proposed.parts {
-                    self.metrics.append_duration.record(part.arrived.elapsed().as_secs_f64());
-                    self.metrics.append_failed.increment(part.tickets.len() as u64);
+                    self.metrics.append_duration.observe(part.arrived.elapsed().as_secs_f64());
+                    self.metrics.append_failed.inc_by(part.tickets.len() as u64);
                     part.answer(Err(failure.clone()));
                 }
             }
@@ -379,8 +379,8 @@ impl Gatherer {
         });
         for outcome in outcomes.flatten() {
             match outcome {
-                WriteOutcome::Refused(Refusal::Conflict { .. }) => self.metrics.append_conflicts.increment(1),
-                WriteOutcome::Refused(Refusal::Fenced { .. }) => self.metrics.fenced_writes.increment(1),
+                WriteOutcome::Refused(Refusal::Conflict { .. }) => self.metrics.append_conflicts.inc(),
+                WriteOutcome::Refused(Refusal::Fenced { .. }) => self.metrics.fenced_writes.inc(),
                 WriteOutcome::Refused(_) | WriteOutcome::Stored { .. } => {}
             }
         }

@@ -78,8 +78,6 @@ pub fn check() -> Result<(), NotDeterministic> {
     if !cfg!(tokio_unstable) {
         return Err(NotDeterministic::Scheduler);
     }
-    // The clock of the metrics library spins for a fifth of a second of real time when it is first used in a process.
-    quanta::Clock::new();
     // References keep the two functions in the program although nothing else names them.
     std::hint::black_box(getrandom as *const ());
     std::hint::black_box(clock_gettime as *const ());

@@ -129,7 +129,7 @@ async fn journal_pages(
         };
         if !page.events.is_empty() || reached > followed_to {
             followed_to = reached;
-            core.metrics.replayed_events.increment(page.events.len() as u64);
+            core.metrics.replayed_events.inc_by(page.events.len() as u64);
             let events = page.events.into_iter().map(Into::into).collect();
             sink.send(v1::FollowResponse { events, followed_to: followed_to.to_wire() }).await?;
         }
@@ -230,7 +230,7 @@ impl Cursor<'_> {
             let is_vain = shown.events.is_empty() && shown.beginnings.is_empty();
             let reached = Position(next.0.saturating_sub(1));
             self.followed_to = self.end.map_or(reached, |end| reached.min(end)).max(self.followed_to);
-            self.core.metrics.replayed_events.increment(shown.events.len() as u64);
+            self.core.metrics.replayed_events.inc_by(shown.events.len() as u64);
             if !is_vain || Instant::now() >= self.due {
                 self.tell(shown, sink).await?;
             }

@@ -257,9 +257,9 @@ impl Inbound {
     }
 
     fn sort_short(&self, request_id: u64, read: ShortRead, sorted: &mut Sorted) {
-        self.core.metrics.short_reads.increment(1);
+        self.core.metrics.short_reads.inc();
         let Some(place) = self.core.short_reads.take() else {
-            self.core.metrics.short_reads_declined.increment(1);
+            self.core.metrics.short_reads_declined.inc();
             let declined = ResponseKind::Short(v1::ShortAnswer::default());
             return sorted.refused.push(Answer::new(Ticket::of_one_outcome(request_id), declined));
         };
@@ -304,7 +304,7 @@ impl Inbound {
             let answering = reads.into_iter().map(|(request_id, read, place)| async move {
                 let kind = read.answer(core, shard, deadline).await.map_or_else(ResponseKind::Failure, ResponseKind::Short);
                 if matches!(&kind, ResponseKind::Short(short) if short.is_declined()) {
-                    core.metrics.short_reads_declined.increment(1);
+                    core.metrics.short_reads_declined.inc();
                 }
                 Answer { ticket: Ticket::of_one_outcome(request_id), kind, _place: Some(place) }
             });

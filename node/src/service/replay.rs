@@ -87,7 +87,7 @@ pub(super) async fn events<T>(
         let message =
             v1::ReplayResponse { events: page.events, end: next.is_none().then_some(state), state: is_first.then_some(state) };
         outlet.put(wrap(message)).await?;
-        core.metrics.replayed_events.increment(count);
+        core.metrics.replayed_events.inc_by(count);
         is_first = false;
         match next {
             Some(next) => from = next,

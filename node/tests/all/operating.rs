@@ -171,7 +171,7 @@ async fn metrics_carry_the_names_that_dashboards_use() {
         "cairn_disk_free_bytes",
         "cairn_read_only 0",
         "cairn_corruption_detected_total 0",
-        "cairn_grpc_requests_total{method=\"Journal/Write\",code=\"Ok\"}",
+        "cairn_grpc_requests_total{code=\"Ok\",method=\"Journal/Write\"}",
     ] {
         assert!(text.contains(name), "{name} is missing in:\n{text}");
     }
@@ -187,7 +187,7 @@ async fn who_leads_no_more_says_of_nobody_that_it_is_behind() {
     for number in 1..=20 {
         cluster.write("account-1", number, b"x").await;
     }
-    let lag = format!("cairn_replication_lag_entries{{shard=\"0\",node=\"{gone}\"}} ");
+    let lag = format!("cairn_replication_lag_entries{{node=\"{gone}\",shard=\"0\"}} ");
     let says = async |value: fn(&str) -> bool| {
         let text = http(&cluster, old, &get("/metrics")).await;
         text.lines().find_map(|line| line.strip_prefix(&lag)).is_some_and(value).then_some(())
