@@ -35,6 +35,8 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 /// What is known of the disks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiskState {
+    /// Whether they were looked at yet.
+    pub is_known: bool,
     /// Free bytes of this node's disk; none before the first look, and for a disk without an end.
     pub free_bytes: Option<u64>,
     /// Its size in bytes.
@@ -149,6 +151,7 @@ impl DiskWatch {
         let read_only_before = self.state.borrow().read_only.clone();
         let since = |shard| read_only_before.get(&shard).copied().unwrap_or_else(Instant::now);
         let state = DiskState {
+            is_known: true,
             free_bytes: (space.available != u64::MAX).then_some(space.available),
             total_bytes: (space.total != u64::MAX).then_some(space.total),
             nearly_full,

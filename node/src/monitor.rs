@@ -10,7 +10,7 @@ use cairn_raft::{Group, GroupMembers, GroupStatus, NodeInfo};
 use cairn_storage::log::Log;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::{Notify, OnceCell, watch};
 
 use crate::condemned;
 use crate::core::{Core, Shard};
@@ -38,6 +38,8 @@ pub(crate) struct Monitor {
     pub failed: watch::Receiver<Option<Failed>>,
     /// For each shard, what its leader said lately.
     pub heard: Arc<[Heard]>,
+    /// Of something else than it said before: a node that has become ready does not wait for the next look to say so.
+    news: Arc<Notify>,
 }
 
 /// What the other members of a shard said lately. What a node believes of its leader says little: a leader does not notice that it has lost its
@@ -61,7 +63,7 @@ impl Monitor {
     pub(crate) fn new(core: Arc<Core>, readiness: watch::Sender<Vec<NotReady>>, failed: watch::Receiver<Option<Failed>>) -> Self {
         let heard =
             core.shards.iter().map(|_| Heard { lacks: AtomicU64::new(NOTHING_HEARD), removed: AtomicBool::new(false) }).collect();
-        Self { core, readiness, failed, heard }
+        Self { core, readiness, failed, heard, news: Arc::default() }
     }
 
     /// All that it does, side by side for as long as the node runs.
@@ -69,7 +71,7 @@ impl Monitor {
         let mut tasks = Vec::new();
         for (index, shard) in self.core.shards.iter().enumerate() {
             let lag_max = self.core.settings.raft.lag_entries_max;
-            tasks.push(probe(shard.clone(), Arc::clone(&self.heard), index, lag_max).boxed());
+            tasks.push(probe(shard.clone(), Arc::clone(&self.heard), index, lag_max, Arc::clone(&self.news)).boxed());
             tasks.push(learn_removal(shard.clone(), Arc::clone(&self.heard), index).boxed());
         }
         tasks.push(self.run().boxed());
@@ -78,10 +80,12 @@ impl Monitor {
 }
 
 /// Asks for a shard's leader, again and again.
-async fn probe(shard: Shard, heard: Arc<[Heard]>, index: usize, lag_max: u64) {
+async fn probe(shard: Shard, heard: Arc<[Heard]>, index: usize, lag_max: u64, news: Arc<Notify>) {
     loop {
         let lacks = shard.group.lag(PROBE_MAX).await.unwrap_or(NOTHING_HEARD);
-        heard[index].lacks.store(lacks, Ordering::Relaxed);
+        if heard[index].lacks.swap(lacks, Ordering::Relaxed) != lacks {
+            news.notify_one();
+        }
         tokio::time::sleep(if lacks <= lag_max { PROBE_INTERVAL } else { PROBE_INTERVAL_NOT_READY }).await;
     }
 }
@@ -148,9 +152,17 @@ impl Monitor {
             tokio::select! {
                 biased;
                 () = self.core.draining.cancelled(), if !self.is_draining_seen() => {}
+                () = self.has_news() => {}
                 () = tokio::time::sleep(LOOK_INTERVAL) => {}
             }
         }
+    }
+
+    /// Not before the first look at the disk: a node must not hurry to say that it is ready where that is nearly full.
+    async fn has_news(&self) {
+        // Who looks at it ends only with the node.
+        let _ = self.core.disk.clone().wait_for(|disk| disk.is_known).await;
+        self.news.notified().await;
     }
 
     async fn keep_up(&self) {

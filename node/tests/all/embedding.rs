@@ -19,6 +19,13 @@ async fn a_program_embeds_a_node_in_memory() {
     node.shutdown().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_node_that_needs_nobody_is_ready_without_a_wait() {
+    let begun = tokio::time::Instant::now();
+    let _node = Node::embedded(None).await.expect("starts");
+    assert!(begun.elapsed().as_millis() < 100, "{:?}", begun.elapsed());
+}
+
 #[tokio::test]
 async fn two_embedded_nodes_of_one_program_do_not_meet() {
     let (first, second) = (Node::embedded(None).await.expect("starts"), Node::embedded(None).await.expect("starts"));
