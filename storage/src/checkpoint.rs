@@ -25,13 +25,13 @@ use crate::blocking::BlockingExt;
 use crate::engine::{Row, Scan, TableView};
 use crate::entry::EntryId;
 use crate::keys::meta::{Membership, Meta};
-use crate::keys::{self, Family};
+use crate::keys::{self, Family, chunk};
 use crate::tables::{Inner, Tables, TablesError, read_meta};
 use frame::{FrameKind, Link};
 use record::Record;
 
-/// A frame ends after the row with which it reaches this many bytes.
-pub const FRAME_BYTES_TARGET: usize = 1024 * 1024;
+/// A frame ends after the row with which it reaches this many bytes. The thread that carries consensus copies each one in a go, on both sides.
+pub const FRAME_BYTES_TARGET: usize = 256 * 1024;
 /// Most rows of one frame.
 const FRAME_ROWS_MAX: usize = 16 * 1024;
 
@@ -147,7 +147,7 @@ fn next_frame(
     shard: ShardId,
     mut cursor: CheckpointCursor,
 ) -> Result<(Bytes, Option<CheckpointCursor>), TablesError> {
-    let mut body = Vec::with_capacity(FRAME_BYTES_TARGET / 4);
+    let mut body = Vec::with_capacity(FRAME_BYTES_TARGET + chunk::BYTES_MAX);
     if cursor.link.is_first() {
         Record::Opening { shard }.encode(&mut body);
         cursor.records += 1;

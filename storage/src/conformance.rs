@@ -25,6 +25,7 @@ pub fn run<R: Reopen>(place: &dyn Fn() -> R) {
     everything_is_there_after_reopening(&place());
     a_table_that_is_made_again_after_reopening_stays(&place());
     large_and_empty_values_round_trip(&place());
+    a_gentle_run_is_a_run(&place());
     compaction_changes_no_answer(&place());
 }
 
@@ -99,6 +100,16 @@ fn a_run_that_is_not_ascending_is_refused_whole(place: &impl Reopen) {
     }
     ingest(&*table, vec![row("b", "4")]);
     assert_eq!(get(&*table, "b").as_deref(), Some("4"));
+}
+
+/// Of many pieces, so that some have left memory when it ends.
+fn a_gentle_run_is_a_run(place: &impl Reopen) {
+    let rows: Vec<(Bytes, Bytes)> = (0..200).map(|number| (vec![b'k', number].into(), vec![number; 10_000].into())).collect();
+    let mut run = rows.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
+    place.open().open("t").expect("opens").ingest_gently(&mut run).expect("ingests");
+    let engine = place.open();
+    let found = engine.open("t").expect("opens").scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX));
+    assert!(found.expect("scans") == rows);
 }
 
 fn views_do_not_see_later_runs(place: &impl Reopen) {

@@ -140,6 +140,14 @@ pub trait Table: TableView {
     /// [`EngineError::Unsorted`], and nothing was written; else the node stops.
     fn ingest(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError>;
 
+    /// As [`Table::ingest`], for one of many runs that fill a table which nobody reads yet: it leaves disk and memory to others, and takes longer.
+    ///
+    /// # Errors
+    /// As [`Table::ingest`].
+    fn ingest_gently(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+        self.ingest(run)
+    }
+
     /// The table as it is now; later ingestions are not seen. Holding it keeps files: read it and let it go.
     fn view(&self) -> Box<dyn TableView>;
 

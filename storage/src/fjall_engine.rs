@@ -25,6 +25,7 @@ use merging::Merger;
 use room::{FREE_BYTES_MIN, Room};
 use suspicion::Suspicion;
 use unread::{Obstacle, is_bad_sector};
+use write_back::{Manner, WriteBack};
 
 mod compacting;
 mod contents;
@@ -37,6 +38,7 @@ mod runs;
 mod suspicion;
 mod sweeping;
 mod unread;
+mod write_back;
 
 /// A key that no family has and that no scan sees: its removal moves the table on by one version.
 const NO_KEY: [u8; 1] = [0];
@@ -50,10 +52,6 @@ const RUNS_DIR: &str = "tables";
 const TABLES_DIR: &str = "keyspaces";
 /// How many damaged databases are kept beside their place. Who finds as many has a disk to look at.
 pub const ASIDE_MAX: usize = 4;
-/// While an ingestion runs, what it has written is started on its way to the disk each time it has grown by this much, so that
-/// the sync at its end is short and the log beside it is not held up.
-#[cfg(target_os = "linux")]
-const WRITE_BACK_BYTES: usize = 1024 * 1024;
 
 /// How fjall behaves.
 #[derive(Clone, Debug)]
@@ -325,6 +323,34 @@ impl FjallTable {
     fn values_dir(&self) -> PathBuf {
         self.keyspace.path().join(VALUES_DIR)
     }
+
+    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+        self.check()?;
+        let mut run = run.peekable();
+        if run.peek().is_none() {
+            return Ok(());
+        }
+        runs::make_room(self)?;
+        let mut ingestion = self.keyspace.start_ingestion().map_err(self.shared.failed("begin an ingestion"))?;
+        let mut ascending = Ascending::default();
+        let mut write_back = WriteBack::new(self.values_dir(), manner);
+        for (key, value) in run {
+            ascending.check(&key)?;
+            match value {
+                Some(value) => {
+                    write_back.wrote(value.len());
+                    ingestion.write(key, value)
+                }
+                None => ingestion.write_tombstone(key),
+            }
+            .map_err(self.shared.failed("ingest"))?;
+        }
+        // fjall syncs the files of values, but not the names of them.
+        sync_dir(&self.values_dir())?;
+        ingestion.finish().map_err(self.shared.failed("finish an ingestion"))?;
+        self.merger.look_at(&self.keyspace);
+        Ok(())
+    }
 }
 
 impl TableView for FjallTable {
@@ -343,31 +369,11 @@ impl TableView for FjallTable {
 
 impl Table for FjallTable {
     fn ingest(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
-        self.check()?;
-        let mut run = run.peekable();
-        if run.peek().is_none() {
-            return Ok(());
-        }
-        runs::make_room(self)?;
-        let mut ingestion = self.keyspace.start_ingestion().map_err(self.shared.failed("begin an ingestion"))?;
-        let mut ascending = Ascending::default();
-        let mut write_back = WriteBack::new(self.values_dir());
-        for (key, value) in run {
-            ascending.check(&key)?;
-            match value {
-                Some(value) => {
-                    write_back.wrote(value.len());
-                    ingestion.write(key, value)
-                }
-                None => ingestion.write_tombstone(key),
-            }
-            .map_err(self.shared.failed("ingest"))?;
-        }
-        // fjall syncs the files of values, but not the names of them.
-        sync_dir(&self.values_dir())?;
-        ingestion.finish().map_err(self.shared.failed("finish an ingestion"))?;
-        self.merger.look_at(&self.keyspace);
-        Ok(())
+        self.ingest_in(Manner::Eager, run)
+    }
+
+    fn ingest_gently(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+        self.ingest_in(Manner::Gentle, run)
     }
 
     fn view(&self) -> Box<dyn TableView> {
@@ -486,35 +492,6 @@ fn collect_keys(shared: &Shared, iter: Option<Iter>, scan: Scan<'_>) -> Result<V
 fn sync_dir(dir: &Path) -> Result<(), EngineError> {
     let synced = File::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(|error| EngineError::Failed { operation: "sync a folder of tables", reason: error.to_string() })
-}
-
-/// Starts what an ingestion has written on its way to the disk. Best effort: the sync at the end is what counts.
-struct WriteBack {
-    #[cfg(target_os = "linux")]
-    linux: write_back::Starter,
-}
-
-#[cfg(target_os = "linux")]
-mod write_back;
-
-impl WriteBack {
-    #[cfg(target_os = "linux")]
-    fn new(dir: PathBuf) -> Self {
-        Self { linux: write_back::Starter::new(dir, WRITE_BACK_BYTES) }
-    }
-
-    #[cfg(target_os = "linux")]
-    fn wrote(&mut self, bytes: usize) {
-        self.linux.wrote(bytes);
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn new(_dir: PathBuf) -> Self {
-        Self {}
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn wrote(&mut self, _bytes: usize) {}
 }
 
 #[cfg(test)]

@@ -334,7 +334,7 @@ impl Builder {
     fn ingest(&mut self) -> Result<(), CheckpointError> {
         check_room(&self.next.inner, std::mem::take(&mut self.rows_bytes) as u64)?;
         let rows = std::mem::take(&mut self.rows);
-        self.table.ingest(&mut rows.into_iter()).map_err(TablesError::from)?;
+        self.table.ingest_gently(&mut rows.into_iter()).map_err(TablesError::from)?;
         Ok(())
     }
 

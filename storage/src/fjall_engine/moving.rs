@@ -19,7 +19,7 @@ use lsm_tree::compaction::filter::Context;
 use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Verdict};
 use lsm_tree::{AnyTree, SeqNo};
 
-use super::{VALUES_DIR, WriteBack};
+use super::{Manner, VALUES_DIR, WriteBack};
 use crate::keys::varint;
 
 /// Files of values, by fjall's numbers.
@@ -38,7 +38,7 @@ pub(super) fn merge<E: From<io::Error>>(
 ) -> Result<(), E> {
     let (dir, (synced, outcome)) = (table.path().join(VALUES_DIR), channel());
     let (tree, emptied, values_dir) = (table.tree.clone(), emptied.clone(), File::open(&dir)?);
-    READY.set(Some(Mover { tree, emptied, write_back: WriteBack::new(dir), values_dir, synced }));
+    READY.set(Some(Mover { tree, emptied, write_back: WriteBack::new(dir, Manner::Eager), values_dir, synced }));
     let made = make();
     // Where there was nothing to merge nobody has asked for it.
     READY.set(None);

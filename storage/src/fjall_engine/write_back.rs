@@ -1,33 +1,63 @@
 //! Starts writing of the newest file of values to the disk before it is synced.
 //!
 //! Without it a flush leaves megabytes to its last sync, and the log's small syncs wait behind them: measured as 14 ms instead
-//! of 2 ms for one sync in a hundred.
+//! of 2 ms for one sync in a hundred. A checkpoint is gigabytes, which come as fast as they are taken: of those the disk is given one small piece at a
+//! time (decision 52).
+//!
+//! Invariant: nothing depends on it. The sync at the end is what counts, and it is told of every write that failed, as Linux tells each open file of
+//! that by itself. Other systems have no such calls.
 
 use std::fs::File;
+use std::io;
 use std::path::PathBuf;
 
-/// Watches one ingestion.
-pub(super) struct Starter {
+/// What has reached a file ends at a multiple of this, as far as it is written back, in bytes: no page is larger. The page behind it is still
+/// being filled, and would be written twice, or dropped and read again.
+const PAGE_BYTES_MAX: u64 = 64 * 1024;
+
+/// How much of the disk a writer takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Manner {
+    /// As much as it can: others wait for it.
+    Eager,
+    /// No sync waits for more than one piece of it, and what is written leaves the page cache.
+    Gentle,
+}
+
+impl Manner {
+    /// So much is started at a time, in bytes.
+    fn piece_bytes(self) -> usize {
+        match self {
+            Self::Eager => 1024 * 1024,
+            Self::Gentle => 256 * 1024,
+        }
+    }
+}
+
+/// Watches one ingestion or merge.
+pub(super) struct WriteBack {
     dir: PathBuf,
-    each_bytes: usize,
+    manner: Manner,
     pending_bytes: usize,
     /// The number of the file that was written to last.
     newest: Option<u64>,
 }
 
-impl Starter {
-    pub(super) fn new(dir: PathBuf, each_bytes: usize) -> Self {
-        Self { dir, each_bytes, pending_bytes: 0, newest: None }
+impl WriteBack {
+    /// Of the files of values in this folder.
+    pub(super) fn new(dir: PathBuf, manner: Manner) -> Self {
+        Self { dir, manner, pending_bytes: 0, newest: None }
     }
 
+    /// A value of so many bytes is written. May block.
     pub(super) fn wrote(&mut self, bytes: usize) {
         self.pending_bytes += bytes;
-        if self.pending_bytes < self.each_bytes {
+        if self.pending_bytes < self.manner.piece_bytes() {
             return;
         }
         self.pending_bytes = 0;
-        if let Some(file) = self.newest() {
-            start(&file);
+        if let Some(Err(error)) = self.newest().map(|file| start_whole_pages(&file, self.manner)) {
+            tracing::debug!(%error, "writing was not started early");
         }
     }
 
@@ -47,14 +77,34 @@ impl Starter {
     }
 }
 
-#[expect(unsafe_code, reason = "no safe crate of ours offers this call; it takes an open file and numbers, no memory")]
-fn start(file: &File) {
-    use std::os::fd::AsRawFd;
-    // SAFETY: the descriptor is open for as long as `file` lives; the call touches no memory of this process.
-    let outcome = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
-    if outcome != 0 {
-        tracing::debug!(error = %std::io::Error::last_os_error(), "writing was not started early");
+fn start_whole_pages(file: &File, manner: Manner) -> io::Result<()> {
+    match file.metadata()?.len() / PAGE_BYTES_MAX * PAGE_BYTES_MAX {
+        // To the system that would mean all.
+        0 => Ok(()),
+        bytes => start(file, bytes, manner),
     }
+}
+
+/// Starts to write what is new among the first bytes of a file.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "no safe crate of ours offers this call; it takes an open file and numbers, no memory")]
+fn start(file: &File, bytes: u64, manner: Manner) -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+    let waits = if manner == Manner::Gentle { libc::SYNC_FILE_RANGE_WAIT_BEFORE } else { 0 };
+    // SAFETY: the descriptor is open for as long as `file` lives; the call touches no memory of this process.
+    if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, bytes.cast_signed(), waits | libc::SYNC_FILE_RANGE_WRITE) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    if manner == Manner::Gentle {
+        // Takes the pieces that were waited for, and leaves the one on its way.
+        rustix::fs::fadvise(file, 0, std::num::NonZeroU64::new(bytes), rustix::fs::Advice::DontNeed)?;
+    }
+    Ok(())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn start(_: &File, _: u64, _: Manner) -> io::Result<()> {
+    Ok(())
 }
 
 #[cfg(test)]
@@ -64,13 +114,13 @@ mod tests {
     #[test]
     fn the_newest_file_is_followed_without_listing_the_folder_again() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut starter = Starter::new(dir.path().to_owned(), 1);
+        let mut write_back = WriteBack::new(dir.path().to_owned(), Manner::Eager);
         let mut newest_beside = |made: &[&str]| {
             for name in made {
                 File::create(dir.path().join(name)).expect("is made");
             }
-            starter.wrote(1);
-            starter.newest
+            write_back.wrote(Manner::Eager.piece_bytes());
+            write_back.newest
         };
         assert_eq!(newest_beside(&[]), None);
         assert_eq!(newest_beside(&["9", "12"]), Some(12));
