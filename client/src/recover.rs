@@ -136,6 +136,7 @@ impl RecoverRequest {
             criteria: self.criteria,
             to: self.to,
             max: self.max,
+            whole_writes: true,
         };
         let kind = if writer.is_some() { RequestKind::Recover } else { RequestKind::RecoverWithoutClaim };
         let request = v1::RecoverRequest::from(request);

@@ -205,6 +205,7 @@ impl Cursor for ReplayCursor {
             max: self.request.max,
             include_deleted: self.request.include_deleted,
             freshness: self.freshness(),
+            whole_writes: true,
         };
         let (request, was_tried) = (v1::ReplayRequest::from(request), std::mem::replace(&mut self.was_tried, true));
         Box::pin(async move {

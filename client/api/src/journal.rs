@@ -138,6 +138,8 @@ pub struct Replay {
     pub include_deleted: bool,
     /// How fresh it must be.
     pub freshness: Freshness,
+    /// Whether atomic writes may come as they are stored, in place of their events.
+    pub whole_writes: bool,
 }
 
 impl TryFrom<v1::ReplayRequest> for Replay {
@@ -151,6 +153,7 @@ impl TryFrom<v1::ReplayRequest> for Replay {
             max: unsigned("max", wire.max)?,
             include_deleted: wire.include_deleted,
             freshness: wire.freshness.try_into()?,
+            whole_writes: wire.whole_writes,
         })
     }
 }
@@ -164,6 +167,7 @@ impl From<Replay> for v1::ReplayRequest {
             max: signed(replay.max),
             include_deleted: replay.include_deleted,
             freshness: Some(replay.freshness.into()),
+            whole_writes: replay.whole_writes,
         }
     }
 }
@@ -183,6 +187,8 @@ pub struct Recover {
     pub to: SequenceNumber,
     /// How many events at most.
     pub max: u64,
+    /// As [`Replay::whole_writes`].
+    pub whole_writes: bool,
 }
 
 impl TryFrom<v1::RecoverRequest> for Recover {
@@ -203,6 +209,7 @@ impl TryFrom<v1::RecoverRequest> for Recover {
             criteria,
             to,
             max: unsigned("max", wire.max)?,
+            whole_writes: wire.whole_writes,
         })
     }
 }
@@ -216,6 +223,7 @@ impl From<Recover> for v1::RecoverRequest {
             to: recover.to.to_wire(),
             max: signed(recover.max),
             former_epoch: recover.former_epoch.map(|epoch| signed(epoch.0)),
+            whole_writes: recover.whole_writes,
         }
     }
 }

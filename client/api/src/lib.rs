@@ -23,6 +23,7 @@ mod shard_response;
 mod short_answer;
 pub mod snapshot;
 mod stored_event;
+mod whole_write;
 pub mod write;
 
 pub use cairn_machine::limits::{MESSAGE_BYTES_MAX, PIPELINE_MESSAGE_REQUESTS_MAX};

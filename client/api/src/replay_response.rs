@@ -1,25 +1,29 @@
 //! `cairn.v1.ReplayResponse`, whose events are bytes from where they are read until they are taken out.
 //!
 //! An event in memory is as large as a small one's payload. A list of them would be filled by one thread, copied, measured twice and written by
-//! another, each time from beyond the processor's cache. Here each is written while it is at hand, and the message is one copy.
+//! another, each time from beyond the processor's cache. Here each is written while it is at hand, and the message is one copy. For who
+//! can read them, atomic writes are not even taken apart: they travel as they are stored (decision 51).
 //!
 //! Invariants
-//! - The bytes are those that generated code writes, and any order and any unknown field is read that generated code reads.
+//! - The bytes are those that generated code writes, but that events and whole writes stand in the order of their numbers, before all else. Any
+//!   order and any unknown field is read that generated code reads.
 //! - What is not a legal event is told when the events are taken out.
 
 use bytes::{Buf, BufMut, Bytes};
-use cairn_machine::{Invalid, StoredEvent};
+use cairn_machine::{Invalid, ReplaySink, StoredEvent, StoredWrite, WriterId};
 use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, message, skip_field};
 
 use crate::event_codec::{Field, MALFORMED, delimited, field, length_delimited_len, put_length};
 use crate::stored_event::{bytes, put_stored, stored_len, take_stored};
 use crate::v1::ReplayEnd;
+use crate::whole_write::{put_whole_write, take_whole_write, whole_write_len};
 
 // Numbers of fields, as the schema has them.
 const EVENTS: u32 = 1;
 const END: u32 = 2;
 const STATE: u32 = 3;
+const WRITES: u32 = 4;
 
 /// Most room that is made for events before they are there, in bytes: a node's page of small ones fits.
 const EXPECTED_BYTES_MAX: usize = 160 * 1024;
@@ -38,11 +42,14 @@ pub struct ReplayResponse {
 /// The events of a [`ReplayResponse`], as they stand on the wire.
 #[derive(Clone, Debug, Default)]
 pub struct EncodedEvents {
-    /// Each with its key and its length.
+    /// Events and whole writes, each with its key and its length.
     fields: Vec<u8>,
+    /// See [`Self::len`].
     count: usize,
-    /// How many there will probably be.
+    /// How many events there will probably be.
     expected: usize,
+    /// Whose the last whole write is that was put in; none if they are not taken.
+    writer: Option<WriterId>,
 }
 
 impl EncodedEvents {
@@ -52,7 +59,13 @@ impl EncodedEvents {
         Self { expected: events, ..Self::default() }
     }
 
-    /// How many there are.
+    /// The same for a reader who has asked for whole writes.
+    #[must_use]
+    pub fn expecting_whole_writes(events: usize) -> Self {
+        Self { writer: Some(WriterId::default()), ..Self::expecting(events) }
+    }
+
+    /// How many events there are; of those that were received, at least.
     #[must_use]
     pub fn len(&self) -> usize {
         self.count
@@ -73,40 +86,62 @@ impl EncodedEvents {
         let mut rest = &message[..];
         // Whoever sent them may have sent millions without contents.
         let mut events = Vec::with_capacity(self.count.min(EXPECTED_BYTES_MAX / size_of::<StoredEvent>()));
+        let (mut writer, mut has_writes) = (WriterId::default(), false);
         while !rest.is_empty() {
-            let Field::Bytes(_, fields) = field(&mut rest)? else { return Err(MALFORMED) };
-            events.push(StoredEvent::default());
-            take_stored(events.last_mut().expect("it was pushed"), &message, fields)?;
+            match field(&mut rest)? {
+                Field::Bytes(EVENTS, fields) => {
+                    events.push(StoredEvent::default());
+                    take_stored(events.last_mut().expect("it was pushed"), &message, fields)?;
+                }
+                Field::Bytes(WRITES, fields) => {
+                    has_writes = true;
+                    take_whole_write(&mut events, &mut writer, &message, fields)?;
+                }
+                _ => return Err(MALFORMED),
+            }
+        }
+        // Nodes write them in order. Generated code, as of a proxy, writes one field after the other.
+        if has_writes && !events.is_sorted_by_key(|stored| stored.event.sequence_number) {
+            events.sort_by_key(|stored| stored.event.sequence_number);
         }
         Ok(events)
     }
 
-    fn push_encoded(&mut self, fields: &[u8]) {
-        self.open(fields.len());
+    fn push_encoded(&mut self, tag: u32, fields: &[u8]) {
+        put_length(&mut self.fields, tag, fields.len());
         self.fields.extend_from_slice(fields);
+        self.count += 1;
     }
 
-    /// Begins one more, whose fields take so many bytes.
-    fn open(&mut self, len: usize) {
-        put_length(&mut self.fields, EVENTS, len);
-        self.count += 1;
+    /// Begins a field of `len` bytes, for so many events.
+    fn open(&mut self, tag: u32, len: usize, events: usize) {
+        if self.is_empty() {
+            // Later ones have larger numbers.
+            let each = length_delimited_len(len) + size_of::<u64>();
+            self.fields.reserve(self.expected.div_ceil(events.max(1)).saturating_mul(each).min(EXPECTED_BYTES_MAX));
+        }
+        // At once: a large payload would get room for itself alone, and as much again for the few bytes behind it.
+        self.fields.reserve(length_delimited_len(len));
+        put_length(&mut self.fields, tag, len);
+        self.count += events;
     }
 }
 
-impl<'a> Extend<&'a StoredEvent> for EncodedEvents {
-    fn extend<Events: IntoIterator<Item = &'a StoredEvent>>(&mut self, events: Events) {
-        for event in events {
-            let len = stored_len(event);
-            if self.is_empty() {
-                // Later ones have larger numbers.
-                let each = length_delimited_len(len) + size_of::<u64>();
-                self.fields.reserve(self.expected.saturating_mul(each).min(EXPECTED_BYTES_MAX));
-            }
-            // At once: a large payload would get room for itself alone, and as much again for the few bytes behind it.
-            self.fields.reserve(length_delimited_len(len));
-            self.open(len);
-            put_stored(&mut self.fields, event);
+impl ReplaySink for EncodedEvents {
+    fn put_event(&mut self, event: &StoredEvent) {
+        self.open(EVENTS, stored_len(event), 1);
+        put_stored(&mut self.fields, event);
+    }
+
+    fn put_whole_write(&mut self, write: &StoredWrite) -> bool {
+        let Some(writer) = &mut self.writer else { return false };
+        let names_writer = *writer != write.writer;
+        if names_writer {
+            writer.clone_from(&write.writer);
         }
+        self.open(WRITES, whole_write_len(write, names_writer), write.count as usize);
+        put_whole_write(&mut self.fields, write, names_writer);
+        true
     }
 }
 
@@ -114,7 +149,7 @@ impl FromIterator<StoredEvent> for EncodedEvents {
     fn from_iter<Events: IntoIterator<Item = StoredEvent>>(events: Events) -> Self {
         let events = events.into_iter();
         let mut encoded = Self::expecting(events.size_hint().0);
-        events.for_each(|event| encoded.extend([&event]));
+        events.for_each(|event| encoded.put_event(&event));
         encoded
     }
 }
@@ -158,7 +193,7 @@ impl prost::Message for ReplayResponse {
         context: DecodeContext,
     ) -> Result<(), DecodeError> {
         match tag {
-            EVENTS => {
+            EVENTS | WRITES => {
                 if self.events.is_empty() {
                     // The rest of the message is nearly all events; this one's key is read already.
                     self.events.fields.reserve(1 + buf.remaining());
@@ -168,10 +203,10 @@ impl prost::Message for ReplayResponse {
                 if wire_type == WireType::LengthDelimited
                     && let Some(fields) = delimited(&mut rest)
                 {
-                    self.events.push_encoded(fields);
+                    self.events.push_encoded(tag, fields);
                     buf.advance(buf.chunk().len() - rest.len());
                 } else {
-                    self.events.push_encoded(&bytes(wire_type, buf, context)?);
+                    self.events.push_encoded(tag, &bytes(wire_type, buf, context)?);
                 }
                 Ok(())
             }

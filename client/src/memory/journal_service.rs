@@ -270,6 +270,7 @@ impl JournalService {
             max: recover.max,
             include_deleted: false,
             freshness: Freshness::Strong,
+            whole_writes: recover.whole_writes,
         };
         let mut events = Replaying::new(self.world.clone(), replay);
         let events = std::iter::from_fn(move || events.next_message());

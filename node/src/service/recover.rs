@@ -55,8 +55,8 @@ pub(super) async fn send(
     if let Some(record) = snapshot {
         send_snapshot(shard, &recover.persistence_id, record, outlet).await?;
     }
-    let (to, max) = (recover.to, recover.max);
-    let range = Range { persistence_id: recover.persistence_id, from, to, max, include_deleted: false, state: Some(state) };
+    let cairn_api::Recover { persistence_id, to, max, whole_writes, .. } = recover;
+    let range = Range { persistence_id, from, to, max, include_deleted: false, whole_writes, state: Some(state) };
     replay::events(core, shard, range, outlet, |events| response(Kind::Events(events))).await
 }
 

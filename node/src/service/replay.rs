@@ -27,14 +27,15 @@ pub(super) struct Range {
     pub to: SequenceNumber,
     pub max: u64,
     pub include_deleted: bool,
+    pub whole_writes: bool,
     /// The state that the events are of; none: that of the first page.
     pub state: Option<Watermarks>,
 }
 
 impl From<cairn_api::Replay> for Range {
     fn from(replay: cairn_api::Replay) -> Self {
-        let cairn_api::Replay { persistence_id, from, to, max, include_deleted, .. } = replay;
-        Self { persistence_id, from, to, max, include_deleted, state: None }
+        let cairn_api::Replay { persistence_id, from, to, max, include_deleted, whole_writes, .. } = replay;
+        Self { persistence_id, from, to, max, include_deleted, whole_writes, state: None }
     }
 }
 
@@ -63,6 +64,7 @@ pub(super) async fn events<T>(
     let mut from = range.from;
     let mut captured = range.state;
     let mut is_first = true;
+    let expecting = if range.whole_writes { v1::EncodedEvents::expecting_whole_writes } else { v1::EncodedEvents::expecting };
     loop {
         let read = PageRead {
             from,
@@ -72,7 +74,7 @@ pub(super) async fn events<T>(
             include_deleted: range.include_deleted,
             captured,
         };
-        let page = shard.tables().read_events_into(&range.persistence_id, read, v1::EncodedEvents::expecting).await;
+        let page = shard.tables().read_events_into(&range.persistence_id, read, expecting).await;
         let page = page.map_err(|error| failure::of_tables(&error))?;
         let watermarks = page.watermarks;
         captured = Some(watermarks);

@@ -3,6 +3,7 @@
 use cairn_api::SHORT_ANSWER_BYTES_MAX;
 use cairn_api::v1::{self, Reason, ShortAnswer};
 use futures::TryStreamExt;
+use prost::Message;
 
 use crate::common::{Cluster, Disk, at_least, event, eventually, local, replay_request, strong, write_request};
 use crate::pipeline::{Answer, Kind, Pipeline, request};
@@ -21,7 +22,7 @@ async fn ask(pipeline: &mut Pipeline, kind: Kind) -> Result<ShortAnswer, Reason>
     }
 }
 
-fn messages<M: prost::Message + Default>(answer: Result<ShortAnswer, Reason>) -> Vec<M> {
+fn messages<M: Message + Default>(answer: Result<ShortAnswer, Reason>) -> Vec<M> {
     let messages = answer.expect("is answered").into_messages().expect("is not declined");
     messages.map(|message| message.expect("is one")).collect()
 }
@@ -45,6 +46,27 @@ async fn a_short_answer_is_all_that_the_call_brings_at_any_node() {
         let called = cluster.journal(id).recover(recovery("a", writer)).await.expect("opens").into_inner();
         assert_eq!(short, called.try_collect::<Vec<_>>().await.expect("ends"));
     }
+}
+
+#[tokio::test]
+async fn whole_writes_are_the_same_events_in_fewer_bytes_for_who_asks_for_them() {
+    let cluster = Cluster::of_calm_founders(1, 1).await;
+    for number in 1..=5 {
+        cluster.write("a", number, b"event").await;
+    }
+    let mut pipeline = Pipeline::open(&cluster, cluster.leader(0).await).await;
+    let (mut replayed, mut recovered) = (Vec::new(), Vec::new());
+    for whole_writes in [false, true] {
+        let replay = v1::ReplayRequest { whole_writes, ..replay_request("a", strong()) };
+        replayed.extend(messages::<v1::ReplayResponse>(ask(&mut pipeline, Kind::Replay(replay)).await));
+        let recover = v1::RecoverRequest { whole_writes, ..recovery("a", "") };
+        let answer: Vec<v1::RecoverResponse> = messages(ask(&mut pipeline, Kind::Recover(recover.into())).await);
+        recovered.extend(answer.into_iter().map(|message| message.kind));
+    }
+    assert!(recovered.into_iter().eq(replayed.iter().map(|page| Some(v1::recover_response::Kind::Events(page.clone())))));
+    let [apart, whole] = replayed.try_into().expect("a page each");
+    assert!(whole.encoded_len() < apart.encoded_len());
+    assert_eq!(whole.events.decode(), Ok(apart.events.decode().expect("are legal")));
 }
 
 #[tokio::test]

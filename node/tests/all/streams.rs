@@ -295,6 +295,7 @@ async fn a_large_snapshot_travels_in_chunks_and_recovery_offers_it_with_the_even
         to: i64::MAX,
         max: i64::MAX,
         former_epoch: None,
+        whole_writes: true,
     };
     for _ in 0..2 {
         let (epoch, snapshot_bytes, numbers, highest) = recovered(&cluster, cluster.leader(0).await, recover.clone()).await;
@@ -333,6 +334,7 @@ async fn a_recovery_up_to_a_number_begins_with_no_snapshot_above_it() {
         to: 6,
         max: i64::MAX,
         former_epoch: None,
+        whole_writes: true,
     };
     let (_, snapshot_bytes, numbers, highest) = recovered(&cluster, 1, recover).await;
     assert_eq!((snapshot_bytes, numbers, highest), (40, vec![5, 6], 10));
@@ -430,6 +432,7 @@ async fn events_behind_a_snapshot_are_of_the_state_in_which_it_was_found_however
         to: i64::MAX,
         max: i64::MAX,
         former_epoch: None,
+        whole_writes: true,
     };
     let mut stream = cluster.journal(1).recover(recover).await.expect("opens").into_inner();
     let first = stream.message().await.expect("goes on").expect("is not over");
@@ -456,6 +459,7 @@ async fn a_recovery_asked_for_again_does_not_fence_who_claimed_meanwhile() {
         to: i64::MAX,
         max: i64::MAX,
         former_epoch: None,
+        whole_writes: true,
     };
     let (epoch, ..) = recovered(&cluster, 1, recover.clone()).await;
     assert_eq!(epoch, Some(2));
@@ -476,6 +480,7 @@ async fn a_recovery_that_follows_an_epoch_fences_nobody_who_claimed_since() {
         to: i64::MAX,
         max: i64::MAX,
         former_epoch,
+        whole_writes: true,
     };
     assert_eq!(recovered(&cluster, 1, recover("first", None)).await.0, Some(1));
     for _ in 0..2 {

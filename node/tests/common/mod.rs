@@ -490,6 +490,7 @@ pub fn replay_request(persistence_id: &str, freshness: v1::Freshness) -> v1::Rep
         max: i64::MAX,
         include_deleted: false,
         freshness: Some(freshness),
+        whole_writes: false,
     }
 }
 

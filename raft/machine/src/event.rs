@@ -188,6 +188,14 @@ impl StoredWrite {
         Ok(StoredEvents { events, position, timestamp, writer, write_first, deleted_to })
     }
 
+    /// Makes sure that its body is so many events, without building one.
+    ///
+    /// # Errors
+    /// [`DecodeError::Malformed`].
+    pub fn check_body(&self) -> Result<(), DecodeError> {
+        Events::new(self.first, self.count, &self.body).skip_all()
+    }
+
     /// Whether its journal never had an event before it, deleted ones included.
     #[must_use]
     pub fn begins_journal(&self) -> bool {
@@ -230,6 +238,26 @@ pub struct StoredEvents {
 }
 
 impl StoredEvents {
+    /// All `count` events of a body, none of them deleted; the first one has this number and this position.
+    #[must_use]
+    pub fn of_body(
+        body: &Bytes,
+        count: u32,
+        first: SequenceNumber,
+        position: Position,
+        timestamp: Timestamp,
+        writer: WriterId,
+    ) -> Self {
+        let events = Events::new(first, count, body);
+        Self { events, position, timestamp, writer, write_first: first, deleted_to: SequenceNumber(0) }
+    }
+
+    /// How many are left at most: no more than the rest of the body can hold.
+    #[must_use]
+    pub fn left_max(&self) -> usize {
+        self.events.size_hint().1.unwrap_or(0)
+    }
+
     /// Reads the next event over whatever `stored` holds; false if none is left.
     ///
     /// # Errors
@@ -244,6 +272,25 @@ impl StoredEvents {
         *deleted = event.sequence_number <= self.deleted_to;
         self.position.0 = self.position.0.saturating_add(1);
         Ok(true)
+    }
+}
+
+/// What the events of a replay are put into, in their order.
+pub trait ReplaySink {
+    /// Takes one event.
+    fn put_event(&mut self, event: &StoredEvent);
+
+    /// Takes all events of an atomic write, of which none is deleted, as they are stored; false if it wants them one by one.
+    fn put_whole_write(&mut self, write: &StoredWrite) -> bool;
+}
+
+impl ReplaySink for Vec<StoredEvent> {
+    fn put_event(&mut self, event: &StoredEvent) {
+        self.push(event.clone());
+    }
+
+    fn put_whole_write(&mut self, _: &StoredWrite) -> bool {
+        false
     }
 }
 

@@ -33,7 +33,7 @@ pub use command::{
     Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData, Write,
 };
 pub use decide::{Store, apply_batch, apply_batch_by, decide};
-pub use event::{AtomicWrite, Event, Invalid, Payload, StoredEvent, StoredEvents, check_event};
+pub use event::{AtomicWrite, Event, Invalid, Payload, ReplaySink, StoredEvent, StoredEvents, check_event};
 pub use ids::{
     JournalId, NodeId, PersistenceId, Position, SaveId, SaveNumber, SequenceNumber, ShardId, Timestamp, WriterEpoch, WriterId,
 };

@@ -24,6 +24,9 @@ use super::{Inner, Subscription, Tables, TablesError};
 use crate::blocking::BlockingExt;
 use crate::reads::ReadsProgress;
 
+/// Roughly what numbers, time and writer of an event or an atomic write take on the wire, in bytes.
+const PLACE_BYTES: usize = 64;
+
 impl Tables {
     /// A journal's head; none if the persistence id was never seen.
     ///
@@ -103,7 +106,7 @@ fn weight(event: &StoredEvent) -> usize {
     let metadata = event.event.metadata.as_ref().map_or(0, |metadata| metadata.bytes.len() + metadata.manifest.len());
     let tags: usize = event.event.tags.iter().map(String::len).sum();
     let payload = &event.event.payload;
-    64 + payload.bytes.len() + payload.manifest.len() + event.event.adapter_manifest.len() + metadata + tags
+    PLACE_BYTES + payload.bytes.len() + payload.manifest.len() + event.event.adapter_manifest.len() + metadata + tags
 }
 
 fn after(number: SequenceNumber) -> SequenceNumber {

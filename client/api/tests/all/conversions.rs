@@ -242,7 +242,7 @@ proptest! {
         persistence_id in persistence_id(),
         numbers in (1..=i64::MAX as u64, number(), number()),
         freshness in prop_oneof![Just(Freshness::Strong), Just(Freshness::Local), number().prop_map(Freshness::AtLeast)],
-        include_deleted in any::<bool>(),
+        (include_deleted, whole_writes) in any::<(bool, bool)>(),
         criteria in option::of(criteria()),
         writer in writer(),
         former_epoch in option::of(number().prop_map(WriterEpoch)),
@@ -250,13 +250,13 @@ proptest! {
         tag in option::of(".{1,9}"),
     ) {
         let (from, to, max) = (SequenceNumber(numbers.0), SequenceNumber(numbers.1), numbers.2);
-        let replay = Replay { persistence_id: persistence_id.clone(), from, to, max, include_deleted, freshness };
+        let replay = Replay { persistence_id: persistence_id.clone(), from, to, max, include_deleted, freshness, whole_writes };
         prop_assert_eq!(Replay::try_from(travel(v1::ReplayRequest::from(replay.clone()))).unwrap(), replay);
         let writer = (!writer.is_empty()).then_some(writer);
         // No snapshot above the last number is asked for.
         let within = |criteria: Criteria| Criteria { sequence_number_max: criteria.sequence_number_max.min(to), ..criteria };
         let criteria = criteria.map(within);
-        let recover = Recover { persistence_id: persistence_id.clone(), writer, former_epoch, criteria, to, max };
+        let recover = Recover { persistence_id: persistence_id.clone(), writer, former_epoch, criteria, to, max, whole_writes };
         prop_assert_eq!(Recover::try_from(travel(v1::RecoverRequest::from(recover.clone()))).unwrap(), recover);
         let follow = v1::FollowRequest { persistence_id: persistence_id.to_string(), from: from.to_wire() };
         prop_assert_eq!(Follow::try_from(travel(follow)).unwrap(), Follow { persistence_id, from });

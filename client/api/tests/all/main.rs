@@ -4,3 +4,4 @@ mod conversions;
 mod failures;
 mod limits;
 mod stored_event;
+mod whole_write;

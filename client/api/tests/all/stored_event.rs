@@ -79,7 +79,7 @@ fn payload() -> impl Strategy<Value = Payload> {
         .prop_map(|(serializer_id, manifest, bytes)| Payload { serializer_id, manifest, bytes: bytes.into() })
 }
 
-fn event() -> impl Strategy<Value = Event> {
+pub fn event() -> impl Strategy<Value = Event> {
     (number(), payload(), prop_oneof![".{0,12}", ".{120,130}"], option::of(payload()), vec(".{1,40}", 0..6)).prop_map(
         |(number, payload, adapter_manifest, metadata, tags)| Event {
             sequence_number: SequenceNumber(number),
@@ -127,7 +127,7 @@ struct GeneratedPage {
 }
 
 /// The events that the bytes of a page hold.
-fn read_page(bytes: Vec<u8>) -> Result<Vec<StoredEvent>, String> {
+pub fn read_page(bytes: Vec<u8>) -> Result<Vec<StoredEvent>, String> {
     let page = v1::ReplayResponse::decode(Bytes::from(bytes)).map_err(|error| error.to_string())?;
     page.events.decode().map_err(|invalid| invalid.to_string())
 }

@@ -145,6 +145,14 @@ impl Events {
         Ok(skipped)
     }
 
+    /// Goes through all that are left, without building one.
+    pub(crate) fn skip_all(mut self) -> Result<(), DecodeError> {
+        while self.left > 0 {
+            self.raw()?;
+        }
+        Ok(())
+    }
+
     fn clone_place(&self) -> Place {
         Place { at: self.at, previous: self.previous, left: self.left, started: self.started }
     }

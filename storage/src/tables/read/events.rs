@@ -7,9 +7,9 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use cairn_machine::{Head, PersistenceId, SequenceNumber, StoredEvent, StoredWrite};
+use cairn_machine::{Head, PersistenceId, ReplaySink, SequenceNumber, StoredEvent, StoredWrite};
 
-use super::{after, weight};
+use super::{PLACE_BYTES, after, weight};
 use crate::engine::{Scan, Table};
 use crate::keys::chunk;
 use crate::tables::applying::read_head;
@@ -31,7 +31,7 @@ pub struct Replay {
     pub to: SequenceNumber,
     /// At most this many events; at least one is answered if there is one.
     pub events_max: usize,
-    /// The page ends after the event with which it reaches this many bytes.
+    /// The page ends after the event with which it reaches this many bytes, or after the atomic write that is taken whole, which has no more.
     pub bytes_max: usize,
     /// Whether logically deleted events are answered too, marked.
     pub include_deleted: bool,
@@ -82,17 +82,15 @@ impl Tables {
     /// [`TablesError::Gone`] if a permanent deletion has overtaken a replay; [`TablesError::Damaged`] if a write is missing or
     /// malformed; [`TablesError::Broken`].
     pub async fn read_events(&self, persistence_id: &PersistenceId, replay: Replay) -> Result<ReplayPage, TablesError> {
-        let ReplayPage { events: Kept(events), next, watermarks } =
-            self.read_events_into(persistence_id, replay, Kept::expecting).await?;
-        Ok(ReplayPage { events, next, watermarks })
+        self.read_events_into(persistence_id, replay, Vec::with_capacity).await
     }
 
-    /// As [`Tables::read_events`], but each event is shown to what `expecting` makes, on the thread that has read it. That is told how many
+    /// As [`Tables::read_events`], but the events are put into what `expecting` makes, on the thread that has read it. That is told how many
     /// will probably come.
     ///
     /// # Errors
     /// As [`Tables::read_events`].
-    pub async fn read_events_into<Events: for<'a> Extend<&'a StoredEvent> + Send + 'static>(
+    pub async fn read_events_into<Events: ReplaySink + Send + 'static>(
         &self,
         persistence_id: &PersistenceId,
         replay: Replay,
@@ -116,21 +114,6 @@ impl Tables {
     }
 }
 
-/// Events as they are.
-struct Kept(Vec<StoredEvent>);
-
-impl Kept {
-    fn expecting(events: usize) -> Self {
-        Self(Vec::with_capacity(events))
-    }
-}
-
-impl<'a> Extend<&'a StoredEvent> for Kept {
-    fn extend<Events: IntoIterator<Item = &'a StoredEvent>>(&mut self, events: Events) {
-        self.0.extend(events.into_iter().cloned());
-    }
-}
-
 /// What memory has of a replay, all of one moment.
 struct Memory {
     head: Option<Head>,
@@ -142,7 +125,7 @@ struct Memory {
 
 impl Inner {
     /// Sets `removed_to` to what was removed when it looked.
-    async fn read_events<Events: for<'a> Extend<&'a StoredEvent> + Send + 'static>(
+    async fn read_events<Events: ReplaySink + Send + 'static>(
         &self,
         memory: Memory,
         persistence_id: &PersistenceId,
@@ -217,7 +200,7 @@ fn scan(
     table: &dyn Table,
     journal: cairn_machine::JournalId,
     to: SequenceNumber,
-    page: &mut Page<impl for<'a> Extend<&'a StoredEvent>>,
+    page: &mut Page<impl ReplaySink>,
 ) -> Result<(), TablesError> {
     let end = chunk::end(journal);
     let mut from = page.start;
@@ -267,7 +250,7 @@ struct Page<Events> {
     is_done: bool,
 }
 
-impl<Events: for<'a> Extend<&'a StoredEvent>> Page<Events> {
+impl<Events: ReplaySink> Page<Events> {
     fn new(replay: Replay, watermarks: Watermarks, expecting: fn(usize) -> Events) -> Self {
         let (start, end) = (start(replay, watermarks), replay.to.min(watermarks.highest));
         let numbers = usize::try_from(after(end).0.saturating_sub(start.0)).unwrap_or(usize::MAX);
@@ -311,26 +294,51 @@ impl<Events: for<'a> Extend<&'a StoredEvent>> Page<Events> {
             self.is_done = true;
             return Ok(ControlFlow::Break(()));
         }
+        if !self.take_whole(write)? {
+            self.take_events(write)?;
+        }
+        self.is_done = self.next.is_some() || write.last >= self.end;
+        Ok(if self.is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    }
+
+    /// Takes a write as it is stored, if all its events belong on the page and it is wanted so.
+    fn take_whole(&mut self, write: &StoredWrite) -> Result<bool, TablesError> {
+        let count = write.count as usize;
+        let is_asked_for = write.first >= self.start && write.last <= self.end && write.first > self.watermarks.deleted_to;
+        let fits = !self.is_full() && count <= self.replay.events_max - self.count && write.body.len() <= self.replay.bytes_max;
+        if !(is_asked_for && fits && self.events.put_whole_write(write)) {
+            return Ok(false);
+        }
+        // Damage is for this node to find: a client could only give up.
+        write.check_body()?;
+        self.count += count;
+        self.bytes += PLACE_BYTES + write.body.len();
+        // Else the next chunk would be read for its first number alone.
+        self.next = (self.is_full() && write.last < self.end).then(|| after(write.last));
+        Ok(true)
+    }
+
+    /// Takes those events of a write that belong on the page.
+    fn take_events(&mut self, write: &StoredWrite) -> Result<(), TablesError> {
         let mut reading = write.read_from(self.start, self.watermarks.deleted_to)?;
         while reading.next_into(&mut self.at_hand)? {
             let event = &*self.at_hand;
             if event.event.sequence_number > self.end {
                 break;
             }
-            if self.count >= self.replay.events_max || self.bytes >= self.replay.bytes_max.max(1) {
+            if self.is_full() {
                 self.next = Some(event.event.sequence_number);
-                self.is_done = true;
-                return Ok(ControlFlow::Break(()));
+                break;
             }
             self.bytes += weight(event);
             self.count += 1;
-            self.events.extend(Some(event));
+            self.events.put_event(event);
         }
-        if write.last >= self.end {
-            self.is_done = true;
-            return Ok(ControlFlow::Break(()));
-        }
-        Ok(ControlFlow::Continue(()))
+        Ok(())
+    }
+
+    fn is_full(&self) -> bool {
+        self.count >= self.replay.events_max || self.bytes >= self.replay.bytes_max.max(1)
     }
 
     fn finish_empty(self) -> ReplayPage<Events> {
@@ -357,7 +365,40 @@ impl<Events: for<'a> Extend<&'a StoredEvent>> Page<Events> {
 mod tests {
     use super::*;
     use crate::tables::TablesSettings;
-    use crate::tables::tests::world::{Place, World, id, replay_from, small};
+    use crate::tables::tests::world::{Place, Taken, World, delete, event, id, replay_from, small};
+
+    #[tokio::test]
+    async fn a_write_is_taken_whole_unless_a_bound_or_a_deletion_cuts_it() {
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        for first in [1, 11, 21] {
+            world.write("a", &Vec::from_iter((first..first + 10).map(|number| event(number, &[])))).await;
+        }
+        world.flush().await;
+        world.apply(vec![delete("a", 1, false)]).await;
+        let read = async |replay| {
+            let page = world.tables().read_events_into(&id("a"), replay, Taken::expecting).await.expect("reads");
+            (page.events.events.len(), page.events.whole_writes, page.next.map(|next| next.0))
+        };
+        assert_eq!(read(replay_from(11)).await, (20, 2, None));
+        assert_eq!(read(replay_from(12)).await, (19, 1, None));
+        assert_eq!(read(Replay { include_deleted: true, ..replay_from(1) }).await, (30, 2, None));
+        assert_eq!(read(Replay { to: SequenceNumber(29), ..replay_from(11) }).await, (19, 1, None));
+        assert_eq!(read(Replay { events_max: 10, ..replay_from(11) }).await, (10, 1, Some(21)));
+        assert_eq!(read(Replay { events_max: 19, ..replay_from(11) }).await, (19, 1, Some(30)));
+        assert_eq!(read(Replay { bytes_max: 1, ..replay_from(11) }).await, (1, 0, Some(12)));
+    }
+
+    #[tokio::test]
+    async fn a_malformed_body_is_damage_also_where_it_is_not_taken_apart() {
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        world.append("a", 3).await;
+        let (inner, replay) = (&world.tables().inner, replay_from(1));
+        let mut memory = inner.replay_memory(&id("a"), replay);
+        let body = &mut memory.writes[0].body;
+        body.truncate(body.len() - 1);
+        let page = inner.read_events(memory, &id("a"), replay, Taken::expecting, &mut SequenceNumber(0)).await;
+        assert!(matches!(page, Err(TablesError::Damaged { .. })), "{page:?}");
+    }
 
     #[tokio::test]
     async fn a_write_that_is_applied_while_a_replay_begins_is_no_hole() {
@@ -368,8 +409,8 @@ mod tests {
         let memory = inner.replay_memory(&id("a"), replay);
         assert!(memory.head.is_none(), "the engine is asked for it");
         world.append("a", 2).await;
-        let page = inner.read_events(memory, &id("a"), replay, Kept::expecting, &mut SequenceNumber(0)).await;
+        let page = inner.read_events(memory, &id("a"), replay, Vec::with_capacity, &mut SequenceNumber(0)).await;
         let page = page.expect("nothing is missing");
-        assert_eq!((page.events.0, page.next, page.watermarks.highest), (Vec::new(), None, SequenceNumber(3)));
+        assert_eq!((page.events, page.next, page.watermarks.highest), (Vec::new(), None, SequenceNumber(3)));
     }
 }

@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_machine::{
     AtomicWrite, Batch, Beginning, Command, Criteria, DeleteTo, Event, Head, MemoryStore, Payload, PersistenceId, Position,
-    Reply, SaveId, SaveNumber, SaveSnapshot, SequenceNumber, ShardId, Slice, SnapshotChunk, SnapshotData, StoredEvent, Timestamp,
-    View, Write, WriterId,
+    ReplaySink, Reply, SaveId, SaveNumber, SaveSnapshot, SequenceNumber, ShardId, Slice, SnapshotChunk, SnapshotData,
+    StoredEvent, StoredWrite, Timestamp, View, Write, WriterId,
 };
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -269,13 +269,54 @@ async fn check_journals(tables: &Tables, expected: &[(PersistenceId, Head)]) {
     }
 }
 
+/// The events of a reader that takes whole writes.
+#[derive(Debug, Default)]
+pub(crate) struct Taken {
+    pub(crate) events: Vec<StoredEvent>,
+    pub(crate) whole_writes: usize,
+}
+
+impl Taken {
+    pub(crate) fn expecting(_: usize) -> Self {
+        Self::default()
+    }
+}
+
+impl ReplaySink for Taken {
+    fn put_event(&mut self, event: &StoredEvent) {
+        self.events.put_event(event);
+    }
+
+    fn put_whole_write(&mut self, write: &StoredWrite) -> bool {
+        self.whole_writes += 1;
+        // What does not decode is for the tables to find.
+        self.events.extend(write.events(SequenceNumber(0)).flatten());
+        true
+    }
+}
+
+impl From<Taken> for Vec<StoredEvent> {
+    fn from(taken: Taken) -> Self {
+        taken.events
+    }
+}
+
 pub(crate) async fn replay_all(tables: &Tables, persistence_id: &PersistenceId, replay: Replay) -> Vec<StoredEvent> {
-    let mut replay = replay;
+    replay_into(tables, persistence_id, replay, Taken::expecting).await
+}
+
+async fn replay_into<Events: ReplaySink + Into<Vec<StoredEvent>> + Send + 'static>(
+    tables: &Tables,
+    persistence_id: &PersistenceId,
+    mut replay: Replay,
+    expecting: fn(usize) -> Events,
+) -> Vec<StoredEvent> {
     let mut found = Vec::new();
     loop {
-        let page = tables.read_events(persistence_id, replay).await.expect("reads");
-        assert!(page.events.len() <= replay.events_max);
-        found.extend(page.events);
+        let page = tables.read_events_into(persistence_id, replay, expecting).await.expect("reads");
+        let events = page.events.into();
+        assert!(events.len() <= replay.events_max);
+        found.extend(events);
         let Some(next) = page.next else { return found };
         assert!(next > replay.from || found.is_empty(), "a page moves on");
         replay = Replay { from: next, captured: Some(page.watermarks), ..replay };
@@ -288,7 +329,7 @@ async fn check_replay(tables: &Tables, model: &MemoryStore, persistence_id: &Per
         for (from, to) in
             [(1, u64::MAX >> 1), (highest.0 / 2, highest.0), (2, highest.0.saturating_sub(1)), (highest.0, highest.0 + 9)]
         {
-            for (events_max, bytes_max) in [(1, usize::MAX), (3, usize::MAX), (1000, 1), (1000, usize::MAX)] {
+            for (events_max, bytes_max) in [(1, usize::MAX), (3, usize::MAX), (1000, 1), (1000, 100), (1000, usize::MAX)] {
                 let (from, to) = (SequenceNumber(from), SequenceNumber(to));
                 let replay = Replay { from, to, events_max, bytes_max, include_deleted, captured: None };
                 let expected = match include_deleted {
@@ -297,6 +338,8 @@ async fn check_replay(tables: &Tables, model: &MemoryStore, persistence_id: &Per
                 };
                 let found = replay_all(tables, persistence_id, replay).await;
                 assert_eq!(found, expected.expect("decodes"), "{persistence_id:?} {replay:?}");
+                let apart = replay_into(tables, persistence_id, replay, Vec::with_capacity).await;
+                assert_eq!(apart, found, "{persistence_id:?} {replay:?}");
             }
         }
     }

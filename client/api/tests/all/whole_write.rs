@@ -1,0 +1,131 @@
+//! Atomic writes that travel as they are stored stand on the wire as the schema says, and come to the same events.
+
+use bytes::Bytes;
+use cairn_api::v1;
+use cairn_machine::{
+    AtomicWrite, Event, JournalId, Position, ReplaySink, SequenceNumber, StoredEvent, StoredWrite, Timestamp, WriterId,
+};
+use proptest::collection::vec;
+use proptest::prelude::*;
+use prost::Message;
+
+use crate::stored_event::{event, read_page};
+
+/// `cairn.v1.ReplayResponse` as it is generated, as far as it holds events.
+#[derive(Clone, PartialEq, Message)]
+struct GeneratedPage {
+    #[prost(message, repeated, tag = "1")]
+    events: Vec<v1::StoredEvent>,
+    #[prost(message, repeated, tag = "4")]
+    writes: Vec<v1::WholeWrite>,
+}
+
+fn stored_write(events: &[Event], writer: &str, timestamp: i64) -> StoredWrite {
+    let write = AtomicWrite::new(events).unwrap();
+    StoredWrite {
+        journal: JournalId(1),
+        previous: SequenceNumber(0),
+        first: write.first(),
+        last: write.last(),
+        count: write.count(),
+        position: Position(100 + write.first().0),
+        timestamp: Timestamp(timestamp),
+        writer: WriterId::new(writer).unwrap(),
+        body: write.body().clone(),
+    }
+}
+
+/// The writes of a journal with gaps between its numbers, by writers that come back, one of them without a name.
+fn writes() -> impl Strategy<Value = Vec<StoredWrite>> {
+    vec((vec((event(), 1..3u64), 1..4), "[ab]?", any::<i64>()), 1..5).prop_map(|writes| {
+        let mut last = 0;
+        let mut numbered = |(event, rise)| {
+            last += rise;
+            Event { sequence_number: SequenceNumber(last), ..event }
+        };
+        let stored = writes.into_iter().map(|(events, writer, timestamp)| {
+            stored_write(&Vec::from_iter(events.into_iter().map(&mut numbered)), &writer, timestamp)
+        });
+        stored.collect()
+    })
+}
+
+fn events_of(write: &StoredWrite) -> impl Iterator<Item = StoredEvent> + use<> {
+    write.events(SequenceNumber(0)).map(Result::unwrap)
+}
+
+fn generated(write: &StoredWrite, writer_before: &WriterId) -> v1::WholeWrite {
+    v1::WholeWrite {
+        first: write.first.to_wire(),
+        count: write.count.into(),
+        position: write.position.to_wire(),
+        timestamp_micros: write.timestamp.0,
+        writer_id: (write.writer != *writer_before).then(|| write.writer.as_str().to_owned()),
+        body: write.body.clone(),
+    }
+}
+
+/// With those writes whole whose bit is set.
+fn page(writes: &[StoredWrite], whole: u8) -> Vec<u8> {
+    let mut events = v1::EncodedEvents::expecting_whole_writes(0);
+    for (place, write) in writes.iter().enumerate() {
+        match whole >> place & 1 {
+            1 => assert!(events.put_whole_write(write)),
+            _ => events_of(write).for_each(|event| events.put_event(&event)),
+        }
+    }
+    assert_eq!(events.len(), writes.iter().flat_map(events_of).count());
+    v1::ReplayResponse { events, ..Default::default() }.encode_to_vec()
+}
+
+fn two_events() -> StoredWrite {
+    stored_write(&[1, 2].map(|number| Event { sequence_number: SequenceNumber(number), ..Event::default() }), "", 0)
+}
+
+#[test]
+fn who_has_not_asked_for_whole_writes_gets_none() {
+    let mut events = v1::EncodedEvents::expecting(2);
+    assert!(!events.put_whole_write(&two_events()));
+    assert!(events.is_empty());
+}
+
+#[test]
+fn a_write_whose_body_is_not_its_events_is_refused() {
+    let read = |write| read_page(GeneratedPage { events: Vec::new(), writes: vec![write] }.encode_to_vec());
+    let good = generated(&two_events(), &WriterId::default());
+    assert_eq!(read(good.clone()).map(|events| events.len()), Ok(2));
+    let counts = [-1, 0, 1, 3, u32::MAX.into(), i64::MAX].map(|count| v1::WholeWrite { count, ..good.clone() });
+    let firsts = [0, i64::MAX].map(|first| v1::WholeWrite { first, ..good.clone() });
+    let bodies = [Bytes::new(), good.body.slice(..good.body.len() - 1)].map(|body| v1::WholeWrite { body, ..good.clone() });
+    for bad in counts.into_iter().chain(firsts).chain(bodies) {
+        assert_eq!(read(bad.clone()), Err("body: not so many events, from such a number on".to_owned()), "{bad:?}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn the_bytes_are_those_of_generated_code_and_a_writer_is_named_where_it_changes(writes in writes()) {
+        let nobody = WriterId::default();
+        let writers_before = std::iter::once(&nobody).chain(writes.iter().map(|write| &write.writer));
+        let expected = writes.iter().zip(writers_before).map(|(write, before)| generated(write, before)).collect();
+        prop_assert_eq!(page(&writes, u8::MAX), GeneratedPage { events: Vec::new(), writes: expected }.encode_to_vec());
+    }
+
+    #[test]
+    fn whole_or_not_the_events_are_the_same_also_behind_generated_code(writes in writes(), whole in any::<u8>()) {
+        let (bytes, expected) = (page(&writes, whole), Vec::from_iter(writes.iter().flat_map(events_of)));
+        let passed_on = GeneratedPage::decode(&bytes[..]).unwrap().encode_to_vec();
+        prop_assert_eq!(read_page(bytes), Ok(expected.clone()));
+        prop_assert_eq!(read_page(passed_on), Ok(expected));
+    }
+
+    #[test]
+    fn damaged_bytes_come_to_events_or_to_an_error(writes in writes(), at in any::<prop::sample::Index>(), byte in any::<u8>()) {
+        let mut bytes = page(&writes, u8::MAX);
+        // Where the framing is, and not a large payload.
+        let at = at.index(bytes.len().min(64));
+        bytes[at] = byte;
+        let len = bytes.len();
+        prop_assert!(read_page(bytes).map_or(0, |events| events.len()) <= len);
+    }
+}
