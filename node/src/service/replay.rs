@@ -16,6 +16,7 @@ use crate::failure;
 
 /// Most events in one message of a journal, replayed or followed, and where it ends by its bytes: what is read, encoded and sent stays in
 /// the processor's cache, and in memory that the allocator keeps. Pages of 512 KiB were replayed at little more than half the rate.
+/// A whole write of up to so many bytes may be the one that ends it.
 pub(super) const PAGE_EVENTS_MAX: usize = 512;
 pub(super) const PAGE_BYTES_TARGET: usize = 128 * 1024;
 

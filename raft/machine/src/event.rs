@@ -188,14 +188,6 @@ impl StoredWrite {
         Ok(StoredEvents { events, position, timestamp, writer, write_first, deleted_to })
     }
 
-    /// Makes sure that its body is so many events, without building one.
-    ///
-    /// # Errors
-    /// [`DecodeError::Malformed`].
-    pub fn check_body(&self) -> Result<(), DecodeError> {
-        Events::new(self.first, self.count, &self.body).skip_all()
-    }
-
     /// Whether its journal never had an event before it, deleted ones included.
     #[must_use]
     pub fn begins_journal(&self) -> bool {

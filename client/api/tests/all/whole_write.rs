@@ -102,6 +102,17 @@ fn a_write_whose_body_is_not_its_events_is_refused() {
     }
 }
 
+#[test]
+fn an_event_with_an_empty_tag_or_too_many_is_refused() {
+    let read = |count: u8, tag: &[u8]| {
+        // The flags of the body; the event's rise, flags, serializer and payload; its tags.
+        let body = [&[1, 0, 8, 0, 0, count][..], &tag.repeat(count.into())].concat().into();
+        let writes = vec![v1::WholeWrite { first: 1, count: 1, body, ..Default::default() }];
+        read_page(GeneratedPage { events: Vec::new(), writes }.encode_to_vec()).is_ok()
+    };
+    assert_eq!([read(64, b"\x01t"), read(65, b"\x01t"), read(1, b"\x00")], [true, false, false]);
+}
+
 proptest! {
     #[test]
     fn the_bytes_are_those_of_generated_code_and_a_writer_is_named_where_it_changes(writes in writes()) {

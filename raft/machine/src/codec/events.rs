@@ -12,6 +12,7 @@ use super::DecodeError;
 use super::wire::{Gathered, Length, Reader, Sink, bytes_field, signed, varint};
 use crate::event::{Event, Payload};
 use crate::ids::{Position, SequenceNumber};
+use crate::limits::TAGS_MAX;
 
 const ANY_TAGS: u8 = 1;
 const ANY_METADATA: u8 = 1 << 1;
@@ -143,14 +144,6 @@ impl Events {
             skipped += 1;
         }
         Ok(skipped)
-    }
-
-    /// Goes through all that are left, without building one.
-    pub(crate) fn skip_all(mut self) -> Result<(), DecodeError> {
-        while self.left > 0 {
-            self.raw()?;
-        }
-        Ok(())
     }
 
     fn clone_place(&self) -> Place {
@@ -340,10 +333,10 @@ impl RawEvent {
 
 fn read_tags(reader: &mut Reader<'_>) -> Result<Vec<String>, DecodeError> {
     let count = reader.count()?;
-    // Each takes at least one byte, checked by `count`; room is made as they come.
-    let mut tags = Vec::new();
-    for _ in 0..count {
-        tags.push(reader.text()?);
+    // Clients read bodies too, and a tag takes far more memory than bytes.
+    if count > TAGS_MAX {
+        return Err(reader.malformed());
     }
-    Ok(tags)
+    let tags: Vec<String> = (0..count).map(|_| reader.text()).collect::<Result<_, _>>()?;
+    if tags.iter().any(String::is_empty) { Err(reader.malformed()) } else { Ok(tags) }
 }

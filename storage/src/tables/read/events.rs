@@ -310,7 +310,8 @@ impl<Events: ReplaySink> Page<Events> {
             return Ok(false);
         }
         // Damage is for this node to find: a client could only give up.
-        write.check_body()?;
+        let mut reading = write.read_from(write.first, self.watermarks.deleted_to)?;
+        while reading.next_into(&mut self.at_hand)? {}
         self.count += count;
         self.bytes += PLACE_BYTES + write.body.len();
         // Else the next chunk would be read for its first number alone.
@@ -389,15 +390,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_malformed_body_is_damage_also_where_it_is_not_taken_apart() {
+    async fn a_malformed_body_is_damage_also_where_it_is_taken_whole() {
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;
         world.append("a", 3).await;
         let (inner, replay) = (&world.tables().inner, replay_from(1));
-        let mut memory = inner.replay_memory(&id("a"), replay);
-        let body = &mut memory.writes[0].body;
-        body.truncate(body.len() - 1);
-        let page = inner.read_events(memory, &id("a"), replay, Taken::expecting, &mut SequenceNumber(0)).await;
-        assert!(matches!(page, Err(TablesError::Damaged { .. })), "{page:?}");
+        let body = inner.replay_memory(&id("a"), replay).writes[0].body.clone();
+        let manifest_is_no_text = body.iter().map(|byte| if *byte == b'm' { 0xff } else { *byte }).collect();
+        for malformed in [body.slice(..body.len() - 1), manifest_is_no_text] {
+            let mut memory = inner.replay_memory(&id("a"), replay);
+            memory.writes[0].body = malformed;
+            let page = inner.read_events(memory, &id("a"), replay, Taken::expecting, &mut SequenceNumber(0)).await;
+            assert!(matches!(page, Err(TablesError::Damaged { .. })), "{page:?}");
+        }
     }
 
     #[tokio::test]
