@@ -149,7 +149,7 @@ async fn metrics_carry_the_names_that_dashboards_use() {
     }
     cluster.payloads(1, "account-1").await;
     let leader = cluster.leader(0).await;
-    let text = eventually("the samples are gathered", async || {
+    let text = eventually("the events are counted", async || {
         let text = http(&cluster, leader, &get("/metrics")).await;
         text.contains("cairn_append_events_total{shard=\"0\"} 3").then_some(text)
     })

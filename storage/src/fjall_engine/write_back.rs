@@ -20,7 +20,7 @@ const PAGE_BYTES_MAX: u64 = 64 * 1024;
 pub(super) enum Manner {
     /// As much as it can: others wait for it.
     Eager,
-    /// No sync waits for more than one piece of it, and what is written leaves the page cache.
+    /// One piece of the values is on its way at a time, or one value that is larger; what has arrived leaves the page cache.
     Gentle,
 }
 
