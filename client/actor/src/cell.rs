@@ -5,12 +5,14 @@
 //! - An event takes its number when it is registered, after it has become bytes; numbers have no gaps.
 //! - The state changes only by events that are stored, in the order of their numbers.
 //! - Handlers run strictly in the order of registration.
-//! - Between the registration of what keeps commands back and its handlers, no command is handled.
+//! - Between the registration of what keeps commands back and its handlers, no command is handled, and no signal while anything can
+//!   still be stored.
 
 pub(crate) mod encoding;
 mod pending;
 mod redelivering;
 mod retaining;
+mod signalling;
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -113,8 +115,6 @@ enum Input<B: Behavior> {
     Signal(Origin, Signal<B::State>),
     /// A delivery may be overdue.
     Redeliver,
-    /// Others have taken the journal: the store's answer.
-    Superseded(Box<Error>),
     Command(B::Command),
     Asked(Asked),
     Idle,
@@ -181,6 +181,7 @@ impl<B: Behavior> Cell<B> {
     /// Handles what comes, until the incarnation ends.
     pub(crate) async fn run(mut self: Box<Self>) -> Ending {
         let ended = AssertUnwindSafe(self.handle_all()).catch_unwind().await;
+        self.log_untold_signals();
         match ended {
             Ok(Ending::Done) if !self.stash.has_finished_any() => Ending::DoneAtOnce,
             Ok(ending) => ending,
@@ -253,7 +254,7 @@ impl<B: Behavior> Cell<B> {
             return Poll::Ready(Input::Signal(origin, signal));
         }
         if let Poll::Ready(error) = self.redelivering.poll_taken(cx) {
-            return Poll::Ready(Input::Superseded(error));
+            return Poll::Ready(Input::Signal(Origin::Actor, Signal::Superseded { error: *error }));
         }
         if self.redelivering.poll(self.behavior.outbox(), cx).is_ready() {
             return Poll::Ready(Input::Redeliver);
@@ -304,15 +305,8 @@ impl<B: Behavior> Cell<B> {
         }
         match input {
             Input::Written(answer, last) => self.on_written(answer, last),
-            Input::Signal(origin, signal) => {
-                self.on_signal(origin, signal);
-                self.drain();
-            }
+            Input::Signal(origin, signal) => self.on_signal(origin, signal),
             Input::Redeliver => self.redeliver(),
-            Input::Superseded(error) => {
-                self.superseded = Some(error);
-                self.end_if_superseded();
-            }
             Input::Command(command) => {
                 let effect = self.behavior.handle(&self.state, command, &mut self.context);
                 self.carry_out(effect);
@@ -495,7 +489,7 @@ impl<B: Behavior> Cell<B> {
         }
         self.highest = last;
         self.drain();
-        self.end_if_superseded();
+        self.tell_signals();
         // Not where a handler fails, or panics: what was stored with its event may be a message that is not applied yet.
         if !self.has_failed() {
             self.note_owed();
@@ -521,7 +515,7 @@ impl<B: Behavior> Cell<B> {
         self.is_draining = false;
     }
 
-    /// Ends after a save or a deletion was fenced. A write in flight may have come before the other claim: it is answered first.
+    /// Ends after a signal has said that others have the journal. A write in flight may have come before the other claim: it is answered first.
     fn end_if_superseded(&mut self) {
         if self.write.is_some() || self.ending.is_some() {
             return;

@@ -22,6 +22,9 @@ use crate::store::{Claim, Store};
 /// Requests that may have no answer, the one under way included.
 const REQUESTS_MAX: usize = 256;
 
+/// Signals that may be kept back from the behavior, as by handlers that persist again and again: as many as Akka stashes.
+const HELD_MAX: usize = 4096;
+
 /// How long a store may take for one request: far longer than a client tries, also for a large snapshot on a slow link. An actor that is to
 /// stop waits no longer than this for all that are left.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(600);
@@ -59,18 +62,20 @@ struct Requests<S> {
     refused: VecDeque<(Origin, Signal<S>)>,
     /// How many of these are told before all else has its turn.
     refusals_due: usize,
+    /// What has ended, and the behavior has not heard of.
+    held: VecDeque<Signal<S>>,
     /// When the last one ends, as the actor is to stop.
     ends_at: Option<Instant>,
 }
 
 impl<S: Send + 'static> Requests<S> {
     fn new() -> Box<Self> {
-        let (waiting, refused) = (VecDeque::new(), VecDeque::new());
-        Box::new(Self { under_way: None, waiting, refused, refusals_due: 0, ends_at: None })
+        let (waiting, refused, held) = Default::default();
+        Box::new(Self { under_way: None, waiting, refused, refusals_due: 0, held, ends_at: None })
     }
 
     fn is_empty(&self) -> bool {
-        self.under_way.is_none() && self.waiting.is_empty() && self.refused.is_empty()
+        self.under_way.is_none() && self.waiting.is_empty() && self.refused.is_empty() && self.held.is_empty()
     }
 
     fn is_full(&self) -> bool {
@@ -140,10 +145,22 @@ impl<S: Send + 'static> Maintenance<S> {
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(Origin, Signal<S>)> {
         let Some(requests) = &mut self.0 else { return Poll::Pending };
         let told = requests.poll(cx);
-        if requests.is_empty() && requests.ends_at.is_none() {
+        if told.is_pending() && requests.is_empty() && requests.ends_at.is_none() {
             self.0 = None;
         }
         told
+    }
+
+    /// Keeps a signal until the behavior may hear of it; gives the oldest one back where there are too many.
+    pub(crate) fn hold(&mut self, signal: Signal<S>) -> Option<Signal<S>> {
+        let held = &mut self.0.get_or_insert_with(Requests::new).held;
+        held.push_back(signal);
+        if held.len() > HELD_MAX { held.pop_front() } else { None }
+    }
+
+    /// The oldest signal that is kept, if there is one and it is its turn.
+    pub(crate) fn take_held_if(&mut self, is_its_turn: impl FnOnce() -> bool) -> Option<Signal<S>> {
+        self.0.as_mut().filter(|requests| !requests.held.is_empty() && is_its_turn())?.held.pop_front()
     }
 
     /// Carries out a request when its turn comes. What is told if it fails, gets no answer in time, or is one too many, `failed` says.

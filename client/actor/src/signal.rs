@@ -6,7 +6,7 @@ use cairn_client::{Criteria, Error, PersistenceId, SequenceNumber};
 use crate::format::FormatError;
 use crate::store::is_superseded;
 
-/// How something that an effect asked for ended.
+/// How something that an effect asked for ended, or what the actor has found out by itself.
 ///
 /// Akka: `EventSourcedSignal`
 #[derive(Debug)]
@@ -71,6 +71,12 @@ pub enum Signal<S> {
         /// Why.
         error: DeleteError,
     },
+    /// Another incarnation has taken the journal, as one that writes nothing has found out while it [delivers](crate::outbox::Outbox). It
+    /// ends then. Who finds that out by a write, a save or a deletion is told by the failure of that.
+    Superseded {
+        /// The store's answer.
+        error: Error,
+    },
 }
 
 /// Why a snapshot was not saved or loaded.
@@ -114,7 +120,8 @@ impl<S> Signal<S> {
             | Self::SnapshotNotLoaded { error: SnapshotError::Store(error) }
             | Self::SnapshotNotDeleted { error, .. }
             | Self::SnapshotsNotDeleted { error, .. }
-            | Self::EventsNotDeleted { error: DeleteError::Store(error), .. } => error,
+            | Self::EventsNotDeleted { error: DeleteError::Store(error), .. }
+            | Self::Superseded { error } => error,
             _ => return None,
         };
         is_superseded(error).then_some(error)
@@ -128,6 +135,7 @@ impl<S> Signal<S> {
             Self::SnapshotNotDeleted { error, .. } => ("a snapshot was not deleted", error),
             Self::SnapshotsNotDeleted { error, .. } => ("snapshots were not deleted", error),
             Self::EventsNotDeleted { error, .. } => ("events were not deleted", error),
+            Self::Superseded { error } => ("another incarnation has taken the journal", error),
             Self::SnapshotSaved { .. }
             | Self::SnapshotLoaded { .. }
             | Self::SnapshotDeleted { .. }

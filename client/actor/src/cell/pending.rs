@@ -87,6 +87,12 @@ impl<B: Behavior> Pending<B> {
         self.stashing > 0
     }
 
+    /// As commands, but for a stop: that waits for signals, and nothing behind it is carried out.
+    pub(super) fn keeps_signals_back(&self) -> bool {
+        let mut before_stop = self.entries.iter().take_while(|entry| !matches!(entry.work, Work::Stop));
+        self.keeps_commands_back() && before_stop.any(|entry| entry.stashes)
+    }
+
     pub(super) fn push(&mut self, entry: Entry<B>) {
         self.stashing += usize::from(entry.stashes);
         if self.entries.capacity() == 0 {

@@ -63,20 +63,16 @@ impl<B: Behavior> Cell<B> {
         self.maintenance.delete_events(origin, self.stores.clone(), to, last, deletion);
     }
 
-    pub(super) fn on_signal(&mut self, origin: Origin, signal: Signal<B::State>) {
+    /// Takes the step that follows one which has ended so.
+    pub(super) fn go_on_maintaining(&mut self, origin: Origin, signal: &Signal<B::State>) {
         if let Signal::SnapshotSaved { number, .. } = signal {
-            self.context.last_snapshot_number = number;
+            self.context.last_snapshot_number = *number;
         }
         match origin {
             Origin::Actor => {}
-            Origin::Cycle => self.go_on_retaining(&signal),
-            Origin::History => self.go_on_removing_history(&signal),
+            Origin::Cycle => self.go_on_retaining(signal),
+            Origin::History => self.go_on_removing_history(signal),
         }
-        // Before the effect, which may register events: they are not written any more, and told as superseded.
-        self.superseded = signal.fenced().cloned().map(Box::new);
-        let effect = self.behavior.on_signal(signal, &self.state, &mut self.context);
-        self.carry_out(effect);
-        self.end_if_superseded();
     }
 
     /// Removes all events but the last, of a kind without history. One deletion at a time: the next one takes all that came meanwhile.

@@ -13,6 +13,7 @@ use cairn_actor::effect::Effect;
 use cairn_actor::format::Refusal;
 use cairn_actor::kind::{ActorKind, Supervision};
 use cairn_actor::outbox::{Outbox, Redelivery};
+use cairn_actor::signal::Signal;
 use cairn_actor::store::Store;
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_client::memory::MemoryCairn;
@@ -34,6 +35,7 @@ enum Command {
     Confirm(u64),
     Unconfirmed(ReplyTo<usize>),
     Warned(usize),
+    GivenUp(Vec<u64>),
     Save,
     Crash,
     Rest,
@@ -78,6 +80,10 @@ impl Behavior for Sender {
                 self.notes.add(format!("{count} not confirmed"));
                 Effect::none()
             }
+            Command::GivenUp(ids) => {
+                self.notes.add(format!("{ids:?} given up"));
+                Effect::persist_all(ids.into_iter().map(Event::Confirmed))
+            }
             Command::Save => {
                 Effect::save_snapshot().and(Effect::delete_events(context.last_sequence_number(), Deletion::Permanent))
             }
@@ -93,6 +99,13 @@ impl Behavior for Sender {
             Event::Confirmed(id) => drop(self.outbox.confirm(DeliveryId(*id))),
         }
         Ok(())
+    }
+
+    fn on_signal(&mut self, signal: Signal<State>, _: &State, _: &mut Context<Self>) -> Effect<Self> {
+        if let Signal::Superseded { .. } = signal {
+            self.notes.add("superseded");
+        }
+        Effect::none()
     }
 
     fn outbox(&mut self) -> Option<&mut dyn Redelivery<Command>> {
@@ -155,8 +168,10 @@ impl World {
                         drop(sender.try_tell(Command::Confirm(delivery.id.0)));
                     }
                 };
-                let outbox = Outbox::new(persistence_id.clone(), settings, send);
-                Sender { outbox: outbox.on_warning(|late| Command::Warned(late.len())), notes: notes.clone() }
+                let outbox = Outbox::new(persistence_id.clone(), settings, send)
+                    .on_warning(|late| Command::Warned(late.len()))
+                    .on_given_up(|lost| Command::GivenUp(lost.iter().map(|delivery| delivery.id.0).collect()));
+                Sender { outbox, notes: notes.clone() }
             },
             cairn_actor::adapter::Format::new(Cbor),
         );
@@ -263,6 +278,19 @@ async fn actor_is_warned_once_of_messages_that_are_not_confirmed() {
     let warned: Vec<_> = world.notes.all().into_iter().filter(|note| note.ends_with("not confirmed")).collect();
     assert_eq!(warned, ["2 not confirmed"]);
     assert!(actor.try_tell(Command::Save).is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_is_given_up_after_so_many_redeliveries_and_stays_so_after_a_restart() {
+    let world = World::new();
+    let actor = world.spawn(1, DeliverySettings { redeliveries_max: Some(2), ..UNWARNED });
+    world.is_deaf.store(true, Ordering::Relaxed);
+    send(&actor, "a").await;
+    seconds(60.0).await;
+    actor.tell(Command::Crash).await.unwrap_or_else(|_| panic!("it runs"));
+    seconds(60.0).await;
+    assert_eq!(unconfirmed(&actor).await, 0);
+    assert_eq!(world.notes.all(), ["a 1 after 0 s", "a 1 after 5 s", "a 1 after 10 s", "[1] given up"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -400,7 +428,7 @@ async fn entity_that_owes_messages_stops_during_an_outage_if_its_owner_says_so()
 }
 
 #[tokio::test(start_paused = true)]
-async fn incarnation_that_only_sends_again_ends_when_another_has_the_journal() {
+async fn incarnation_that_only_sends_again_is_told_and_ends_when_another_has_the_journal() {
     let world = World::new();
     world.is_deaf.store(true, Ordering::Relaxed);
     let old = world.spawn(1, DeliverySettings::default());
@@ -412,7 +440,7 @@ async fn incarnation_that_only_sends_again_ends_when_another_has_the_journal() {
     seconds(60.0).await;
     // Both sent it after 15 s, and the newer one was told of both. The older one sends once more, and then finds out.
     let late: Vec<_> = world.notes.all().into_iter().filter(|note| !note.ends_with(" 0 s")).collect();
-    assert_eq!(late.len(), 2 * 3 + 1, "{late:?}");
+    assert_eq!(late[2 * 3..], ["a 1 after 20 s", "superseded"], "{late:?}");
     assert_eq!(world.stored().await, 2, "a confirmation that comes again is no event");
 }
 

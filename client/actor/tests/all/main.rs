@@ -25,5 +25,6 @@ mod query_cluster;
 mod query_pull;
 mod readme;
 mod recovering;
+mod signals;
 mod tck_catches;
 mod tck_cluster;
