@@ -209,7 +209,15 @@ impl ReadJournal {
     ///
     /// Akka: `CurrentPersistenceIdsQuery.currentPersistenceIds`.
     pub async fn current_persistence_ids(&self) -> Result<Names, Error> {
-        Ok(self.named(&Offset::START, Until::Now).await?.map_ok(|(name, _)| name).boxed())
+        Ok(self.current_persistence_ids_after(&Offset::START).await?.map_ok(|(name, _)| name).boxed())
+    }
+
+    /// As [`ReadJournal::persistence_ids_after`], of the journals that have begun by now.
+    ///
+    /// # Errors
+    /// As [`ReadJournal::events_by_tag`].
+    pub async fn current_persistence_ids_after(&self, offset: &Offset) -> Result<NamesWithOffsets, Error> {
+        self.named(offset, Until::Now).await
     }
 
     async fn named(&self, offset: &Offset, until: Until) -> Result<NamesWithOffsets, Error> {
@@ -292,7 +300,7 @@ impl ReadJournal {
 
     /// All slices in so many ranges of equal size; none if there are no such.
     ///
-    /// Akka: `sliceRanges`.
+    /// Akka: `sliceRanges`; `numberOfSlices` is 1024 here too.
     #[must_use]
     pub fn slice_ranges(ranges: u16) -> Vec<RangeInclusive<u16>> {
         if ranges == 0 || !SLICES.is_multiple_of(ranges) {

@@ -124,6 +124,9 @@ pub trait JournalStore: Send + Sync + 'static {
 
     /// Stores atomic writes of one journal: each all or none, in order; an outcome for each.
     ///
+    /// The same write again gets its first answer, also where its writer has been fenced since: who is told that it is fenced takes its events
+    /// for never stored.
+    ///
     /// One that is refused, because its numbers are taken or it is over a limit, say, takes none of the others with it. Only where the
     /// write expects a number, with `after`, is nothing stored behind a refused one, and one over a limit may make the whole call
     /// [`Error::Invalid`]; a call may be that, too, if all of its atomic writes are over a limit. Persistent actors hold events against the
@@ -132,7 +135,8 @@ pub trait JournalStore: Send + Sync + 'static {
     /// Akka: `asyncWriteMessages`, `writeMessages`, `WriteMessagesAsync`, `WriteMessages` with its `messages`, `PersistentEnvelope`,
     /// `preparePersistentBatch`; `AtomicWrite` with its `AtomicWrite.payload`, `AtomicWrite.size`, `lowestSequenceNr` and
     /// `highestSequenceNr`: the events, how many they are, the number of the first and of the last; `WriteMessageSuccess`; `WriteMessageFailure`,
-    /// `JournalFailureException`, `NotSupportedException`: what kind of [`Error`] it is says what became of the write
+    /// `JournalFailureException`, `NotSupportedException`: what kind of [`Error`] it is says what became of the write;
+    /// `WriteMessagesSuccessful`, `WriteMessagesFailed`: whether the call has a reply
     fn write<'a>(&'a self, write: &'a Write) -> Answer<'a, WriteReply>;
 
     /// As [`JournalStore::write`], for who needs the write again only after an error: this is how persistent actors write first. A store that
@@ -182,7 +186,7 @@ pub trait SnapshotStore: Send + Sync + 'static {
 
     /// Saves one, replacing one at the same number. Gives its timestamp: the caller's, or else the store's.
     ///
-    /// Akka: `saveAsync`, `SaveAsync`, `Saved`, `SnapshotMetadata`, `SnapshotMetadata.Timestamp`
+    /// Akka: `saveAsync`, `SaveAsync`, `Saved`, `SnapshotMetadata`, `SnapshotMetadata.Timestamp`; `Snapshot.Data` is its payload
     fn save(&self, persistence_id: &PersistenceId, snapshot: NewSnapshot, claim: Option<&Claim>) -> Answer<'_, i64>;
 
     /// Deletes the one at a number, if its timestamp is this; none = any. Nothing found is a success.

@@ -26,7 +26,7 @@ const TOO_MANY_BYTES: usize = 5 * 1024 * 1024;
 struct Embedded {
     /// None: it keeps everything in memory.
     folder: Option<TempDir>,
-    /// Whether a round that is measured may be 2,000 syncs in a row.
+    /// Whether a round that is measured may be thousands of syncs in a row.
     are_syncs_timed: bool,
     node: Arc<Mutex<Option<Node>>>,
     first: Cairn,
@@ -87,8 +87,9 @@ impl Subject for Embedded {
     }
 
     fn effort(&self) -> Effort {
-        // A fifth of the events in the time that is meant for all: a build for tests is not optimised.
-        let effort = Effort { events: 2_000, rounds: 2, ..Effort::default() };
+        // Without `--release` a fifth of the events, in the time that is meant for all.
+        let effort =
+            if cfg!(debug_assertions) { Effort { events: 2_000, rounds: 2, ..Effort::default() } } else { Effort::default() };
         match self.folder {
             // Its mean stands in the report beside the bar (contract 7.21).
             Some(_) if self.are_syncs_timed => Effort { round_time_max: effort.case_time_max, ..effort },

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_client::{Criteria, Deletion, Error, Event, NewSnapshot, SequenceNumber, Write, WriteOutcome};
+use cairn_client::{Criteria, Deletion, Error, Event, NewSnapshot, SequenceNumber, Write, WriteOutcome, check_atomic_write};
 use cairn_machine::Refusal;
 use futures::StreamExt;
 use futures::future::{Either, join, select};
@@ -96,6 +96,14 @@ pub(super) async fn the_number_of_a_last_event_that_was_rejected_is_used_again_a
     next.are("the events from 6", &replayed, &[event(6, "b-6")])
 }
 
+pub(super) async fn what_cannot_be_stored_is_known_before_an_actor_numbers_it(examined: &Examined<'_>) -> Verdict {
+    let store = examined.store();
+    let is_admitted = |events: &[Event]| check_atomic_write(events).is_ok() && store.admit(events).is_ok();
+    holds(is_admitted(&[event(1, "a-1")]), || "an ordinary event is not admitted".to_owned())?;
+    let unstorable = Event { payload: examined.unstorable()?, ..event(1, "") };
+    holds(!is_admitted(&[unstorable]), || "it is admitted: an actor would end of it, and not go on".to_owned())
+}
+
 pub(super) async fn a_taken_number_is_refused_to_another_writer_and_what_is_stored_stays(examined: &Examined<'_>) -> Verdict {
     let sample = examined.five_events().await?;
     let other = sample.by(sample.store, "writer-2");
@@ -179,6 +187,18 @@ pub(super) async fn a_superseded_writer_is_fenced_whatever_its_number_is(examine
         holds(is_fenced(&outcome), || format!("a superseded writer at {number}: {outcome:?}"))?;
     }
     stored(second.write(&claimed(&second, &second_claim, vec![event(7, "b-7")])).await?)?;
+    same("the highest number", &second.highest().await?, &7)
+}
+
+pub(super) async fn the_same_write_again_gets_the_first_answer_though_its_writer_is_superseded_by_now(
+    examined: &Examined<'_>,
+) -> Verdict {
+    let first = examined.five_events().await?;
+    let request = claimed(&first, &first.claim().await?, vec![event(6, "b-6")]);
+    let answer = first.write(&request).await?;
+    let second = first.by(examined.subject.second_store(), "writer-2");
+    stored(second.write(&claimed(&second, &second.claim().await?, vec![event(7, "b-7")])).await?)?;
+    same("the outcome of the same write again", &first.write(&request).await?.outcomes, &answer.outcomes)?;
     same("the highest number", &second.highest().await?, &7)
 }
 
@@ -441,7 +461,7 @@ pub(super) async fn the_count_of_a_replay_counts_events_and_not_numbers(examined
 
 pub(super) async fn a_failed_save_leaves_the_snapshot_that_was_there(examined: &Examined<'_>) -> Verdict {
     let sample = examined.five_events().await?;
-    let payload = examined.subject.unstorable().ok_or_else(|| Violation::new("the subject has nothing that is unstorable"))?;
+    let payload = examined.unstorable()?;
     let good = NewSnapshot { sequence_number: SequenceNumber(5), payload: text_payload("good"), ..NewSnapshot::default() };
     sample.save(good).await?;
     let before = sample.load(Criteria::LATEST).await?;

@@ -180,11 +180,13 @@ macro_rules! store_tests {
             beyond what_was_stored_and_what_was_deleted_outlive_a_restart [Restart, Snapshots];
             beyond a_gap_that_a_rejected_event_left_is_legal [];
             beyond the_number_of_a_last_event_that_was_rejected_is_used_again_after_a_restart_of_the_actor [];
+            beyond what_cannot_be_stored_is_known_before_an_actor_numbers_it [Rejection];
             beyond a_taken_number_is_refused_to_another_writer_and_what_is_stored_stays [Duplicates];
             beyond an_atomic_write_with_a_taken_number_stores_none_of_its_events [AtomicWrites, Duplicates];
             beyond a_taken_number_is_refused_to_its_own_writer_if_the_event_is_another [Duplicates];
             beyond the_same_write_again_is_stored_once_and_gets_the_first_answer [Duplicates];
             beyond a_superseded_writer_is_fenced_whatever_its_number_is [Claims];
+            beyond the_same_write_again_gets_the_first_answer_though_its_writer_is_superseded_by_now [Claims, Duplicates];
             beyond a_claim_in_an_empty_journal_fences_too [Claims];
             beyond a_claim_that_is_to_follow_another_fences_nobody_who_came_between [Claims];
             beyond deletions_and_saves_of_a_superseded_writer_are_fenced [Claims, Snapshots];

@@ -146,7 +146,7 @@ pub(super) async fn what_cannot_be_stored_is_refused_for_ever_and_what_comes_bes
     use WriteOutcome::{Refused, Stored};
 
     let sample = examined.five_events().await?;
-    let payload = examined.subject.unstorable().ok_or_else(|| Violation::new("the subject has nothing that is unstorable"))?;
+    let payload = examined.unstorable()?;
     let call =
         sample.request([event(6, "b-6"), Event { payload, ..event(7, "") }, event(8, "b-8")].map(|event| vec![event]).into());
     let reply = sample.write(&call).await?;

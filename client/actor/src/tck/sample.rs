@@ -53,6 +53,11 @@ impl<'a> Examined<'a> {
         self.subject.effort()
     }
 
+    /// What the store must refuse, for cases that need [`Capability::Rejection`].
+    pub(super) fn unstorable(&self) -> Result<Payload, Violation> {
+        self.subject.unstorable().ok_or_else(|| Violation::new("the subject has nothing that is unstorable"))
+    }
+
     /// A journal of the case's own, not written yet.
     pub(super) fn journal(&self, name: &str) -> Sample<'a> {
         let text = format!("{}{}-{name}", self.subject.prefix(), self.case);

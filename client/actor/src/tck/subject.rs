@@ -26,7 +26,8 @@ pub enum Capability {
     ///
     /// Akka: `supportsAtomicPersistAllOfSeveralEvents`.
     AtomicWrites,
-    /// Refuses what it cannot store ([`Subject::unstorable`]), for ever, and alone: what stands beside it in a call is stored.
+    /// Refuses what it cannot store ([`Subject::unstorable`]), for ever, and alone: what stands beside it in a call is stored. Asked
+    /// [beforehand](crate::store::JournalStore::admit), it says so.
     ///
     /// Akka: `supportsRejectingNonSerializableObjects`.
     Rejection,
@@ -159,7 +160,7 @@ pub trait Subject {
 
     /// Called before a case.
     ///
-    /// Akka: `beforeAll`, `preparePersistenceId`.
+    /// Akka: `beforeAll`, `preparePersistenceId`, `Initialize`.
     fn before<'a>(&'a self, _case: &'a str) -> Hook<'a> {
         Box::pin(std::future::ready(()))
     }

@@ -42,6 +42,7 @@ const ABSENT: &[(&str, &str)] = &[
         "[`MemoryCairn`](cairn_client::memory::MemoryCairn): journals and snapshots in memory, by the rules of a cluster",
     ),
     ("LocalSnapshotStore", "the cluster keeps snapshots; for tests [`MemoryCairn`](cairn_client::memory::MemoryCairn) does"),
+    ("LoopMessageSuccess", "what `Effect::defer` registers waits within the actor, and never goes to the store"),
     ("NoSnapshotStore", "a kind without `ActorKind::snapshots` saves none and reads none"),
     (
         "PersistenceInit auto-start-journals auto-start-snapshot-stores",

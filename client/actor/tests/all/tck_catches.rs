@@ -34,6 +34,10 @@ enum Bug {
     ClaimsNothing,
     /// A claim that is to follow another takes the journal from whoever has it.
     FollowsAnybody,
+    /// A writer is fenced before it is seen whether its write is stored already.
+    FencesFirst,
+    /// It admits what it cannot store.
+    AdmitsAll,
     /// A number that is taken is answered as stored.
     HidesConflicts,
     /// One refused atomic write takes the others of its call with it.
@@ -122,7 +126,9 @@ impl Subject for Buggy {
     }
 
     fn unstorable(&self) -> Option<Payload> {
-        Some(Payload { bytes: vec![0; 5 * 1024 * 1024].into(), ..Payload::default() })
+        // Within the limits that every journal has, or beyond them.
+        let bytes = if self.bug == Bug::AdmitsAll { 1024 } else { 5 * 1024 * 1024 };
+        Some(Payload { bytes: vec![0; bytes].into(), ..Payload::default() })
     }
 
     fn sent_bytes(&self) -> Option<u64> {
@@ -212,6 +218,12 @@ impl JournalStore for Buggy {
                 tokio::task::yield_now().await;
                 if self.is_disturbed.load(Ordering::Relaxed) {
                     write.atomic_writes[0].pop();
+                }
+            }
+            if self.bug == Bug::FencesFirst {
+                let nothing = Write { atomic_writes: Vec::new(), after: None, ..write.clone() };
+                if let Some(refusal) = JournalStore::write(&self.inner, &nothing).await?.check {
+                    return Err(refusal.into());
                 }
             }
             let mut reply = JournalStore::write(&self.inner, &write).await?;
@@ -339,6 +351,8 @@ async fn each_bug_breaks_the_claim_that_it_must() {
         (Bug::RecoversLess, "an_actor_recovers_in_time"),
         (Bug::ClaimsNothing, "a_superseded_writer_is_fenced_whatever_its_number_is"),
         (Bug::FollowsAnybody, "a_claim_that_is_to_follow_another_fences_nobody_who_came_between"),
+        (Bug::FencesFirst, "the_same_write_again_gets_the_first_answer_though_its_writer_is_superseded_by_now"),
+        (Bug::AdmitsAll, "what_cannot_be_stored_is_known_before_an_actor_numbers_it"),
         (Bug::HidesConflicts, "a_taken_number_is_refused_to_another_writer_and_what_is_stored_stays"),
         (Bug::RefusesTheWholeCall, "an_atomic_write_that_is_refused_takes_none_of_the_same_call_with_it"),
         (Bug::RefusesTheWholeCall, "what_cannot_be_stored_is_refused_for_ever_and_what_comes_beside_it_is_stored"),

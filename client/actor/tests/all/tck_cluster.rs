@@ -62,6 +62,10 @@ impl Subject for ThreeNodes {
     }
 
     fn effort(&self) -> Effort {
+        // With `--release` all that the contract asks for.
+        if !cfg!(debug_assertions) {
+            return Effort::default();
+        }
         Effort { events: 200, rounds: 2, prefix_events: 2_000, case_time_max: CASE_TIME_MAX, ..Effort::default() }
     }
 

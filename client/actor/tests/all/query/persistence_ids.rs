@@ -50,7 +50,7 @@ async fn take_named(stream: &mut NamesWithOffsets, count: usize) -> Vec<(Persist
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_live_question_goes_on_after_every_offset_with_the_rest_each_once() {
+async fn the_live_question_and_the_current_one_go_on_after_every_offset_with_the_rest_each_once() {
     let world = world();
     for name in ["b", "d", "f", "h"] {
         world.persist_numbered(name, 1..=2).await;
@@ -73,6 +73,10 @@ async fn the_live_question_goes_on_after_every_offset_with_the_rest_each_once() 
         let found: BTreeSet<_> = take_named(&mut rest, expected.len()).await.into_iter().map(|(name, _)| name).collect();
         assert_eq!(found, expected, "after {name}, at {offset}");
         assert_silent(&mut rest).await;
+        let current = world.read.current_persistence_ids_after(&stored).await.expect("begins");
+        let mut found: Vec<_> = current.map_ok(|(name, _)| name).try_collect().await.expect("is read");
+        found.sort();
+        assert_eq!(found, Vec::from_iter(expected), "now, after {name}, at {offset}");
     }
 }
 
