@@ -31,10 +31,11 @@ const SETTLED_MAX: Duration = Duration::from_secs(120);
 const ACKNOWLEDGED_MIN: usize = BRANCHES * PAYMENTS_OF_A_BRANCH / 3;
 
 /// Kinds of faults, as a report names them: over all worlds, one of each row strikes at least.
-const STRIKE: [&[&str]; 3] = [
+const STRIKE: [&[&str]; 4] = [
     &["partition", "one-way partition", "partial partition", "bridge"],
     &["kill", "power cut", "all down", "quorum lost"],
-    &["read error", "write error", "sync error", "slow disk", "stuck disk", "full disk"],
+    &["read error", "write error", "sync error"],
+    &["slow disk", "stuck disk", "full disk"],
 ];
 
 /// Names of payments that were acknowledged.
