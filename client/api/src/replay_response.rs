@@ -17,7 +17,7 @@ use prost::encoding::{DecodeContext, WireType, message, skip_field};
 use crate::event_codec::{Field, MALFORMED, delimited, field, length_delimited_len, put_length};
 use crate::stored_event::{bytes, put_stored, stored_len, take_stored};
 use crate::v1::ReplayEnd;
-use crate::whole_write::{put_whole_write, take_whole_write, whole_write_len};
+use crate::whole_write::{count_told, put_whole_write, take_whole_write, whole_write_len};
 
 // Numbers of fields, as the schema has them.
 const EVENTS: u32 = 1;
@@ -65,7 +65,7 @@ impl EncodedEvents {
         Self { writer: Some(WriterId::default()), ..Self::expecting(events) }
     }
 
-    /// How many events there are; of those that were received, at least.
+    /// How many events there are; of those that were received, as their sender says.
     #[must_use]
     pub fn len(&self) -> usize {
         self.count
@@ -84,7 +84,7 @@ impl EncodedEvents {
     pub fn decode(self) -> Result<Vec<StoredEvent>, Invalid> {
         let message = Bytes::from(self.fields);
         let mut rest = &message[..];
-        // Whoever sent them may have sent millions without contents.
+        // Whoever sent them may have told of millions without contents.
         let mut events = Vec::with_capacity(self.count.min(EXPECTED_BYTES_MAX / size_of::<StoredEvent>()));
         let (mut writer, mut has_writes) = (WriterId::default(), false);
         while !rest.is_empty() {
@@ -110,7 +110,7 @@ impl EncodedEvents {
     fn push_encoded(&mut self, tag: u32, fields: &[u8]) {
         put_length(&mut self.fields, tag, fields.len());
         self.fields.extend_from_slice(fields);
-        self.count += 1;
+        self.count = self.count.saturating_add(if tag == WRITES { count_told(fields) } else { 1 });
     }
 
     /// Begins a field of `len` bytes, for so many events.

@@ -1,8 +1,6 @@
 //! `cairn.v1.WholeWrite`: an atomic write of a replay as it is stored, written from a node's own and read into events.
 //!
-//! Invariants
-//! - The bytes are those that generated code writes, and any order and any unknown field is read that generated code reads.
-//! - No room is made for more events than its body can hold, whatever its count says.
+//! Invariant: the bytes are those that generated code writes, and any order and any unknown field is read that generated code reads.
 
 use bytes::Bytes;
 use cairn_machine::{Invalid, Position, SequenceNumber, Sink, StoredEvent, StoredEvents, StoredWrite, Timestamp, WriterId};
@@ -45,6 +43,16 @@ pub(crate) fn whole_write_len(write: &StoredWrite, names_writer: bool) -> usize 
     numbers(write).into_iter().map(|(_, number)| number_len(number)).sum::<usize>() + writer + bytes_len(write.body.len())
 }
 
+/// How many events a write says that it has; one if it says nothing of use.
+pub(crate) fn count_told(mut fields: &[u8]) -> usize {
+    while let Ok(field) = field(&mut fields) {
+        if let Field::Number(COUNT, count) = field {
+            return u32::try_from(count).map_or(1, |count| count.max(1) as usize);
+        }
+    }
+    1
+}
+
 /// Reads a write along its fields, which lie within `message`, and adds its events. `writer` is that of the write before, and then its own.
 pub(crate) fn take_whole_write(
     events: &mut Vec<StoredEvent>,
@@ -70,7 +78,6 @@ pub(crate) fn take_whole_write(
         return Err(NOT_ITS_EVENTS);
     }
     let mut reading = StoredEvents::of_body(&message.slice_ref(body), count, first, begin, timestamp, writer.clone());
-    events.reserve(reading.left_max());
     for _ in 0..count {
         // In its place: an event is too large to be moved for nothing.
         events.push(StoredEvent::default());

@@ -244,12 +244,6 @@ impl StoredEvents {
         Self { events, position, timestamp, writer, write_first: first, deleted_to: SequenceNumber(0) }
     }
 
-    /// How many are left at most: no more than the rest of the body can hold.
-    #[must_use]
-    pub fn left_max(&self) -> usize {
-        self.events.size_hint().1.unwrap_or(0)
-    }
-
     /// Reads the next event over whatever `stored` holds; false if none is left.
     ///
     /// # Errors

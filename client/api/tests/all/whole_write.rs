@@ -90,6 +90,12 @@ fn who_has_not_asked_for_whole_writes_gets_none() {
 }
 
 #[test]
+fn room_for_the_events_of_whole_writes_is_made_once() {
+    let received = v1::ReplayResponse::decode(&page(&[(); 3].map(|()| two_events()), 0b111)[..]).expect("is read");
+    assert_eq!(received.events.decode().expect("are legal").capacity(), 6);
+}
+
+#[test]
 fn a_write_whose_body_is_not_its_events_is_refused() {
     let read = |write| read_page(GeneratedPage { events: Vec::new(), writes: vec![write] }.encode_to_vec());
     let good = generated(&two_events(), &WriterId::default());

@@ -123,12 +123,6 @@ impl Events {
         Self { body: body.clone(), at: 0, flags: 0, previous: first, left: count, started: false }
     }
 
-    /// How many events were not taken yet.
-    #[must_use]
-    pub fn left(&self) -> u32 {
-        self.left
-    }
-
     /// Leaves out every event below `from`, without building it. Returns how many.
     ///
     /// # Errors
