@@ -288,15 +288,7 @@ async fn a_large_snapshot_travels_in_chunks_and_recovery_offers_it_with_the_even
         assert_eq!(bytes, chunks.concat());
     }
 
-    let recover = v1::RecoverRequest {
-        persistence_id: "account-1".into(),
-        writer_id: "new writer".into(),
-        criteria: Some(latest()),
-        to: i64::MAX,
-        max: i64::MAX,
-        former_epoch: None,
-        whole_writes: true,
-    };
+    let recover = v1::RecoverRequest { criteria: Some(latest()), ..recovery("new writer") };
     for _ in 0..2 {
         let (epoch, snapshot_bytes, numbers, highest) = recovered(&cluster, cluster.leader(0).await, recover.clone()).await;
         assert_eq!((epoch, snapshot_bytes, numbers, highest), (Some(2), 1_500_000, vec![9, 10], 10), "again: the same claim");
@@ -327,15 +319,7 @@ async fn a_recovery_up_to_a_number_begins_with_no_snapshot_above_it() {
         let data = v1::save_request::Data::Inline(vec![7; bytes].into());
         cluster.snapshots(1).save(save(number, saves_read, data)).await.expect("is saved");
     }
-    let recover = v1::RecoverRequest {
-        persistence_id: "account-1".into(),
-        writer_id: String::new(),
-        criteria: Some(latest()),
-        to: 6,
-        max: i64::MAX,
-        former_epoch: None,
-        whole_writes: true,
-    };
+    let recover = v1::RecoverRequest { criteria: Some(latest()), to: 6, ..recovery("") };
     let (_, snapshot_bytes, numbers, highest) = recovered(&cluster, 1, recover).await;
     assert_eq!((snapshot_bytes, numbers, highest), (40, vec![5, 6], 10));
 }
@@ -425,15 +409,7 @@ async fn events_behind_a_snapshot_are_of_the_state_in_which_it_was_found_however
     let snapshot =
         cairn_client::NewSnapshot { sequence_number: cairn_machine::SequenceNumber(5), payload: state, ..Default::default() };
     journal.save_snapshot(snapshot).await.expect("is saved");
-    let recover = v1::RecoverRequest {
-        persistence_id: "account-1".into(),
-        writer_id: String::new(),
-        criteria: Some(latest()),
-        to: i64::MAX,
-        max: i64::MAX,
-        former_epoch: None,
-        whole_writes: true,
-    };
+    let recover = v1::RecoverRequest { criteria: Some(latest()), ..recovery("") };
     let mut stream = cluster.journal(1).recover(recover).await.expect("opens").into_inner();
     let first = stream.message().await.expect("goes on").expect("is not over");
     assert!(matches!(first.kind, Some(v1::recover_response::Kind::Snapshot(_))));
@@ -452,15 +428,7 @@ async fn events_behind_a_snapshot_are_of_the_state_in_which_it_was_found_however
 async fn a_recovery_asked_for_again_does_not_fence_who_claimed_meanwhile() {
     let cluster = Cluster::of_founders(1, 1).await;
     cluster.write("account-1", 1, b"x").await;
-    let recover = v1::RecoverRequest {
-        persistence_id: "account-1".into(),
-        writer_id: "early".into(),
-        criteria: None,
-        to: i64::MAX,
-        max: i64::MAX,
-        former_epoch: None,
-        whole_writes: true,
-    };
+    let recover = recovery("early");
     let (epoch, ..) = recovered(&cluster, 1, recover.clone()).await;
     assert_eq!(epoch, Some(2));
     let claim = v1::ClaimRequest { persistence_id: "account-1".into(), writer_id: "late".into(), epoch_read: 2 };
@@ -473,15 +441,7 @@ async fn a_recovery_asked_for_again_does_not_fence_who_claimed_meanwhile() {
 #[tokio::test]
 async fn a_recovery_that_follows_an_epoch_fences_nobody_who_claimed_since() {
     let cluster = Cluster::of_founders(1, 1).await;
-    let recover = |writer_id: &str, former_epoch| v1::RecoverRequest {
-        persistence_id: "account-1".into(),
-        writer_id: writer_id.into(),
-        criteria: None,
-        to: i64::MAX,
-        max: i64::MAX,
-        former_epoch,
-        whole_writes: true,
-    };
+    let recover = |writer_id: &str, former_epoch| v1::RecoverRequest { former_epoch, ..recovery(writer_id) };
     assert_eq!(recovered(&cluster, 1, recover("first", None)).await.0, Some(1));
     for _ in 0..2 {
         assert_eq!(recovered(&cluster, 1, recover("second", Some(1))).await.0, Some(2), "again: the same claim");
@@ -512,7 +472,23 @@ async fn a_recovery_at_a_node_that_is_many_claims_behind_claims_again() {
     assert_eq!(recovered.writer.expect("a writer").epoch(), Some(WriterEpoch(1)));
 }
 
-async fn recovered(cluster: &Cluster, id: u64, request: v1::RecoverRequest) -> (Option<i64>, usize, Vec<i64>, i64) {
+/// Of all events of the account, without a snapshot.
+fn recovery(writer_id: &str) -> v1::RecoverRequest {
+    let (persistence_id, writer_id) = ("account-1".into(), writer_id.into());
+    v1::RecoverRequest { persistence_id, writer_id, to: i64::MAX, max: i64::MAX, ..Default::default() }
+}
+
+/// The epoch, the bytes of the snapshot, the numbers of the events, and the highest number.
+type Recovered = (Option<i64>, usize, Vec<i64>, i64);
+
+/// What a recovery brings, whether its events are asked for one by one or as whole writes.
+async fn recovered(cluster: &Cluster, id: u64, request: v1::RecoverRequest) -> Recovered {
+    let one_by_one = recovered_once(cluster, id, request.clone()).await;
+    assert_eq!(recovered_once(cluster, id, v1::RecoverRequest { whole_writes: true, ..request }).await, one_by_one);
+    one_by_one
+}
+
+async fn recovered_once(cluster: &Cluster, id: u64, request: v1::RecoverRequest) -> Recovered {
     let mut stream = cluster.journal(id).recover(request).await.expect("opens").into_inner();
     let (mut epoch, mut snapshot_bytes, mut numbers, mut highest) = (None, 0, Vec::new(), -1);
     while let Some(message) = stream.message().await.expect("goes on") {
