@@ -28,8 +28,6 @@ const COMMANDS_TOLD: usize = 15;
 const ACTORS_IN_FLIGHT: usize = 128;
 /// So many start before the memory of idle ones is measured, for what is made once.
 const IDLE_ACTORS_BEFORE: usize = 1_000;
-/// An actor gives back what its last write needed when that could not be under way any more.
-const IDLE_AFTER: Duration = Duration::from_secs(121);
 
 /// Measures actors that persist an event for each command, and handle the next one when it is stored.
 pub(crate) async fn measure_persist(
@@ -123,8 +121,8 @@ pub(crate) async fn measure_recover(
     measure(run, &meter, load).await
 }
 
-/// Measures how much of this process's memory an actor takes that has nothing to do. An operation is the start of one, with its first
-/// event.
+/// Measures how much of this process's memory an actor takes that has nothing to do, right after its last write: it gives some back
+/// two minutes later. An operation is the start of one, with its first event.
 pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> Result<Measured, Error> {
     let meter = Meter::start(run.warm_up, run.duration);
     let start = async |actors: &[ActorRef<Command>]| {
@@ -142,7 +140,6 @@ pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> 
     let before = run.gauge.own_memory_bytes();
     let idle = spawn_all(run, &counters(), prefix, actors)?;
     let measured = measure(run, &meter, start(&idle)).await?;
-    tokio::time::sleep(IDLE_AFTER).await;
     let taken = run.gauge.own_memory_bytes().saturating_sub(before);
     Ok(Measured { idle_actor_bytes: Some(taken / actors as u64), ..measured })
 }

@@ -24,7 +24,7 @@ pub use append::{journal_name, payload};
 pub use measure::{Counts, Gauge, Meter, NodeUsage, finish};
 pub use plan::{Commands, Plan, Point, Readers, Scope};
 pub use ports::free_ports;
-pub use report::{Latency, PointReport, Report};
+pub use report::{ActorShare, Latency, PointReport, Report};
 
 use std::time::Duration;
 
@@ -78,7 +78,8 @@ pub async fn run(cairn: &Cairn, gauge: &dyn Gauge, plan: &Plan, observer: &dyn O
         observer.measured(&report);
         points.push(report);
     }
-    Ok(Report { run: run.name, seconds: begun.elapsed().as_secs_f64(), points })
+    let actor_shares = ActorShare::all(&points);
+    Ok(Report { run: run.name, seconds: begun.elapsed().as_secs_f64(), points, actor_shares })
 }
 
 /// Deletes all events and snapshots of a run by its name; returns of how many journals. These stay, as empty ones. The nodes give the space back afterwards,
@@ -163,6 +164,15 @@ mod tests {
         for (ordinal, point) in catching_up.iter().chain(&following).enumerate() {
             assert!(run_on(&cairn).measure(point, ordinal).await.expect("is measured").events > 0, "{point}");
         }
+    }
+
+    #[tokio::test]
+    async fn idle_actors_have_stored_an_event_each_when_their_memory_is_measured() {
+        let cairn = MemoryCairn::new().client();
+        let measured = run_on(&cairn).measure(&Point::Idle { actors: 3 }, 0).await.expect("is measured");
+        assert_eq!(measured.idle_actor_bytes, Some(0), "the gauge stands still");
+        let last = cairn.journal(journal_name("run-0", 2)).expect("a name");
+        assert_eq!(last.highest().await.expect("reads").highest, SequenceNumber(1));
     }
 
     #[tokio::test]

@@ -18,6 +18,39 @@ pub struct Report {
     pub seconds: f64,
     /// Every point.
     pub points: Vec<PointReport>,
+    /// Of those points of actors beside which as many of the client's own writers were measured.
+    pub actor_shares: Vec<ActorShare>,
+}
+
+/// What persistent actors reach, as a part of the mean rate of as many writers of the client.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub struct ActorShare {
+    /// Of the actors.
+    pub point: Point,
+    /// Beside writers of the very events that the actors store.
+    pub of_same_events: f64,
+    /// Beside writers of the bare payload.
+    pub of_bare_payload: f64,
+}
+
+impl ActorShare {
+    pub(crate) fn all(points: &[PointReport]) -> Vec<Self> {
+        let mean_rate = |point: Point| {
+            let rates: Vec<_> = points.iter().filter(|other| other.point == point).map(|other| other.events_per_second).collect();
+            Some(rates.iter().sum::<f64>() / rates.len() as f64).filter(|mean| *mean > 0.0)
+        };
+        let share = |&PointReport { point, events_per_second, .. }: &PointReport| {
+            let Point::Persist { actors: writers, payload_bytes, .. } = point else { return None };
+            let same_events = mean_rate(Point::AppendEncoded { writers, payload_bytes })?;
+            let bare_payload = mean_rate(Point::Append { writers, payload_bytes, batch: 1, tags: 0 })?;
+            Some(Self {
+                point,
+                of_same_events: events_per_second / same_events,
+                of_bare_payload: events_per_second / bare_payload,
+            })
+        };
+        points.iter().filter_map(share).collect()
+    }
 }
 
 /// One point.
@@ -142,8 +175,11 @@ fn cpu_seconds(measured: &Measured) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::measure::NodeUsage;
+    use crate::plan::{Plan, Scope};
 
     fn measured(before: &[(u64, u64)], after: &[(u64, u64)]) -> Measured {
         let usage = |readings: &[(u64, u64)]| {
@@ -172,6 +208,18 @@ mod tests {
         assert_eq!(report.latency_histogram.iter().map(|bucket| bucket.calls).sum::<u64>(), 1_000);
         assert!(report.latency_histogram.iter().all(|bucket| bucket.micros_max <= 1_200), "{:?}", report.latency_histogram);
         assert_eq!((report.latency.p50_micros, report.latency.p99_micros, report.latency.max_micros), (500, 990, 1000));
+    }
+
+    #[test]
+    fn actors_are_held_against_the_mean_of_as_many_writers_before_and_after_them() {
+        let Plan { points, .. } = Plan::standard(Scope::Actors, Duration::ZERO, Duration::ZERO);
+        let rates = [1.0, 150.0, 90.0, 80.0, 90.0, 110.0, 250.0, 1.0, 1.0];
+        let report =
+            |(point, events_per_second)| PointReport { events_per_second, ..PointReport::of(point, &measured(&[], &[])) };
+        let reports: Vec<_> = points.into_iter().zip(rates).map(report).collect();
+        let shares: Vec<_> =
+            ActorShare::all(&reports).iter().map(|share| (share.of_same_events, share.of_bare_payload)).collect();
+        assert_eq!(shares, [(0.8, 0.4), (0.9, 0.45)]);
     }
 
     #[test]

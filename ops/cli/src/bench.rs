@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytesize::ByteSize;
-use cairn_bench::{Gauge, NodeUsage, Observer, Plan, Point, PointReport, Scope};
+use cairn_bench::{ActorShare, Gauge, NodeUsage, Observer, Plan, Point, PointReport, Scope};
 use cairn_node::{OwnProcess, Process};
 use clap::{Args, ValueEnum};
 
@@ -72,7 +72,7 @@ enum Only {
     Retention,
     /// Readers of many journals, by tag and by slices: catching up, and following writers.
     Queries,
-    /// What 100,000 persistent actors that have nothing to do take of this process's memory: some minutes.
+    /// What 100,000 persistent actors that have nothing to do take of this process's memory.
     IdleActors,
 }
 
@@ -119,6 +119,11 @@ pub async fn run(arguments: &BenchArguments, shared: &Shared) -> anyhow::Result<
     let cairn = connect(shared).await?;
     let nodes = Nodes::find(shared).await?;
     let report = cairn_bench::run(&cairn, &nodes, &arguments.plan(), &Telling).await?;
+    for ActorShare { point, of_same_events, of_bare_payload } in &report.actor_shares {
+        remark(format_args!(
+            "{point}: {of_same_events:.2} of the client's rate with the same events, {of_bare_payload:.2} with bare ones"
+        ));
+    }
     if let Some(mut json) = json {
         json.file().write_all(&serde_json::to_vec_pretty(&report)?).context("write the report as JSON")?;
         json.finish()?;
