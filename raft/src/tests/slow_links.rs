@@ -51,7 +51,8 @@ async fn leads_on_under_writes(event_bytes: usize) -> bool {
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_lease_comes_and_goes_makes_way_unless_its_own_writes_may_fill_the_links() {
     assert!(!leads_on_under_writes(100).await);
-    assert!(leads_on_under_writes(128 * 1024).await);
+    // As few as ten are taken between two looks, as lease and delays fall: those must be enough.
+    assert!(leads_on_under_writes(320 * 1024).await);
 }
 
 #[tokio::test(start_paused = true)]
