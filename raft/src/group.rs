@@ -6,6 +6,7 @@
 //! - After [`Group::failed`] tells a fatal error nothing works any more: the node exits and is started again.
 
 mod hung_disk;
+mod hung_up;
 mod lost_quorum;
 mod members;
 mod pulse;
@@ -90,6 +91,8 @@ struct Inner {
     room: Arc<Semaphore>,
     reads: mpsc::Sender<read::Waiter>,
     leadership: watch::Receiver<Leadership>,
+    /// To stand for election, after the leader has hung up.
+    turn: watch::Sender<Option<hung_up::Turn>>,
     failed: watch::Receiver<Option<Fatal>>,
     /// What this node has acknowledged and does not hold any more: it must not vote or answer again.
     lost: watch::Sender<Option<String>>,

@@ -38,6 +38,7 @@ mod settings;
 mod state_machine;
 mod status;
 mod trailing;
+mod trailing_beats;
 mod type_config;
 mod wire;
 

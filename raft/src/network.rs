@@ -39,6 +39,7 @@ use crate::receivers::Receivers;
 use crate::runtime;
 use crate::send_times::SendTimes;
 use crate::trailing::{Answers, Trailing};
+use crate::trailing_beats::TrailingBeats;
 use crate::type_config::{Ballot, RaftEntry, Types};
 use crate::wire::{put_append, put_transfer, put_vote_request, take_append_result, take_ballot, take_log_id, take_vote_response};
 
@@ -62,6 +63,7 @@ pub(crate) struct PeerNetworks {
     pub held_by_all: Arc<HeldByAll>,
     pub commit_news: Arc<CommitNews>,
     pub trailing: Arc<Trailing>,
+    pub trailing_beats: Arc<TrailingBeats>,
     pub silence: Arc<Silence>,
     pub log_floor: Arc<LogFloor>,
 }
@@ -105,6 +107,10 @@ impl PeerNetwork {
         self.shared.peers.request(message, Some(self.party()))
     }
 
+    fn check_may_speak(&self, ballot: &Ballot) -> Result<(), RPCError<Types>> {
+        if self.shared.silence.covers(ballot) { Err(unreachable(&fallen_silent())) } else { Ok(()) }
+    }
+
     async fn send_vote(&self, request: VoteRequest<Types>, option: &RPCOption, pre: bool) -> Result<VoteResponse<Types>, Status> {
         let message = self.request(put_vote_request(self.shared.shard, &request));
         let reply = self
@@ -120,9 +126,10 @@ impl PeerNetwork {
 
     /// openraft gives it up when the next one is due.
     async fn send_beat(&self, request: AppendEntriesRequest<Types>) -> Appended {
+        // It may have paused.
+        self.check_may_speak(&request.vote)?;
         let line = self.shared.peers.beat_line(&self.node).map_err(|status| unreachable(&status))?;
         let acknowledged = self.shared.acknowledged.to(self.party(), &request.vote);
-        runtime::heartbeat_sent();
         let asked = request.vote;
         let held_by_all = &self.shared.held_by_all;
         let answer = line.send(self.shared.shard, request, acknowledged, held_by_all.end()).await;
@@ -195,11 +202,13 @@ impl NetStreamAppend<Types> for PeerNetwork {
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, Appended>);
             };
-            if self.shared.silence.covers(&first.vote) {
-                return Err(unreachable(&fallen_silent()));
-            }
+            self.check_may_speak(&first.vote)?;
             if self.beats {
-                let answer = self.send_beat(first).await?;
+                let (trailing, to) = (&self.shared.trailing_beats, self.node.node_id);
+                if !trailing.trails(to) {
+                    runtime::heartbeat_sent();
+                }
+                let answer = trailing.send(to, self.send_beat(first)).await?;
                 let stream = futures::stream::once(async move { Ok(answer) });
                 return Ok(Box::pin(stream) as BoxStream<'s, Appended>);
             }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_machine::NodeId;
+use cairn_machine::{NodeId, ShardId};
 use futures::future::join_all;
 use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
@@ -205,6 +205,13 @@ impl Peers {
         self.ask(leader, deadline, change, |mut client, request| async move { client.change_members(request).await })
             .await
             .map(|_| ())
+    }
+
+    /// Asks a shard's leader for its read index, which it tells once a quorum has heard of it again.
+    pub(crate) async fn read_index(&self, leader: &NodeInfo, shard: ShardId, deadline: Duration) -> Result<u64, Status> {
+        let message = proto::ReadIndexRequest { shard: u32::from(shard.0) };
+        let reply = self.ask(leader, deadline, message, |mut client, request| async move { client.read_index(request).await });
+        Ok(reply.await?.index)
     }
 
     /// Puts one question to a member, and waits for its answer within `deadline`.

@@ -195,7 +195,11 @@ impl Peer for PeerService {
     async fn beat(&self, request: Request<Streaming<proto::Beats>>) -> Result<Response<Self::BeatStream>, Status> {
         let from = self.admit(request.metadata())?;
         let (replies, outgoing) = mpsc::channel(BEAT_MESSAGES_QUEUED_MAX);
-        tokio::spawn(answer_beats(self.clone(), from, request.into_inner(), replies));
+        let service = self.clone();
+        tokio::spawn(async move {
+            answer_beats(&service, from, request.into_inner(), replies).await;
+            service.groups.all().iter().for_each(|group| group.peer_has_hung_up(from.node_id));
+        });
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 
@@ -290,7 +294,7 @@ impl Peer for PeerService {
 /// Answers heartbeats as they come; those of one message at once, so that a slow shard holds up nobody, and one that is stuck not for
 /// long.
 async fn answer_beats(
-    service: PeerService,
+    service: &PeerService,
     from: Party,
     mut incoming: Streaming<proto::Beats>,
     replies: mpsc::Sender<Result<proto::BeatReplies, Status>>,
@@ -314,13 +318,13 @@ async fn answer_beats(
                     let _ = replies.send(Err(Status::invalid_argument("too many heartbeats in one message"))).await;
                     return;
                 }
-                answering.extend(message.beats.into_iter().map(|beat| answer_beat(service.clone(), from, beat)));
+                answering.extend(message.beats.into_iter().map(|beat| answer_beat(service, from, beat)));
             }
         }
     }
 }
 
-async fn answer_beat(service: PeerService, from: Party, beat: proto::Beat) -> proto::BeatReply {
+async fn answer_beat(service: &PeerService, from: Party, beat: proto::Beat) -> proto::BeatReply {
     let answer = async {
         let message = beat.append.ok_or_else(|| Status::invalid_argument("a heartbeat without an append"))?;
         let group = service.group(message.shard)?;

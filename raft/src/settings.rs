@@ -8,7 +8,7 @@ use cairn_machine::ShardId;
 ///
 /// A follower campaigns when it has not heard from the leader for `election_max` plus a draw between `election_min` and
 /// `election_max`: openraft lets the leader's lease, which is `election_max`, run out first. With the defaults a dead leader is
-/// replaced some 420 to 510 ms after its last sign of life.
+/// replaced some 420 to 510 ms after its last sign of life; one whose connections have ended, right after its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// A leader gives a sign of life this often; whole milliseconds.
@@ -36,7 +36,8 @@ pub struct GroupSettings {
     pub shard: ShardId,
     /// How long nodes wait for each other.
     pub timing: Timing,
-    /// For so long at most entries are gathered for a follower that no commit waits for, while commits take less than a quarter of it. Zero: not at all.
+    /// For so long at most entries are gathered for a follower that no commit waits for, while commits take less than a quarter of it; heartbeats
+    /// for one that no read waits for, half as long. Zero: not at all.
     pub trailing_max: Duration,
     /// So many flushed entries stay in the log for followers that are a little behind, unless all members hold them.
     pub log_keep_entries: u64,

@@ -4,6 +4,7 @@ mod cluster;
 mod given_up;
 mod held_by_all;
 mod held_tables;
+mod hung_up;
 mod kept_log;
 mod lost_tables;
 mod members;

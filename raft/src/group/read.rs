@@ -17,8 +17,6 @@ use super::{Group, Inner};
 use crate::error::ReadError;
 use crate::identity::NodeInfo;
 use crate::limits::QUESTION_MAX;
-use crate::proto;
-use crate::proto::peer_client::PeerClient;
 
 /// After a round that found no leader the next one waits at least this long.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
@@ -140,18 +138,16 @@ async fn ask_leader(inner: &Inner, leader: Option<NodeInfo>) -> Result<u64, Read
     let Some(leader) = leader.filter(|leader| leader.node_id != inner.peers.identity().node_id) else {
         return Err(ReadError::NoLeader { leader: None });
     };
-    let message = proto::ReadIndexRequest { shard: u32::from(inner.settings.shard.0) };
-    let question = |mut client: PeerClient<_>, request| async move { client.read_index(request).await };
     let mut leadership = inner.leadership.clone();
     let reply = tokio::select! {
         biased;
-        reply = inner.peers.ask(&leader, QUESTION_MAX, message, question) => reply,
+        reply = inner.peers.read_index(&leader, inner.settings.shard, QUESTION_MAX) => reply,
         // A machine that is gone breaks no connection.
         _ = leadership.wait_for(|now| now.leader.as_ref().is_some_and(|other| other.node_id != leader.node_id)) => {
             Err(Status::unavailable("another node leads by now"))
         }
     };
-    reply.map(|reply| reply.index).map_err(|status| {
+    reply.map_err(|status| {
         tracing::debug!(shard = %inner.settings.shard, %leader, %status, "the leader gave no read index");
         ReadError::NoLeader { leader: inner.leadership.borrow().leader.clone() }
     })

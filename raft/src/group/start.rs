@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::lost_quorum::{QuorumWatch, Silence};
-use super::{Group, Inner, RaftGroup, pulse, read, upkeep};
+use super::{Group, Inner, RaftGroup, hung_up, pulse, read, upkeep};
 use crate::checkpoint;
 use crate::commit_news::CommitNews;
 use crate::error::{Fatal, StartError};
@@ -31,6 +31,7 @@ use crate::settings::GroupSettings;
 use crate::state_machine::StateMachine;
 use crate::status::{self, Leadership};
 use crate::trailing::Trailing;
+use crate::trailing_beats::TrailingBeats;
 use crate::type_config::Types;
 
 /// Messages that wait for a shard's core.
@@ -83,6 +84,8 @@ impl Group {
         let held_by_all = Arc::<HeldByAll>::default();
         let commit_news = Arc::<CommitNews>::default();
         let trailing = Arc::new(Trailing::new(settings.trailing_max));
+        // A read waits no longer for a follower that trails than a commit does.
+        let trailing_beats = Arc::new(TrailingBeats::new(settings.trailing_max / 2));
         let silence = Arc::<Silence>::default();
         let log_floor = Arc::<LogFloor>::default();
         let networks = PeerNetworks {
@@ -93,6 +96,7 @@ impl Group {
             held_by_all: held_by_all.clone(),
             commit_news: commit_news.clone(),
             trailing: trailing.clone(),
+            trailing_beats: trailing_beats.clone(),
             silence: silence.clone(),
             log_floor: log_floor.clone(),
         };
@@ -127,6 +131,7 @@ impl Group {
             room: Arc::new(Semaphore::new(PROPOSALS_IN_FLIGHT_MAX)),
             reads,
             leadership,
+            turn: watch::Sender::default(),
             failed,
             lost: watch::Sender::new(None),
             life,
@@ -136,6 +141,8 @@ impl Group {
         life.spawn(read::serve(Arc::downgrade(&inner), reading));
         life.spawn(upkeep::run(Arc::downgrade(&inner)));
         life.spawn(follow(inner.raft.clone(), inner.stop.clone(), leadership_sender));
+        life.spawn(tell_voters(inner.leadership.clone(), trailing_beats));
+        life.spawn(hung_up::take_turns(inner.raft.clone(), inner.peers.clone(), inner.settings.clone(), inner.turn.subscribe()));
         let (raft, peers, timing) = (inner.raft.clone(), inner.peers.clone(), inner.settings.timing);
         let (leadership, receivers, meter) = (inner.leadership.clone(), inner.receivers.clone(), inner.meter.clone());
         life.spawn(QuorumWatch { raft, peers, timing, leadership, silence, receivers, meter }.run(inner.stop.clone()));
@@ -175,6 +182,18 @@ fn leadership(raft: &RaftGroup) -> Leadership {
         // Whoever was removed keeps the last vote, which was for itself.
         is_leader: metrics.state == ServerState::Leader,
         members: status::members(members),
+    }
+}
+
+/// Tells the heartbeats who votes, until the core ends.
+async fn tell_voters(mut leadership: watch::Receiver<Leadership>, trailing_beats: Arc<TrailingBeats>) {
+    loop {
+        let members = leadership.borrow_and_update().members.clone();
+        let voters = members.voters.iter().map(|voter| voter.node_id).filter(|_| !members.changing);
+        trailing_beats.begin_anew(voters.collect());
+        if leadership.changed().await.is_err() {
+            return;
+        }
     }
 }
 

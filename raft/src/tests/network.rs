@@ -32,6 +32,8 @@ struct NetworkState {
     answers_held: BTreeSet<(String, String)>,
     /// Connections that wait for a release.
     waiting: Vec<Waker>,
+    /// Who has last read each connection.
+    readers: Vec<Waker>,
     /// Bytes a second that leave a caller for the called, where that is bounded.
     rates: BTreeMap<(String, String), u32>,
     /// How long answers take on the connections of a node, whoever calls.
@@ -57,7 +59,9 @@ impl Network {
         }
         let (near, far) = tokio::io::duplex(256 * 1024);
         state.listeners.get(to).ok_or_else(refused)?.try_send(Ok(far)).map_err(|_| refused())?;
-        Ok(Wire { stream: near, network: self.clone(), pair, pause: None, late: VecDeque::new() })
+        let number = state.readers.len();
+        state.readers.push(Waker::noop().clone());
+        Ok(Wire { stream: near, network: self.clone(), number, pair, pause: None, late: VecDeque::new() })
     }
 
     /// Cuts a node from all others, both ways.
@@ -69,6 +73,12 @@ impl Network {
             state.cut.insert((other, address.to_owned()));
         }
         state.cuts += 1;
+    }
+
+    /// As [`Self::isolate`], and also connections on which nothing is said end at once: as when a process ends.
+    pub fn hang_up(&self, address: &str) {
+        self.isolate(address);
+        self.state.lock().unwrap().readers.iter().for_each(Waker::wake_by_ref);
     }
 
     /// Cuts two nodes from each other, both ways.
@@ -143,6 +153,8 @@ const THROTTLED_WRITE_BYTES: usize = 16 * 1024;
 struct Wire {
     stream: DuplexStream,
     network: Network,
+    /// Among all connections that were made.
+    number: usize,
     pair: (String, String),
     /// What left last is on its way until then.
     pause: Option<Pin<Box<tokio::time::Sleep>>>,
@@ -200,6 +212,7 @@ impl Wire {
 
 impl AsyncRead for Wire {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
+        self.network.state.lock().unwrap().readers[self.number].clone_from(context.waker());
         std::task::ready!(self.poll_open(Way::Answer, context))?;
         if !self.delay().is_zero() || !self.late.is_empty() {
             return self.poll_read_late(context, buffer);

@@ -1,4 +1,4 @@
-//! Followers that no commit waits for, in a whole group.
+//! Followers that no commit and no read waits for, in a whole group.
 
 use std::time::Duration;
 
@@ -114,6 +114,30 @@ async fn nor_does_a_strong_read_on_the_follower() {
     node.group().read_barrier(PATIENCE).await.expect("it reads");
     assert!(begun.elapsed() < BOUND / 4, "{:?}", begun.elapsed());
     assert_eq!(node.events("a").await.len() as u64, writing.written);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_in_a_row_leave_the_far_follower_alone_and_wait_for_it_once_when_the_near_one_is_gone() {
+    let Writing { world, .. } = Writing::begin(&[NEAR, FAR]).await;
+    let read = async || {
+        let begun = Instant::now();
+        world.nodes[0].group().read_barrier(PATIENCE).await.expect("it reads");
+        begun.elapsed()
+    };
+    let far_is_silent =
+        || world.nodes[0].group().status().replication[&NodeId(3)].silent.is_some_and(|silent| silent > BOUND / 3);
+    for reads in 0.. {
+        assert!(reads < 200, "it hears of every round");
+        if read().await == NEAR && far_is_silent() {
+            break;
+        }
+    }
+    world.network.hold(&world.nodes[1].info.peer_address);
+    let first = read().await;
+    assert!(first <= BOUND / 2 + 2 * FAR, "{first:?}");
+    for _ in 0..100 {
+        assert!(read().await <= 2 * FAR);
+    }
 }
 
 #[tokio::test(start_paused = true)]

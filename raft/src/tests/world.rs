@@ -229,6 +229,7 @@ impl Node {
             held_by_all: Arc::default(),
             commit_news: Arc::default(),
             trailing: Arc::default(),
+            trailing_beats: Arc::default(),
             silence: Arc::default(),
             log_floor: Arc::default(),
         };
