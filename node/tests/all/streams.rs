@@ -400,6 +400,12 @@ async fn snapshots_with_much_metadata_are_all_listed_in_pages_and_refused_to_who
 
 #[tokio::test]
 async fn events_behind_a_snapshot_are_of_the_state_in_which_it_was_found_however_long_it_travels() {
+    for whole_writes in [false, true] {
+        recover_beside_a_deletion(whole_writes).await;
+    }
+}
+
+async fn recover_beside_a_deletion(whole_writes: bool) {
     let cluster = Cluster::of_founders(1, 1).await;
     for number in 1..=10 {
         cluster.write("account-1", number, b"x").await;
@@ -409,7 +415,7 @@ async fn events_behind_a_snapshot_are_of_the_state_in_which_it_was_found_however
     let snapshot =
         cairn_client::NewSnapshot { sequence_number: cairn_machine::SequenceNumber(5), payload: state, ..Default::default() };
     journal.save_snapshot(snapshot).await.expect("is saved");
-    let recover = v1::RecoverRequest { criteria: Some(latest()), ..recovery("") };
+    let recover = v1::RecoverRequest { criteria: Some(latest()), whole_writes, ..recovery("") };
     let mut stream = cluster.journal(1).recover(recover).await.expect("opens").into_inner();
     let first = stream.message().await.expect("goes on").expect("is not over");
     assert!(matches!(first.kind, Some(v1::recover_response::Kind::Snapshot(_))));
