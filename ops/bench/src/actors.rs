@@ -29,42 +29,65 @@ const ACTORS_IN_FLIGHT: usize = 128;
 /// So many start before the memory of idle ones is measured, for what is made once.
 const IDLE_ACTORS_BEFORE: usize = 1_000;
 
-/// Measures actors that persist an event for each command, and handle the next one when it is stored.
-pub(crate) async fn measure_persist(
-    run: &Run<'_>,
-    prefix: &str,
-    actors: usize,
-    payload_bytes: usize,
+/// Actors that persist an event for each command, and handle the next one when it is stored.
+pub(crate) struct Persisting {
+    actors: Vec<ActorRef<Command>>,
+    payload: Bytes,
     commands: Commands,
-    retention: Retention<u64, Added>,
-) -> Result<Measured, Error> {
-    let kind = counters().snapshots(Versioned::new("counter", Cbor)).retention(retention);
-    let actors = spawn_all(run, &kind, prefix, actors)?;
-    futures::stream::iter(actors.iter().map(Ok::<_, Error>))
-        .try_for_each_concurrent(ACTORS_IN_FLIGHT, |actor| async { add(actor, Bytes::new(), 0).await.map(drop) })
-        .await?;
-    let (meter, payload) = (Meter::start(run.warm_up, run.duration), payload(payload_bytes));
-    let load = async {
-        let mut tasks = JoinSet::new();
-        for actor in &actors {
-            let (actor, meter, payload) = (actor.clone(), meter.clone(), payload.clone());
-            tasks.spawn(async move {
-                while !meter.is_over() {
-                    match commands {
-                        Commands::Asked => ask_one(&actor, &payload, &meter).await?,
-                        Commands::Waiting => tell_some(&actor, &payload, &meter).await?,
+}
+
+impl Persisting {
+    /// So many, of new journals, once they have all recovered.
+    pub(crate) async fn start(
+        run: &Run<'_>,
+        prefix: &str,
+        actors: usize,
+        payload_bytes: usize,
+        commands: Commands,
+        retention: Retention<u64, Added>,
+    ) -> Result<Self, Error> {
+        let kind = counters().snapshots(Versioned::new("counter", Cbor)).retention(retention);
+        let actors = spawn_all(run, &kind, prefix, actors)?;
+        futures::stream::iter(actors.iter().map(Ok::<_, Error>))
+            .try_for_each_concurrent(ACTORS_IN_FLIGHT, |actor| async { add(actor, Bytes::new(), 0).await.map(drop) })
+            .await?;
+        Ok(Self { actors, payload: payload(payload_bytes), commands })
+    }
+
+    /// Sends them commands for the run's time.
+    pub(crate) async fn measure(&self, run: &Run<'_>) -> Result<Measured, Error> {
+        let (meter, commands) = (Meter::start(run.warm_up, run.duration), self.commands);
+        let load = async {
+            let mut tasks = JoinSet::new();
+            for actor in &self.actors {
+                let (actor, meter, payload) = (actor.clone(), meter.clone(), self.payload.clone());
+                tasks.spawn(async move {
+                    while !meter.is_over() {
+                        match commands {
+                            Commands::Asked => ask_one(&actor, &payload, &meter).await?,
+                            Commands::Waiting => tell_some(&actor, &payload, &meter).await?,
+                        }
                     }
-                }
-                Ok(())
-            });
-        }
-        finish(tasks).await
-    };
-    let measured = measure(run, &meter, load).await;
-    // What is measured next has the machine for itself.
-    actors.iter().for_each(ActorRef::stop);
-    futures::future::join_all(actors.iter().map(ActorRef::stopped)).await;
-    measured
+                    Ok(())
+                });
+            }
+            finish(tasks).await
+        };
+        measure(run, &meter, load).await
+    }
+
+    /// Waits until they have stopped: what is measured next has the machine for itself.
+    pub(crate) async fn stop(self) {
+        self.actors.iter().for_each(ActorRef::stop);
+        futures::future::join_all(self.actors.iter().map(ActorRef::stopped)).await;
+    }
+
+    /// Measures them once, and stops them.
+    pub(crate) async fn measure_once(self, run: &Run<'_>) -> Result<Measured, Error> {
+        let measured = self.measure(run).await;
+        self.stop().await;
+        measured
+    }
 }
 
 /// Asks for an event; it is timed until the answer is here.

@@ -3,36 +3,41 @@
 use bytes::Bytes;
 use cairn_client::{Cairn, Error, JournalWriter, NewEvent};
 use futures::{StreamExt, TryStreamExt};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::Run;
-use crate::measure::{Measured, Meter, finish, measure};
+use crate::measure::{Measured, Meter, finish_with, measure};
 
 /// Journals claimed at the same time.
 const CLAIMS_IN_FLIGHT: usize = 128;
 
-/// Measures closed-loop writers.
-pub(crate) async fn measure_append(
-    run: &Run<'_>,
-    prefix: &str,
-    writers: usize,
+/// Closed-loop writers, each of a journal of its own.
+pub(crate) struct Writers {
+    writers: Vec<JournalWriter>,
     event: NewEvent,
+    /// Events in each atomic write.
     batch: usize,
-) -> Result<Measured, Error> {
-    let writers = claim(run.cairn, prefix, writers).await?;
-    let meter = Meter::start(run.warm_up, run.duration);
-    let load = async {
-        let mut tasks = JoinSet::new();
-        for writer in writers {
-            tasks.spawn(write(writer, event.clone(), batch, meter.clone()));
-        }
-        finish(tasks).await
-    };
-    measure(run, &meter, load).await
 }
 
-async fn write(mut writer: JournalWriter, event: NewEvent, batch: usize, meter: Meter) -> Result<(), Error> {
+impl Writers {
+    /// So many, of new journals.
+    pub(crate) async fn claim(run: &Run<'_>, prefix: &str, writers: usize, event: NewEvent, batch: usize) -> Result<Self, Error> {
+        Ok(Self { writers: claim(run.cairn, prefix, writers).await?, event, batch })
+    }
+
+    /// Lets them write for the run's time.
+    pub(crate) async fn measure(&mut self, run: &Run<'_>) -> Result<Measured, Error> {
+        let meter = Meter::start(run.warm_up, run.duration);
+        let load = async {
+            let tasks =
+                self.writers.drain(..).map(|writer| write(writer, self.event.clone(), self.batch, meter.clone())).collect();
+            finish_with(tasks, |writer| self.writers.push(writer)).await
+        };
+        measure(run, &meter, load).await
+    }
+}
+
+async fn write(mut writer: JournalWriter, event: NewEvent, batch: usize, meter: Meter) -> Result<JournalWriter, Error> {
     while !meter.is_over() {
         let begun = Instant::now();
         if batch == 1 {
@@ -42,7 +47,7 @@ async fn write(mut writer: JournalWriter, event: NewEvent, batch: usize, meter: 
         }
         meter.done(begun, batch as u64);
     }
-    Ok(())
+    Ok(writer)
 }
 
 /// Claims so many new journals.

@@ -13,6 +13,7 @@
 
 mod actors;
 mod append;
+mod comparison;
 mod measure;
 mod plan;
 mod ports;
@@ -21,10 +22,11 @@ mod read;
 mod report;
 
 pub use append::{journal_name, payload};
+pub use comparison::{ActorShare, Comparison};
 pub use measure::{Counts, Gauge, Meter, NodeUsage, finish};
 pub use plan::{Commands, Plan, Point, Readers, Scope};
 pub use ports::free_ports;
-pub use report::{ActorShare, Latency, PointReport, Report};
+pub use report::{Latency, PointReport, Report};
 
 use std::time::Duration;
 
@@ -34,6 +36,8 @@ use futures::TryStreamExt;
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use actors::Persisting;
+use append::Writers;
 use measure::Measured;
 
 /// Deletions of journals at the same time.
@@ -45,41 +49,46 @@ const SNAPSHOTS_KEPT: u64 = 2;
 pub trait Observer {
     /// The run begins: the persistence ids of all its journals begin with this name.
     fn named(&self, run: &str);
-    /// A point begins: its place, of how many.
-    fn begins(&self, point: &Point, ordinal: usize, points: usize);
+    /// A point begins, or several that take turns: the place of this step, of how many.
+    fn begins(&self, points: &[Point], ordinal: usize, steps: usize);
     /// A point is measured.
     fn measured(&self, report: &PointReport);
 }
 
 /// What all points of a run share.
+#[derive(Clone, Copy)]
 pub(crate) struct Run<'a> {
     pub cairn: &'a Cairn,
     pub gauge: &'a dyn Gauge,
     /// Names this run's journals.
-    pub name: String,
+    pub name: &'a str,
     pub warm_up: Duration,
     pub duration: Duration,
 }
 
-/// Measures every point of a plan, one after the other.
+/// Measures a plan's comparison, and then its points one after the other.
 ///
 /// # Errors
 /// The first failure that is not overcome by trying again: figures of a cluster that fails would mean nothing.
 pub async fn run(cairn: &Cairn, gauge: &dyn Gauge, plan: &Plan, observer: &dyn Observer) -> Result<Report, Error> {
-    let run =
-        Run { cairn, gauge, name: format!("bench-{}", Uuid::now_v7().simple()), warm_up: plan.warm_up, duration: plan.duration };
-    observer.named(&run.name);
-    let begun = Instant::now();
-    let mut points = Vec::new();
-    for (ordinal, point) in plan.points.iter().enumerate() {
-        observer.begins(point, ordinal, plan.points.len());
-        let measured = run.measure(point, ordinal).await?;
-        let report = PointReport::of(*point, &measured);
+    let name = format!("bench-{}", Uuid::now_v7().simple());
+    let run = Run { cairn, gauge, name: &name, warm_up: plan.warm_up, duration: plan.duration };
+    observer.named(&name);
+    let (begun, first) = (Instant::now(), usize::from(plan.comparison.is_some()));
+    let steps = first + plan.points.len();
+    let (mut points, mut actor_shares) = (Vec::new(), Vec::new());
+    if let Some(comparison) = plan.comparison {
+        observer.begins(&comparison.points(), 0, steps);
+        (points, actor_shares) = comparison.measure(&run, &run.prefix(0)).await?;
+        points.iter().for_each(|report| observer.measured(report));
+    }
+    for (ordinal, point) in (first..).zip(&plan.points) {
+        observer.begins(&[*point], ordinal, steps);
+        let report = PointReport::of(*point, &run.measure(point, ordinal).await?);
         observer.measured(&report);
         points.push(report);
     }
-    let actor_shares = ActorShare::all(&points);
-    Ok(Report { run: run.name, seconds: begun.elapsed().as_secs_f64(), points, actor_shares })
+    Ok(Report { run: name, seconds: begun.elapsed().as_secs_f64(), points, actor_shares })
 }
 
 /// Deletes all events and snapshots of a run by its name; returns of how many journals. These stay, as empty ones. The nodes give the space back afterwards,
@@ -97,26 +106,36 @@ pub async fn delete_events(cairn: &Cairn, run: &str) -> Result<usize, Error> {
 }
 
 impl Run<'_> {
+    /// Of the journals of a step: each begins with empty ones.
+    fn prefix(&self, ordinal: usize) -> String {
+        format!("{}-{ordinal}", self.name)
+    }
+
     async fn measure(&self, point: &Point, ordinal: usize) -> Result<Measured, Error> {
-        // A name of its own, so that every point begins with empty journals.
-        let prefix = format!("{}-{ordinal}", self.name);
+        let prefix = self.prefix(ordinal);
         match *point {
             Point::Append { writers, payload_bytes, batch, tags } => {
-                append::measure_append(self, &prefix, writers, append::tagged(payload_bytes, tags), batch).await
+                Writers::claim(self, &prefix, writers, append::tagged(payload_bytes, tags), batch).await?.measure(self).await
             }
             Point::AppendEncoded { writers, payload_bytes } => {
-                append::measure_append(self, &prefix, writers, actors::encoded_event(payload_bytes), 1).await
+                Writers::claim(self, &prefix, writers, actors::encoded_event(payload_bytes), 1).await?.measure(self).await
             }
             Point::Replay { journals, events_each, payload_bytes } => {
                 read::measure_replay(self, &prefix, journals, events_each, payload_bytes).await
             }
             Point::Highest { clients } => read::measure_highest(self, &prefix, clients).await,
             Point::Persist { actors, payload_bytes, commands } => {
-                actors::measure_persist(self, &prefix, actors, payload_bytes, commands, Retention::disabled()).await
+                Persisting::start(self, &prefix, actors, payload_bytes, commands, Retention::disabled())
+                    .await?
+                    .measure_once(self)
+                    .await
             }
             Point::Retain { actors, payload_bytes, snapshot_every } => {
                 let retention = Retention::snapshot_every(snapshot_every, SNAPSHOTS_KEPT).deleting_events();
-                actors::measure_persist(self, &prefix, actors, payload_bytes, Commands::Asked, retention).await
+                Persisting::start(self, &prefix, actors, payload_bytes, Commands::Asked, retention)
+                    .await?
+                    .measure_once(self)
+                    .await
             }
             Point::CatchUp { journals, events_each, payload_bytes, readers } => {
                 query::measure_catch_up(self, &prefix, journals, events_each, payload_bytes, readers).await
@@ -151,8 +170,8 @@ mod tests {
         }
     }
 
-    fn run_on(cairn: &Cairn) -> Run<'_> {
-        Run { cairn, gauge: &NoNodes, name: "run".to_owned(), warm_up: Duration::ZERO, duration: Duration::from_secs(1) }
+    pub(crate) fn run_on(cairn: &Cairn) -> Run<'_> {
+        Run { cairn, gauge: &NoNodes, name: "run", warm_up: Duration::ZERO, duration: Duration::from_secs(1) }
     }
 
     #[tokio::test]
@@ -162,7 +181,7 @@ mod tests {
         let catching_up = readers.map(|readers| Point::CatchUp { journals: 8, events_each: 3, payload_bytes: 16, readers });
         let following = readers.map(|readers| Point::Follow { writers: 2, payload_bytes: 16, readers });
         for (ordinal, point) in catching_up.iter().chain(&following).enumerate() {
-            assert!(run_on(&cairn).measure(point, ordinal).await.expect("is measured").events > 0, "{point}");
+            assert!(run_on(&cairn).measure(point, ordinal).await.expect("is measured").counts.events > 0, "{point}");
         }
     }
 

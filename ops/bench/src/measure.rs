@@ -38,13 +38,22 @@ pub trait Gauge: Send + Sync {
 /// What one point gave.
 pub(crate) struct Measured {
     pub seconds: f64,
-    pub operations: u64,
-    pub events: u64,
-    pub latency_micros: Histogram<u64>,
-    pub usage_before: Vec<NodeUsage>,
-    pub usage_after: Vec<NodeUsage>,
+    pub counts: Counts,
+    /// Of all nodes; none if one did not tell.
+    pub nodes_cpu_micros: Option<u64>,
+    /// Of all nodes, at the end.
+    pub nodes_memory_bytes: u64,
     /// Of this process's memory, if that is what is measured.
     pub idle_actor_bytes: Option<u64>,
+}
+
+impl Measured {
+    /// Together with a later turn of the same point.
+    pub(crate) fn and(mut self, later: Self) -> Self {
+        self.counts += later.counts;
+        let nodes_cpu_micros = self.nodes_cpu_micros.zip(later.nodes_cpu_micros).map(|(micros, more)| micros + more);
+        Self { seconds: self.seconds + later.seconds, counts: self.counts, nodes_cpu_micros, ..later }
+    }
 }
 
 /// Counts what is done within the measured time. Clones count together.
@@ -158,9 +167,17 @@ impl Meter {
 ///
 /// # Panics
 /// If a task of the load panicked.
-pub async fn finish<E: 'static>(mut tasks: JoinSet<Result<(), E>>) -> Result<(), E> {
+pub async fn finish<E: 'static>(tasks: JoinSet<Result<(), E>>) -> Result<(), E> {
+    finish_with(tasks, drop).await
+}
+
+/// As [`finish`], for tasks that give something back.
+pub(crate) async fn finish_with<T: 'static, E: 'static>(
+    mut tasks: JoinSet<Result<T, E>>,
+    mut take: impl FnMut(T),
+) -> Result<(), E> {
     while let Some(ended) = tasks.join_next().await {
-        ended.expect("a load does not panic")?;
+        take(ended.expect("a load does not panic")?);
     }
     Ok(())
 }
@@ -173,8 +190,58 @@ pub(crate) async fn measure<E>(run: &Run<'_>, meter: &Meter, load: impl Future<O
         tokio::time::sleep_until(meter.end()).await;
         Ok((before, run.gauge.read().await))
     };
-    let ((), (usage_before, usage_after)) = tokio::try_join!(load, gauges)?;
-    let Counts { operations, events, latency_micros } = meter.counts();
-    let seconds = (meter.end() - meter.begin()).as_secs_f64();
-    Ok(Measured { seconds, operations, events, latency_micros, usage_before, usage_after, idle_actor_bytes: None })
+    let ((), (before, after)) = tokio::try_join!(load, gauges)?;
+    Ok(Measured {
+        seconds: (meter.end() - meter.begin()).as_secs_f64(),
+        counts: meter.counts(),
+        nodes_cpu_micros: cpu_micros(&before, &after),
+        nodes_memory_bytes: after.iter().map(|usage| usage.memory_bytes).sum(),
+        idle_actor_bytes: None,
+    })
+}
+
+/// CPU time of all nodes between the two readings; none if the same nodes did not answer both.
+fn cpu_micros(before: &[NodeUsage], after: &[NodeUsage]) -> Option<u64> {
+    if before.is_empty() || before.len() != after.len() {
+        return None;
+    }
+    // A node that restarted in between counts from zero again.
+    let used = |(before, after): (&NodeUsage, &NodeUsage)| {
+        after.cpu_micros.checked_sub(before.cpu_micros).filter(|_| before.node_id == after.node_id)
+    };
+    before.iter().zip(after).map(used).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn between(before: &[(u64, u64)], after: &[(u64, u64)]) -> Option<u64> {
+        let usage = |readings: &[(u64, u64)]| -> Vec<_> {
+            readings.iter().map(|&(node_id, cpu_micros)| NodeUsage { node_id, cpu_micros, memory_bytes: 0 }).collect()
+        };
+        cpu_micros(&usage(before), &usage(after))
+    }
+
+    #[test]
+    fn cpu_time_is_that_of_all_nodes_and_is_not_told_if_one_is_missing_or_restarted() {
+        assert_eq!(between(&[(1, 5), (2, 0)], &[(1, 7), (2, 1)]), Some(3));
+        for (before, after) in [(&[(1, 5)][..], &[][..]), (&[(1, 5)], &[(1, 4)]), (&[(1, 5)], &[(2, 9)]), (&[], &[])] {
+            assert_eq!(between(before, after), None);
+        }
+    }
+
+    #[test]
+    fn turns_add_up_but_for_memory_which_is_that_of_the_last() {
+        let turn = |events, nodes_cpu_micros| Measured {
+            seconds: 0.5,
+            counts: Counts { events, ..Counts::default() },
+            nodes_cpu_micros,
+            nodes_memory_bytes: events,
+            idle_actor_bytes: None,
+        };
+        let both = turn(3, Some(10)).and(turn(2, Some(20)));
+        assert_eq!((both.seconds, both.counts.events, both.nodes_cpu_micros, both.nodes_memory_bytes), (1.0, 5, Some(30), 2));
+        assert_eq!(both.and(turn(1, None)).nodes_cpu_micros, None);
+    }
 }

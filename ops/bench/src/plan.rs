@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::comparison::Comparison;
+
 /// Payload of a small event, in bytes.
 const SMALL_BYTES: usize = 256;
 /// Payload of a large event, in bytes.
@@ -141,7 +143,7 @@ pub enum Scope {
     Replay,
     /// Highest reads only.
     Highest,
-    /// Persistent actors only.
+    /// Persistent actors only, many of them in turns with as many writers of the client.
     Actors,
     /// Persistent actors with snapshots and deletions: by themselves, as the nodes give space back afterwards.
     Retention,
@@ -154,6 +156,8 @@ pub enum Scope {
 /// The points of a run, and how long each is measured.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
+    /// What is measured first, in turns.
+    pub comparison: Option<Comparison>,
     /// The points, in order.
     pub points: Vec<Point>,
     /// How long each is under load before it is measured.
@@ -185,17 +189,7 @@ impl Plan {
         let highest = [Point::Highest { clients: 128 }];
         let recover = |actors, events_each| Point::Recover { actors, events_each, payload_bytes: SMALL_BYTES };
         let persist = |actors, commands| Point::Persist { actors, payload_bytes: SMALL_BYTES, commands };
-        // What many actors are held against, before and after them: it drifts by a tenth within seconds.
-        let (bare, encoded) = (append(1024, SMALL_BYTES, 1), Point::AppendEncoded { writers: 1024, payload_bytes: SMALL_BYTES });
-        let client = |points: [Point; 2]| if scope == Scope::Actors { points.to_vec() } else { Vec::new() };
-        let actors = [
-            &[persist(1, Commands::Asked)][..],
-            &client([bare, encoded]),
-            &[persist(1024, Commands::Asked), persist(1024, Commands::Waiting)],
-            &client([encoded, bare]),
-            &[recover(1, 10_000), recover(1_000, 100)],
-        ]
-        .concat();
+        let comparison = (scope == Scope::Actors).then_some(Comparison { actors: 1024, payload_bytes: SMALL_BYTES });
         let mut points = Vec::new();
         if matches!(scope, Scope::All | Scope::Append) {
             points.extend(appends);
@@ -206,8 +200,11 @@ impl Plan {
         if matches!(scope, Scope::All | Scope::Highest) {
             points.extend(highest);
         }
+        if scope == Scope::All {
+            points.extend([persist(1024, Commands::Asked), persist(1024, Commands::Waiting)]);
+        }
         if matches!(scope, Scope::All | Scope::Actors) {
-            points.extend(actors);
+            points.extend([persist(1, Commands::Asked), recover(1, 10_000), recover(1_000, 100)]);
         }
         if scope == Scope::Retention {
             let retain = |snapshot_every| Point::Retain { actors: 1024, payload_bytes: SMALL_BYTES, snapshot_every };
@@ -219,7 +216,7 @@ impl Plan {
         if scope == Scope::IdleActors {
             points.push(Point::Idle { actors: 100_000 });
         }
-        Self { points, warm_up, duration }
+        Self { comparison, points, warm_up, duration }
     }
 }
 

@@ -30,7 +30,7 @@ pub struct BenchArguments {
     /// How long each point is measured.
     #[arg(long, default_value_t = 10.0, value_parser = seconds)]
     seconds: f64,
-    /// How long each point is under load before it is measured.
+    /// How long each point is under load before it is measured; before its later turns, if it takes turns, 0.2 at most.
     #[arg(long, default_value_t = 2.0, value_parser = seconds)]
     warm_up_seconds: f64,
     /// One append point of your own instead: how many writers.
@@ -66,7 +66,7 @@ enum Only {
     Replay,
     /// Reads of the highest number.
     Highest,
-    /// Persistent actors: persisting, beside as many of the client's own writers, and recovering.
+    /// Persistent actors: persisting, in turns of half a second with as many of the client's own writers, and recovering.
     Actors,
     /// Persistent actors that take snapshots and delete behind them, beside as many that do not.
     Retention,
@@ -119,9 +119,10 @@ pub async fn run(arguments: &BenchArguments, shared: &Shared) -> anyhow::Result<
     let cairn = connect(shared).await?;
     let nodes = Nodes::find(shared).await?;
     let report = cairn_bench::run(&cairn, &nodes, &arguments.plan(), &Telling).await?;
-    for ActorShare { point, of_same_events, of_bare_payload } in &report.actor_shares {
+    for ActorShare { point, of_same_events, of_bare_payload, standard_error } in &report.actor_shares {
         remark(format_args!(
-            "{point}: {of_same_events:.2} of the client's rate with the same events, {of_bare_payload:.2} with bare ones"
+            "{point}: {of_same_events:.3} of the client's rate with the same events, {of_bare_payload:.3} with bare ones \
+             (standard error {standard_error:.3})"
         ));
     }
     if let Some(mut json) = json {
@@ -147,8 +148,9 @@ impl Observer for Telling {
         remark(format_args!("run {run}; the events of one that is stopped, or fails, stay: `cairn journal ls {run}`"));
     }
 
-    fn begins(&self, point: &Point, ordinal: usize, points: usize) {
-        remark(format_args!("[{}/{points}] {point} ..", ordinal + 1));
+    fn begins(&self, points: &[Point], ordinal: usize, steps: usize) {
+        let names: Vec<_> = points.iter().map(Point::to_string).collect();
+        remark(format_args!("[{}/{steps}] {} ..", ordinal + 1, names.join(",\n      in turns with ")));
     }
 
     fn measured(&self, report: &PointReport) {

@@ -238,14 +238,15 @@ fn a_load_is_measured_in_events_latency_and_what_the_nodes_use() {
     assert!(report["points"][0]["operations"].as_u64() > Some(0), "{report}");
     assert!(told.contains(report["run"].as_str().expect("a name")), "whoever stops a run knows its name: {told}");
     let report = cluster.run(&[&bench[..], &["--only", "actors"]].concat()).json();
-    for (around, kind) in [(1, "append"), (2, "append_encoded"), (5, "append_encoded"), (6, "append")] {
-        let point = &report["points"][around]["point"];
+    for (place, kind) in [(0, "append"), (2, "append_encoded")] {
+        let point = &report["points"][place]["point"];
         assert_eq!((&point["kind"], &point["writers"]), (&kind.into(), &1024.into()), "what the actors are held against");
     }
-    let persist = &report["points"][0];
+    assert!(report["actor_shares"][1]["of_same_events"].as_f64() > Some(0.0), "{report}");
+    let persist = &report["points"][4];
     assert_eq!(persist["point"], serde_json::json!({"kind": "persist", "actors": 1, "payload_bytes": 256, "commands": "asked"}));
     assert!(persist["operations"].as_u64() > Some(0), "{report}");
-    assert_eq!(report["points"].as_array().map(Vec::len), Some(9), "{report}");
+    assert_eq!(report["points"].as_array().map(Vec::len), Some(7), "{report}");
 
     let left = cluster.run(&["-o", "json", "journal", "ls", "bench-"]).ok();
     let left: Vec<serde_json::Value> = left.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
