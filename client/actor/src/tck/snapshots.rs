@@ -1,19 +1,13 @@
 //! What a snapshot store does: every case of the specifications of snapshot stores on the JVM and on .NET, in our terms.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use cairn_client::{Criteria, Deletion, NewSnapshot, Payload, SequenceNumber};
-use tokio::time::timeout;
 
 use super::sample::{Examined, NO_BOUND, Sample, event, settled, text_payload};
 use super::violation::{Verdict, Violation, holds, same};
 use crate::codec::Cbor;
 use crate::delivery::{DeliveryId, DeliverySnapshot, UnconfirmedDelivery};
 use crate::format::Codec;
-
-/// How long a load is waited for whose store is out of reach.
-const LOAD_TIME: Duration = Duration::from_secs(2);
 
 /// A snapshot that was saved.
 #[derive(Clone, Debug)]
@@ -72,10 +66,10 @@ pub(super) async fn a_name_without_snapshots_gives_none(examined: &Examined<'_>)
 pub(super) async fn a_load_that_fails_is_an_error_and_not_no_snapshot(examined: &Examined<'_>) -> Verdict {
     let (sample, saved) = five_snapshots(examined).await?;
     examined.subject.cut_off().await;
-    // Whoever still tries has not said that there is none.
-    match timeout(LOAD_TIME, sample.store.load(&sample.persistence_id, Criteria::LATEST)).await {
-        Err(_) | Ok(Err(_)) => Ok(()),
-        Ok(Ok(loaded)) => {
+    // However long it tries: what counts is what it says when it gives up.
+    match sample.store.load(&sample.persistence_id, Criteria::LATEST).await {
+        Err(_) => Ok(()),
+        Ok(loaded) => {
             let newest = saved.last().map(|saved| saved.snapshot.sequence_number);
             same(
                 "the newest snapshot of a store that is out of reach",

@@ -68,7 +68,7 @@ enum Bug {
     DeletesAtAnyTime,
     /// Bounds in time are ignored.
     IgnoresTime,
-    /// A load that fails is answered as if there were no snapshot.
+    /// A load that has tried in vain for some seconds is answered as if there were no snapshot.
     HidesFailedLoads,
     /// The second of two writes is shown before the first.
     Overtakes,
@@ -287,9 +287,13 @@ impl JournalStore for Buggy {
 impl SnapshotStore for Buggy {
     fn load(&self, persistence_id: &PersistenceId, criteria: Criteria) -> Answer<'_, Option<Snapshot>> {
         if self.is_cut_off.load(Ordering::Relaxed) {
-            let hides = self.bug == Bug::HidesFailedLoads;
-            let failed = Err(Error::Unavailable { message: "out of reach".to_owned() });
-            return Box::pin(async move { if hides { Ok(None) } else { failed } });
+            if self.bug == Bug::HidesFailedLoads {
+                return Box::pin(async {
+                    tokio::time::sleep(Duration::from_secs(3)).await;
+                    Ok(None)
+                });
+            }
+            return Box::pin(async { Err(Error::Unavailable { message: "out of reach".to_owned() }) });
         }
         let is_timeless = self.bug == Bug::IgnoresTime;
         let timeless = Criteria { timestamp_min: i64::MIN, timestamp_max: i64::MAX, ..criteria };
