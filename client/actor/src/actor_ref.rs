@@ -146,6 +146,15 @@ impl<C> ActorRef<C> {
         self.mailbox.ask(Asked::Stop);
     }
 
+    /// Waits until the actor has recovered for the first time, through whatever restarts that takes. It starts nothing: one of
+    /// [`Entities`](crate::registry::Entities) recovers with its first command. No sender needs this, as commands wait by themselves.
+    ///
+    /// # Errors
+    /// Why it has stopped for good without having recovered.
+    pub async fn recovered(&self) -> Result<(), StopReason> {
+        self.mailbox.recovered().await
+    }
+
     /// Waits until the actor has stopped for good, and says why.
     ///
     /// Akka: `watch`, `Terminated`

@@ -38,7 +38,8 @@ pub(crate) struct Mailbox<C> {
     /// Whether messages of the actor wait for confirmation, or may be among what it was writing, as its last incarnation had it: outlives
     /// that, as the commands do.
     owes: AtomicBool,
-    stopped: Notify,
+    /// Tells that the actor has recovered, or is stopped for good.
+    changed: Notify,
     /// Starts the actor when a command comes while it rests; none for an actor that starts once.
     starter: Option<Arc<dyn Starter<C>>>,
 }
@@ -55,6 +56,8 @@ struct State<C> {
     run: Run,
     /// Whether the next incarnation has been started, with a mailbox of its own.
     is_replaced: bool,
+    /// Whether any incarnation has.
+    has_recovered: bool,
 }
 
 struct Queued<C> {
@@ -143,14 +146,15 @@ impl<C> Mailbox<C> {
     fn new(persistence_id: PersistenceId, bound: MailboxBound, life: Life, starter: Option<Arc<dyn Starter<C>>>) -> Self {
         let (returned, queue) = (VecDeque::new(), VecDeque::new());
         let (asked, succession) = (Asked::Nothing, Succession::default());
-        let state = State { returned, queue, life, task: None, asked, succession, run: Run(0), is_replaced: false };
+        let state =
+            State { returned, queue, life, task: None, asked, succession, run: Run(0), is_replaced: false, has_recovered: false };
         Self {
             persistence_id,
             state: Mutex::new(state),
             room: Semaphore::new(bound.room.clamp(1, Semaphore::MAX_PERMITS)),
             overflow: bound.overflow,
             owes: AtomicBool::new(false),
-            stopped: Notify::new(),
+            changed: Notify::new(),
             starter,
         }
     }
@@ -287,7 +291,7 @@ impl<C> Mailbox<C> {
             task.wake();
         }
         if ends {
-            self.stopped.notify_waiters();
+            self.changed.notify_waiters();
         }
     }
 
@@ -331,7 +335,7 @@ impl<C> Mailbox<C> {
         state.task = None;
         drop(state);
         if stops {
-            self.stopped.notify_waiters();
+            self.changed.notify_waiters();
         }
         true
     }
@@ -371,17 +375,37 @@ impl<C> Mailbox<C> {
         self.room.close();
         self.lock().life = Life::Stopped(reason);
         self.clear();
-        self.stopped.notify_waiters();
+        self.changed.notify_waiters();
     }
 
     /// Waits until it is stopped for good.
     pub(crate) async fn stopped(&self) -> StopReason {
+        self.wait_for(Self::stop_reason).await
+    }
+
+    /// An incarnation has recovered.
+    pub(crate) fn set_recovered(&self) {
+        self.lock().has_recovered = true;
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until an incarnation has recovered, or none will.
+    pub(crate) async fn recovered(&self) -> Result<(), StopReason> {
+        self.wait_for(|mailbox| {
+            // In this order: one that recovers and stops between the two looks has recovered.
+            let reason = mailbox.stop_reason();
+            if mailbox.lock().has_recovered { Some(Ok(())) } else { reason.map(Err) }
+        })
+        .await
+    }
+
+    async fn wait_for<T>(&self, look: impl Fn(&Self) -> Option<T>) -> T {
         loop {
-            let stopped = self.stopped.notified();
-            if let Some(reason) = self.stop_reason() {
-                return reason;
+            let changed = self.changed.notified();
+            if let Some(found) = look(self) {
+                return found;
             }
-            stopped.await;
+            changed.await;
         }
     }
 
@@ -439,6 +463,20 @@ mod tests {
         assert_eq!(mailbox.stop_reason(), Some(StopReason::Superseded));
         assert_eq!(waits.await.unwrap(), StopReason::Superseded);
         assert_eq!(mailbox.try_push("late"), Err(TellError::Stopped("late")));
+    }
+
+    #[tokio::test]
+    async fn who_waits_for_a_recovery_hears_of_it_or_of_the_stop_that_came_first() {
+        for (recovers, heard) in [(true, Ok(())), (false, Err(StopReason::Superseded))] {
+            let mailbox = woken();
+            let mut waiting = std::pin::pin!(mailbox.recovered());
+            assert!(futures::poll!(&mut waiting).is_pending());
+            if recovers {
+                mailbox.set_recovered();
+            }
+            mailbox.stop(StopReason::Superseded);
+            assert_eq!(waiting.await, heard);
+        }
     }
 
     #[test]

@@ -118,6 +118,7 @@ impl<B: Behavior> Supervisor<B> {
         match Box::pin(Cell::start(&self.system, &self.kind, mailbox, recovery)).await {
             Ok(cell) => {
                 *recovered = Some(Instant::now());
+                mailbox.set_recovered();
                 cell.run().await
             }
             Err(ending) => ending,

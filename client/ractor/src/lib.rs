@@ -4,8 +4,9 @@
 //! recovered is `cairn-actor`'s. `examples/ractor_account.rs` is a whole program.
 //!
 //! Invariants
-//! - Recovery begins in `post_start`, when the actor is linked: one that fails is supervised, and a spawn that fails has claimed no journal.
-//!   What fails in `pre_start` ractor does not supervise, and only a name that is none does.
+//! - It recovers in `post_start`, when it is linked: a recovery that fails is supervised, and a spawn that fails has claimed no journal.
+//!   What fails in `pre_start` ractor does not supervise, and only a name that is none does. Its supervisor hears `ActorStarted` when the recovery
+//!   is over, and never of one that has failed.
 //! - Both end together. A behaviour that fails ends its ractor actor as a failure, so that its supervisor decides what comes next; one
 //!   that is done ends it normally, and so does one whose journal another incarnation has taken, with the reason `Superseded`. One whose
 //!   actor is killed handles what it was sent before and stops, but nobody waits for it; what it was sent is dropped if the next one is
@@ -76,9 +77,10 @@ where
         Ok(Running { setup, actor: None })
     }
 
-    /// Begins the recovery. What is sent meanwhile waits for its end in the behaviour's mailbox, which a stop does not empty.
+    /// Recovers. What is sent meanwhile waits in ractor's mailbox.
     async fn post_start(&self, myself: ActorRef<B::Command>, running: &mut Running<B>) -> Result<(), ActorProcessingErr> {
         let watched = running.actor.insert(running.setup.start()?).clone();
+        watched.recovered().await.or_else(failure)?;
         tokio::spawn(async move {
             match watched.stopped().await {
                 StopReason::Done => myself.stop(None),
@@ -109,9 +111,14 @@ where
     /// The behaviour handles what it was sent before, then it stops too.
     async fn post_stop(&self, _: ActorRef<B::Command>, running: &mut Running<B>) -> Result<(), ActorProcessingErr> {
         running.actor().stop();
-        match running.actor().stopped().await {
-            StopReason::Done | StopReason::Superseded => Ok(()),
-            StopReason::Failed(reason) => Err(format!("the behaviour has failed: {reason}").into()),
-        }
+        failure(running.actor().stopped().await)
+    }
+}
+
+/// What a supervisor is to hear as a failure.
+fn failure(reason: StopReason) -> Result<(), ActorProcessingErr> {
+    match reason {
+        StopReason::Done | StopReason::Superseded => Ok(()),
+        StopReason::Failed(reason) => Err(format!("the behaviour has failed: {reason}").into()),
     }
 }

@@ -14,9 +14,10 @@ use counter::{Command, Counter, NAME, World};
 use ractor::{Actor, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use tokio::sync::mpsc;
 
-/// What a supervisor heard of an actor's end.
+/// What a supervisor heard of an actor.
 #[derive(Debug, PartialEq, Eq)]
 enum Heard {
+    Started,
     Done,
     /// It was asked to stop, so.
     Stopped(String),
@@ -42,6 +43,7 @@ impl Actor for Supervisor {
         heard: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
         match event {
+            SupervisionEvent::ActorStarted(_) => heard.send(Heard::Started)?,
             SupervisionEvent::ActorTerminated(_, _, None) => heard.send(Heard::Done)?,
             SupervisionEvent::ActorTerminated(_, _, Some(reason)) => heard.send(Heard::Stopped(reason))?,
             SupervisionEvent::ActorFailed(_, error) => heard.send(Heard::Failed(error.to_string()))?,
@@ -68,9 +70,17 @@ impl Supervised {
         Ok(Actor::spawn_linked(None, Persistent::new(), setup, self.supervisor.get_cell()).await?.0)
     }
 
+    /// Of the next end.
     async fn hears(&mut self) -> Heard {
+        match self.hears_next().await {
+            Heard::Started => self.hears_next().await,
+            end => end,
+        }
+    }
+
+    async fn hears_next(&mut self) -> Heard {
         let heard = tokio::time::timeout(Duration::from_secs(30), self.heard.recv()).await;
-        heard.expect("it ends in time").expect("the supervisor lives")
+        heard.expect("it hears in time").expect("the supervisor lives")
     }
 
     async fn hears_of_failure(&mut self, reason: &str) {
@@ -178,11 +188,24 @@ async fn a_behaviour_whose_actor_is_killed_stops_too() {
 }
 
 #[tokio::test]
-async fn a_recovery_that_fails_is_supervised() {
+async fn its_supervisor_hears_that_it_has_started_when_it_has_recovered() {
+    const RECOVERY_TIME: Duration = Duration::from_millis(200);
+    let (world, mut supervised) = (World::new(), Supervised::new().await);
+    world.store.next(Call::Recover, Fault::Delay(RECOVERY_TIME));
+    let begun = tokio::time::Instant::now();
+    let actor = supervised.spawn(setup(&world)).await.expect("starts");
+    cast(&actor, Command::Add(1));
+    assert_eq!(supervised.hears_next().await, Heard::Started);
+    assert!(begun.elapsed() >= RECOVERY_TIME);
+    assert_eq!(total(&actor).await, 1, "what was sent meanwhile has waited");
+}
+
+#[tokio::test]
+async fn a_recovery_that_fails_is_supervised_and_is_no_start() {
     let (world, mut supervised) = (World::new(), Supervised::new().await);
     world.store.next(Call::Recover, Fault::Fail(Error::Damaged { message: "on purpose".to_owned() }));
     supervised.spawn(setup(&world)).await.expect("it is started before it recovers");
-    supervised.hears_of_failure("on purpose").await;
+    assert!(matches!(supervised.hears_next().await, Heard::Failed(error) if error.contains("on purpose")));
     assert_eq!(world.store.calls(Call::Recover), 1);
 }
 
