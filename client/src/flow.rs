@@ -163,16 +163,26 @@ impl<C: Cursor> Flow<C> {
         &self.mark
     }
 
-    pub(crate) fn poll_next_item(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<C::Item, Error>>> {
-        loop {
-            if let Some(item) = self.buffer.next() {
-                if self.buffer.len() == 0 {
-                    self.mark = self.read_to.clone();
-                } else if let Some(mark) = C::mark_behind(&item) {
+    /// Hands out the next item that is there; none at the end, once [`Self::poll_filled`] is ready.
+    ///
+    /// Apart from the wait, so that an item goes from here straight to its reader: an event is too large to be wrapped and unwrapped on its way.
+    #[inline]
+    pub(crate) fn take_item(&mut self) -> Option<C::Item> {
+        match self.buffer.as_slice() {
+            [] => {}
+            [_] => self.mark = self.read_to.clone(),
+            [item, ..] => {
+                if let Some(mark) = C::mark_behind(item) {
                     self.mark = mark;
                 }
-                return Poll::Ready(Some(Ok(item)));
             }
+        }
+        self.buffer.next()
+    }
+
+    /// Ready when an item is there to be taken, or none will come any more.
+    pub(crate) fn poll_filled(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        while self.buffer.len() == 0 {
             if let Some(fetching) = &mut self.fetching {
                 let (running, fetched) = std::task::ready!(fetching.as_mut().poll(context));
                 self.fetching = None;
@@ -187,18 +197,19 @@ impl<C: Cursor> Flow<C> {
                     }
                     Ok(None) => {
                         self.mark = self.read_to.clone();
-                        return Poll::Ready(None);
+                        break;
                     }
-                    Err(error) => return Poll::Ready(Some(Err(error))),
+                    Err(error) => return Poll::Ready(Err(error)),
                 }
                 continue;
             }
-            let Some(mut running) = self.idle.take() else { return Poll::Ready(None) };
+            let Some(mut running) = self.idle.take() else { break };
             self.fetching = Some(Box::pin(async move {
                 let fetched = running.fetch().await;
                 (running, fetched)
             }));
         }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -212,7 +223,9 @@ macro_rules! stream_of {
                 self: std::pin::Pin<&mut Self>,
                 context: &mut std::task::Context<'_>,
             ) -> std::task::Poll<Option<Self::Item>> {
-                self.get_mut().flow.poll_next_item(context)
+                let flow = &mut self.get_mut().flow;
+                std::task::ready!(flow.poll_filled(context))?;
+                std::task::Poll::Ready(flow.take_item().map(Ok))
             }
         }
 
@@ -222,7 +235,8 @@ macro_rules! stream_of {
             /// # Errors
             /// [`Error`](crate::Error): the stream is over then.
             pub async fn next(&mut self) -> Result<Option<$item>, $crate::error::Error> {
-                std::future::poll_fn(|context| self.flow.poll_next_item(context)).await.transpose()
+                std::future::poll_fn(|context| self.flow.poll_filled(context)).await?;
+                Ok(self.flow.take_item())
             }
         }
     };
@@ -289,8 +303,8 @@ mod tests {
     async fn a_node_that_says_nothing_is_not_waited_for_for_ever() {
         let opened = Arc::new(AtomicUsize::new(0));
         let mut flow = Flow::new(Hesitant { client: MemoryCairn::new().client(), opened: opened.clone() });
-        let item = std::future::poll_fn(|context| flow.poll_next_item(context)).await;
-        assert_eq!(item, Some(Ok(7)));
+        assert_eq!(std::future::poll_fn(|context| flow.poll_filled(context)).await, Ok(()));
+        assert_eq!(flow.take_item(), Some(7));
         assert_eq!(opened.load(Ordering::Relaxed), 2);
     }
 }
