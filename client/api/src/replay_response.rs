@@ -28,6 +28,11 @@ const WRITES: u32 = 4;
 /// Most room that is made for events before they are there, in bytes: a node's page of small ones fits.
 const EXPECTED_BYTES_MAX: usize = 160 * 1024;
 
+/// Events are copied into their message in pieces of so many bytes. glibc 2.36 leaves larger ones to `rep movsb`, which on AMD's Zen 3 is twenty
+/// times slower if the target's address, modulo 4,096, is 1 to 31 above the source's. So it is here: both buffers are large, hence aligned alike,
+/// and a message of gRPC begins with five bytes.
+const COPIED_AT_ONCE_BYTES: usize = 2048;
+
 /// One page of a replay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ReplayResponse {
@@ -177,7 +182,7 @@ impl ReplayResponse {
 
 impl prost::Message for ReplayResponse {
     fn encode_raw(&self, buf: &mut impl BufMut) {
-        buf.put_slice(&self.events.fields);
+        self.events.fields.chunks(COPIED_AT_ONCE_BYTES).for_each(|piece| buf.put_slice(piece));
         self.states().for_each(|(tag, state)| message::encode(tag, state, buf));
     }
 
