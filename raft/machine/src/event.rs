@@ -188,6 +188,14 @@ impl StoredWrite {
         Ok(StoredEvents { events, position, timestamp, writer, write_first, deleted_to })
     }
 
+    /// Whether all its events can be read, for who hands its body on as it is.
+    ///
+    /// # Errors
+    /// [`DecodeError::Malformed`].
+    pub fn check_body(&self) -> Result<(), DecodeError> {
+        Events::new(self.first, self.count, &self.body).check()
+    }
+
     /// Whether its journal never had an event before it, deleted ones included.
     #[must_use]
     pub fn begins_journal(&self) -> bool {

@@ -181,13 +181,43 @@ impl Events {
         while self.left > 0 {
             let RawEvent { sequence_number, tags, .. } = self.raw()?;
             if let Some(at) = tags {
-                let mut reader = Reader::at(&self.body, at, WHAT);
-                for _ in 0..reader.count()? {
-                    let tag = std::str::from_utf8(&self.body[reader.bytes_range()?]).map_err(|_| reader.malformed())?;
-                    visit(tag, TaggedEvent { sequence_number, position });
-                }
+                self.each_tag(at, |tag| visit(tag, TaggedEvent { sequence_number, position }))?;
             }
             position.0 += 1;
+        }
+        Ok(())
+    }
+
+    /// Fails where reading all that are left would, and builds none.
+    pub(crate) fn check(mut self) -> Result<(), DecodeError> {
+        while self.left > 0 {
+            let RawEvent { payload, adapter_manifest, metadata, tags, .. } = self.raw()?;
+            for range in [payload.manifest, adapter_manifest, metadata.map_or(0..0, |metadata| metadata.manifest)] {
+                let bytes = &self.body[range];
+                if !bytes.is_ascii() {
+                    text(bytes)?;
+                }
+            }
+            if let Some(at) = tags {
+                self.each_tag(at, |_| {})?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Shows the tags of the event whose tags begin there.
+    fn each_tag(&self, at: usize, mut visit: impl FnMut(&str)) -> Result<(), DecodeError> {
+        let mut reader = Reader::at(&self.body, at, WHAT);
+        let count = reader.count()?;
+        // Clients read bodies too, and a tag takes far more memory than bytes.
+        if count > TAGS_MAX {
+            return Err(reader.malformed());
+        }
+        for _ in 0..count {
+            match text(&self.body[reader.bytes_range()?])? {
+                "" => return Err(reader.malformed()),
+                tag => visit(tag),
+            }
         }
         Ok(())
     }
@@ -212,11 +242,8 @@ impl Events {
             Some(raw) => self.fill_payload(metadata.get_or_insert_default(), raw)?,
             None => *metadata = None,
         }
-        match raw.tags {
-            Some(at) => *tags = read_tags(&mut Reader::at(&self.body, at, WHAT))?,
-            None => tags.clear(),
-        }
-        Ok(())
+        tags.clear();
+        raw.tags.map_or(Ok(()), |at| self.each_tag(at, |tag| tags.push(tag.to_owned())))
     }
 
     #[inline]
@@ -227,12 +254,12 @@ impl Events {
     }
 
     #[inline]
-    fn fill_text(&self, text: &mut String, range: &Range<usize>) -> Result<(), DecodeError> {
+    fn fill_text(&self, place: &mut String, range: &Range<usize>) -> Result<(), DecodeError> {
         let bytes = &self.body[range.clone()];
         if bytes.is_empty() {
-            text.clear();
-        } else if text.as_bytes() != bytes {
-            std::str::from_utf8(bytes).map_err(|_| DecodeError::Malformed { what: WHAT })?.clone_into(text);
+            place.clear();
+        } else if place.as_bytes() != bytes {
+            text(bytes)?.clone_into(place);
         }
         Ok(())
     }
@@ -325,12 +352,6 @@ impl RawEvent {
     }
 }
 
-fn read_tags(reader: &mut Reader<'_>) -> Result<Vec<String>, DecodeError> {
-    let count = reader.count()?;
-    // Clients read bodies too, and a tag takes far more memory than bytes.
-    if count > TAGS_MAX {
-        return Err(reader.malformed());
-    }
-    let tags: Vec<String> = (0..count).map(|_| reader.text()).collect::<Result<_, _>>()?;
-    if tags.iter().any(String::is_empty) { Err(reader.malformed()) } else { Ok(tags) }
+fn text(bytes: &[u8]) -> Result<&str, DecodeError> {
+    std::str::from_utf8(bytes).map_err(|_| DecodeError::Malformed { what: WHAT })
 }

@@ -325,6 +325,20 @@ proptest! {
     }
 
     #[test]
+    fn a_body_passes_its_check_if_and_only_if_its_events_can_be_read(
+        write in stored_write(),
+        changes in vec((any::<prop::sample::Index>(), prop_oneof![0u8..2, any::<u8>()]), 100),
+    ) {
+        prop_assert_eq!(write.check_body(), Ok(()));
+        for (at, byte) in changes {
+            let mut body = write.body.to_vec();
+            *at.get_mut(&mut body) = byte;
+            let changed = StoredWrite { body: body.into(), ..write.clone() };
+            prop_assert_eq!(changed.check_body(), changed.events(SequenceNumber(0)).try_for_each(|event| event.map(drop)));
+        }
+    }
+
+    #[test]
     fn stored_writes_replay_from_any_number_and_list_their_tags(write in stored_write(), from in 0usize..7) {
         let all: Vec<_> = write.events(SequenceNumber(0)).map(|event| event.expect("legal")).collect();
         prop_assert_eq!(all.len(), write.count as usize);
