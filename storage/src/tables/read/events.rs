@@ -29,7 +29,7 @@ pub struct Replay {
     pub from: SequenceNumber,
     /// The last number, inclusive.
     pub to: SequenceNumber,
-    /// At most this many events; at least one is answered if there is one.
+    /// At most this many events; at least one is answered if there is one. A page of whole writes has fewer rather than cut one.
     pub events_max: usize,
     /// The page ends after the event with which it reaches this many bytes, or after the atomic write that is taken whole, which has no more.
     pub bytes_max: usize,
@@ -246,6 +246,7 @@ struct Page<Events> {
     events: Events,
     count: usize,
     bytes: usize,
+    has_whole_write: bool,
     next: Option<SequenceNumber>,
     is_done: bool,
 }
@@ -264,6 +265,7 @@ impl<Events: ReplaySink> Page<Events> {
             events: expecting(numbers.min(replay.events_max).min(EVENTS_EXPECTED_MAX)),
             count: 0,
             bytes: 0,
+            has_whole_write: false,
             next: None,
             is_done: false,
         }
@@ -294,25 +296,37 @@ impl<Events: ReplaySink> Page<Events> {
             self.is_done = true;
             return Ok(ControlFlow::Break(()));
         }
-        if !self.take_whole(write)? {
+        if self.is_left_whole(write) {
+            self.next = Some(write.first);
+        } else if !self.take_whole(write)? {
             self.take_events(write)?;
         }
         self.is_done = self.next.is_some() || write.last >= self.end;
         Ok(if self.is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
 
+    /// Whether a write could be taken whole by a page that has room for so many events more.
+    fn is_whole_within(&self, write: &StoredWrite, events_max: usize) -> bool {
+        let is_asked_for = write.first >= self.start && write.last <= self.end && write.first > self.watermarks.deleted_to;
+        is_asked_for && write.count as usize <= events_max && write.body.len() <= self.replay.bytes_max
+    }
+
+    /// Whether a page of whole writes ends before one that it would have to cut: both parts would be taken apart, and a next page as large takes it whole.
+    fn is_left_whole(&self, write: &StoredWrite) -> bool {
+        let events_max = self.replay.events_max;
+        self.has_whole_write && self.is_whole_within(write, events_max) && !self.is_whole_within(write, events_max - self.count)
+    }
+
     /// Takes a write as it is stored, if all its events belong on the page and it is wanted so.
     fn take_whole(&mut self, write: &StoredWrite) -> Result<bool, TablesError> {
-        let count = write.count as usize;
-        let is_asked_for = write.first >= self.start && write.last <= self.end && write.first > self.watermarks.deleted_to;
-        let fits = !self.is_full() && count <= self.replay.events_max - self.count && write.body.len() <= self.replay.bytes_max;
-        if !(is_asked_for && fits && self.events.put_whole_write(write)) {
+        let fits = !self.is_full() && self.is_whole_within(write, self.replay.events_max - self.count);
+        if !(fits && self.events.put_whole_write(write)) {
             return Ok(false);
         }
+        self.has_whole_write = true;
         // Damage is for this node to find: a client could only give up.
-        let mut reading = write.read_from(write.first, self.watermarks.deleted_to)?;
-        while reading.next_into(&mut self.at_hand)? {}
-        self.count += count;
+        write.check_body()?;
+        self.count += write.count as usize;
         self.bytes += PLACE_BYTES + write.body.len();
         // Else the next chunk would be read for its first number alone.
         self.next = (self.is_full() && write.last < self.end).then(|| after(write.last));
@@ -385,7 +399,13 @@ mod tests {
         assert_eq!(read(Replay { include_deleted: true, ..replay_from(1) }).await, (30, 2, None));
         assert_eq!(read(Replay { to: SequenceNumber(29), ..replay_from(11) }).await, (19, 1, None));
         assert_eq!(read(Replay { events_max: 10, ..replay_from(11) }).await, (10, 1, Some(21)));
-        assert_eq!(read(Replay { events_max: 19, ..replay_from(11) }).await, (19, 1, Some(30)));
+        assert_eq!(
+            read(Replay { events_max: 19, ..replay_from(11) }).await,
+            (10, 1, Some(21)),
+            "the page ends before a write that it would cut"
+        );
+        assert_eq!(read(Replay { events_max: 9, ..replay_from(21) }).await, (9, 0, Some(30)));
+        assert_eq!(read(Replay { events_max: 19, to: SequenceNumber(29), ..replay_from(11) }).await, (19, 1, None));
         assert_eq!(read(Replay { bytes_max: 1, ..replay_from(11) }).await, (1, 0, Some(12)));
     }
 
