@@ -11,41 +11,18 @@ use std::time::Duration;
 
 use cairn_actor::retention::Retention;
 use cairn_client::{Error, NewEvent};
-use serde::Serialize;
 
 use crate::Run;
 use crate::actors::{Persisting, encoded_event};
 use crate::append::{Writers, payload};
 use crate::measure::Measured;
-use crate::plan::{Commands, Point};
-use crate::report::PointReport;
+use crate::plan::{Commands, Comparison, Point};
+use crate::report::{ActorShare, PointReport};
 
 /// The longest that a turn is measured.
 const TURN_MAX: Duration = Duration::from_millis(500);
 /// The longest that a turn is under load before that, but in the first round: the cluster is warm by then.
 const TURN_WARM_UP_MAX: Duration = Duration::from_millis(200);
-
-/// Actors whose commands come in either way, and as many writers: of the bare payload, and of the very events that the actors store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Comparison {
-    /// How many of each.
-    pub actors: usize,
-    /// Payload of one event.
-    pub payload_bytes: usize,
-}
-
-/// What persistent actors reach, as a part of the rate of as many writers of the client.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct ActorShare {
-    /// Of the actors.
-    pub point: Point,
-    /// Beside writers of the very events that the actors store.
-    pub of_same_events: f64,
-    /// Beside writers of the bare payload.
-    pub of_bare_payload: f64,
-    /// The larger one of the two shares', by how their turns differ: it takes some ten seconds to be of use, and knows nothing of other clusters.
-    pub standard_error: f64,
-}
 
 impl Comparison {
     /// Its points, in the order of their first turns.
@@ -63,12 +40,19 @@ impl Comparison {
     /// Measures each of its points for the run's time, with journals whose names begin so.
     pub(crate) async fn measure(self, run: &Run<'_>, prefix: &str) -> Result<(Vec<PointReport>, Vec<ActorShare>), Error> {
         let mut loads = self.loads(run, prefix).await?;
-        let mut measured: [Vec<Measured>; 4] = Default::default();
+        // Added up as they come: each turn has a histogram, and there are eight for each second.
+        let mut totals: [Option<Measured>; 4] = Default::default();
+        let mut events: [Vec<u64>; 4] = Default::default();
         for Turn { place, warm_up, duration } in turns(loads.len(), run.warm_up, run.duration) {
             let run = Run { warm_up, duration, ..*run };
-            measured[place].push(match &mut loads[place] {
+            let turn = match &mut loads[place] {
                 Load::Writers(writers) => writers.measure(&run).await?,
                 Load::Actors(actors) => actors.measure(&run).await?,
+            };
+            events[place].push(turn.counts.events);
+            totals[place] = Some(match totals[place].take() {
+                Some(total) => total.and(turn),
+                None => turn,
             });
         }
         for load in loads {
@@ -76,9 +60,8 @@ impl Comparison {
                 actors.stop().await;
             }
         }
-        let shares = self.shares(measured.each_ref().map(|turns| turns.iter().map(|turn| turn.counts.events).collect()));
-        let totals = measured.into_iter().filter_map(|turns| turns.into_iter().reduce(Measured::and));
-        Ok((self.points().into_iter().zip(totals).map(|(point, total)| PointReport::of(point, &total)).collect(), shares))
+        let reports = self.points().into_iter().zip(totals.iter().flatten()).map(|(point, total)| PointReport::of(point, total));
+        Ok((reports.collect(), self.shares(events)))
     }
 
     /// Those of [`Self::points`].

@@ -22,11 +22,10 @@ mod read;
 mod report;
 
 pub use append::{journal_name, payload};
-pub use comparison::{ActorShare, Comparison};
 pub use measure::{Counts, Gauge, Meter, NodeUsage, finish};
-pub use plan::{Commands, Plan, Point, Readers, Scope};
+pub use plan::{Commands, Comparison, Plan, Point, Readers, Scope};
 pub use ports::free_ports;
-pub use report::{Latency, PointReport, Report};
+pub use report::{ActorShare, Latency, PointReport, Report};
 
 use std::time::Duration;
 

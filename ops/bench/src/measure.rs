@@ -231,6 +231,27 @@ mod tests {
         }
     }
 
+    struct TwoNodes;
+
+    impl Gauge for TwoNodes {
+        fn read(&self) -> Pin<Box<dyn Future<Output = Vec<NodeUsage>> + Send + '_>> {
+            Box::pin(async { [1, 2].map(|node_id| NodeUsage { node_id, cpu_micros: 0, memory_bytes: 7 }).into() })
+        }
+
+        fn own_memory_bytes(&self) -> u64 {
+            0
+        }
+    }
+
+    #[tokio::test]
+    async fn memory_is_that_of_all_nodes() {
+        let cairn = cairn_client::memory::MemoryCairn::new().client();
+        let (run, meter) =
+            (Run { gauge: &TwoNodes, ..crate::tests::run_on(&cairn) }, Meter::start(Duration::ZERO, Duration::ZERO));
+        let measured = measure(&run, &meter, async { Ok::<_, ()>(()) }).await.expect("nothing fails");
+        assert_eq!(measured.nodes_memory_bytes, 14);
+    }
+
     #[test]
     fn turns_add_up_but_for_memory_which_is_that_of_the_last() {
         let turn = |events, nodes_cpu_micros| Measured {

@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::comparison::Comparison;
-
 /// Payload of a small event, in bytes.
 const SMALL_BYTES: usize = 256;
 /// Payload of a large event, in bytes.
@@ -151,6 +149,15 @@ pub enum Scope {
     Queries,
     /// The memory of idle actors: always by itself, as what earlier points have freed would hide some of it.
     IdleActors,
+}
+
+/// Actors whose commands come in either way, and as many writers: of the bare payload, and of the very events that the actors store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Comparison {
+    /// How many of each.
+    pub actors: usize,
+    /// Payload of one event.
+    pub payload_bytes: usize,
 }
 
 /// The points of a run, and how long each is measured.

@@ -3,7 +3,6 @@
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use crate::comparison::ActorShare;
 use crate::measure::{Counts, Measured};
 use crate::plan::Point;
 
@@ -21,6 +20,19 @@ pub struct Report {
     pub points: Vec<PointReport>,
     /// Of the plan's comparison, if it has one.
     pub actor_shares: Vec<ActorShare>,
+}
+
+/// What persistent actors reach, as a part of the rate of as many writers of the client.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub struct ActorShare {
+    /// Of the actors.
+    pub point: Point,
+    /// Beside writers of the very events that the actors store.
+    pub of_same_events: f64,
+    /// Beside writers of the bare payload.
+    pub of_bare_payload: f64,
+    /// The larger one of the two shares', by how their turns differ: it takes some ten seconds to be of use, and knows nothing of other clusters.
+    pub standard_error: f64,
 }
 
 /// One point.
