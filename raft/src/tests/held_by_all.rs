@@ -18,6 +18,7 @@ async fn cluster(memtable_events: usize) -> World {
     let mut world = World::founders(3, 4);
     world.nodes.iter_mut().for_each(|node| node.memtable_bytes_max = memtable_events * EVENT_BYTES);
     world.start_all().await;
+    world.birth().await;
     world
 }
 

@@ -373,7 +373,7 @@ impl World {
     }
 
     /// Waits until the cluster is born: it has a leader, and its first members are committed, so that others can follow.
-    async fn birth(&self) {
+    pub async fn birth(&self) {
         let leader = self.leader().await;
         until("the birth is committed", || (self.nodes[leader].group().status().committed? > 0).then_some(())).await;
     }
