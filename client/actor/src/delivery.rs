@@ -13,9 +13,7 @@
 //! - What is confirmed is not sent again.
 //! - A snapshot holds what a replay would lead to: also what was given up, until that is confirmed.
 //! - In one pass messages go out in the order of their ids.
-//! - Where not all that is overdue can be sent in one pass, those go first that were never sent, and then those that were sent longest
-//!   ago. Akka takes the least ids instead: there messages to receivers that are gone, once there are as many as two passes send, keep all
-//!   later ones from ever being sent again.
+//! - Where not all that is overdue can be sent in one pass, [`BurstOrder`] says which are: by default those with the least ids.
 //!
 //! ```
 //! use std::time::Duration;
@@ -59,6 +57,17 @@ impl fmt::Display for DeliveryId {
     }
 }
 
+/// Which overdue messages a pass sends, where there are more than [it may](DeliverySettings::redelivery_burst_max).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BurstOrder {
+    /// Those with the least ids, as Akka does. Messages to receivers that are gone, once there are as many as two passes send, keep all
+    /// later ones from being sent again.
+    #[default]
+    LeastId,
+    /// Those that were never sent, then those that were sent longest ago: each has its turn, whatever becomes of the others.
+    LongestWait,
+}
+
 /// How messages are delivered again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeliverySettings {
@@ -66,11 +75,12 @@ pub struct DeliverySettings {
     ///
     /// Akka: `at-least-once-delivery.redeliver-interval`, `redeliverInterval`.
     pub redeliver_interval: Duration,
-    /// How many messages are sent again in one pass; 10,000 by default. The others have their turn in the next passes, those that were
-    /// sent longest ago first.
+    /// How many messages are sent again in one pass; 10,000 by default. The others stay overdue.
     ///
     /// Akka: `at-least-once-delivery.redelivery-burst-limit`, `redeliveryBurstLimit`, `RedeliveryBurstLimit`.
     pub redelivery_burst_max: usize,
+    /// Which messages those are; the ones with the least ids by default.
+    pub burst_order: BurstOrder,
     /// After how many attempts without confirmation there is a warning; 5 by default. Counted from 0 after a restart.
     ///
     /// Akka: `at-least-once-delivery.warn-after-number-of-unconfirmed-attempts`, `warnAfterNumberOfUnconfirmedAttempts`,
@@ -91,6 +101,7 @@ impl Default for DeliverySettings {
         Self {
             redeliver_interval: Duration::from_secs(5),
             redelivery_burst_max: 10_000,
+            burst_order: BurstOrder::default(),
             warn_after_attempts: 5,
             unconfirmed_max: 100_000,
             redeliveries_max: None,
@@ -336,15 +347,14 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         tick
     }
 
-    /// As many as one pass may send, in the order of their ids: those that were never sent, then those that were sent longest ago.
+    /// As many as one pass may send. They come and go in the order of their ids.
     fn first_in_turn(&self, mut overdue: Vec<(Option<Instant>, DeliveryId)>) -> Vec<DeliveryId> {
         let most = self.settings.redelivery_burst_max;
-        if overdue.len() > most {
+        if self.settings.burst_order == BurstOrder::LongestWait && overdue.len() > most {
             overdue.select_nth_unstable(most);
-            overdue.truncate(most);
-            overdue.sort_unstable_by_key(|(_, id)| *id);
+            overdue[..most].sort_unstable_by_key(|(_, id)| *id);
         }
-        overdue.into_iter().map(|(_, id)| id).collect()
+        overdue.into_iter().take(most).map(|(_, id)| id).collect()
     }
 
     /// Half an interval between ticks: at the first one after an interval has passed a message is overdue.

@@ -7,7 +7,9 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use tokio::time::Instant;
 
-use super::{Delivery, DeliveryId, DeliverySettings, DeliverySnapshot, Tick, TooManyUnconfirmed, UnconfirmedDelivery};
+use super::{
+    BurstOrder, Delivery, DeliveryId, DeliverySettings, DeliverySnapshot, Tick, TooManyUnconfirmed, UnconfirmedDelivery,
+};
 use crate::codec::{Cbor, Json};
 use crate::format::Codec;
 
@@ -239,12 +241,26 @@ fn a_pass_sends_no_more_than_the_burst_limit_the_oldest_first() {
     assert_eq!(actor.pass(10), [(5, vec![5]), (10, vec![3, 4])]);
 }
 
-#[test]
-fn receivers_that_never_confirm_keep_no_later_message_from_being_sent_again() {
-    let mut actor = Actor::new(DeliverySettings { redelivery_burst_max: 2, ..settings() });
+/// Four messages that are never confirmed, and a fifth behind them; a pass sends two.
+fn behind_dead_receivers(settings: DeliverySettings) -> Actor {
+    let mut actor = Actor::new(DeliverySettings { redelivery_burst_max: 2, ..settings });
     for text in ["dead", "dead", "dead", "dead", "lost"] {
         actor.deliver(text);
     }
+    actor
+}
+
+#[test]
+fn by_default_a_pass_takes_the_least_ids_that_are_overdue() {
+    let mut actor = behind_dead_receivers(settings());
+    assert_eq!(actor.pass(25), [(10, vec![1, 2]), (15, vec![3, 4]), (20, vec![1, 2]), (25, vec![3, 4])]);
+    actor.confirm(1);
+    assert_eq!(actor.pass(5), [(5, vec![2, 5])]);
+}
+
+#[test]
+fn by_the_longest_wait_receivers_that_never_confirm_keep_no_later_message_from_being_sent_again() {
+    let mut actor = behind_dead_receivers(DeliverySettings { burst_order: BurstOrder::LongestWait, ..settings() });
     assert_eq!(actor.pass(30), [(10, vec![1, 2]), (15, vec![3, 4]), (20, vec![1, 5]), (25, vec![2, 3]), (30, vec![1, 4])]);
 }
 

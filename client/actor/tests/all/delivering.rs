@@ -8,7 +8,7 @@ use cairn_actor::actor_ref::{ActorRef, AskError, ReplyTo, StopReason};
 use cairn_actor::behavior::Behavior;
 use cairn_actor::codec::Cbor;
 use cairn_actor::context::Context;
-use cairn_actor::delivery::{DeliveryId, DeliverySettings, DeliverySnapshot, UnconfirmedDelivery};
+use cairn_actor::delivery::{BurstOrder, DeliveryId, DeliverySettings, DeliverySnapshot, UnconfirmedDelivery};
 use cairn_actor::effect::Effect;
 use cairn_actor::format::Refusal;
 use cairn_actor::kind::{ActorKind, Supervision};
@@ -137,6 +137,7 @@ struct World {
 const UNWARNED: DeliverySettings = DeliverySettings {
     redeliver_interval: Duration::from_secs(5),
     redelivery_burst_max: 10,
+    burst_order: BurstOrder::LeastId,
     warn_after_attempts: u32::MAX,
     unconfirmed_max: 10,
     redeliveries_max: None,
