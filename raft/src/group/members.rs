@@ -13,7 +13,7 @@ use std::time::Duration;
 use cairn_machine::NodeId;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, PreconditionFailed, RaftError};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -25,7 +25,7 @@ use crate::peers::NOT_NOW;
 use crate::proto;
 use crate::proto::change_members_request::Change as WireChange;
 use crate::status::{self, GroupMembers, GroupStatus, Replication};
-use crate::type_config::Types;
+use crate::type_config::{RaftLogId, Types};
 use crate::wire::{put_node, take_node};
 
 /// A learner that lacks at most so many entries has caught up.
@@ -284,7 +284,34 @@ impl Group {
 
     async fn change_voters(&self, change: ChangeMembers<u64, NodeInfo>) -> Result<(), MembersError> {
         self.check_votes()?;
-        self.unless_begun(self.life().scope(self.inner.raft.change_membership(change, false))).await
+        self.unless_begun(self.take_both_steps(change)).await
+    }
+
+    /// The upkeep, or the next change, may leave the joint membership before this one does: the change is made all the same.
+    async fn take_both_steps(&self, change: ChangeMembers<u64, NodeInfo>) -> Result<(), WriteError> {
+        let Err(error) = self.life().scope(self.inner.raft.change_membership(change, false)).await else { return Ok(()) };
+        if let RaftError::APIError(ClientWriteError::PreconditionFailed(failed)) = &error
+            && let PreconditionFailed::LastMembershipLogIdMismatch { expected: joint, .. } = failed
+            && self.wait_left(*joint).await
+        {
+            return Ok(());
+        }
+        Err(error)
+    }
+
+    /// Waits until a committed joint membership is left for good; false if this node does not lead until then.
+    async fn wait_left(&self, joint: Option<RaftLogId>) -> bool {
+        loop {
+            // Asked first: a leader that was removed steps down because that is committed.
+            let is_leader = self.is_leader();
+            let metrics = self.inner.raft.metrics().borrow_watched().clone();
+            let (members, at) = (&metrics.membership_config, *metrics.membership_config.log_id());
+            let is_left = members.get_joint_config().len() == 1 && joint < at && at <= metrics.local_committed;
+            if is_left || !is_leader {
+                return is_left;
+            }
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
     }
 
     /// Makes a change, and says that it was not made only if no other membership came into the log meanwhile. openraft tells the

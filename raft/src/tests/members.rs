@@ -404,17 +404,38 @@ async fn a_change_behind_one_that_was_left_half_done_does_not_stop_the_shard() {
     world.write("a", 2).await;
 }
 
+/// A promotion whose first step is committed. It asks for the second one when it is polled again.
+async fn between_its_steps(world: &World, group: &Group, id: NodeId) -> impl Future<Output = Result<(), MembersError>> + use<> {
+    let promote = proto::change_members_request::Change::Promote(proto::NodeIds { node_ids: vec![id.0] });
+    let change = take_change(proto::ChangeMembersRequest { shard: 0, change: Some(promote) }).expect("a change");
+    let leader = group.clone();
+    let mut change = Box::pin(async move { leader.make_change(change).await });
+    ask_for_first_step(world, &mut change);
+    until_joint(group).await;
+    change
+}
+
+/// As the upkeep does where the first step takes longer than its interval.
+#[tokio::test]
+async fn a_change_whose_second_step_another_one_takes_is_made_once_that_is_committed() {
+    let mut world = without_upkeep().await;
+    let (_, group, info) = learner(&mut world, 4).await;
+    let mut change = Box::pin(between_its_steps(&world, &group, info.node_id).await);
+    world.nodes.iter().for_each(|node| node.hold_syncs(true));
+    let second_step = group.raft().change_membership(ChangeMembers::AddVoterIds([].into()), false);
+    assert!(futures::FutureExt::now_or_never(second_step).is_none(), "it waits for the quorum");
+    let early = tokio::time::timeout(Duration::from_millis(100), &mut change).await;
+    assert!(early.is_err(), "nothing is said of what is not committed: {early:?}");
+    world.nodes.iter().for_each(|node| node.hold_syncs(false));
+    change.await.expect("it is made");
+    assert!(group.raft().metrics().borrow_watched().membership_config.membership().voter_ids().eq(1..=4));
+}
+
 #[tokio::test]
 async fn a_change_whose_leader_is_lost_between_its_steps_is_unknown() {
     let mut world = without_upkeep().await;
     let (leader, group, info) = learner(&mut world, 4).await;
-    let promote = proto::NodeIds { node_ids: vec![info.node_id.0] };
-    let change = proto::change_members_request::Change::Promote(promote);
-    let change = take_change(proto::ChangeMembersRequest { shard: 0, change: Some(change) }).expect("a change");
-    // The first step is asked for, and whoever asks for the second one sleeps until another one leads.
-    let mut change = Box::pin(group.make_change(change));
-    ask_for_first_step(&world, &mut change);
-    until_joint(&group).await;
+    let change = between_its_steps(&world, &group, info.node_id).await;
     let other = world.nodes[(leader + 1) % 3].info.node_id;
     group.transfer_leader(other).await.expect("it takes over");
     // On a busy machine it could lead again by now, and make the second step after all.
