@@ -31,6 +31,9 @@ async fn a_node_whose_disk_hangs_stops_within_its_time() {
     for id in 1..=3 {
         let mut settings = founder_settings(id, 3, SHARDS);
         settings.shutdown_deadline_ms = 500;
+        // So many elections at once take a busy machine longer than the default allows for one.
+        settings.raft.election_timeout_ms_min *= 3;
+        settings.raft.election_timeout_ms_max *= 3;
         cluster.enlist(settings, Disk::memory());
         cluster.start(id).await;
     }
@@ -40,7 +43,7 @@ async fn a_node_whose_disk_hangs_stops_within_its_time() {
     fs.hold_syncs(true);
     cluster.kill(1);
     // Several elections, of which none succeeds: in what the dead one led node 3 votes, for itself or for node 2, and waits for its disk.
-    tokio::time::sleep(Duration::from_millis(1_500)).await;
+    tokio::time::sleep(Duration::from_millis(4_500)).await;
     let begun = Instant::now();
     tokio::time::timeout(common::WAIT_MAX, cluster.stop(3)).await.expect("it stops");
     // The deadline, a second each for cores, log and tasks, and what the end of a runtime takes.
