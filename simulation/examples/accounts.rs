@@ -1,5 +1,6 @@
-//! Persistent actors in a swarm: accounts of two branches pay each other, delivering at least once, while everything fails that can, and
-//! the branches take the accounts from each other. No money may appear or vanish, and no acknowledged payment may be missing.
+//! Persistent actors in a swarm: accounts of two branches pay each other, delivering at least once, while everything fails that can. The
+//! branches take the accounts from each other, and crash in the middle of payments. No money may appear or vanish, and no acknowledged
+//! payment may be missing.
 //!
 //!     cargo run --profile simulation -p cairn-simulation --example accounts
 
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use cairn_actor::{ActorSystem, Entities};
 use cairn_simulation::{Cluster, Simulation};
-use tokio::sync::Barrier;
+use tokio::sync::watch;
 
 #[path = "../../client/actor/examples/bank/account.rs"]
 mod account;
@@ -21,14 +22,18 @@ use ledger::Ledger;
 
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=5;
 const BRANCHES: usize = 2;
-const PAYMENTS_OF_A_BRANCH: usize = 60;
+/// A branch is one process after the other: each crashes, and the next one has only the journals.
+const LIVES_OF_A_BRANCH: usize = 4;
+const PAYMENTS_OF_A_LIFE: usize = 15;
+/// From the beginning of its last payment: some round trips.
+const CRASH_AFTER_MAX: Duration = Duration::from_millis(50);
 const ACCOUNTS: u64 = 4;
 /// How long a branch waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How long the last payments may take to arrive once all is healed.
 const SETTLED_MAX: Duration = Duration::from_secs(120);
 /// Of the payments of a world, so many are acknowledged at least: one that serves nobody loses nothing, and proves nothing.
-const ACKNOWLEDGED_MIN: usize = BRANCHES * PAYMENTS_OF_A_BRANCH / 3;
+const ACKNOWLEDGED_MIN: usize = BRANCHES * LIVES_OF_A_BRANCH * PAYMENTS_OF_A_LIFE / 3;
 
 /// Kinds of faults, as a report names them: over all worlds, one of each row strikes at least.
 const STRIKE: [&[&str]; 4] = [
@@ -45,23 +50,29 @@ type Ended = Result<(), Box<dyn std::error::Error>>;
 pub(crate) fn main() {
     let mut struck = BTreeSet::new();
     for seed in SEEDS {
-        let (acknowledged, all_have_paid) = (Acknowledged::default(), Arc::new(Barrier::new(BRANCHES)));
+        let acknowledged = Acknowledged::default();
         let mut simulation = Simulation::new(seed).shards(2).swarm();
-        for number in 1..BRANCHES {
-            let (acknowledged, all_have_paid) = (acknowledged.clone(), all_have_paid.clone());
-            simulation = simulation.client(move |cluster| async move {
-                pay(&cluster, &open(&cluster), number, acknowledged).await?;
-                all_have_paid.wait().await;
-                Ok(())
-            });
+        // How many processes of each branch have crashed.
+        let crashes = [0; BRANCHES].map(watch::Sender::new);
+        for (branch, crashes) in crashes.iter().enumerate() {
+            for life in 0..LIVES_OF_A_BRANCH {
+                let (acknowledged, crashes) = (acknowledged.clone(), crashes.clone());
+                simulation = simulation.client(move |cluster| async move {
+                    crashes.subscribe().wait_for(|count| *count == life).await?;
+                    pay(&cluster, &format!("{branch}/{life}"), acknowledged).await?;
+                    // A closure that returns is a process that is gone, whatever its actors are doing.
+                    crashes.send_replace(life + 1);
+                    Ok(())
+                });
+            }
         }
-        let (last, all) = (acknowledged.clone(), acknowledged.clone());
+        let all = acknowledged.clone();
         let report = simulation.run(move |cluster| async move {
-            let here = open(&cluster);
-            pay(&cluster, &here, BRANCHES, last).await?;
-            all_have_paid.wait().await;
+            for crashes in crashes {
+                crashes.subscribe().wait_for(|count| *count == LIVES_OF_A_BRANCH).await?;
+            }
             cluster.heal().await;
-            settle(&here.accounts).await?;
+            settle(&open(&cluster).accounts).await?;
             let wrong = Ledger::read(&cluster.client(), ACCOUNTS).await?.wrong(&all.lock().expect("nobody panicked"));
             assert!(wrong.is_empty(), "money appeared or vanished: {wrong:#?}");
             Ok(())
@@ -76,18 +87,19 @@ pub(crate) fn main() {
     }
 }
 
-/// Pays until it has tried often enough, whatever happens.
-async fn pay(cluster: &Cluster, here: &Branch, number: usize, acknowledged: Acknowledged) -> Ended {
-    let mut dice = cluster.dice("payments");
-    for payment in 0..PAYMENTS_OF_A_BRANCH {
+/// Pays, whatever happens, and returns in the middle of the last payment: before it is stored, or before the money has arrived.
+async fn pay(cluster: &Cluster, process: &str, acknowledged: Acknowledged) -> Ended {
+    let (here, mut dice) = (open(cluster), cluster.dice("payments"));
+    for payment in 1..=PAYMENTS_OF_A_LIFE {
+        tokio::time::sleep(dice.time(Duration::from_millis(50), Duration::from_millis(1_500))).await;
         let (from, to, amount) = (dice.number(1, ACCOUNTS), dice.number(1, ACCOUNTS), dice.number(1, 40));
-        let name = format!("{number}/{payment}");
+        let name = format!("{process}/{payment}");
         let command = |reply_to| Command::Pay { name: name.clone(), to: account_name(to), amount, reply_to };
+        let patience = if payment < PAYMENTS_OF_A_LIFE { PATIENCE } else { dice.time(Duration::ZERO, CRASH_AFTER_MAX) };
         // No answer says nothing of the payment: it may be made or not, but not by half.
-        if let Ok(true) = here.accounts.get(account_name(from))?.ask(PATIENCE, command).await {
+        if let Ok(true) = here.accounts.get(account_name(from))?.ask(patience, command).await {
             acknowledged.lock().expect("nobody panicked").insert(name);
         }
-        tokio::time::sleep(dice.time(Duration::from_millis(50), Duration::from_millis(1_500))).await;
     }
     Ok(())
 }
