@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use cairn_node::{EngineFactory, StorageSettings};
-use cairn_storage::engine::{Compaction, Order, Row, RunRow, Scan, TableView};
+use cairn_storage::engine::{Compaction, Manner, Order, Row, RunRow, Scan, TableView};
 use cairn_storage::{Engine, EngineError, FjallEngine, FjallSettings, Table};
 use delegate::delegate;
 use tempfile::TempDir;
@@ -132,9 +132,9 @@ impl TableView for MeasuredTable {
 }
 
 impl Table for MeasuredTable {
-    fn ingest(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         let mut size = self.size();
-        self.real.ingest(&mut run.inspect(|(key, value)| size.take(key, value.as_ref())))?;
+        self.real.ingest_in(manner, &mut run.inspect(|(key, value)| size.take(key, value.as_ref())))?;
         self.sizes.lock().insert(self.name.clone(), size);
         Ok(())
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_node::{EngineFactory, StorageSettings};
-use cairn_storage::engine::{Compaction, Row, RunRow, Scan, TableView};
+use cairn_storage::engine::{Compaction, Manner, Row, RunRow, Scan, TableView};
 use cairn_storage::{Engine, EngineError, Table};
 use delegate::delegate;
 
@@ -68,9 +68,9 @@ impl TableView for TableOnDisk {
 }
 
 impl Table for TableOnDisk {
-    fn ingest(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         if self.disk.room().is_none() {
-            return self.real.ingest(run);
+            return self.real.ingest_in(manner, run);
         }
         let run: Vec<RunRow> = run.collect();
         let bytes = run.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum::<usize>();
@@ -78,7 +78,7 @@ impl Table for TableOnDisk {
             let reason = io::Error::from(io::ErrorKind::StorageFull).to_string();
             return Err(EngineError::Failed { operation: "ingest", reason });
         }
-        self.real.ingest(&mut run.into_iter())
+        self.real.ingest_in(manner, &mut run.into_iter())
     }
 
     fn compact(&self) -> Result<Compaction, EngineError> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::engine::{Compaction, Engine, EngineError, RunRow, Scan, Table, TableView};
+use crate::engine::{Compaction, Engine, EngineError, Manner, RunRow, Scan, Table, TableView};
 
 /// A place where an engine can be opened again and again, with what was durable still there.
 pub trait Reopen {
@@ -106,7 +106,7 @@ fn a_run_that_is_not_ascending_is_refused_whole(place: &impl Reopen) {
 fn a_gentle_run_is_a_run(place: &impl Reopen) {
     let rows: Vec<(Bytes, Bytes)> = (0..200).map(|number| (vec![b'k', number].into(), vec![number; 10_000].into())).collect();
     let mut run = rows.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
-    place.open().open("t").expect("opens").ingest_gently(&mut run).expect("ingests");
+    place.open().open("t").expect("opens").ingest_in(Manner::Gentle, &mut run).expect("ingests");
     let engine = place.open();
     let found = engine.open("t").expect("opens").scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX));
     assert!(found.expect("scans") == rows);

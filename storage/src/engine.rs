@@ -132,20 +132,29 @@ pub enum Compaction {
     NotItsTurn,
 }
 
+/// How much of disk and memory an ingestion takes. What is stored is the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Manner {
+    /// As much as it can: others wait for it.
+    Eager,
+    /// For one of many runs that fill a table which nobody reads yet: it leaves both to others, and takes longer.
+    Gentle,
+}
+
 /// One table: a sorted map on disk.
 pub trait Table: TableView {
     /// Writes a run, strictly ascending by key: atomic, and durable on return. An empty run does nothing.
     ///
     /// # Errors
     /// [`EngineError::Unsorted`], and nothing was written; else the node stops.
-    fn ingest(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError>;
+    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError>;
 
-    /// As [`Table::ingest`], for one of many runs that fill a table which nobody reads yet: it leaves disk and memory to others, and takes longer.
+    /// [`Table::ingest_in`], as fast as it can.
     ///
     /// # Errors
-    /// As [`Table::ingest`].
-    fn ingest_gently(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
-        self.ingest(run)
+    /// As [`Table::ingest_in`].
+    fn ingest(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+        self.ingest_in(Manner::Eager, run)
     }
 
     /// The table as it is now; later ingestions are not seen. Holding it keeps files: read it and let it go.

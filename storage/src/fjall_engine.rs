@@ -18,14 +18,14 @@ use fjall::{
     Snapshot, UserValue,
 };
 
-use crate::engine::{Ascending, Compaction, Engine, EngineError, Order, Row, RunRow, Scan, Table, TableView};
+use crate::engine::{Ascending, Compaction, Engine, EngineError, Manner, Order, Row, RunRow, Scan, Table, TableView};
 use crate::fs::parent;
 use compacting::is_full_disk;
 use merging::Merger;
 use room::{FREE_BYTES_MIN, Room};
 use suspicion::Suspicion;
 use unread::{Obstacle, is_bad_sector};
-use write_back::{Manner, WriteBack};
+use write_back::WriteBack;
 
 mod compacting;
 mod contents;
@@ -323,7 +323,23 @@ impl FjallTable {
     fn values_dir(&self) -> PathBuf {
         self.keyspace.path().join(VALUES_DIR)
     }
+}
 
+impl TableView for FjallTable {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        Ok(self.keyspace.get(key).map_err(self.shared.failed("get"))?.map(detached))
+    }
+
+    fn scan(&self, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
+        collect_rows(&self.shared, range(scan, |from, to| self.keyspace.range(from..to)), scan)
+    }
+
+    fn scan_keys(&self, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError> {
+        collect_keys(&self.shared, range(scan, |from, to| self.keyspace.range(from..to)), scan)
+    }
+}
+
+impl Table for FjallTable {
     fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         self.check()?;
         let mut run = run.peekable();
@@ -350,30 +366,6 @@ impl FjallTable {
         ingestion.finish().map_err(self.shared.failed("finish an ingestion"))?;
         self.merger.look_at(&self.keyspace);
         Ok(())
-    }
-}
-
-impl TableView for FjallTable {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        Ok(self.keyspace.get(key).map_err(self.shared.failed("get"))?.map(detached))
-    }
-
-    fn scan(&self, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
-        collect_rows(&self.shared, range(scan, |from, to| self.keyspace.range(from..to)), scan)
-    }
-
-    fn scan_keys(&self, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError> {
-        collect_keys(&self.shared, range(scan, |from, to| self.keyspace.range(from..to)), scan)
-    }
-}
-
-impl Table for FjallTable {
-    fn ingest(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
-        self.ingest_in(Manner::Eager, run)
-    }
-
-    fn ingest_gently(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
-        self.ingest_in(Manner::Gentle, run)
     }
 
     fn view(&self) -> Box<dyn TableView> {

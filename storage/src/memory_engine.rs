@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
-use crate::engine::{Ascending, Compaction, Engine, EngineError, Order, Row, RunRow, Scan, Table, TableView};
+use crate::engine::{Ascending, Compaction, Engine, EngineError, Manner, Order, Row, RunRow, Scan, Table, TableView};
 
 type Rows = BTreeMap<Bytes, Bytes>;
 
@@ -180,7 +180,7 @@ impl TableView for MemoryTable {
 }
 
 impl Table for MemoryTable {
-    fn ingest(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+    fn ingest_in(&self, _: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         let mut ascending = Ascending::default();
         let run: Vec<RunRow> = run.map(|row| ascending.check(&row.0).map(|()| row)).collect::<Result<_, _>>()?;
         if run.is_empty() {

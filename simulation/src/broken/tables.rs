@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use cairn_node::{EngineFactory, StorageSettings};
-use cairn_storage::engine::{Compaction, Row, RunRow, Scan, TableView};
+use cairn_storage::engine::{Compaction, Manner, Row, RunRow, Scan, TableView};
 use cairn_storage::keys::Family;
 use cairn_storage::{Engine, EngineError, Table};
 use delegate::delegate;
@@ -142,7 +142,7 @@ impl TableView for BrokenTable {
 }
 
 impl Table for BrokenTable {
-    fn ingest(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         let run = runs::wrong(self.bug, &*self.real, run.collect())?;
         if run.is_empty() {
             return Ok(());
@@ -154,7 +154,7 @@ impl Table for BrokenTable {
             *self.before.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.real.view().into());
         }
         *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(run.iter().map(|(key, _)| key.clone()).collect());
-        self.real.ingest(&mut run.into_iter())
+        self.real.ingest_in(manner, &mut run.into_iter())
     }
 
     fn view(&self) -> Box<dyn TableView> {

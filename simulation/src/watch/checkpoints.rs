@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_machine::ShardId;
 use cairn_node::{EngineFactory, EntryId, StorageSettings};
-use cairn_storage::engine::{Compaction, Row, RunRow, Scan, TableView};
+use cairn_storage::engine::{Compaction, Manner, Row, RunRow, Scan, TableView};
 use cairn_storage::keys::{Family, meta};
 use cairn_storage::tables::Generation;
 use cairn_storage::{Engine, EngineError, Table};
@@ -149,10 +149,10 @@ impl TableView for WatchedTable {
 }
 
 impl Table for WatchedTable {
-    fn ingest(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         let run: Vec<RunRow> = run.collect();
         let ends_installation = matches!(&run[..], [(key, Some(_))] if *key == meta::key());
-        self.real.ingest(&mut run.into_iter())?;
+        self.real.ingest_in(manner, &mut run.into_iter())?;
         if ends_installation && let Some((applied, rows)) = read(&*self.real)? {
             self.watch.lock().installed(self.node, &self.name, applied, rows);
         }

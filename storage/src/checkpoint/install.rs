@@ -10,7 +10,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::frame::{FrameKind, Link};
 use super::record::Record;
 use crate::blocking::BlockingExt;
-use crate::engine::{RunRow, Table};
+use crate::engine::{Manner, RunRow, Table};
 use crate::entry::EntryId;
 use crate::keys::chunk;
 use crate::keys::meta::{self, Membership, Meta};
@@ -334,7 +334,7 @@ impl Builder {
     fn ingest(&mut self) -> Result<(), CheckpointError> {
         check_room(&self.next.inner, std::mem::take(&mut self.rows_bytes) as u64)?;
         let rows = std::mem::take(&mut self.rows);
-        self.table.ingest_gently(&mut rows.into_iter()).map_err(TablesError::from)?;
+        self.table.ingest_in(Manner::Gentle, &mut rows.into_iter()).map_err(TablesError::from)?;
         Ok(())
     }
 

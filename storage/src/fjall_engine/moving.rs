@@ -19,7 +19,8 @@ use lsm_tree::compaction::filter::Context;
 use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Verdict};
 use lsm_tree::{AnyTree, SeqNo};
 
-use super::{Manner, VALUES_DIR, WriteBack};
+use super::{VALUES_DIR, WriteBack};
+use crate::engine::Manner;
 use crate::keys::varint;
 
 /// Files of values, by fjall's numbers.

@@ -11,26 +11,18 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
+use crate::engine::Manner;
+
 /// What has reached a file ends at a multiple of this, as far as it is written back, in bytes: no page is larger. The page behind it is still
 /// being filled, and would be written twice, or dropped and read again.
 const PAGE_BYTES_MAX: u64 = 64 * 1024;
 
-/// How much of the disk a writer takes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Manner {
-    /// As much as it can: others wait for it.
-    Eager,
-    /// One piece of the values is on its way at a time, or one value that is larger; what has arrived leaves the page cache.
-    Gentle,
-}
-
-impl Manner {
-    /// So much is started at a time, in bytes.
-    fn piece_bytes(self) -> usize {
-        match self {
-            Self::Eager => 1024 * 1024,
-            Self::Gentle => 256 * 1024,
-        }
+/// So much is started at a time, in bytes. Of a gentle writer one piece is on its way, or one value that is larger, and what has arrived leaves
+/// the page cache.
+fn piece_bytes(manner: Manner) -> usize {
+    match manner {
+        Manner::Eager => 1024 * 1024,
+        Manner::Gentle => 256 * 1024,
     }
 }
 
@@ -52,7 +44,7 @@ impl WriteBack {
     /// A value of so many bytes is written. May block.
     pub(super) fn wrote(&mut self, bytes: usize) {
         self.pending_bytes += bytes;
-        if self.pending_bytes < self.manner.piece_bytes() {
+        if self.pending_bytes < piece_bytes(self.manner) {
             return;
         }
         self.pending_bytes = 0;
@@ -119,7 +111,7 @@ mod tests {
             for name in made {
                 File::create(dir.path().join(name)).expect("is made");
             }
-            write_back.wrote(Manner::Eager.piece_bytes());
+            write_back.wrote(piece_bytes(Manner::Eager));
             write_back.newest
         };
         assert_eq!(newest_beside(&[]), None);

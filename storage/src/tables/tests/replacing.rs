@@ -7,7 +7,7 @@ use cairn_machine::Position;
 
 use super::world::{Place, SHARD, World, event, id, replay_from, small};
 use crate::blocking::ThreadBlocking;
-use crate::engine::{Compaction, EngineError, Row, RunRow, Scan, Table, TableView};
+use crate::engine::{Compaction, EngineError, Manner, Row, RunRow, Scan, Table, TableView};
 use crate::tables::{PositionsRead, Tables, TablesError, read_meta};
 
 type Act = Box<dyn FnOnce() + Send>;
@@ -45,8 +45,8 @@ impl TableView for Interrupted {
 }
 
 impl Table for Interrupted {
-    fn ingest(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
-        self.real.ingest(run)
+    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+        self.real.ingest_in(manner, run)
     }
 
     fn view(&self) -> Box<dyn TableView> {
