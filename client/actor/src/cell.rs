@@ -7,6 +7,7 @@
 //! - Handlers run strictly in the order of registration.
 //! - Between the registration of what keeps commands back and its handlers, no command is handled, and no signal while anything can
 //!   still be stored.
+//! - While a snapshot of the retention is waited for, nothing is handled, applied or written (contract 3.7).
 
 pub(crate) mod encoding;
 mod pending;
@@ -25,7 +26,7 @@ use tokio::time::Instant;
 
 use crate::behavior::{Behavior, PersistFailure, PersistOutcome, PersistRejected, RejectedError};
 use crate::context::Context;
-use crate::effect::{Defer, Effect, Handler, Persist, Step};
+use crate::effect::{Defer, Effect, Few, Handler, Persist, Step};
 use crate::kind::{ActorKind, StashOverflow};
 use crate::mailbox::{Asked, Mailbox, Taken};
 use crate::maintenance::{Maintenance, Origin, Stores};
@@ -41,6 +42,7 @@ use crate::writing::{WriteFailure, Writing};
 use encoding::{Encoded, encode};
 use pending::{Entry, Front, Pending, Persisted, Storing, Work};
 use redelivering::Redelivering;
+use retaining::Save;
 
 /// Handlers that may be pending before commands are kept back, whatever kind they are.
 const PENDING_MAX: usize = 4096;
@@ -224,7 +226,9 @@ impl<B: Behavior> Cell<B> {
     }
 
     fn on_recovered(&mut self, replayed: u64) {
-        self.snapshot_if(self.kind.shared().retention.due_after_recovery(replayed));
+        if self.snapshot_if(self.kind.shared().retention.due_after_recovery(replayed)) == Save::IsWaitedFor {
+            self.pending.wait_for_save(Few::default());
+        }
         if replayed > 1 {
             self.remove_history();
         }
@@ -411,7 +415,7 @@ impl<B: Behavior> Cell<B> {
             match self.pending.front() {
                 Front::Ready => self.complete_front(),
                 Front::Stop if self.maintenance.lets_stop() => self.end(Ending::Done),
-                Front::Stop | Front::Empty | Front::Waits | Front::InFlight => break,
+                Front::Stop | Front::Empty | Front::Waits | Front::InFlight | Front::Saving => break,
             }
         }
         self.is_draining = false;
@@ -427,7 +431,7 @@ impl<B: Behavior> Cell<B> {
                 self.carry_out(effect);
             }
             Work::Defer(then) => then.into_iter().for_each(|handler| self.run_handler(handler)),
-            Work::Stop => {}
+            Work::Saving { .. } | Work::Stop => {}
         }
         self.pending.ran(stashes);
     }
@@ -452,9 +456,12 @@ impl<B: Behavior> Cell<B> {
                 }
             }
         }
-        self.snapshot_if(due);
+        let save = self.snapshot_if(due);
         self.remove_history();
-        then.into_iter().for_each(|handler| self.run_handler(handler));
+        match save {
+            Save::IsWaitedFor => self.pending.wait_for_save(then),
+            Save::HoldsNothingUp => then.into_iter().for_each(|handler| self.run_handler(handler)),
+        }
     }
 
     /// Sends all that waits in one write, if none is outstanding.
@@ -488,6 +495,10 @@ impl<B: Behavior> Cell<B> {
             }
         }
         self.highest = last;
+        self.go_on_after_outcomes();
+    }
+
+    fn go_on_after_outcomes(&mut self) {
         self.drain();
         self.tell_signals();
         // Not where a handler fails, or panics: what was stored with its event may be a message that is not applied yet.
@@ -509,6 +520,10 @@ impl<B: Behavior> Cell<B> {
                     }
                     None => self.on_write_failure(&WriteFailure::missing_outcome()),
                 },
+                Front::Saving => {
+                    self.pending.keep_outcomes(outcomes);
+                    break;
+                }
                 Front::Stop | Front::Empty | Front::Waits => break,
             }
         }

@@ -41,8 +41,10 @@ pub(crate) struct Stores {
 /// Who asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// An effect, or a snapshot that stands alone.
+    /// An effect.
     Actor,
+    /// The retention, for a snapshot after which nothing is deleted.
+    Alone,
     /// A cycle of retention.
     Cycle,
     /// A kind that keeps its last event alone.
@@ -141,6 +143,11 @@ impl<S: Send + 'static> Maintenance<S> {
         self.is_idle()
     }
 
+    /// Whether a request is answered: not after the time that is left to an actor that is to stop.
+    pub(crate) fn takes_requests(&self) -> bool {
+        self.0.as_ref().is_none_or(|requests| !requests.time_left().is_zero())
+    }
+
     /// How one of them ended, or that it was one too many.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(Origin, Signal<S>)> {
         let Some(requests) = &mut self.0 else { return Poll::Pending };
@@ -170,11 +177,11 @@ impl<S: Send + 'static> Maintenance<S> {
         failed: impl FnOnce(E) -> Signal<S> + Send + 'static,
         request: impl Future<Output = Result<Signal<S>, E>> + Send + 'static,
     ) {
-        let requests = self.0.get_or_insert_with(Requests::new);
-        if requests.time_left().is_zero() {
+        if !self.takes_requests() {
             // An actor that asks again for whatever has failed would never stop.
             return;
         }
+        let requests = self.0.get_or_insert_with(Requests::new);
         if requests.is_full() {
             let message = format!("{REQUESTS_MAX} requests of this actor have no answer yet");
             return requests.refused.push_back((origin, failed(Error::Unavailable { message }.into())));

@@ -44,6 +44,7 @@ pub enum SnapshotDue {
 pub struct Retention<S, E> {
     every: Option<Every>,
     when: Option<Predicate<S, E>>,
+    waits_for_saves: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +64,7 @@ impl Every {
 
 impl<S, E> Clone for Retention<S, E> {
     fn clone(&self) -> Self {
-        Self { every: self.every, when: self.when.clone() }
+        Self { when: self.when.clone(), ..*self }
     }
 }
 
@@ -75,7 +76,12 @@ impl<S, E> Default for Retention<S, E> {
 
 impl<S, E> fmt::Debug for Retention<S, E> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Retention").field("every", &self.every).field("when", &self.when.is_some()).finish()
+        formatter
+            .debug_struct("Retention")
+            .field("every", &self.every)
+            .field("when", &self.when.is_some())
+            .field("waits_for_saves", &self.waits_for_saves)
+            .finish()
     }
 }
 
@@ -85,7 +91,7 @@ impl<S, E> Retention<S, E> {
     /// Akka: `RetentionCriteria.disabled`.
     #[must_use]
     pub fn disabled() -> Self {
-        Self { every: None, when: None }
+        Self { every: None, when: None, waits_for_saves: true }
     }
 
     /// A snapshot at every number that so many divide, of which so many are kept.
@@ -98,7 +104,7 @@ impl<S, E> Retention<S, E> {
     pub fn snapshot_every(events: u64, keep: u64) -> Self {
         assert!(events > 0, "a snapshot covers events");
         assert!(keep > 0, "the newest snapshot is kept");
-        Self { every: Some(Every { events, keep, deletes_events: false }), when: None }
+        Self { every: Some(Every { events, keep, deletes_events: false }), ..Self::disabled() }
     }
 
     /// Deletes the events, too, that the snapshots which are kept make superfluous.
@@ -121,6 +127,18 @@ impl<S, E> Retention<S, E> {
     pub fn snapshot_when(mut self, predicate: impl Fn(&S, &E, SequenceNumber) -> bool + Send + Sync + 'static) -> Self {
         self.when = Some(Arc::new(predicate));
         self
+    }
+
+    /// Goes on with handlers and commands while a snapshot is saved. Without this they wait for it, as in Akka (contract 3.7); with it no
+    /// answer is later for a snapshot, but more of them are left out where the store is slow.
+    #[must_use]
+    pub fn saving_in_background(mut self) -> Self {
+        self.waits_for_saves = false;
+        self
+    }
+
+    pub(crate) fn waits_for_saves(&self) -> bool {
+        self.waits_for_saves
     }
 
     /// Whether events are ever deleted: together with snapshots that may fail to read, this loses them.

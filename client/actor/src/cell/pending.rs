@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use cairn_client::{SequenceNumber, prefetch};
+use cairn_client::{SequenceNumber, WriteOutcome, prefetch};
 use cairn_machine::Event;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX};
 
@@ -29,6 +29,12 @@ pub(super) enum Work<B: Behavior> {
     Persist(Persisted<B>),
     Rejected(PersistRejected<B::Event>),
     Defer(Few<Handler<B>>),
+    /// Only at the front: handlers that wait until a snapshot of the retention is saved, or is not.
+    Saving {
+        then: Few<Handler<B>>,
+        /// Of what stands behind, and came in the same write.
+        outcomes: VecDeque<WriteOutcome>,
+    },
     Stop,
 }
 
@@ -57,6 +63,8 @@ pub(super) enum Front {
     Waits,
     /// For the write in flight.
     InFlight,
+    /// For a snapshot to be saved.
+    Saving,
     /// To stop.
     Stop,
     /// For nothing.
@@ -102,6 +110,32 @@ impl<B: Behavior> Pending<B> {
         self.entries.push_back(entry);
     }
 
+    /// Makes these handlers, and all that is pending, wait for a snapshot.
+    pub(super) fn wait_for_save(&mut self, then: Few<Handler<B>>) {
+        self.stashing += 1;
+        self.entries.push_front(Entry { stashes: true, work: Work::Saving { then, outcomes: VecDeque::new() } });
+    }
+
+    pub(super) fn waits_for_save(&self) -> bool {
+        matches!(self.front(), Front::Saving)
+    }
+
+    /// Keeps outcomes until the snapshot is saved that is waited for, if one is.
+    pub(super) fn keep_outcomes(&mut self, left: VecDeque<WriteOutcome>) {
+        if let Some(Entry { work: Work::Saving { outcomes, .. }, .. }) = self.entries.front_mut() {
+            *outcomes = left;
+        }
+    }
+
+    /// Ends the wait for a snapshot, if there is one, and gives the outcomes that were kept.
+    pub(super) fn end_wait_for_save(&mut self) -> Option<VecDeque<WriteOutcome>> {
+        let work = &mut self.entries.front_mut()?.work;
+        let Work::Saving { then, outcomes } = work else { return None };
+        let outcomes = std::mem::take(outcomes);
+        *work = Work::Defer(std::mem::take(then));
+        Some(outcomes)
+    }
+
     pub(super) fn pop(&mut self) -> Option<Entry<B>> {
         let entry = self.entries.pop_front()?;
         if self.entries.is_empty() && self.entries.capacity() > QUEUE_KEPT {
@@ -141,19 +175,21 @@ impl<B: Behavior> Pending<B> {
                 Storing::Waits { .. } => Front::Waits,
                 Storing::InFlight => Front::InFlight,
             },
+            Some(Work::Saving { .. }) => Front::Saving,
             Some(Work::Stop) => Front::Stop,
             Some(Work::Rejected(_) | Work::Defer(_)) => Front::Ready,
         }
     }
 
-    /// Takes what the next write holds: all that waits for it, within the bounds of a write, but nothing from behind a stop.
+    /// Takes what the next write holds: all that waits for it, within the bounds of a write, but nothing from behind a stop or a
+    /// snapshot that is waited for.
     pub(super) fn next_batch(&mut self) -> Option<Batch> {
         let mut batch = Batch { atomic_writes: Vec::new(), last: SequenceNumber(0) };
         let mut bytes_total = 0;
         for entry in &mut self.entries {
             let persisted = match &mut entry.work {
                 Work::Persist(persisted) => persisted,
-                Work::Stop => break,
+                Work::Saving { .. } | Work::Stop => break,
                 Work::Rejected(_) | Work::Defer(_) => continue,
             };
             let Storing::Waits { stored, bytes } = &mut persisted.storing else { continue };

@@ -78,10 +78,11 @@ impl<B: Behavior> Cell<B> {
         }
     }
 
-    /// Notes whether messages wait for confirmation, for the time after this incarnation. What is being written may be one.
+    /// Notes whether messages wait for confirmation, for the time after this incarnation. What is being written may be one, and
+    /// what is stored behind a snapshot that is waited for.
     pub(super) fn note_owed(&mut self) {
         if let Some(outbox) = self.behavior.outbox() {
-            self.context.set_owes(self.write.is_some() || outbox.next_tick().is_some());
+            self.context.set_owes(self.write.is_some() || self.pending.waits_for_save() || outbox.next_tick().is_some());
         }
     }
 }

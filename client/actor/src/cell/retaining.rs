@@ -9,6 +9,13 @@ use crate::maintenance::Origin;
 use crate::retention::{RetentionCycle, RetentionStep, SnapshotDue};
 use crate::signal::{Signal, SnapshotError};
 
+/// What follows from a snapshot that may have been due.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Save {
+    IsWaitedFor,
+    HoldsNothingUp,
+}
+
 impl<B: Behavior> Cell<B> {
     /// Whether an event makes a snapshot due, that is stored under all numbers after `last` up to its own.
     pub(super) fn due(&self, event: &B::Event, last: SequenceNumber, number: SequenceNumber) -> SnapshotDue {
@@ -17,14 +24,17 @@ impl<B: Behavior> Cell<B> {
         dues.max().unwrap_or_default()
     }
 
-    pub(super) fn snapshot_if(&mut self, due: SnapshotDue) {
+    pub(super) fn snapshot_if(&mut self, due: SnapshotDue) -> Save {
         if due == SnapshotDue::No {
-            return;
+            return Save::HoldsNothingUp;
         }
         let newest = self.context.last_snapshot_number;
-        if self.retention.get_or_insert_with(|| Box::new(RetentionCycle::after(newest))).begin(due) {
-            self.save_snapshot(if due == SnapshotDue::WithRetention { Origin::Cycle } else { Origin::Actor });
+        if !self.retention.get_or_insert_with(|| Box::new(RetentionCycle::after(newest))).begin(due) {
+            return Save::HoldsNothingUp;
         }
+        self.save_snapshot(if due == SnapshotDue::WithRetention { Origin::Cycle } else { Origin::Alone });
+        let will_be_told = self.superseded.is_none() && self.maintenance.takes_requests();
+        if will_be_told && self.kind.shared().retention.waits_for_saves() { Save::IsWaitedFor } else { Save::HoldsNothingUp }
     }
 
     pub(super) fn maintain(&mut self, maintain: Maintain) {
@@ -69,7 +79,7 @@ impl<B: Behavior> Cell<B> {
             self.context.last_snapshot_number = *number;
         }
         match origin {
-            Origin::Actor => {}
+            Origin::Actor | Origin::Alone => {}
             Origin::Cycle => self.go_on_retaining(signal),
             Origin::History => self.go_on_removing_history(signal),
         }

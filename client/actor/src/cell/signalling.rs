@@ -18,9 +18,16 @@ impl<B: Behavior> Cell<B> {
         self.go_on_maintaining(origin, &signal);
         // Before the effect, which may register events: they are not written any more, and told as superseded.
         self.superseded = signal.fenced().cloned().map(Box::new);
+        let is_save = matches!(signal, Signal::SnapshotSaved { .. } | Signal::SnapshotNotSaved { .. });
+        // Who is superseded waits no longer: what is stored is applied, and answered, before it ends.
+        let ends_wait = (is_save && origin != Origin::Actor) || self.superseded.is_some();
         if let Some(oldest) = self.maintenance.hold(signal) {
             tracing::warn!(persistence_id = %self.context.persistence_id(), "a signal is dropped: too many are kept back");
             oldest.warn_of_failure(self.context.persistence_id());
+        }
+        if ends_wait && let Some(outcomes) = self.pending.end_wait_for_save() {
+            self.on_outcomes(outcomes);
+            return self.go_on_after_outcomes();
         }
         self.tell_signals();
     }

@@ -25,6 +25,7 @@ mod query_cluster;
 mod query_pull;
 mod readme;
 mod recovering;
+mod saving;
 mod signals;
 mod tck_catches;
 mod tck_cluster;

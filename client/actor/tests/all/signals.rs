@@ -138,7 +138,7 @@ async fn loser_hears_of_what_was_kept_back_and_of_its_loss_without_waiting_for_i
 async fn snapshots_go_on_while_their_signals_are_kept_back_and_the_newest_of_those_are_told() {
     const LAST: u64 = 4_100;
     let world = World::new();
-    let kind = world.kind(Effect::none).retention(Retention::disabled().snapshot_when(|_, _, _| true));
+    let kind = world.kind(Effect::none).retention(Retention::disabled().snapshot_when(|_, _, _| true).saving_in_background());
     let _actor = world.spawn(&kind, &[|| chain(1, LAST)]);
     sleep(WRITE_TIME * 5_000).await;
     let newest = world.cairn.journal("actor").unwrap().load_snapshot(cairn_client::Criteria::LATEST).await.unwrap();

@@ -1,0 +1,116 @@
+//! A snapshot of the retention is waited for (contract 3.7).
+
+use std::time::Duration;
+
+use cairn_actor::retention::Retention;
+use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
+use cairn_actor::{ActorRef, Effect, StopReason, Supervision};
+use cairn_client::Cairn;
+use cairn_client::memory::MemoryCairn;
+use tokio::time::{Instant, sleep};
+
+use crate::common::{Notes, Scripted, Tell, make, persist, scripted, state, system};
+
+const SAVE_TIME: Duration = Duration::from_secs(10);
+
+/// A store whose saves take long.
+struct World {
+    cairn: Cairn,
+    store: FaultyStore<Cairn>,
+    notes: Notes,
+    begun: Instant,
+}
+
+impl World {
+    fn new() -> Self {
+        let cairn = MemoryCairn::new().client();
+        let store = FaultyStore::new(cairn.clone());
+        store.inject(|call, _| if call == Call::Save { Fault::Delay(SAVE_TIME) } else { Fault::None });
+        Self { cairn, store, notes: Notes::default(), begun: Instant::now() }
+    }
+
+    fn spawn(&self, retention: Retention<Vec<String>, String>) -> ActorRef<Tell> {
+        let kind = scripted(&self.notes).supervision(Supervision::STOP).retention(retention);
+        system(self.store.clone(), 1).spawn(&kind, "actor").unwrap()
+    }
+
+    /// Makes an actor persist these events, each by itself and all in one write. Their handlers note state and second.
+    async fn persist_in_one_write(&self, actor: &ActorRef<Tell>, events: &[&str]) {
+        let one = |event: &&str| {
+            let (notes, begun) = (self.notes.clone(), self.begun);
+            Effect::<Scripted>::persist_async((*event).to_owned()).then(move |state, _| {
+                notes.add(format!("{} at {}", state.concat(), begun.elapsed().as_secs()));
+                Effect::none()
+            })
+        };
+        let effect = events.iter().map(one).fold(Effect::none(), Effect::and);
+        make(actor, |_, _| effect).await;
+    }
+
+    /// All notes but those of the recovery and of signals.
+    fn noted(&self) -> Vec<String> {
+        self.notes.all().into_iter().skip(1).filter(|note| !note.starts_with("Snapshot")).collect()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_answer_and_the_next_command_wait_for_the_snapshot_unless_it_is_saved_in_the_background() {
+    let every_second = Retention::snapshot_every(2, 9);
+    let after_b = Retention::disabled().snapshot_when(|_, event, _| event == "b");
+    for (retention, seconds) in [(every_second.clone(), 10), (after_b, 10), (every_second.saving_in_background(), 0)] {
+        let world = World::new();
+        let actor = world.spawn(retention);
+        persist(&actor, "a").await.unwrap();
+        let second_of = async |event| persist(&actor, event).await.map(|()| world.begun.elapsed().as_secs());
+        assert_eq!(tokio::join!(biased; second_of("b"), second_of("c")), (Ok(seconds), Ok(seconds)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_came_in_the_same_write_is_applied_behind_the_snapshot_and_in_order() {
+    let world = World::new();
+    let actor = world.spawn(Retention::disabled().snapshot_when(|_, _, number| number.0.is_multiple_of(2)));
+    world.persist_in_one_write(&actor, &["a", "b", "c", "d", "e"]).await;
+    persist(&actor, "f").await.unwrap();
+    assert_eq!(world.noted(), ["a at 0", "ab at 10", "abc at 10", "abcd at 20", "abcde at 20"]);
+    assert_eq!(world.store.calls(Call::Write), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_that_fails_ends_the_wait_and_one_that_a_handler_asked_for_does_not() {
+    let world = World::new();
+    let actor = world.spawn(Retention::snapshot_every(1, 9));
+    make(&actor, |_, _| Effect::save_snapshot()).await;
+    // No state with this event becomes bytes. That is told when its turn comes.
+    world.persist_in_one_write(&actor, &["?"]).await;
+    state(&actor).await.unwrap();
+    assert_eq!(world.noted(), ["? at 10"]);
+
+    let world = World::new();
+    let actor = world.spawn(Retention::snapshot_every(2, 9));
+    persist(&actor, "a").await.unwrap();
+    make(&actor, |_, _| Effect::save_snapshot()).await;
+    world.persist_in_one_write(&actor, &["b"]).await;
+    state(&actor).await.unwrap();
+    assert_eq!(world.noted(), ["ab at 20"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_is_superseded_while_it_waits_handles_all_that_is_stored_and_calls_none_of_it_refused() {
+    let world = World::new();
+    let actor = world.spawn(Retention::disabled().snapshot_when(|_, _, _| true));
+    world.persist_in_one_write(&actor, &["a", "b", "c"]).await;
+    sleep(SAVE_TIME / 2).await;
+    world.cairn.journal("actor").unwrap().claim().await.unwrap();
+    assert_eq!(actor.stopped().await, StopReason::Superseded);
+    assert_eq!(world.noted(), ["a at 10", "ab at 10", "abc at 10"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_wait_for_the_snapshot_after_a_long_recovery() {
+    let world = World::new();
+    world.cairn.journal("actor").unwrap().claim().await.unwrap().append("a").await.unwrap();
+    let actor = world.spawn(Retention::snapshot_every(1, 9));
+    assert_eq!(state(&actor).await.unwrap(), ["a"]);
+    assert_eq!(world.begun.elapsed().as_secs(), 10);
+}
