@@ -90,7 +90,12 @@ pub(crate) fn main() {
 /// Pays, whatever happens, and returns in the middle of the last payment: before it is stored, or before the money has arrived.
 async fn pay(cluster: &Cluster, process: &str, acknowledged: Acknowledged) -> Ended {
     let (here, mut dice) = (open(cluster), cluster.dice("payments"));
+    let cut_off_at = dice.count(2, PAYMENTS_OF_A_LIFE / 2);
     for payment in 1..=PAYMENTS_OF_A_LIFE {
+        // The swarm mostly hits processes that do not run. This one comes back to accounts that the other branch has taken.
+        if payment == cut_off_at {
+            cluster.cut_off_here_for(dice.time(Duration::from_secs(1), PATIENCE / 2)).await;
+        }
         tokio::time::sleep(dice.time(Duration::from_millis(50), Duration::from_millis(1_500))).await;
         let (from, to, amount) = (dice.number(1, ACCOUNTS), dice.number(1, ACCOUNTS), dice.number(1, 40));
         let name = format!("{process}/{payment}");

@@ -81,7 +81,12 @@ impl Cluster {
 
     /// Cuts this closure's own host off from all nodes until [`Cluster::heal`]: a service whose network is gone, while others take over.
     pub async fn cut_off_here(&self) {
-        self.begin(Fault::ClientCutOff { client: self.guest }).await;
+        self.cut_off_here_for(FOR_EVER).await;
+    }
+
+    /// As [`Cluster::cut_off_here`], for a time.
+    pub async fn cut_off_here_for(&self, lasts: Duration) {
+        self.begin_for(Fault::ClientCutOff { client: self.guest }, lasts).await;
     }
 
     /// Cuts links around a machine.

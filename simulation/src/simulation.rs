@@ -8,6 +8,7 @@ use futures::FutureExt;
 
 use crate::chronicle::Detail;
 use crate::cluster::Cluster;
+use crate::dice::Dice;
 use crate::fault::{Fault, Scheduled};
 use crate::plan::Plan;
 use crate::summary::Summary;
@@ -180,9 +181,10 @@ impl Simulation {
             plan.faults_end = self.guests.time_max;
         }
         // They were drawn for as many clients as our own worlds have.
+        let mut dice = Dice::new(self.seed).stream("closures that are cut off");
         for scheduled in &mut plan.faults {
             if let Fault::ClientCutOff { client } = &mut scheduled.fault {
-                *client = (*client - 1) % plan.load.clients + 1;
+                *client = u16::try_from(dice.number(1, plan.load.clients.into())).expect("one of them");
             }
         }
         plan.faults.extend(&self.faults);
@@ -221,10 +223,15 @@ mod tests {
     }
 
     #[test]
-    fn a_swarm_cuts_off_the_clients_that_there_are() {
-        let faults = (1..=50).flat_map(|seed| Simulation::new(seed).swarm().client(async |_| Ok(())).plan().faults);
-        let mut cut_off = faults.filter(|scheduled| matches!(scheduled.fault, Fault::ClientCutOff { .. })).peekable();
-        assert!(cut_off.peek().is_some());
-        assert!(cut_off.all(|scheduled| scheduled.fault == Fault::ClientCutOff { client: 1 }));
+    fn a_swarm_cuts_off_each_of_the_clients_that_there_are() {
+        for clients in [1, 9] {
+            let with_clients = |swarm| (0..clients).fold(swarm, |swarm: Simulation, _| swarm.client(async |_| Ok(())));
+            let faults = (1..=100).flat_map(|seed| with_clients(Simulation::new(seed).swarm()).plan().faults);
+            let client_of = |scheduled: Scheduled| match scheduled.fault {
+                Fault::ClientCutOff { client } => Some(client),
+                _ => None,
+            };
+            assert_eq!(faults.filter_map(client_of).collect::<BTreeSet<_>>(), (1..=clients).collect());
+        }
     }
 }
