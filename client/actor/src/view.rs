@@ -53,7 +53,7 @@
 //!
 //! let kind = ViewKind::new(|_| Largest, Format::new(Cbor));
 //! let view = ActorSystem::new(cairn).spawn_view(&kind, "account-1", "largest-of-account-1")?;
-//! view.update(Duration::from_secs(5), Update::default()).await?;
+//! view.update(Duration::from_secs(5), Update::AWAITED).await?;
 //! assert_eq!(view.ask(Duration::from_secs(5), |reply_to| reply_to).await?, 9);
 //! # Ok(()) }
 //! ```
@@ -144,10 +144,15 @@ pub struct Update {
     pub max: u64,
 }
 
+impl Update {
+    /// All there is, and awaited: whoever is answered after it sees what was stored before it was asked for.
+    pub const AWAITED: Self = Self { awaits: true, max: u64::MAX };
+}
+
 impl Default for Update {
-    /// Awaited, and all there is.
+    /// All there is, and not awaited (contract 3.8).
     fn default() -> Self {
-        Self { awaits: true, max: u64::MAX }
+        Self { awaits: false, max: u64::MAX }
     }
 }
 

@@ -405,7 +405,7 @@ impl<V: View> Cell<V> {
                 }
             }
             // Following begins again after it: so a journal that does not push is looked at as often.
-            AutoUpdate::Pushed { .. } if is_idle => self.begin(Update { awaits: false, max: u64::MAX }, Waiting::new()),
+            AutoUpdate::Pushed { .. } if is_idle => self.begin(Update::default(), Waiting::new()),
             AutoUpdate::Pushed { .. } | AutoUpdate::Off => {}
         }
     }

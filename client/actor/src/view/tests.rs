@@ -256,13 +256,13 @@ async fn without_updates_of_its_own_a_view_is_updated_on_request() {
     world.expect(&["a-1 at start"]).await;
     world.persist(&["b"]).await;
     world.expect_nothing(seconds(60)).await;
-    assert_eq!(update(&view, Update::default()).await, Ok(2));
+    assert_eq!(update(&view, Update::AWAITED).await, Ok(2));
     world.expect(&["b-2"]).await;
-    assert_eq!(update(&view, Update::default()).await, Ok(2), "there is nothing new");
+    assert_eq!(update(&view, Update::AWAITED).await, Ok(2), "there is nothing new");
     world.persist(&["c", "d", "e"]).await;
-    assert_eq!(update(&view, Update { max: 2, ..Update::default() }).await, Ok(4));
-    assert_eq!(update(&view, Update { max: 0, ..Update::default() }).await, Ok(4));
-    tell(&view, Message::Do(|context| context.update(Update { awaits: false, max: u64::MAX }))).await;
+    assert_eq!(update(&view, Update { max: 2, ..Update::AWAITED }).await, Ok(4));
+    assert_eq!(update(&view, Update { max: 0, ..Update::AWAITED }).await, Ok(4));
+    tell(&view, Message::Do(|context| context.update(Update::default()))).await;
     world.expect(&["c-3", "d-4", "e-5"]).await;
 }
 
@@ -274,7 +274,7 @@ async fn messages_wait_for_an_update_that_is_awaited_and_only_for_that() {
     for (awaits, event, order) in [(true, "b", ["b-2", "said"]), (false, "c", ["said", "c-3"])] {
         world.persist(&[event]).await;
         world.store.next([Trouble::Delay(seconds(2))]);
-        let updating = update(&view, Update { awaits, ..Update::default() });
+        let updating = update(&view, Update { awaits, ..Update::AWAITED });
         let telling = async {
             // The update is in the mailbox by then.
             sleep(seconds(1)).await;
@@ -292,7 +292,7 @@ async fn an_update_that_falls_into_another_is_done_after_it_if_it_is_awaited_and
     world.expect(&["a-1 at start"]).await;
     world.store.replays();
 
-    let no_wait = Update { awaits: false, ..Update::default() };
+    let no_wait = Update::default();
     world.store.next([Trouble::Delay(seconds(2))]);
     let (first, second) = tokio::join!(update(&view, no_wait), update(&view, no_wait));
     assert_eq!((first, second), (Ok(1), Ok(1)));
@@ -306,7 +306,7 @@ async fn an_update_that_falls_into_another_is_done_after_it_if_it_is_awaited_and
             sleep(Duration::from_millis(1)).await;
             tell(&view, Message::Say("said after it")).await;
         };
-        tokio::join!(update(&view, Update::default()), update(&view, Update::default()), saying)
+        tokio::join!(update(&view, Update::AWAITED), update(&view, Update::AWAITED), saying)
     };
     let (_, (second, third, ())) = tokio::join!(update(&view, no_wait), late);
     assert_eq!((second, third), (Ok(2), Ok(2)));
@@ -338,7 +338,7 @@ async fn a_journal_that_fails_does_not_stop_a_view() {
     world.expect(&["it lives", "b-2"]).await;
 
     world.store.next([Trouble::BreakAfter(0), Trouble::BreakAfter(0)]);
-    assert_eq!(update(&view, Update::default()).await, Err(UpdateError::Failed(away().into())));
+    assert_eq!(update(&view, Update::AWAITED).await, Err(UpdateError::Failed(away().into())));
     world.persist(&["c"]).await;
     world.expect(&[&failed, &failed, "c-3"]).await;
 }
@@ -459,7 +459,7 @@ async fn an_event_that_does_not_read_fails_the_update_before_it_is_applied() {
     let view = world.view(AutoUpdate::Off);
     assert_eq!(world.next().await, "a-1 at start");
     assert!(world.next().await.starts_with("failed: event 2: "));
-    assert!(matches!(update(&view, Update::default()).await, Err(UpdateError::Failed(UpdateFailure::Format { .. }))));
+    assert!(matches!(update(&view, Update::AWAITED).await, Err(UpdateError::Failed(UpdateFailure::Format { .. }))));
     assert_eq!(state(&view).await, ["a"]);
 }
 
@@ -493,7 +493,7 @@ async fn an_update_ends_where_a_number_does_so_that_none_of_its_events_is_lost()
     let recovery = Recovery { max: 2, ..Recovery::default() };
     let view = world.spawn(&world.kind().replay_filter(filter).recovery(recovery).auto_update(AutoUpdate::Off));
     world.expect(&["a-1 at start", "b-2 at start", "B-2 at start"]).await;
-    assert_eq!(update(&view, Update::default()).await, Ok(3));
+    assert_eq!(update(&view, Update::AWAITED).await, Ok(3));
     world.expect(&["c-3"]).await;
 }
 
@@ -513,14 +513,14 @@ async fn the_first_update_has_the_bounds_of_the_recovery_and_later_ones_have_not
     let none = bounded(Recovery::none());
     let view = world.spawn(&to);
     world.expect(&["a-1 at start", "b-2 at start"]).await;
-    assert_eq!(update(&view, Update::default()).await, Ok(4));
+    assert_eq!(update(&view, Update::AWAITED).await, Ok(4));
     world.expect(&["c-3", "d-4"]).await;
     let view = world.spawn(&max);
     world.expect(&["a-1 at start"]).await;
     assert_eq!(state(&view).await, ["a"]);
     let view = world.spawn(&none);
     assert_eq!(state(&view).await, [""; 0]);
-    assert_eq!(update(&view, Update { max: 1, ..Update::default() }).await, Ok(1));
+    assert_eq!(update(&view, Update { max: 1, ..Update::AWAITED }).await, Ok(1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -551,7 +551,7 @@ async fn messages_are_handled_between_events_that_do_not_end() {
     world.store.next([Trouble::None, Trouble::Script(many)]);
     let view = world.view(AutoUpdate::Off);
     assert_eq!(state(&view).await, [""; 0]);
-    let updating = update(&view, Update { awaits: false, max: u64::MAX });
+    let updating = update(&view, Update::default());
     let asking = async {
         tokio::task::yield_now().await;
         state(&view).await.len()

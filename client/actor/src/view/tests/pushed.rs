@@ -50,7 +50,7 @@ async fn an_update_of_a_view_that_is_pushed_is_strong_and_pushing_goes_on_after_
     world.expect(&["a-1 at start"]).await;
     world.persist(&["b"]).await;
     world.expect_nothing(seconds(600)).await;
-    assert_eq!(update(&view, Update::default()).await, Ok(2));
+    assert_eq!(update(&view, Update::AWAITED).await, Ok(2));
     world.expect(&["b-2"]).await;
     world.persist(&["c"]).await;
     world.expect(&["c-3"]).await;
