@@ -178,7 +178,7 @@ pub trait Behavior: Sized + Send + 'static {
     ///
     /// Like a command it waits for the handlers of a [`persist`](Effect::persist), so that it decides by a state with those events. Where handlers
     /// persist on and on, the newest 4096 signals are kept for it; where the incarnation fails first, failures among them are logged. A signal which says
-    /// that another incarnation has the journal waits for nothing, nor do those before it: nothing is stored any more.
+    /// that another incarnation has the journal waits for no write, nor do those before it: nothing is stored any more.
     ///
     /// Akka: `receiveSignal`, `signalHandler`, `SignalHandler`, `SaveSnapshotSuccess`, `SaveSnapshotFailure`, and the others that [`Signal`] names
     fn on_signal(&mut self, signal: Signal<Self::State>, state: &Self::State, context: &mut Context<Self>) -> Effect<Self> {

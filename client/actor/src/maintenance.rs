@@ -25,8 +25,8 @@ const REQUESTS_MAX: usize = 256;
 /// Signals that may be kept back from the behavior, as by handlers that persist again and again: as many as Akka stashes.
 const HELD_MAX: usize = 4096;
 
-/// How long a store may take for one request: far longer than a client tries, also for a large snapshot on a slow link. An actor that is to
-/// stop waits no longer than this for all that are left.
+/// How long a store may take for one request: far longer than a client tries, also for a large snapshot on a slow link. Once a stop has
+/// its turn, the actor waits no longer than this for all that are left.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// The stores, in the name of one incarnation.

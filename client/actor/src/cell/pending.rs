@@ -116,8 +116,9 @@ impl<B: Behavior> Pending<B> {
         self.entries.push_front(Entry { stashes: true, work: Work::Saving { then, outcomes: VecDeque::new() } });
     }
 
-    pub(super) fn waits_for_save(&self) -> bool {
-        matches!(self.front(), Front::Saving)
+    /// Whether events that may be stored are not applied, as a snapshot is waited for.
+    pub(super) fn keeps_outcomes(&self) -> bool {
+        matches!(self.entries.front(), Some(Entry { work: Work::Saving { outcomes, .. }, .. }) if !outcomes.is_empty())
     }
 
     /// Keeps outcomes until the snapshot is saved that is waited for, if one is.

@@ -13,6 +13,7 @@ use cairn_actor::effect::Effect;
 use cairn_actor::format::Refusal;
 use cairn_actor::kind::{ActorKind, Supervision};
 use cairn_actor::outbox::{Outbox, Redelivery};
+use cairn_actor::retention::Retention;
 use cairn_actor::signal::Signal;
 use cairn_actor::store::Store;
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
@@ -133,6 +134,9 @@ struct World {
     started: Instant,
 }
 
+/// No message has this id, and its confirmation makes a snapshot due.
+const WITH_A_SNAPSHOT: u64 = u64::MAX;
+
 /// Nothing is noted but what is sent.
 const UNWARNED: DeliverySettings = DeliverySettings {
     redeliver_interval: Duration::from_secs(5),
@@ -176,7 +180,9 @@ impl World {
             },
             cairn_actor::adapter::Format::new(Cbor),
         );
-        let kind = kind.snapshots(Cbor).supervision(Supervision { restarts_max: 2, ..Supervision::default() });
+        let retention = Retention::disabled().snapshot_when(|_, event, _| matches!(event, Event::Confirmed(WITH_A_SNAPSHOT)));
+        let kind =
+            kind.snapshots(Cbor).retention(retention).supervision(Supervision { restarts_max: 2, ..Supervision::default() });
         let actor = system(store, seed).entities(kind).get("sender").unwrap();
         *self.confirm_to.lock().unwrap() = Some(actor.clone());
         actor
@@ -369,6 +375,15 @@ async fn message_that_is_stored_behind_an_event_whose_handler_panics_is_sent_aft
     let panics = || {
         let events = [Event::Confirmed(0), Event::Sent("a".to_owned())];
         Effect::persist_all(events).for_each(|_, _, _| panic!("on purpose, before the message is applied"))
+    };
+    assert_sent_after_an_outage(panics, Fault::None).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_that_is_stored_behind_a_snapshot_whose_handler_panics_is_sent_after_the_outage_too() {
+    let panics = || {
+        let first = Effect::persist_async(Event::Confirmed(WITH_A_SNAPSHOT)).then(|_, _| panic!("on purpose, after the save"));
+        first.and(Effect::persist_async(Event::Sent("a".to_owned())))
     };
     assert_sent_after_an_outage(panics, Fault::None).await;
 }

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use cairn_actor::delivery::DeliverySettings;
+use cairn_actor::outbox::{Outbox, Redelivery};
 use cairn_actor::retention::Retention;
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
-use cairn_actor::{ActorRef, Effect, StopReason, Supervision};
+use cairn_actor::{ActorKind, ActorRef, Behavior, Context, Effect, StopReason, Supervision};
 use cairn_client::Cairn;
 use cairn_client::memory::MemoryCairn;
 use tokio::time::{Instant, sleep};
 
-use crate::common::{Notes, Scripted, Tell, make, persist, scripted, state, system};
+use crate::common::{Notes, Scripted, Tell, Text, make, persist, scripted, state, system};
 
 const SAVE_TIME: Duration = Duration::from_secs(10);
 
@@ -113,4 +115,43 @@ async fn commands_wait_for_the_snapshot_after_a_long_recovery() {
     let actor = world.spawn(Retention::snapshot_every(1, 9));
     assert_eq!(state(&actor).await.unwrap(), ["a"]);
     assert_eq!(world.begun.elapsed().as_secs(), 10);
+}
+
+/// Has nothing to deliver, and fails when it has recovered.
+struct Doomed(Outbox<(), (), ()>);
+
+impl Behavior for Doomed {
+    type State = Vec<String>;
+    type Command = ();
+    type Event = String;
+
+    fn empty_state(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn apply(_: &mut Vec<String>, _: &String) {}
+
+    fn handle(&mut self, _: &Vec<String>, (): (), _: &mut Context<Self>) -> Effect<Self> {
+        Effect::none()
+    }
+
+    fn recovery_completed(&mut self, _: &Vec<String>, _: &mut Context<Self>) -> Effect<Self> {
+        Effect::fail("on purpose")
+    }
+
+    fn outbox(&mut self) -> Option<&mut dyn Redelivery<()>> {
+        Some(&mut self.0)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_entity_that_fails_while_it_waits_for_the_snapshot_of_its_recovery_owes_nothing_and_is_given_up() {
+    let world = World::new();
+    world.cairn.journal("actor").unwrap().claim().await.unwrap().append("a").await.unwrap();
+    let kind = ActorKind::new(|id| Doomed(Outbox::new(id.clone(), DeliverySettings::default(), drop)), Text).snapshots(Text);
+    let kind =
+        kind.retention(Retention::snapshot_every(1, 9)).supervision(Supervision { restarts_max: 2, ..Supervision::default() });
+    system(world.store.clone(), 1).entities(kind).get("actor").unwrap().tell(()).await.unwrap();
+    sleep(Duration::from_secs(600)).await;
+    assert_eq!(world.store.calls(Call::Recover), 1 + 2, "it is restarted twice, and then rests");
 }
