@@ -1,12 +1,15 @@
 //! Rounds, turns and points. Knows no system.
+//!
+//! Invariant: no task of a turn goes on in the next one, or that is told as its failure. All clients share one runtime.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use cairn_bench::Meter;
 use tempfile::TempDir;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::contender::{Contender, System};
@@ -23,6 +26,11 @@ const BEFORE_KILL: Duration = Duration::from_secs(1);
 
 /// How often a node is killed and started again.
 const RESTARTS: usize = 5;
+
+/// How long the tasks of a system's client may take to end after it.
+const TASKS_END_MAX: Duration = Duration::from_secs(30);
+/// Between two looks whether they have.
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Is told how a run goes on.
 pub trait Observer {
@@ -89,6 +97,20 @@ pub async fn run(contenders: &[Box<dyn Contender>], plan: &Plan, dir: &Path, obs
     Ok(report)
 }
 
+fn tasks() -> usize {
+    Handle::current().metrics().num_alive_tasks()
+}
+
+/// Waits until there are no more tasks than there were: a client that goes on calling servers which are gone slows everybody after it.
+async fn until_tasks_end(before: usize) -> Result<()> {
+    let end = Instant::now() + TASKS_END_MAX;
+    while tasks() > before {
+        ensure!(Instant::now() < end, "{} tasks of its client outlive it, and take from what is measured next", tasks() - before);
+        tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+    Ok(())
+}
+
 /// One system in one round.
 struct Turn<'a> {
     plan: &'a Plan,
@@ -106,8 +128,11 @@ impl Turn<'_> {
         let mine = self.report.points.iter().enumerate().filter(|(_, report)| report.contenders[self.place].lacks.is_none());
         let mine: Vec<_> = mine.map(|(place, report)| (place, report.point)).collect();
         for together in mine.chunk_by(|(_, one), (_, next)| !one.is_long() && !next.is_long()) {
-            let data = self.folder()?;
-            self.measure_on_one_cluster(together.iter().map(|(place, _)| *place), data.path()).await;
+            let (data, places, tasks_before) = (self.folder()?, together.iter().map(|(place, _)| *place), tasks());
+            self.measure_on_one_cluster(places.clone(), data.path()).await;
+            if let Err(error) = until_tasks_end(tasks_before).await {
+                self.fail_all(places, &error);
+            }
         }
         Ok(())
     }
@@ -124,11 +149,7 @@ impl Turn<'_> {
     async fn measure_on_one_cluster(&mut self, places: impl Iterator<Item = usize>, dir: &Path) {
         let system = match self.start(dir).await {
             Ok(system) => system,
-            Err(error) => {
-                self.observer.failed(None, &error);
-                places.for_each(|place| self.fail(place, &error));
-                return;
-            }
+            Err(error) => return self.fail_all(places, &error),
         };
         let mut library = None;
         for place in places {
@@ -145,6 +166,11 @@ impl Turn<'_> {
             }
         }
         system.stop().await;
+    }
+
+    fn fail_all(&mut self, places: impl Iterator<Item = usize>, error: &anyhow::Error) {
+        self.observer.failed(None, error);
+        places.for_each(|place| self.fail(place, error));
     }
 
     fn fail(&mut self, place: usize, error: &anyhow::Error) {

@@ -185,6 +185,13 @@ async fn connect(addresses: &[String]) -> Result<Client> {
         .await?)
 }
 
+/// Ends a connection while a server is there. One that has lost its servers calls them for ever, also when it is dropped.
+async fn hang_up(client: Client) {
+    if client.drain().await.is_ok() {
+        while client.flush().await.is_ok() {}
+    }
+}
+
 /// Sets the attribute that makes the file system sync every write to the folder's files, also to those to come.
 fn sync_every_write(dir: &Path) -> Result<()> {
     let folder = File::open(dir).with_context(|| format!("open {}", dir.display()))?;
@@ -273,6 +280,10 @@ impl System for Cluster {
     }
 
     async fn stop(&self) {
+        for context in &self.contexts {
+            // What is left over is told by whoever runs this.
+            let _ = tokio::time::timeout(ANSWER_DEADLINE, hang_up(context.client())).await;
+        }
         stop_all(&self.servers).await;
     }
 }
