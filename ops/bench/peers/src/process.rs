@@ -144,8 +144,18 @@ pub async fn stop_all(servers: &[Server]) {
 }
 
 /// Asks again and again until there is an answer; fails when a server ends, or at the deadline with the last reason.
-pub async fn until_ready<T>(what: &str, servers: &[&Server], mut ask: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let end = Instant::now() + READY_DEADLINE;
+pub async fn until_ready<T>(what: &str, servers: &[&Server], ask: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    until_within(READY_DEADLINE, what, servers, ask).await
+}
+
+/// As [`until_ready`], with another deadline.
+pub async fn until_within<T>(
+    deadline: Duration,
+    what: &str,
+    servers: &[&Server],
+    mut ask: impl AsyncFnMut() -> Result<T>,
+) -> Result<T> {
+    let end = Instant::now() + deadline;
     loop {
         servers.iter().try_for_each(|server| server.still_runs())?;
         let waiting = match ask().await {
@@ -153,7 +163,7 @@ pub async fn until_ready<T>(what: &str, servers: &[&Server], mut ask: impl Async
             Err(waiting) => waiting,
         };
         if Instant::now() >= end {
-            return Err(waiting.context(format!("{what} within {} s", READY_DEADLINE.as_secs())));
+            return Err(waiting.context(format!("{what} within {} s", deadline.as_secs())));
         }
         tokio::time::sleep(LOOK_INTERVAL).await;
     }

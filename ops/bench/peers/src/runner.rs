@@ -17,6 +17,7 @@ use crate::cost::{disk_bytes_per_event, measured};
 use crate::failover::Record;
 use crate::machine::{Machine, ProcessorTime};
 use crate::plan::{Append, Plan, Point};
+use crate::process::until_within;
 use crate::report::{ContenderReport, ContenderSamples, PointReport, Report, Sample};
 use crate::work::{self, Appenders, Library};
 use crate::{endurance, statistics};
@@ -29,8 +30,6 @@ const RESTARTS: usize = 5;
 
 /// How long the tasks of a system's client may take to end after it.
 const TASKS_END_MAX: Duration = Duration::from_secs(30);
-/// Between two looks whether they have.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Is told how a run goes on.
 pub trait Observer {
@@ -103,12 +102,11 @@ fn tasks() -> usize {
 
 /// Waits until there are no more tasks than there were: a client that goes on calling servers which are gone slows everybody after it.
 async fn until_tasks_end(before: usize) -> Result<()> {
-    let end = Instant::now() + TASKS_END_MAX;
-    while tasks() > before {
-        ensure!(Instant::now() < end, "{} tasks of its client outlive it, and take from what is measured next", tasks() - before);
-        tokio::time::sleep(LOOK_INTERVAL).await;
-    }
-    Ok(())
+    until_within(TASKS_END_MAX, "its tasks end", &[], async || {
+        ensure!(tasks() <= before, "{} tasks of its client outlive it, and take from what is measured next", tasks() - before);
+        Ok(())
+    })
+    .await
 }
 
 /// One system in one round.
