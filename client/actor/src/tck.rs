@@ -34,7 +34,9 @@ mod journal;
 mod performance;
 mod report;
 mod sample;
+mod saver;
 mod snapshots;
+mod steps;
 mod subject;
 mod violation;
 
@@ -74,6 +76,7 @@ pub async fn examine(subject: &dyn Subject, case: &Case) -> CaseReport {
 fn lacks_hook(subject: &dyn Subject, needed: Capability) -> bool {
     match needed {
         Capability::Rejection => subject.unstorable().is_none(),
+        Capability::Steps => subject.steps().is_empty(),
         Capability::Metered => subject.sent_bytes().is_none(),
         Capability::Actors => subject.actors().is_none(),
         _ => false,

@@ -3,24 +3,30 @@
 
 #[path = "common/metered.rs"]
 mod metered;
+#[path = "common/told.rs"]
+mod told;
+#[path = "common/valves.rs"]
+mod valves;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_actor::signal::Signal;
+use cairn_actor::ActorSystem;
 use cairn_actor::store::Store;
 use cairn_actor::tck::{self, Capability, Effort, Hook, Subject};
-use cairn_actor::{ActorKind, ActorSystem, Behavior, Context, Effect, ReplyTo, StopReason};
 use cairn_client::{Cairn, Payload};
 use cairn_node::Node;
-use futures::future::try_join_all;
 use metered::Metered;
 use tempfile::TempDir;
 use tokio::sync::Mutex;
+use valves::{CLIENT, Valves, Way};
 
 /// More than an atomic write may have, and more than metadata may have.
 const TOO_MANY_BYTES: usize = 5 * 1024 * 1024;
+
+const SENT: &str = "on its way to the node";
+const APPLIED: &str = "applied, its answer on the way";
+const ANSWERED: &str = "answered";
 
 /// A node, with two clients of it.
 struct Embedded {
@@ -32,6 +38,7 @@ struct Embedded {
     first: Cairn,
     second: Cairn,
     meter: Metered,
+    valves: Valves,
 }
 
 impl Embedded {
@@ -43,13 +50,15 @@ impl Embedded {
         let started = start(folder.as_ref()).await;
         let address = started.addresses().client.clone();
         let node = Arc::new(Mutex::new(Some(started)));
-        let lives = Arc::clone(&node);
+        let valves = Valves::default();
+        let (lives, fitted) = (Arc::clone(&node), valves.clone());
         // Whichever node lives in the folder now.
         let meter = Metered::new(move |address: String| {
-            let node = Arc::clone(&lives);
+            let (node, valves) = (Arc::clone(&lives), fitted.clone());
             async move {
                 let connect = node.lock().await.as_ref().map(Node::connector);
-                connect.ok_or_else(|| std::io::Error::other("no node is running"))?(address).await
+                let io = connect.ok_or_else(|| std::io::Error::other("no node is running"))?(address.clone()).await?;
+                Ok(valves.fit(CLIENT, address, io))
             }
         });
         let client = |seed| {
@@ -57,7 +66,17 @@ impl Embedded {
             builder.seed(seed).build().expect("builds")
         };
         let (first, second) = (client(1), client(2));
-        Self { folder, are_syncs_timed: false, node, first, second, meter }
+        Self { folder, are_syncs_timed: false, node, first, second, meter, valves }
+    }
+
+    /// Lets a write come as far as a step before its answer.
+    async fn stop_at(&self, step: &str, write: Hook<'_>) {
+        let node = self.node.lock().await.clone().expect("it runs");
+        let applied = || node.status()[0].applied;
+        let before = applied();
+        self.valves.close(CLIENT, node.addresses().client.clone(), if step == SENT { Way::There } else { Way::Back });
+        let is_there = || if step == SENT { self.valves.have_stopped_somebody() } else { applied() > before };
+        assert!(valves::comes_to(is_there, write).await, "it is answered, and was only to be {step}");
     }
 }
 
@@ -107,6 +126,22 @@ impl Subject for Embedded {
         self.restart()
     }
 
+    fn steps(&self) -> &[&'static str] {
+        &[SENT, APPLIED, ANSWERED]
+    }
+
+    fn kill_at<'a>(&'a self, step: &'a str, write: Hook<'a>) -> Hook<'a> {
+        Box::pin(async move {
+            if step == ANSWERED {
+                write.await
+            } else {
+                self.stop_at(step, write).await
+            }
+            self.valves.open_all();
+            self.restart().await;
+        })
+    }
+
     fn cut_off(&self) -> Hook<'_> {
         Box::pin(async {
             if let Some(running) = self.node.lock().await.take() {
@@ -124,83 +159,6 @@ impl Subject for Embedded {
             *node = Some(start(self.folder.as_ref()).await);
         })
     }
-}
-
-/// Puts into each snapshot how many it was asked for: so they differ, though no event comes between them.
-#[derive(Default)]
-struct Saver {
-    asked: u64,
-    waiting: VecDeque<ReplyTo<()>>,
-}
-
-enum Save {
-    Event,
-    Snapshot(ReplyTo<()>),
-    Look(ReplyTo<u64>),
-}
-
-impl Behavior for Saver {
-    type State = u64;
-    type Command = Save;
-    type Event = ();
-
-    fn empty_state(&self) -> u64 {
-        0
-    }
-
-    fn apply(_: &mut u64, (): &()) {}
-
-    fn handle(&mut self, state: &u64, command: Save, _: &mut Context<Self>) -> Effect<Self> {
-        match command {
-            Save::Event => Effect::persist(()),
-            Save::Snapshot(reply_to) => {
-                self.asked += 1;
-                self.waiting.push_back(reply_to);
-                Effect::save_snapshot()
-            }
-            Save::Look(reply_to) => Effect::reply(reply_to, *state),
-        }
-    }
-
-    fn before_snapshot(&self, state: &mut u64) {
-        *state = self.asked;
-    }
-
-    fn recovery_completed(&mut self, state: &u64, _: &mut Context<Self>) -> Effect<Self> {
-        self.asked = *state;
-        Effect::none()
-    }
-
-    fn on_signal(&mut self, signal: Signal<u64>, _: &u64, _: &mut Context<Self>) -> Effect<Self> {
-        match (signal, self.waiting.pop_front()) {
-            (Signal::SnapshotSaved { .. }, Some(reply_to)) => Effect::reply(reply_to, ()),
-            (signal, _) => Effect::fail(format!("{signal:?}")),
-        }
-    }
-}
-
-/// Contract 2.6, SS1 and SS2: without events all snapshots are at 0, with two at 2.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_actor_that_saves_four_snapshots_back_to_back_comes_back_from_the_last_one() {
-    const PATIENCE: Duration = Duration::from_secs(60);
-    let embedded = Embedded::new().await;
-    let system = ActorSystem::new(embedded.first.clone());
-    let kind = ActorKind::cbor(|_| Saver::default());
-    let save = async |events: u64| {
-        for round in 0..=200 {
-            let actor = system.spawn(&kind, format!("saver|{events}")).expect("a name");
-            assert_eq!(actor.ask(PATIENCE, Save::Look).await, Ok(4 * round), "after {round} rounds with {events} events");
-            let missing = if round == 0 { events } else { 0 };
-            for _ in 0..missing {
-                assert!(actor.tell(Save::Event).await.is_ok(), "it runs");
-            }
-            let saved = try_join_all((0..4).map(|_| actor.ask(PATIENCE, Save::Snapshot))).await;
-            assert_eq!(saved.map(|saved| saved.len()), Ok(4));
-            actor.stop();
-            assert_eq!(actor.stopped().await, StopReason::Done);
-        }
-    };
-    tokio::join!(save(0), save(2));
 }
 
 mod in_an_embedded_node {
@@ -265,8 +223,6 @@ async fn the_performance_cases_pass_on_files_and_come_in_time_where_no_disk_is_w
         ("reads of files", Embedded::new().await, reads),
         ("in memory", Embedded::within(None).await, tck::performance_cases()),
     ] {
-        let report = tck::run(&embedded, &cases).await;
-        assert!(report.is_passed(), "{place}:\n{report}");
-        println!("{place}:\n{report}");
+        told::assert_passed(&format!("one node, {place}"), &tck::run(&embedded, &cases).await);
     }
 }

@@ -2,17 +2,26 @@
 
 #[path = "common/metered.rs"]
 mod metered;
+#[path = "common/told.rs"]
+mod told;
+
+use std::cell::Cell;
 
 use cairn_actor::ActorSystem;
 use cairn_actor::store::Store;
-use cairn_actor::tck::{self, Case, Effort, Hook, Subject};
-use cairn_client::memory::MemoryCairn;
+use cairn_actor::tck::{self, Capability, Case, Hook, Subject};
+use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::{Cairn, Payload};
 use metered::Metered;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, oneshot};
 
 /// More than an atomic write may have, and more than metadata may have.
 const TOO_MANY_BYTES: usize = 5 * 1024 * 1024;
+
+const NODES: u16 = 3;
+const NOT_CARRIED_OUT: &str = "with the leader";
+const CARRIED_OUT: &str = "carried out";
+const ANSWERED: &str = "answered";
 
 /// A cluster of three nodes in memory; another one leads once a case has begun, and every connection breaks.
 struct InMemory {
@@ -20,16 +29,34 @@ struct InMemory {
     first: Cairn,
     second: Cairn,
     meter: Metered,
-    effort: Effort,
+    leader: Cell<u16>,
 }
 
 impl InMemory {
     fn new() -> Self {
-        let cluster = MemoryCairn::with_nodes(3);
+        let cluster = MemoryCairn::with_nodes(NODES);
         let meter = Metered::new(cluster.clone());
         let first = cluster.builder().connector(meter.clone()).build().expect("builds");
         let second = cluster.builder().connector(meter.clone()).seed(1).build().expect("builds");
-        Self { cluster, first, second, meter, effort: Effort::default() }
+        Self { cluster, first, second, meter, leader: Cell::new(0) }
+    }
+
+    fn replace_leader(&self) {
+        self.leader.set((self.leader.get() + 1) % NODES);
+        self.cluster.lead(self.leader.get());
+        self.cluster.break_connections();
+    }
+
+    /// Ready when the next command has reached the leader, and has met this there.
+    fn next_command_meets(&self, fault: Fault) -> oneshot::Receiver<()> {
+        let (tell, has_come) = oneshot::channel();
+        let mut next = Some((tell, fault));
+        self.cluster.inject(move |_| {
+            let Some((tell, fault)) = next.take() else { return Fault::None };
+            tell.send(()).expect("it is waited for");
+            fault
+        });
+        has_come
     }
 }
 
@@ -46,6 +73,10 @@ impl Subject for InMemory {
         Some(ActorSystem::new(self.first.clone()))
     }
 
+    fn can(&self, _: Capability) -> bool {
+        true
+    }
+
     fn unstorable(&self) -> Option<Payload> {
         Some(Payload { bytes: vec![0; TOO_MANY_BYTES].into(), ..Payload::default() })
     }
@@ -55,13 +86,46 @@ impl Subject for InMemory {
     }
 
     fn between<'a>(&'a self, _case: &'a str) -> Hook<'a> {
-        self.cluster.lead(1);
-        self.cluster.break_connections();
-        Box::pin(std::future::ready(()))
+        self.disturb()
     }
 
-    fn effort(&self) -> Effort {
-        self.effort
+    fn after<'a>(&'a self, _case: &'a str) -> Hook<'a> {
+        Box::pin(async { (0..NODES).for_each(|node| self.cluster.start(node)) })
+    }
+
+    fn disturb(&self) -> Hook<'_> {
+        Box::pin(async { self.replace_leader() })
+    }
+
+    fn steps(&self) -> &[&'static str] {
+        &[NOT_CARRIED_OUT, CARRIED_OUT, ANSWERED]
+    }
+
+    fn kill_at<'a>(&'a self, step: &'a str, write: Hook<'a>) -> Hook<'a> {
+        Box::pin(async move {
+            if step == ANSWERED {
+                write.await;
+            } else {
+                let fault = if step == CARRIED_OUT { Fault::LoseAnswer } else { Fault::Silence };
+                tokio::select! {
+                    biased;
+                    _ = self.next_command_meets(fault) => {}
+                    () = write => panic!("it is answered, and was only to be {step}"),
+                }
+            }
+            self.replace_leader();
+        })
+    }
+
+    fn cut_off(&self) -> Hook<'_> {
+        Box::pin(async { (0..NODES).for_each(|node| self.cluster.stop(node)) })
+    }
+
+    fn restart(&self) -> Hook<'_> {
+        Box::pin(async {
+            self.cut_off().await;
+            self.after("").await;
+        })
     }
 }
 
@@ -105,9 +169,7 @@ async fn hooks_run_before_a_case_has_written_and_after_it() {
 }
 
 async fn come_in_time(cases: &[Case]) {
-    let report = tck::run(&InMemory::new(), cases).await;
-    assert!(report.is_passed(), "{report}");
-    println!("{report}");
+    told::assert_passed("in memory", &tck::run(&InMemory::new(), cases).await);
 }
 
 /// Each half keeps a processor busy for a minute.

@@ -48,6 +48,8 @@ pub enum Disk {
 pub struct Member {
     pub settings: Settings,
     pub disk: Disk,
+    /// The cluster's network, as this node has it.
+    pub network: Arc<dyn Network>,
     /// Free bytes of its disk, as the node is told; on files less by what its tables take.
     pub room: Arc<AtomicU64>,
     /// How many more jobs of its tables may run; they are taken as they come.
@@ -114,13 +116,13 @@ impl Disk {
         Self::Memory { fs: MemoryFs::new(), tables: MemoryDisk::new() }
     }
 
-    fn parts(&self, network: &DuplexNetwork, id: u64, room: &Arc<AtomicU64>) -> Parts {
+    fn parts(&self, network: Arc<dyn Network>, id: u64, room: &Arc<AtomicU64>) -> Parts {
         let mut seed = [0; 32];
         // Each life draws another birth id, as in production.
         seed[..16].copy_from_slice(uuid::Uuid::new_v4().as_bytes());
         seed[16] = id as u8;
         // What does not outlive a node is as for any node without ports.
-        let parts = Parts { network: Arc::new(network.clone()), seed, ..Parts::memory().expect("randomness") };
+        let parts = Parts { network, seed, ..Parts::memory().expect("randomness") };
         match self {
             Self::Memory { fs, tables } => {
                 let (fs, engine) = (Arc::new(fs.clone()), Arc::new(tables.clone()));
@@ -193,10 +195,7 @@ impl Cluster {
             change(&mut settings);
             cluster.enlist(settings, disk(id));
         }
-        for id in 1..=founders {
-            cluster.start(id).await;
-        }
-        cluster.all_ready().await;
+        cluster.start_all().await;
         cluster
     }
 
@@ -213,7 +212,17 @@ impl Cluster {
         let settings = Settings { data_dir: disk.dir(), ..settings };
         let room = Arc::new(AtomicU64::new(u64::MAX));
         let jobs_allowed = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
-        self.members.insert(id, Member { settings, disk, room, jobs_allowed, running: None, jobs: Arc::default() });
+        let network = Arc::new(self.network.clone());
+        self.members.insert(id, Member { settings, disk, network, room, jobs_allowed, running: None, jobs: Arc::default() });
+    }
+
+    /// Starts those that are not running, and waits until all are ready.
+    pub async fn start_all(&mut self) {
+        let stopped = self.members.iter().filter(|(_, member)| member.running.is_none());
+        for id in stopped.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.start(id).await;
+        }
+        self.all_ready().await;
     }
 
     pub async fn start(&mut self, id: u64) {
@@ -222,7 +231,7 @@ impl Cluster {
 
     pub async fn try_start(&mut self, id: u64) -> Result<(), StartError> {
         let member = self.members.get_mut(&id).expect("is enlisted");
-        let mut parts = member.disk.parts(&self.network, id, &member.room);
+        let mut parts = member.disk.parts(Arc::clone(&member.network), id, &member.room);
         parts.blocking = Arc::new(Counted {
             threads: parts.blocking,
             allowed: Arc::clone(&member.jobs_allowed),

@@ -5,7 +5,7 @@ use futures::future::LocalBoxFuture;
 use super::sample::Examined;
 use super::subject::Capability;
 use super::violation::Verdict;
-use super::{beyond, durable_state, journal, performance, snapshots};
+use super::{beyond, durable_state, journal, performance, saver, snapshots, steps};
 
 /// One claim about a store.
 #[derive(Clone, Copy)]
@@ -25,7 +25,9 @@ pub(super) type Run = for<'a, 'b> fn(&'a Examined<'b>) -> LocalBoxFuture<'a, Ver
 enum Group {
     journal,
     beyond,
+    steps,
     snapshots,
+    saver,
     durable_state,
     performance,
 }
@@ -40,9 +42,9 @@ impl Case {
     /// What a store must be able to do for it, and for all cases of its kind.
     pub(super) fn all_needs(&self) -> impl Iterator<Item = Capability> {
         let of_kind: &[Capability] = match self.group {
-            Group::snapshots => &[Capability::Snapshots],
+            Group::snapshots | Group::saver => &[Capability::Snapshots],
             Group::durable_state => &[Capability::Actors, Capability::Duplicates, Capability::Serialization],
-            Group::journal | Group::beyond | Group::performance => &[],
+            Group::journal | Group::beyond | Group::steps | Group::performance => &[],
         };
         of_kind.iter().chain(self.needs).copied()
     }
@@ -63,7 +65,7 @@ pub fn cases() -> Vec<Case> {
 /// Akka: `JournalSpec`, `JournalSerializationSpec`.
 #[must_use]
 pub fn journal_cases() -> Vec<Case> {
-    of(|group| matches!(group, Group::journal | Group::beyond))
+    of(|group| matches!(group, Group::journal | Group::beyond | Group::steps))
 }
 
 /// The cases of snapshot stores.
@@ -71,7 +73,7 @@ pub fn journal_cases() -> Vec<Case> {
 /// Akka: `SnapshotStoreSpec`, `SnapshotStoreSaveSnapshotSpec`, `SnapshotStoreSerializationSpec`.
 #[must_use]
 pub fn snapshot_cases() -> Vec<Case> {
-    of(|group| group == Group::snapshots)
+    of(|group| matches!(group, Group::snapshots | Group::saver))
 }
 
 /// The cases of durable states.
@@ -200,6 +202,7 @@ macro_rules! store_tests {
             beyond a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends_when_it_is_dropped [Metered];
             beyond the_count_of_a_replay_counts_events_and_not_numbers [];
             beyond a_failed_save_leaves_the_snapshot_that_was_there [Rejection, Snapshots];
+            steps an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed [AtomicWrites, Duplicates, Steps];
             snapshots a_name_without_snapshots_gives_none [];
             snapshots a_load_that_fails_is_an_error_and_not_no_snapshot [Outage];
             snapshots no_snapshot_is_given_when_all_are_newer_than_the_bound_in_time [];
@@ -224,6 +227,8 @@ macro_rules! store_tests {
             snapshots saves_that_are_under_way_together_are_applied_in_the_order_in_which_they_began [OrderedSaves];
             snapshots snapshots_and_events_do_not_touch_each_other [];
             snapshots a_recovery_offers_the_newest_snapshot_and_the_events_after_it [ManySnapshots];
+            saver an_actor_without_events_that_saves_back_to_back_comes_back_from_its_last_snapshot [Actors, OrderedSaves];
+            saver an_actor_with_events_that_saves_back_to_back_comes_back_from_its_last_snapshot [Actors, OrderedSaves];
             durable_state a_state_that_was_never_stored_has_no_value_and_the_revision_0 [];
             durable_state a_state_comes_back_with_its_revision [];
             durable_state the_next_revision_replaces_a_state [];

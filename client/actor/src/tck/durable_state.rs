@@ -65,6 +65,7 @@ fn conflict_with_first(offered: u64) -> Result<(), StateError> {
 }
 
 pub(super) async fn a_state_that_was_never_stored_has_no_value_and_the_revision_0(examined: &Examined<'_>) -> Verdict {
+    examined.between().await;
     State::new(examined, "1").is(None, 0).await
 }
 

@@ -8,15 +8,12 @@ use std::cell::RefCell;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use cairn_client::{Deletion, SequenceNumber};
-use futures::StreamExt;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use super::report::Measured;
-use super::sample::{Examined, NO_BOUND, Sample, event};
+use super::sample::{DELETIONS, Examined, NO_BOUND, Sample, event};
 use super::violation::{Verdict, Violation, holds, same};
-use crate::store::Events;
 use crate::{ActorKind, ActorRef, ActorSystem, AskError, Behavior, Context, Effect, ReplyTo, Supervision};
 
 /// Events of one atomic write, where several are persisted at once.
@@ -29,8 +26,12 @@ const REQUEST_ATOMIC_WRITES: u64 = 2;
 const EVENT_TIME_BAR: Duration = Duration::from_millis(1);
 /// How much longer a replay may take behind a deleted prefix than without one.
 const PREFIX_FACTOR_MAX: u32 = 10;
-/// What a short replay may take anyway.
-const REPLAY_TIME_LEAST: Duration = Duration::from_millis(50);
+/// A short replay counts as taking so long at least.
+const REPLAY_TIME_LEAST: Duration = Duration::from_millis(2);
+/// Of so many replays the quickest counts: a busy machine slows some, a store that reads the prefix all.
+const REPLAY_TRIES: u32 = 10;
+/// Events behind a deleted prefix.
+const LEFT_EVENTS: u64 = 10;
 
 /// An actor whose events are the numbers from 1 on.
 struct Counter;
@@ -106,7 +107,7 @@ impl Drop for Actors<'_> {
 
 impl<'a> Actors<'a> {
     fn new(examined: &'a Examined<'a>) -> Result<Self, Violation> {
-        let system = examined.subject.actors().ok_or_else(|| Violation::new("the subject gives no actors"))?;
+        let system = examined.actors()?;
         // Whoever fails has found something, and does not try again.
         let kind = ActorKind::cbor(|_| Counter).supervision(Supervision::STOP);
         Ok(Self { examined, system, kind, spawned: RefCell::default() })
@@ -263,33 +264,36 @@ async fn store_range(sample: &Sample<'_>, first: u64, last: u64) -> Verdict {
     Ok(())
 }
 
-/// Whether these are the events 1 to `last`, in order and without a gap.
-async fn are_all(mut events: Events, last: u64) -> Verdict {
-    for number in 1..=last {
-        let stored = events.next().await.ok_or_else(|| Violation::new(format!("the replay ends before {number}")))??;
-        same("the next event", &stored.event.sequence_number.0, &number)?;
+/// The least time that some replays of a window take, each of which must give the numbers that are expected.
+async fn replay_time(sample: &Sample<'_>, from: u64, to: u64, expected: RangeInclusive<u64>) -> Result<Duration, Violation> {
+    let mut least = Duration::MAX;
+    for _ in 0..REPLAY_TRIES {
+        let begun = Instant::now();
+        let replayed = sample.replay(from, to, NO_BOUND).await?;
+        least = least.min(begun.elapsed());
+        let numbers: Vec<_> = replayed.iter().map(|stored| stored.event.sequence_number.0).collect();
+        same(&format!("the replay of {from}..={to}"), &numbers, &expected.clone().collect())?;
     }
-    holds(events.next().await.is_none(), || "the replay goes on".to_owned())
+    Ok(least)
 }
 
 pub(super) async fn a_deleted_prefix_does_not_slow_a_replay_down(examined: &Examined<'_>) -> Verdict {
     let events = examined.effort().prefix_events;
     let (plain, prefixed) = (examined.journal("plain"), examined.journal("prefixed"));
-    store_range(&plain, 1, 10).await?;
-    store_range(&prefixed, 1, events).await?;
-    prefixed.delete_to(events, Deletion::Permanent).await?;
-    store_range(&prefixed, events + 1, events + 10).await?;
+    store_range(&plain, 1, LEFT_EVENTS).await?;
+    store_range(&prefixed, 1, events + LEFT_EVENTS).await?;
     examined.between().await;
-    let begun = Instant::now();
-    are_all(plain.store.replay(&plain.persistence_id, 1..=NO_BOUND, NO_BOUND), 10).await?;
-    let without_prefix = begun.elapsed();
-    let begun = Instant::now();
-    let mut events_left = prefixed.store.replay(&prefixed.persistence_id, 1..=NO_BOUND, NO_BOUND);
-    let first = events_left.next().await.ok_or_else(|| Violation::new("nothing is left"))??;
-    let behind_prefix = begun.elapsed();
-    same("the first event that is left", &first.event.sequence_number, &SequenceNumber(events + 1))?;
-    let allowed = without_prefix.max(REPLAY_TIME_LEAST) * PREFIX_FACTOR_MAX;
-    let what = format!("the first event behind {events} deleted ones");
-    examined.measured(Measured { what, events: 1, rounds: 1, mean: behind_prefix, allowed, bar: allowed });
-    holds(behind_prefix <= allowed, || format!("{behind_prefix:?} behind {events} deleted events, {without_prefix:?} without"))
+    for deletion in DELETIONS {
+        prefixed.delete_to(events, deletion).await?;
+        // Over all of it, from its middle, and within it.
+        for (from, to, left) in [(1, NO_BOUND, LEFT_EVENTS), (events / 2, events + 1, 1), (1, events, 0)] {
+            let mean = replay_time(&prefixed, from, to, events + 1..=events + left).await?;
+            let without_prefix = replay_time(&plain, 1, NO_BOUND, 1..=LEFT_EVENTS).await?;
+            let allowed = without_prefix.max(REPLAY_TIME_LEAST) * PREFIX_FACTOR_MAX;
+            let what = format!("a replay of {from}..={to} after a {deletion:?} deletion of {events} events");
+            holds(mean <= allowed, || format!("{what} takes {mean:?}, one without a prefix {without_prefix:?}"))?;
+            examined.measured(Measured { what, events: left, rounds: 1, mean, allowed, bar: allowed });
+        }
+    }
+    Ok(())
 }

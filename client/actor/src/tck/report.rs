@@ -88,9 +88,9 @@ impl Report {
 impl fmt::Display for Measured {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { what, events, rounds, mean, allowed, bar } = self;
-        let each = |time: Duration| time.div_f64(self.events.max(1) as f64);
-        write!(f, "{what}: {events} events in {mean:?} ({rounds} rounds), {:?} each; ", each(*mean))?;
-        write!(f, "the bar is {bar:?}, {:?} each", each(*bar))?;
+        let each = |time: &Duration| time.div_f64(self.events.max(1) as f64);
+        write!(f, "{what}: {events} events in {mean:.1?} ({rounds} rounds), {:.1?} each; ", each(mean))?;
+        write!(f, "the bar is {bar:.1?}, {:.1?} each", each(bar))?;
         if mean > bar {
             write!(f, ": OVER THE BAR, within the {allowed:?} that are allowed here")?;
         }

@@ -13,6 +13,7 @@ use futures::StreamExt;
 use super::report::Measured;
 use super::subject::{Capability, Effort, Subject};
 use super::violation::{Verdict, Violation, holds, same};
+use crate::ActorSystem;
 use crate::store::{Answer, Claim, RecoverRequest, Recovered, Store};
 
 /// How often what was not served is tried again.
@@ -56,6 +57,11 @@ impl<'a> Examined<'a> {
     /// What the store must refuse, for cases that need [`Capability::Rejection`].
     pub(super) fn unstorable(&self) -> Result<Payload, Violation> {
         self.subject.unstorable().ok_or_else(|| Violation::new("the subject has nothing that is unstorable"))
+    }
+
+    /// Persistent actors on the store, for cases that need [`Capability::Actors`].
+    pub(super) fn actors(&self) -> Result<ActorSystem, Violation> {
+        self.subject.actors().ok_or_else(|| Violation::new("the subject gives no actors"))
     }
 
     /// A journal of the case's own, not written yet.

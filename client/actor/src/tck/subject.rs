@@ -55,6 +55,8 @@ pub enum Capability {
     Restart,
     /// [`Subject::disturb`] breaks something that the store must survive.
     Disturbance,
+    /// [`Subject::kill_at`] kills its leader at a chosen step of a write.
+    Steps,
     /// [`Subject::cut_off`] puts the store out of reach.
     Outage,
     /// What it sends is counted ([`Subject::sent_bytes`]).
@@ -126,7 +128,7 @@ pub trait Subject {
     }
 
     /// Whether it can do something; by default all but what hooks do to it. What a hook says nothing of is left out in any case:
-    /// [`Subject::unstorable`], [`Subject::sent_bytes`], [`Subject::actors`].
+    /// [`Subject::unstorable`], [`Subject::sent_bytes`], [`Subject::actors`], [`Subject::steps`].
     ///
     /// Akka: `supportsSerialization` and the other questions; `CapabilityFlag.on`, `CapabilityFlag.off`
     fn can(&self, capability: Capability) -> bool {
@@ -181,6 +183,18 @@ pub trait Subject {
     /// back, say.
     fn disturb(&self) -> Hook<'_> {
         Box::pin(std::future::ready(()))
+    }
+
+    /// The steps that a write takes from its caller to its answer, by names of the subject's choice; none if it cannot be stopped at any.
+    fn steps(&self) -> &[&'static str] {
+        &[]
+    }
+
+    /// Lets a write of [`Subject::store`] come as far as one of the [steps](Subject::steps), and kills its leader there. The write begins
+    /// when `write` is polled, which is ready when it is answered. Who was killed comes back with the next call, or [`Subject::after`]
+    /// the case, unless the store cannot serve without it.
+    fn kill_at<'a>(&'a self, _step: &'a str, write: Hook<'a>) -> Hook<'a> {
+        write
     }
 
     /// Puts the store out of reach until the case is over: [`Subject::after`] mends it.

@@ -7,6 +7,10 @@ mod common;
 mod metered;
 #[path = "../../../../node/tests/common/mod.rs"]
 mod nodes;
+#[path = "../common/told.rs"]
+mod told;
+#[path = "../common/valves.rs"]
+mod valves;
 
 mod akka_table;
 mod chaos;

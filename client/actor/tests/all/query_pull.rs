@@ -8,6 +8,7 @@ use cairn_client::{Cairn, Deletion, Error, Event, NewEvent, Payload, Persistence
 use futures::stream::{self, StreamExt, TryStreamExt};
 
 use crate::metered::Metered;
+use crate::nodes::{Cluster, client_address};
 
 const EVENTS: u64 = 2_048;
 const EVENT_BYTES: usize = 8 * 1024;
@@ -60,11 +61,24 @@ impl World {
 
 #[tokio::test]
 async fn a_reader_that_waits_is_sent_no_more_than_a_little_ahead_whatever_it_asks() {
-    let world = world();
+    every_question_sends_what_is_taken(&world()).await;
+}
+
+#[tokio::test]
+async fn three_nodes_too_send_a_reader_that_waits_no_more_than_a_little_ahead() {
+    let cluster = Cluster::of_calm_founders(3, 2).await;
+    let builder = |seed| Cairn::builder().endpoints((1..=3).map(client_address)).seed(seed);
+    let meter = Metered::new(cluster.node(1).connector());
+    let cairn = builder(1).connector(cluster.node(1).connector()).build().expect("builds");
+    let read = ReadJournal::new(builder(2).connector(meter.clone()).build().expect("builds"));
+    every_question_sends_what_is_taken(&World { cairn, meter, read }).await;
+}
+
+async fn every_question_sends_what_is_taken(world: &World) {
     let name = id("long|1");
     let mut writer = world.cairn.journal_of(name.clone()).claim().await.expect("is claimed");
-    for _ in 0..EVENTS {
-        writer.append(NewEvent::from(vec![7; EVENT_BYTES]).tagged("green")).await.expect("is stored");
+    for _ in 0..EVENTS / 4 {
+        writer.append_all((0..4).map(|_| NewEvent::from(vec![7; EVENT_BYTES]).tagged("green"))).await.expect("is stored");
     }
     let (read, start, slices) = (&world.read, &Offset::START, 0..=1023);
     let all = 0..=SequenceNumber::MAX.0;

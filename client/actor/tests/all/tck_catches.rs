@@ -2,8 +2,8 @@
 //! do is no bug.
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_actor::ActorSystem;
@@ -14,7 +14,7 @@ use cairn_client::{
     Cairn, Criteria, Deletion, Error, NewSnapshot, Payload, PersistenceId, Position, SequenceNumber, Snapshot, Timestamp, Write,
     WriteOutcome, WriteReply, WriterEpoch,
 };
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt, TryStreamExt};
 
 use crate::metered::Metered;
 
@@ -76,6 +76,10 @@ enum Bug {
     DeletesAllSnapshots,
     /// An atomic write that is under way when something breaks loses its last event.
     TearsWhenDisturbed,
+    /// A write that was given up is stored when the next one comes.
+    StoresWhatWasGivenUp,
+    /// A replay reads the events that were deleted logically, to leave them out.
+    ReadsWhatIsDeleted,
     /// It is none: it keeps no snapshots, and says so.
     KeepsNoSnapshots,
     /// It is none: atomic writes of several events are refused, and the store says that it cannot do them.
@@ -90,6 +94,7 @@ struct Buggy {
     is_cut_off: Arc<AtomicBool>,
     /// Since the last write began.
     is_disturbed: Arc<AtomicBool>,
+    under_way: Arc<Mutex<Option<Write>>>,
 }
 
 impl Buggy {
@@ -102,6 +107,7 @@ impl Buggy {
             bug,
             is_cut_off: Arc::default(),
             is_disturbed: Arc::default(),
+            under_way: Arc::default(),
         }
     }
 }
@@ -139,6 +145,15 @@ impl Subject for Buggy {
         Box::pin(async { self.is_disturbed.store(true, Ordering::Relaxed) })
     }
 
+    fn steps(&self) -> &[&'static str] {
+        if matches!(self.bug, Bug::TearsWhenDisturbed | Bug::StoresWhatWasGivenUp) { &["begun"] } else { &[] }
+    }
+
+    fn kill_at<'a>(&'a self, _step: &'a str, write: Hook<'a>) -> Hook<'a> {
+        assert_eq!(write.now_or_never(), None, "it has only begun");
+        self.disturb()
+    }
+
     fn cut_off(&self) -> Hook<'_> {
         self.is_cut_off.store(true, Ordering::Relaxed);
         Box::pin(std::future::ready(()))
@@ -150,7 +165,7 @@ impl Subject for Buggy {
     }
 
     fn effort(&self) -> Effort {
-        Effort { events: 100, rounds: 1, ..Effort::default() }
+        Effort { events: 100, rounds: 1, prefix_events: 50_000, ..Effort::default() }
     }
 }
 
@@ -220,6 +235,14 @@ impl JournalStore for Buggy {
                     write.atomic_writes[0].pop();
                 }
             }
+            if self.bug == Bug::StoresWhatWasGivenUp {
+                let given_up = self.under_way.lock().expect("no panic").replace(write.clone());
+                tokio::task::yield_now().await;
+                self.under_way.lock().expect("no panic").take();
+                if let Some(given_up) = given_up {
+                    JournalStore::write(&self.inner, &given_up).await?;
+                }
+            }
             if self.bug == Bug::FencesFirst {
                 let nothing = Write { atomic_writes: Vec::new(), after: None, ..write.clone() };
                 if let Some(refusal) = JournalStore::write(&self.inner, &nothing).await?.check {
@@ -246,6 +269,10 @@ impl JournalStore for Buggy {
             Bug::ExclusiveBound if to < SequenceNumber::MAX.0 => to.saturating_sub(1),
             _ => to,
         };
+        if self.bug == Bug::ReadsWhatIsDeleted {
+            let all = self.inner.journal_of(persistence_id.clone()).replay(from..=to).include_deleted().start();
+            return all.try_filter(|stored| std::future::ready(!stored.deleted)).boxed();
+        }
         let events = self.inner.replay(persistence_id, from..=to, max);
         match self.bug {
             Bug::EndsEarly => read_whole(events, 1),
@@ -378,6 +405,10 @@ async fn each_bug_breaks_the_claim_that_it_must() {
         (Bug::HidesFailedLoads, "a_load_that_fails_is_an_error_and_not_no_snapshot"),
         (Bug::Overtakes, "no_reader_sees_a_write_without_the_one_before_it"),
         (Bug::TearsWhenDisturbed, "an_atomic_write_is_whole_whatever_is_broken_meanwhile"),
+        (Bug::TearsWhenDisturbed, "an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed"),
+        (Bug::StoresWhatWasGivenUp, "an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed"),
+        (Bug::ReadsWhatIsDeleted, "a_deleted_prefix_does_not_slow_a_replay_down"),
+        (Bug::KeepsTheFirstSave, "an_actor_with_events_that_saves_back_to_back_comes_back_from_its_last_snapshot"),
         (Bug::DeletesAllSnapshots, "all_snapshots_within_the_bounds_are_deleted"),
     ];
     for (bug, claim) in bugs {
