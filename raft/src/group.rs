@@ -53,6 +53,8 @@ use crate::type_config::{Ballot, RaftLogId, Replies, Types};
 pub(crate) use lost_quorum::Silence;
 pub use start::GroupParts;
 
+#[cfg(test)]
+pub(crate) use members::leave_joint;
 pub(crate) use members::{put_members_error, take_change};
 
 /// Between two tries to hand leadership over.

@@ -48,6 +48,16 @@ pub(crate) enum Change {
     ConfirmCaughtUp(NodeId),
 }
 
+/// How far the newest membership in this node's log has come.
+enum Standing {
+    /// It is between two sets of voters.
+    Joint,
+    /// It has one set of voters, and is not known to be committed.
+    Uncommitted,
+    /// It has one set of voters, for good, since this entry.
+    Committed(Option<RaftLogId>),
+}
+
 impl Group {
     /// Makes this shard part of a new cluster with these voters. Once: by one of them, on a node that has never been in a cluster.
     ///
@@ -304,9 +314,7 @@ impl Group {
         loop {
             // Asked first: a leader that was removed steps down because that is committed.
             let is_leader = self.is_leader();
-            let metrics = self.inner.raft.metrics().borrow_watched().clone();
-            let (members, at) = (&metrics.membership_config, *metrics.membership_config.log_id());
-            let is_left = members.get_joint_config().len() == 1 && joint < at && at <= metrics.local_committed;
+            let is_left = matches!(self.standing(), Standing::Committed(at) if joint < at);
             if is_left || !is_leader {
                 return is_left;
             }
@@ -346,15 +354,20 @@ impl Group {
 
     /// The members are as they should be: waits until that is for good, and leaves a joint membership that somebody left behind.
     async fn settle(&self) -> Result<(), MembersError> {
+        match self.standing() {
+            Standing::Joint => self.change_voters(leave_joint()).await,
+            Standing::Uncommitted => Err(MembersError::Busy { reason: "the change before is not committed yet".to_owned() }),
+            Standing::Committed(_) => Ok(()),
+        }
+    }
+
+    fn standing(&self) -> Standing {
         let metrics = self.inner.raft.metrics().borrow_watched().clone();
-        let stored = &metrics.membership_config;
-        if stored.get_joint_config().len() > 1 {
-            return self.change_voters(leave_joint()).await;
+        match *metrics.membership_config.log_id() {
+            _ if metrics.membership_config.get_joint_config().len() > 1 => Standing::Joint,
+            at if at > metrics.local_committed => Standing::Uncommitted,
+            at => Standing::Committed(at),
         }
-        if *stored.log_id() > metrics.local_committed {
-            return Err(MembersError::Busy { reason: "the change before is not committed yet".to_owned() });
-        }
-        Ok(())
     }
 
     /// Whether a member was heard of lately and has nearly everything. One that was removed meanwhile is not waited for.
@@ -437,7 +450,7 @@ fn removal(members: &GroupMembers, id: NodeId) -> ChangeMembers<u64, NodeInfo> {
 }
 
 /// The step from a joint membership to the one that was aimed at.
-pub(super) fn leave_joint() -> ChangeMembers<u64, NodeInfo> {
+pub(crate) fn leave_joint() -> ChangeMembers<u64, NodeInfo> {
     ChangeMembers::AddVoterIds(BTreeSet::new())
 }
 

@@ -8,7 +8,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use uuid::Uuid;
 
 use super::world::{Node, PATIENCE, SHARD, World, until};
-use crate::group::take_change;
+use crate::group::{leave_joint, take_change};
 use crate::{Group, MembersError, NodeInfo, preferred_leader, proto};
 
 /// Adds a node that runs and is in no cluster.
@@ -422,12 +422,12 @@ async fn a_change_whose_second_step_another_one_takes_is_made_once_that_is_commi
     let (_, group, info) = learner(&mut world, 4).await;
     let mut change = Box::pin(between_its_steps(&world, &group, info.node_id).await);
     world.nodes.iter().for_each(|node| node.hold_syncs(true));
-    let second_step = group.raft().change_membership(ChangeMembers::AddVoterIds([].into()), false);
+    let second_step = group.raft().change_membership(leave_joint(), false);
     assert!(futures::FutureExt::now_or_never(second_step).is_none(), "it waits for the quorum");
     let early = tokio::time::timeout(Duration::from_millis(100), &mut change).await;
     assert!(early.is_err(), "nothing is said of what is not committed: {early:?}");
     world.nodes.iter().for_each(|node| node.hold_syncs(false));
-    change.await.expect("it is made");
+    tokio::time::timeout(PATIENCE, change).await.expect("it ends").expect("it is made");
     assert!(group.raft().metrics().borrow_watched().membership_config.membership().voter_ids().eq(1..=4));
 }
 
