@@ -309,11 +309,7 @@ impl Gatherer {
                 }
                 Some(_) = overdue.next(), if !overdue.is_empty() => {}
                 submission = self.submissions.recv(), if (room || is_stuck) && open => match submission {
-                    Some(submission) => {
-                        self.waiting.push_back(submission);
-                        // Whoever is about to submit in this round of the runtime comes along: it costs no time.
-                        tokio::task::yield_now().await;
-                    }
+                    Some(submission) => self.waiting.push_back(submission),
                     None => open = false,
                 },
                 () = self.stop.cancelled(), if !self.submissions.is_closed() => self.submissions.close(),

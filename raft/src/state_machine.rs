@@ -91,8 +91,16 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut has_answered = false;
         while let Some(entry) = entries.next().await {
-            self.apply_one(entry?).await?;
+            let (entry, responder) = entry?;
+            has_answered |= responder.is_some();
+            self.apply_one((entry, responder)).await?;
+        }
+        if has_answered {
+            // The answers go through several tasks before they leave: these come before what the core does when this returns, and before the
+            // next entries (decision 56).
+            tokio::task::yield_now().await;
         }
         Ok(())
     }

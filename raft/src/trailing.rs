@@ -11,8 +11,10 @@
 //! - A pause ends after its bound at the latest. All pauses end when a commit is late, when no more entries come, or when somebody
 //!   [hurries](Trailing::hurry) them; then nobody trails for [`QUICK_COMMITS_MIN`] commits.
 //! - No commit waits for a pause longer than half the bound and a tick of the timer.
+//! - A stream that a commit wakes, and that has no entries to send, lets the tasks that are ready go first: the answers are among them
+//!   (decision 56).
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
@@ -102,7 +104,10 @@ impl Trailing {
     /// The requests to one follower with their pauses, and what must be told of its answers.
     pub fn stream<S>(self: &Arc<Self>, requests: S) -> (Pausing<S>, Answers) {
         let follower = Arc::new(Follower { trailing: self.clone(), is_outrun: AtomicBool::new(false) });
-        (Pausing { requests, follower: follower.clone(), pause: None }, Answers { follower, stored: None })
+        (
+            Pausing { requests, follower: follower.clone(), pause: None, sent: None, committed: None },
+            Answers { follower, stored: None },
+        )
     }
 
     fn end_row(&self, commits: &mut Commits) {
@@ -181,6 +186,19 @@ pub(crate) struct Pausing<S> {
     requests: S,
     follower: Arc<Follower>,
     pause: Option<BoxFuture<'static, ()>>,
+    /// The log index of the last entry that has left.
+    sent: Option<u64>,
+    /// How far the log was committed when the requests were last looked at.
+    committed: Option<u64>,
+}
+
+impl<S> Pausing<S> {
+    /// Whether there has been a commit since the last look, and no entry waits: the next request can only be news of it.
+    fn has_only_news(&mut self) -> bool {
+        let commits = self.follower.trailing.commits();
+        let has_news = std::mem::replace(&mut self.committed, commits.committed) != commits.committed;
+        has_news && commits.last.is_some_and(|last| Some(last.index) == self.sent)
+    }
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Stream for Pausing<S> {
@@ -191,8 +209,12 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Stream for Pausing<S
             ready!(pause.poll_unpin(context));
             self.pause = None;
         }
+        if self.has_only_news() {
+            ready!(pin!(tokio::task::yield_now()).poll(context));
+        }
         let request = ready!(self.requests.poll_next_unpin(context));
         if let Some(last) = request.as_ref().and_then(|request| request.entries.last()) {
+            self.sent = Some(last.log_id.index);
             self.pause = self.follower.pause_after(last.log_id.index);
         }
         Poll::Ready(request)

@@ -387,7 +387,7 @@ impl History {
         let operation = &mut operations[id.0];
         operation.ended = Some(ended);
         operation.outcome = outcome;
-        tracing::trace!(target: "history", id = id.0, ?operation, "ended");
+        tracing::debug!(target: "history", id = id.0, ?operation, "ended");
     }
 
     /// Everything, in the order in which it began.

@@ -205,7 +205,7 @@ impl Wire {
 
     /// Every connection has a node at one end, so that a trace depends on every byte that a node says or hears.
     fn trace(&self, what: &str, bytes: &[u8]) {
-        tracing::trace!(target: "world", wire = self.number, bytes = bytes.len(), hash = %format_args!("{:016x}", xxh3_64(bytes)), "{what}");
+        tracing::debug!(target: "world", wire = self.number, bytes = bytes.len(), hash = %format_args!("{:016x}", xxh3_64(bytes)), "{what}");
     }
 
     /// Whether what the other end has sent comes late, and what is written here not at all.

@@ -159,3 +159,25 @@ async fn nobody_trails_behind_large_entries() {
         assert_eq!(leader.pause().await, pause);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn news_of_a_commit_waits_for_the_tasks_that_are_ready_and_entries_do_not() {
+    for has_entries in [false, true] {
+        let mut leader = Leader::ahead(Duration::ZERO);
+        leader.append(1);
+        leader.send(Some(leader.last));
+        leader.left.next().await.expect("it leaves");
+        leader.trailing.committed(leader.last);
+        if has_entries {
+            leader.append(1);
+        }
+        leader.send(has_entries.then_some(leader.last));
+        let next_task = tokio::spawn(async move { (leader.left.next().now_or_never().is_some(), leader) });
+        let (has_left, mut leader) = next_task.await.expect("no panic");
+        assert_eq!(has_left, has_entries);
+        if !has_left {
+            let now = Instant::now();
+            assert_eq!(leader.left.next().await, Some(now), "it waits for no time");
+        }
+    }
+}
