@@ -121,10 +121,23 @@ impl Journal {
 
     /// What is known of the journal: highest number, delete watermark, writer. All zero if it was never written.
     ///
+    /// A linearizable read shows a write that was in the leader's log before it, or that write is never stored. One whose outcome is
+    /// [unknown](Error::Unknown) may not have come so far yet: the same write again settles it in any case, and so does a
+    /// [claim](Journal::claim).
+    ///
     /// # Errors
     /// [`Error::Unavailable`].
     pub async fn highest(&self) -> Result<HighestReply, Error> {
-        self.read_highest(&self.read_target(), self.freshness, self.deadline()).await
+        self.read_highest(self.read_target(), self.highest_request(self.freshness), self.deadline()).await
+    }
+
+    /// As [`Journal::highest`], without waiting for writes that are not committed yet: for a reader, who does not go on from that number.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`].
+    pub async fn highest_acknowledged(&self) -> Result<HighestReply, Error> {
+        let request = v1::HighestRequest { acknowledged_only: true, ..self.highest_request(self.freshness) };
+        self.read_highest(self.read_target(), request, self.deadline()).await
     }
 
     /// Makes the caller the journal's writer, under a new random name: everybody before is fenced for ever.
@@ -144,7 +157,7 @@ impl Journal {
         let deadline = self.deadline();
         let mut tries = 0;
         loop {
-            let known = self.read_highest(&self.target(), Freshness::Strong, deadline).await?;
+            let known = self.read_at_the_leader(deadline).await?;
             let claim = Claim { persistence_id: self.persistence_id.clone(), writer: writer.clone(), epoch_read: known.epoch };
             match self.send_claim(claim, deadline).await {
                 Ok(reply) => return Ok(self.claimed_writer(writer, reply.epoch, reply.highest)),
@@ -187,7 +200,7 @@ impl Journal {
         if writer.is_empty() {
             return Err(Invalid::WriterId { reason: "empty" }.into());
         }
-        let known = self.read_highest(&self.target(), Freshness::Strong, deadline).await?;
+        let known = self.read_at_the_leader(deadline).await?;
         if known.writer == *writer {
             return Ok(known.epoch);
         }
@@ -214,7 +227,7 @@ impl Journal {
         writer: WriterId,
         deadline: Instant,
     ) -> Result<JournalWriter, Error> {
-        let known = self.read_highest(&self.target(), Freshness::Strong, deadline).await?;
+        let known = self.read_at_the_leader(deadline).await?;
         // An earlier try may have got through: then the journal is the new name's already.
         let is_ours = known.writer == writer || known.writer == *former && Some(known.epoch) == epoch;
         if !is_ours {
@@ -282,7 +295,7 @@ impl Journal {
     pub async fn delete_to(&self, to: SequenceNumber, deletion: Deletion) -> Result<DeleteReply, Error> {
         let deadline = self.deadline();
         // A number that exists now: sent again after a foreign write came in between, it means the same.
-        let known = self.read_highest(&self.target(), Freshness::Strong, deadline).await?;
+        let known = self.read_at_the_leader(deadline).await?;
         let to = to.min(known.highest);
         let delete = DeleteTo {
             persistence_id: self.persistence_id.clone(),
@@ -313,18 +326,24 @@ impl Journal {
         }
     }
 
-    pub(crate) async fn read_highest(
-        &self,
-        target: &Target,
-        freshness: Freshness,
-        deadline: Instant,
-    ) -> Result<HighestReply, Error> {
-        let request = v1::HighestRequest {
+    /// What a command is made from.
+    pub(crate) async fn read_at_the_leader(&self, deadline: Instant) -> Result<HighestReply, Error> {
+        // The command that follows goes behind the log anyway.
+        let request = v1::HighestRequest { acknowledged_only: true, ..self.highest_request(Freshness::Strong) };
+        self.read_highest(self.target(), request, deadline).await
+    }
+
+    fn highest_request(&self, freshness: Freshness) -> v1::HighestRequest {
+        v1::HighestRequest {
             persistence_id: self.persistence_id.as_str().to_owned(),
             freshness: (freshness != Freshness::Strong).then(|| freshness.into()),
-        };
+            acknowledged_only: false,
+        }
+    }
+
+    async fn read_highest(&self, target: Target, request: v1::HighestRequest, deadline: Instant) -> Result<HighestReply, Error> {
         let body = request.encode_to_vec().into();
-        let request = Request { target: target.clone(), kind: RequestKind::Highest, body, deadline };
+        let request = Request { target, kind: RequestKind::Highest, body, deadline };
         match request.call(self.client.router()).await? {
             response::Kind::Highest(response) => HighestReply::try_from(response).map_err(Error::unreadable),
             _ => Err(Error::of_another_kind()),

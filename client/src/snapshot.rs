@@ -246,7 +246,7 @@ impl Journal {
 
     /// How many saves there were: read before the first try, so that a retry is told from what came later.
     async fn saves(&self, deadline: Instant) -> Result<SaveNumber, Error> {
-        Ok(self.read_highest(&self.target(), cairn_api::Freshness::Strong, deadline).await?.saves)
+        Ok(self.read_at_the_leader(deadline).await?.saves)
     }
 
     async fn send_save(&self, save: SaveSnapshot, may_be_saved: &mut bool, deadline: Instant) -> Result<SaveReply, Error> {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::Freshness;
 use cairn_api::v1::{Failure, Reason};
+use cairn_api::{Freshness, ReadHighest};
 use cairn_machine::{Command, Head, PersistenceId, Position, Refusal, Reply, SequenceNumber, ShardId, Slice, TooMany};
 use cairn_raft::{Group, GroupStatus, Identity, NodeInfo, Peers};
 use cairn_storage::Tables;
@@ -88,10 +88,17 @@ impl Shard {
         }
     }
 
+    /// The same for a read of the highest number, which may come behind the writes that are in the log already (decision 57).
+    pub(crate) async fn freshen_highest(&self, read: &ReadHighest, deadline: Instant) -> Result<(), Failure> {
+        if !read.settles {
+            return self.freshen(&read.persistence_id, read.freshness, deadline).await;
+        }
+        self.group.settling_barrier(time_until(deadline)).await.map(|_| ()).map_err(failure::of_read)
+    }
+
     /// Waits until this replica has applied everything that was acknowledged before the call.
     pub(crate) async fn barrier(&self, deadline: Instant) -> Result<(), Failure> {
-        let left = deadline.saturating_duration_since(Instant::now());
-        self.group.read_barrier(left).await.map(|_| ()).map_err(failure::of_read)
+        self.group.read_barrier(time_until(deadline)).await.map(|_| ()).map_err(failure::of_read)
     }
 
     async fn wait_for_number(&self, persistence_id: &PersistenceId, number: u64, deadline: Instant) -> Result<(), Failure> {
@@ -109,6 +116,10 @@ impl Shard {
             }
         }
     }
+}
+
+fn time_until(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
 }
 
 impl Core {

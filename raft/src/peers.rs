@@ -24,6 +24,15 @@ use crate::proto::peer_client::PeerClient;
 use crate::seldom::Seldom;
 use crate::wire::{put_node, take_node, take_uuid};
 
+/// What a leader says, whom a quorum has heard of again.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReadIndex {
+    /// The log index that must be applied before a linearizable read.
+    pub index: u64,
+    /// Where its log ended when it was asked, committed or not.
+    pub last_index: u64,
+}
+
 /// The metadata keys of every peer call.
 pub(crate) const CLUSTER_KEY: &str = "cairn-cluster-id";
 pub(crate) const FROM_KEY: &str = "cairn-from";
@@ -208,10 +217,11 @@ impl Peers {
     }
 
     /// Asks a shard's leader for its read index, which it tells once a quorum has heard of it again.
-    pub(crate) async fn read_index(&self, leader: &NodeInfo, shard: ShardId, deadline: Duration) -> Result<u64, Status> {
+    pub(crate) async fn read_index(&self, leader: &NodeInfo, shard: ShardId, deadline: Duration) -> Result<ReadIndex, Status> {
         let message = proto::ReadIndexRequest { shard: u32::from(shard.0) };
         let reply = self.ask(leader, deadline, message, |mut client, request| async move { client.read_index(request).await });
-        Ok(reply.await?.index)
+        let proto::ReadIndexReply { index, last_index } = reply.await?;
+        Ok(ReadIndex { index, last_index })
     }
 
     /// Puts one question to a member, and waits for its answer within `deadline`.

@@ -12,6 +12,7 @@ mod network;
 mod no_room;
 mod old_copy;
 pub(crate) mod pace;
+mod settling;
 mod silence;
 mod slow_links;
 mod strangers;

@@ -107,7 +107,7 @@ impl ReadJournal {
         let name = persistence_id.clone();
         let journal = self.cairn.journal_of(name.clone());
         let (from, to) = numbers.into_inner();
-        let highest = journal.highest().await?.highest.0;
+        let highest = journal.highest_acknowledged().await?.highest.0;
         let replayed = journal.replay(from..=to.min(highest)).start();
         Ok(replayed.map_ok(move |stored| Envelope::of_journal(name.clone(), stored)).boxed())
     }
@@ -254,7 +254,7 @@ impl ReadJournal {
     ///
     /// Akka: `CurrentLastSequenceNumberByPersistenceIdQuery`.
     pub async fn current_last_sequence_number(&self, persistence_id: &PersistenceId) -> Result<Option<SequenceNumber>, Error> {
-        let highest = self.cairn.journal_of(persistence_id.clone()).highest().await?.highest;
+        let highest = self.cairn.journal_of(persistence_id.clone()).highest_acknowledged().await?.highest;
         Ok((highest.0 > 0).then_some(highest))
     }
 

@@ -156,7 +156,8 @@ pub trait JournalStore: Send + Sync + 'static {
     /// views look for events at intervals then.
     fn follow(&self, persistence_id: &PersistenceId, from: SequenceNumber) -> Events;
 
-    /// The highest number that was ever stored; 0 if none was.
+    /// The highest number that was ever stored; 0 if none was. It counts a write that is in the store's log, or that write is never stored.
+    /// One that is on its way there, or waits for its turn, is settled only by a recovery that claims.
     ///
     /// Akka: `asyncReadHighestSequenceNr`, `ReadHighestSequenceNrAsync`
     fn highest(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber>;

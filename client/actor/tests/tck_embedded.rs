@@ -19,14 +19,10 @@ use cairn_node::Node;
 use metered::Metered;
 use tempfile::TempDir;
 use tokio::sync::Mutex;
-use valves::{CLIENT, Valves, Way};
+use valves::{ANSWERED, APPLIED, CLIENT, SENT, Valves};
 
 /// More than an atomic write may have, and more than metadata may have.
 const TOO_MANY_BYTES: usize = 5 * 1024 * 1024;
-
-const SENT: &str = "on its way to the node";
-const APPLIED: &str = "applied, its answer on the way";
-const ANSWERED: &str = "answered";
 
 /// A node, with two clients of it.
 struct Embedded {
@@ -67,16 +63,6 @@ impl Embedded {
         };
         let (first, second) = (client(1), client(2));
         Self { folder, are_syncs_timed: false, node, first, second, meter, valves }
-    }
-
-    /// Lets a write come as far as a step before its answer.
-    async fn stop_at(&self, step: &str, write: Hook<'_>) {
-        let node = self.node.lock().await.clone().expect("it runs");
-        let applied = || node.status()[0].applied;
-        let before = applied();
-        self.valves.close(CLIENT, node.addresses().client.clone(), if step == SENT { Way::There } else { Way::Back });
-        let is_there = || if step == SENT { self.valves.have_stopped_somebody() } else { applied() > before };
-        assert!(valves::comes_to(is_there, write).await, "it is answered, and was only to be {step}");
     }
 }
 
@@ -130,16 +116,23 @@ impl Subject for Embedded {
         &[SENT, APPLIED, ANSWERED]
     }
 
-    fn kill_at<'a>(&'a self, step: &'a str, write: Hook<'a>) -> Hook<'a> {
+    fn stop_at<'a>(&'a self, step: &'a str, write: Hook<'a>) -> Hook<'a> {
         Box::pin(async move {
-            if step == ANSWERED {
-                write.await
-            } else {
-                self.stop_at(step, write).await
-            }
-            self.valves.open_all();
-            self.restart().await;
+            // So that what is stopped is the write, and not what a client says when it connects.
+            self.first.journal("any").expect("a name").highest().await.expect("is read");
+            let node = self.node.lock().await.clone().expect("it runs");
+            assert!(self.valves.stop_at(step, &node, write).await, "it is answered, and was only to be {step}");
         })
+    }
+
+    /// A node on the test's own runtime cannot be killed: it loses its connections, and stops.
+    fn kill_leader(&self) -> Hook<'_> {
+        self.valves.open_all();
+        self.restart()
+    }
+
+    fn resume(&self) -> Hook<'_> {
+        Box::pin(async { self.valves.open_all() })
     }
 
     fn cut_off(&self) -> Hook<'_> {

@@ -101,20 +101,26 @@ impl Subject for InMemory {
         &[NOT_CARRIED_OUT, CARRIED_OUT, ANSWERED]
     }
 
-    fn kill_at<'a>(&'a self, step: &'a str, write: Hook<'a>) -> Hook<'a> {
+    fn stop_at<'a>(&'a self, step: &'a str, write: Hook<'a>) -> Hook<'a> {
+        if step == ANSWERED {
+            return write;
+        }
+        let has_come = self.next_command_meets(if step == CARRIED_OUT { Fault::LoseAnswer } else { Fault::Silence });
         Box::pin(async move {
-            if step == ANSWERED {
-                write.await;
-            } else {
-                let fault = if step == CARRIED_OUT { Fault::LoseAnswer } else { Fault::Silence };
-                tokio::select! {
-                    biased;
-                    _ = self.next_command_meets(fault) => {}
-                    () = write => panic!("it is answered, and was only to be {step}"),
-                }
+            tokio::select! {
+                biased;
+                _ = has_come => {}
+                () = write => panic!("it is answered, and was only to be {step}"),
             }
-            self.replace_leader();
         })
+    }
+
+    fn kill_leader(&self) -> Hook<'_> {
+        self.disturb()
+    }
+
+    fn resume(&self) -> Hook<'_> {
+        Box::pin(async { self.cluster.break_connections() })
     }
 
     fn cut_off(&self) -> Hook<'_> {

@@ -55,13 +55,16 @@ pub struct ReadHighest {
     pub persistence_id: PersistenceId,
     /// How fresh the answer must be.
     pub freshness: Freshness,
+    /// Whether it comes behind every write in the leader's log, committed or not. Only a strong one does.
+    pub settles: bool,
 }
 
 impl TryFrom<v1::HighestRequest> for ReadHighest {
     type Error = Invalid;
 
     fn try_from(wire: v1::HighestRequest) -> Result<Self, Invalid> {
-        Ok(Self { persistence_id: persistence_id(wire.persistence_id)?, freshness: wire.freshness.try_into()? })
+        let (persistence_id, freshness) = (persistence_id(wire.persistence_id)?, wire.freshness.try_into()?);
+        Ok(Self { persistence_id, freshness, settles: freshness == Freshness::Strong && !wire.acknowledged_only })
     }
 }
 

@@ -119,7 +119,7 @@ mod tests {
         use pipeline_request::request::Kind;
         let write = WriteRequest { persistence_id: "a".repeat(300), after: Some(7), ..Default::default() };
         let claim = ClaimRequest { persistence_id: "b".to_owned(), writer_id: "w".to_owned(), epoch_read: 3 };
-        let highest = HighestRequest { persistence_id: "c".to_owned(), freshness: None };
+        let highest = HighestRequest { persistence_id: "c".to_owned(), freshness: None, acknowledged_only: false };
         // The id 0 is left out by the generated code, which reads back the same; other ids give the same bytes.
         let ids = [1u64, 127, 70_000];
         let mut frame = Frame::default();

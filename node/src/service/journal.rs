@@ -61,7 +61,7 @@ impl Journal for JournalService {
         let outcome = async {
             let read = ReadHighest::try_from(request.into_inner())?;
             let shard = self.core.shard_of(&read.persistence_id);
-            shard.freshen(&read.persistence_id, read.freshness, deadline).await?;
+            shard.freshen_highest(&read, deadline).await?;
             let head = shard.head(&read.persistence_id).await?;
             Ok(HighestReply::from(&head).into())
         };

@@ -282,9 +282,10 @@ impl Inbound {
             for read in waiting {
                 self.read(shard, vec![read]);
             }
-            // Nor must those that wait for a quorum, which may be gone.
+            // Nor must those that wait for a quorum, which may be gone, or for commits.
             let (strong, local): (Vec<_>, Vec<_>) = reads.into_iter().partition(|(_, read)| read.freshness == Freshness::Strong);
-            for reads in [strong, local].into_iter().filter(|reads| !reads.is_empty()) {
+            let (settling, strong): (Vec<_>, Vec<_>) = strong.into_iter().partition(|(_, read)| read.settles);
+            for reads in [settling, strong, local].into_iter().filter(|reads| !reads.is_empty()) {
                 self.read(shard, reads);
             }
         }
@@ -340,7 +341,7 @@ impl Inbound {
 async fn read_all(core: &Arc<Core>, shard: &Shard, reads: Vec<(u64, ReadHighest)>) -> Ready {
     let deadline = Instant::now() + core.settings.request_deadline();
     let Some((_, first)) = reads.first() else { return Ready::new() };
-    let fresh = shard.freshen(&first.persistence_id, first.freshness, deadline).await;
+    let fresh = shard.freshen_highest(first, deadline).await;
     let mut ready = Vec::with_capacity(reads.len());
     for (request_id, read) in reads {
         let head = match &fresh {

@@ -345,7 +345,8 @@ async fn a_pipeline_whose_answers_nobody_takes_is_read_no_further_than_they_are_
         stream.send_data(honest(&message.encode_to_vec()).into(), false).expect("is sent");
     }
     let highest = async |persistence_id: &str| {
-        let request = v1::HighestRequest { persistence_id: persistence_id.into(), freshness: Some(strong()) };
+        let request =
+            v1::HighestRequest { persistence_id: persistence_id.into(), freshness: Some(strong()), acknowledged_only: false };
         cluster.journal(1).highest(request).await.expect("is read").into_inner().highest
     };
     common::eventually("the second is stored", async || (highest("journal-2").await > 0).then_some(())).await;

@@ -1,10 +1,15 @@
 //! Three nodes in one process serve writes, reads and failover.
 
+use std::time::Duration;
+
 use cairn_api::v1::{self, Reason};
 use cairn_machine::limits::UPLOADS_MAX;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 
 use crate::common::{
-    self, Cluster, at_least, eventually, is_passing, local, payload, reason, stored, stored_event, strong, timed, write_request,
+    self, Cluster, Disk, at_least, eventually, is_passing, local, payload, reason, stored, stored_event, strong, timed,
+    write_request,
 };
 
 #[tokio::test]
@@ -93,7 +98,8 @@ async fn strong_reads_of_a_follower_see_every_acknowledged_write() {
     let follower = cluster.follower(0).await;
     for number in 1..=50 {
         cluster.write("account-1", number, b"x").await;
-        let request = v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(strong()) };
+        let request =
+            v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(strong()), acknowledged_only: false };
         let read = cluster.journal(follower).highest(request).await.expect("is read").into_inner();
         assert_eq!(read.highest, number);
     }
@@ -104,7 +110,8 @@ async fn a_read_waits_for_the_number_that_its_caller_has_seen() {
     let cluster = Cluster::of_founders(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     for id in [1, 2, 3] {
-        let request = v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(at_least(1)) };
+        let request =
+            v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(at_least(1)), acknowledged_only: false };
         assert_eq!(cluster.journal(id).highest(request).await.expect("is read").into_inner().highest, 1);
     }
 }
@@ -113,7 +120,8 @@ async fn a_read_waits_for_the_number_that_its_caller_has_seen() {
 #[tokio::test(start_paused = true)]
 async fn a_read_of_a_number_that_does_not_come_is_answered_before_its_caller_gives_up() {
     let (_node, mut journal) = common::node_here().await;
-    let request = v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(at_least(1)) };
+    let request =
+        v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(at_least(1)), acknowledged_only: false };
     assert_eq!(reason(journal.highest(timed(request)).await), Reason::Behind);
 }
 
@@ -122,7 +130,7 @@ async fn a_journal_never_written_is_empty_and_its_highest_number_is_zero() {
     let cluster = Cluster::of_founders(1, 1).await;
     let (events, end) = cluster.replay(1, "nobody", strong()).await;
     assert_eq!((events.len(), end.highest), (0, 0));
-    let request = v1::HighestRequest { persistence_id: "nobody".into(), freshness: None };
+    let request = v1::HighestRequest { persistence_id: "nobody".into(), freshness: None, acknowledged_only: false };
     let known = cluster.journal(1).highest(request).await.expect("is read").into_inner();
     assert_eq!(known, v1::HighestResponse::default());
 }
@@ -139,7 +147,7 @@ async fn acknowledged_writes_survive_the_leader_and_go_on_within_three_seconds()
     cluster.write("account-1", 21, &21i64.to_be_bytes()).await;
     let gap = killed.elapsed();
     // A debug build beside other tests on the same cores; a release build takes about half a second, which the demo measures.
-    assert!(gap < std::time::Duration::from_secs(3), "writes went on only after {gap:?}");
+    assert!(gap < Duration::from_secs(3), "writes went on only after {gap:?}");
     let expected: Vec<_> = (1..=21i64).map(|number| number.to_be_bytes().to_vec()).collect();
     for id in cluster.running() {
         assert_eq!(cluster.payloads(id, "account-1").await, expected);
@@ -181,7 +189,7 @@ async fn a_leader_that_stops_hands_over_and_no_write_fails_for_good() {
     assert!(others.contains(&leader));
     let (written, last) = (std::cell::Cell::new(1), std::cell::Cell::new(i64::MAX));
     let writer = async {
-        let mut longest = std::time::Duration::ZERO;
+        let mut longest = Duration::ZERO;
         while written.get() < last.get() {
             let number = written.get() + 1;
             let begun = tokio::time::Instant::now();
@@ -209,7 +217,7 @@ async fn a_leader_that_stops_hands_over_and_no_write_fails_for_good() {
         last.set(written.get() + 50);
     };
     let (longest, ()) = tokio::join!(writer, stop);
-    assert!(longest < std::time::Duration::from_secs(2), "a write took {longest:?}");
+    assert!(longest < Duration::from_secs(2), "a write took {longest:?}");
     let follower = cluster.running()[0];
     let (events, end) = cluster.replay(follower, "account-1", strong()).await;
     assert_eq!((events.len(), end.highest), (last.get() as usize, last.get()));
@@ -219,7 +227,7 @@ async fn a_leader_that_stops_hands_over_and_no_write_fails_for_good() {
 async fn a_minority_answers_no_strong_read_and_takes_no_write() {
     // The deadline is the node's, so that its answer races no timer of the caller.
     let hasty = |settings: &mut cairn_node::Settings| settings.limits.request_deadline_ms = 5_000;
-    let mut cluster = Cluster::of_founders_with(3, 1, |_| common::Disk::memory(), hasty).await;
+    let mut cluster = Cluster::of_founders_with(3, 1, |_| Disk::memory(), hasty).await;
     cluster.write("account-1", 1, b"x").await;
     let follower = cluster.follower(0).await;
     // Who is alone later shows what it has applied, and it hears of a commit a little after the writer does.
@@ -229,7 +237,7 @@ async fn a_minority_answers_no_strong_read_and_takes_no_write() {
             cluster.kill(id);
         }
     }
-    let read = v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(strong()) };
+    let read = v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(strong()), acknowledged_only: false };
     let (mut reader, mut writer) = (cluster.journal(follower), cluster.journal(follower));
     let both = async { tokio::join!(reader.highest(read), writer.write(write_request("account-1", 2, b"x"))) };
     let (read, write) = tokio::time::timeout(common::WAIT_MAX, both).await.expect("both are answered");
@@ -238,4 +246,37 @@ async fn a_minority_answers_no_strong_read_and_takes_no_write() {
     assert!(matches!(write, Reason::NoLeader | Reason::NotLeader | Reason::Unknown), "{write:?}");
     let (events, _) = cluster.replay(follower, "account-1", local()).await;
     assert_eq!(events.len(), 1, "local reads still work");
+}
+
+#[tokio::test]
+async fn the_highest_number_at_any_node_waits_for_a_write_that_was_given_up_in_the_log_and_a_reader_need_not() {
+    const MOMENT: Duration = Duration::from_millis(200);
+    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    cluster.write("account-1", 1, b"first").await;
+    let leader = cluster.leader(0).await;
+    // Without the one that leaders are handed to: the other two confirm reads, and commit nothing while the leader's disk hangs.
+    let mut others = (1..=3).filter(|id| *id != leader);
+    let (gone, follower) = (others.next().expect("three nodes"), others.next().expect("three nodes"));
+    cluster.kill(gone);
+    let Disk::Memory { fs, .. } = &cluster.members[&leader].disk else { unreachable!("they are in memory") };
+    let last = || cluster.node(leader).status()[0].last;
+    let before = last();
+    fs.hold_syncs(true);
+    let mut at_leader = cluster.journal(leader);
+    tokio::select! {
+        answer = at_leader.write(write_request("account-1", 2, b"given up")) => panic!("{answer:?}"),
+        () = eventually("it is in the log", async || (last() > before).then_some(())) => {}
+    }
+    let journal = common::client_of(cluster.node(leader)).await.journal("account-1").expect("a name");
+    let mut reads = FuturesUnordered::new();
+    for id in [leader, follower] {
+        let (journal, mut by_call) = (journal.clone().read_at(common::client_address(id)), cluster.journal(id));
+        assert_eq!(journal.highest_acknowledged().await.expect("is read").highest.0, 1);
+        let request = v1::HighestRequest { persistence_id: "account-1".into(), ..Default::default() };
+        reads.push(async move { journal.highest().await.expect("is read").highest.0 == 2 }.boxed());
+        reads.push(async move { by_call.highest(request).await.expect("is read").get_ref().highest == 2 }.boxed());
+    }
+    assert!(tokio::time::timeout(MOMENT, reads.next()).await.is_err(), "they wait");
+    fs.hold_syncs(false);
+    assert_eq!(reads.collect::<Vec<_>>().await, [true; 4], "each counts it");
 }

@@ -96,7 +96,7 @@ async fn what_is_long_or_would_wait_is_declined_and_says_whether_it_has_claimed(
     for (journal, claimed) in [("large", true), ("many", false)] {
         assert_eq!(ask(&mut pipeline, Kind::Replay(replay_request(journal, strong()))).await, declined(false));
         assert_eq!(ask(&mut pipeline, Kind::Recover(recovery(journal, "next").into())).await, declined(claimed));
-        let head = v1::HighestRequest { persistence_id: journal.to_owned(), freshness: None };
+        let head = v1::HighestRequest { persistence_id: journal.to_owned(), freshness: None, acknowledged_only: false };
         assert_eq!(cluster.journal(1).highest(head).await.expect("reads").into_inner().writer_id == "next", claimed);
     }
     assert_eq!(ask(&mut pipeline, Kind::Replay(replay_request("unknown", at_least(1)))).await, declined(false));
@@ -145,7 +145,14 @@ async fn without_a_quorum_a_local_read_does_not_wait_for_a_strong_one_of_its_mes
     pipeline.send(vec![replay(1, strong()), replay(2, local())]).await;
     assert!(matches!(pipeline.answer(2).await, Answer::Short(answer) if answer.messages.len() == 1));
     let highest = |id, freshness| {
-        request(id, Kind::Highest(v1::HighestRequest { persistence_id: "a".to_owned(), freshness: Some(freshness) }))
+        request(
+            id,
+            Kind::Highest(v1::HighestRequest {
+                persistence_id: "a".to_owned(),
+                freshness: Some(freshness),
+                acknowledged_only: false,
+            }),
+        )
     };
     pipeline.send(vec![highest(3, strong()), highest(4, local())]).await;
     assert!(matches!(pipeline.answer(4).await, Answer::Highest(answer) if answer.highest == 1));

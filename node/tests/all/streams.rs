@@ -93,7 +93,7 @@ async fn one_message_mixes_writes_claims_and_reads_and_what_is_wrong_is_answered
     let leader = cluster.leader(cluster_shard(JOURNAL)).await;
     let mut pipeline = Pipeline::open(&cluster, leader).await;
     let claim = v1::ClaimRequest { persistence_id: JOURNAL.into(), writer_id: "new writer".into(), epoch_read: 1 };
-    let highest = v1::HighestRequest { persistence_id: JOURNAL.into(), freshness: Some(strong()) };
+    let highest = v1::HighestRequest { persistence_id: JOURNAL.into(), freshness: Some(strong()), acknowledged_only: false };
     let mut negative = write_request(JOURNAL, 3, b"x");
     negative.atomic_writes[0].events[0].sequence_number = -1;
     let good = write_request(JOURNAL, 3, b"x");

@@ -3,6 +3,7 @@
 //! Invariants
 //! - A read is served only by a round that began after the read asked.
 //! - On a follower the round asks the leader for its read index, and the read waits until that is applied here.
+//! - The end of the leader's log that a round tells is no earlier than when the round began.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -17,13 +18,14 @@ use super::{Group, Inner};
 use crate::error::ReadError;
 use crate::identity::NodeInfo;
 use crate::limits::QUESTION_MAX;
+use crate::peers::ReadIndex;
 
 /// After a round that found no leader the next one waits at least this long.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
 
 /// Somebody who waits for a round.
 pub(super) struct Waiter {
-    answer: oneshot::Sender<Result<u64, ReadError>>,
+    answer: oneshot::Sender<Result<ReadIndex, ReadError>>,
 }
 
 impl Group {
@@ -34,9 +36,30 @@ impl Group {
     /// See [`ReadError`]; nothing happened in any case.
     pub async fn read_barrier(&self, deadline: Duration) -> Result<u64, ReadError> {
         let end = Instant::now() + deadline;
-        let index = self.read_index(end).await?;
+        let index = self.read_index(end).await?.index;
         self.wait_applied(index, end).await?;
         Ok(index)
+    }
+
+    /// As [`Self::read_barrier`], and until every entry that a leader had in its log before this call is applied here, or never will be
+    /// (contract 1.6). Where nothing is committed for a while, this waits too.
+    ///
+    /// # Errors
+    /// See [`ReadError`]; nothing happened in any case.
+    pub async fn settling_barrier(&self, deadline: Duration) -> Result<u64, ReadError> {
+        let end = Instant::now() + deadline;
+        let mut leadership = self.inner.leadership.clone();
+        loop {
+            leadership.mark_unchanged();
+            let read = self.read_index(end).await?;
+            let index = read.index.max(read.last_index);
+            tokio::select! {
+                biased;
+                // The next leader's log may be shorter. Its first entry settles all that came before.
+                Ok(()) = leadership.changed() => {}
+                applied = self.wait_applied(index, end) => return applied.map(|()| index),
+            }
+        }
     }
 
     /// How many entries that were committed before this call are not applied here, as a leader with a quorum says. While there is no
@@ -45,7 +68,7 @@ impl Group {
     /// # Errors
     /// See [`ReadError`].
     pub async fn lag(&self, deadline: Duration) -> Result<u64, ReadError> {
-        let index = self.read_index(Instant::now() + deadline).await?;
+        let index = self.read_index(Instant::now() + deadline).await?.index;
         let applied = self.inner.tables.applied().map_or(0, |entry| entry.index);
         Ok(index.saturating_sub(applied))
     }
@@ -62,7 +85,7 @@ impl Group {
     }
 
     /// The index that must be applied before a linearizable read that begins now.
-    async fn read_index(&self, end: Instant) -> Result<u64, ReadError> {
+    async fn read_index(&self, end: Instant) -> Result<ReadIndex, ReadError> {
         loop {
             let (answer, answered) = oneshot::channel();
             match self.inner.reads.try_send(Waiter { answer }) {
@@ -83,7 +106,7 @@ impl Group {
     }
 
     /// The read index of this node as the leader, for a follower that asks.
-    pub(crate) async fn leader_read_index(&self) -> Result<u64, ReadError> {
+    pub(crate) async fn leader_read_index(&self) -> Result<ReadIndex, ReadError> {
         if !self.is_leader() {
             return Err(ReadError::NoLeader { leader: self.leader() });
         }
@@ -121,20 +144,22 @@ pub(super) async fn serve(group: Weak<Inner>, mut reads: mpsc::Receiver<Waiter>)
 }
 
 /// Asks the quorum once, or the leader.
-async fn round(inner: &Inner) -> Result<u64, ReadError> {
+async fn round(inner: &Inner) -> Result<ReadIndex, ReadError> {
     if !inner.raft.is_leader() {
         let leader = inner.leadership.borrow().leader.clone();
         return ask_leader(inner, leader).await;
     }
+    // Of the log itself: the core tells later what that holds, as while it waits for the disk.
+    let last_index = inner.log.state().last.map_or(0, |last| last.index);
     match inner.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
-        Ok((read, _applied)) => Ok(read.index()),
+        Ok((read, _applied)) => Ok(ReadIndex { index: read.index(), last_index }),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => ask_leader(inner, forward.leader_node).await,
         Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ReadError::NoLeader { leader: None }),
         Err(RaftError::Fatal(_)) => Err(ReadError::Stopped),
     }
 }
 
-async fn ask_leader(inner: &Inner, leader: Option<NodeInfo>) -> Result<u64, ReadError> {
+async fn ask_leader(inner: &Inner, leader: Option<NodeInfo>) -> Result<ReadIndex, ReadError> {
     let Some(leader) = leader.filter(|leader| leader.node_id != inner.peers.identity().node_id) else {
         return Err(ReadError::NoLeader { leader: None });
     };

@@ -48,7 +48,7 @@ impl JournalStore for Cairn {
                         writer.epoch().ok_or_else(|| Error::Protocol { message: "a claim without an epoch".to_owned() })?;
                     (Some(Claim { writer: writer.writer_id().clone(), epoch }), writer.submitted())
                 }
-                None => (None, journal.highest().await?.highest),
+                None => (None, journal.highest_acknowledged().await?.highest),
             };
             Ok(Recovered { claim, snapshot: recovered.snapshot, events: events(recovered.events), highest })
         })

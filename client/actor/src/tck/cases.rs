@@ -203,6 +203,7 @@ macro_rules! store_tests {
             beyond the_count_of_a_replay_counts_events_and_not_numbers [];
             beyond a_failed_save_leaves_the_snapshot_that_was_there [Rejection, Snapshots];
             steps an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed [AtomicWrites, Duplicates, Steps];
+            steps an_atomic_write_that_is_given_up_at_any_step_is_in_the_next_highest_number_or_never_there [AtomicWrites, Duplicates, Steps];
             snapshots a_name_without_snapshots_gives_none [];
             snapshots a_load_that_fails_is_an_error_and_not_no_snapshot [Outage];
             snapshots no_snapshot_is_given_when_all_are_newer_than_the_bound_in_time [];

@@ -267,9 +267,10 @@ async fn store_range(sample: &Sample<'_>, first: u64, last: u64) -> Verdict {
 /// The least time that some replays of a window take, each of which must give the numbers that are expected.
 async fn replay_time(sample: &Sample<'_>, from: u64, to: u64, expected: RangeInclusive<u64>) -> Result<Duration, Violation> {
     let mut least = Duration::MAX;
-    for _ in 0..REPLAY_TRIES {
+    for tried in 0..REPLAY_TRIES {
         let begun = Instant::now();
-        let replayed = sample.replay(from, to, NO_BOUND).await?;
+        // No two are the same question, whose answer a store might keep.
+        let replayed = sample.replay(from, to, NO_BOUND - u64::from(tried)).await?;
         least = least.min(begun.elapsed());
         let numbers: Vec<_> = replayed.iter().map(|stored| stored.event.sequence_number.0).collect();
         same(&format!("the replay of {from}..={to}"), &numbers, &expected.clone().collect())?;
@@ -282,15 +283,17 @@ pub(super) async fn a_deleted_prefix_does_not_slow_a_replay_down(examined: &Exam
     let (plain, prefixed) = (examined.journal("plain"), examined.journal("prefixed"));
     store_range(&plain, 1, LEFT_EVENTS).await?;
     store_range(&prefixed, 1, events + LEFT_EVENTS).await?;
-    examined.between().await;
     for deletion in DELETIONS {
         prefixed.delete_to(events, deletion).await?;
+        if deletion == DELETIONS[0] {
+            examined.between().await;
+        }
         // Over all of it, from its middle, and within it.
         for (from, to, left) in [(1, NO_BOUND, LEFT_EVENTS), (events / 2, events + 1, 1), (1, events, 0)] {
             let mean = replay_time(&prefixed, from, to, events + 1..=events + left).await?;
             let without_prefix = replay_time(&plain, 1, NO_BOUND, 1..=LEFT_EVENTS).await?;
             let allowed = without_prefix.max(REPLAY_TIME_LEAST) * PREFIX_FACTOR_MAX;
-            let what = format!("a replay of {from}..={to} after a {deletion:?} deletion of {events} events");
+            let what = format!("the quickest replay of {from}..={to} after a {deletion:?} deletion of {events} events");
             holds(mean <= allowed, || format!("{what} takes {mean:?}, one without a prefix {without_prefix:?}"))?;
             examined.measured(Measured { what, events: left, rounds: 1, mean, allowed, bar: allowed });
         }

@@ -55,7 +55,7 @@ pub enum Capability {
     Restart,
     /// [`Subject::disturb`] breaks something that the store must survive.
     Disturbance,
-    /// [`Subject::kill_at`] kills its leader at a chosen step of a write.
+    /// [`Subject::stop_at`] stops a write at a chosen step.
     Steps,
     /// [`Subject::cut_off`] puts the store out of reach.
     Outage,
@@ -190,11 +190,21 @@ pub trait Subject {
         &[]
     }
 
-    /// Lets a write of [`Subject::store`] come as far as one of the [steps](Subject::steps), and kills its leader there. The write begins
-    /// when `write` is polled, which is ready when it is answered. Who was killed comes back with the next call, or [`Subject::after`]
-    /// the case, unless the store cannot serve without it.
-    fn kill_at<'a>(&'a self, _step: &'a str, write: Hook<'a>) -> Hook<'a> {
+    /// Lets a write of [`Subject::store`] come as far as one of the [steps](Subject::steps), and no further. The write begins when `write`
+    /// is polled, which is ready when it is answered.
+    fn stop_at<'a>(&'a self, _step: &'a str, write: Hook<'a>) -> Hook<'a> {
         write
+    }
+
+    /// Kills the leader of a write that was [stopped](Subject::stop_at). It comes back before the next one, or [`Subject::after`] the case;
+    /// at once if the store cannot serve without it.
+    fn kill_leader(&self) -> Hook<'_> {
+        Box::pin(std::future::ready(()))
+    }
+
+    /// Lets the store go on after a write was [stopped](Subject::stop_at). One that had not come to its log is lost.
+    fn resume(&self) -> Hook<'_> {
+        Box::pin(std::future::ready(()))
     }
 
     /// Puts the store out of reach until the case is over: [`Subject::after`] mends it.

@@ -149,7 +149,7 @@ impl Subject for Buggy {
         if matches!(self.bug, Bug::TearsWhenDisturbed | Bug::StoresWhatWasGivenUp) { &["begun"] } else { &[] }
     }
 
-    fn kill_at<'a>(&'a self, _step: &'a str, write: Hook<'a>) -> Hook<'a> {
+    fn stop_at<'a>(&'a self, _step: &'a str, write: Hook<'a>) -> Hook<'a> {
         assert_eq!(write.now_or_never(), None, "it has only begun");
         self.disturb()
     }
@@ -407,6 +407,7 @@ async fn each_bug_breaks_the_claim_that_it_must() {
         (Bug::TearsWhenDisturbed, "an_atomic_write_is_whole_whatever_is_broken_meanwhile"),
         (Bug::TearsWhenDisturbed, "an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed"),
         (Bug::StoresWhatWasGivenUp, "an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed"),
+        (Bug::StoresWhatWasGivenUp, "an_atomic_write_that_is_given_up_at_any_step_is_in_the_next_highest_number_or_never_there"),
         (Bug::ReadsWhatIsDeleted, "a_deleted_prefix_does_not_slow_a_replay_down"),
         (Bug::KeepsTheFirstSave, "an_actor_with_events_that_saves_back_to_back_comes_back_from_its_last_snapshot"),
         (Bug::DeletesAllSnapshots, "all_snapshots_within_the_bounds_are_deleted"),

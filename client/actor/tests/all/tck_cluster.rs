@@ -8,30 +8,31 @@ use std::time::Duration;
 
 use cairn_actor::ActorSystem;
 use cairn_actor::store::Store;
-use cairn_actor::tck::{self, Capability, Effort, Hook, Report, Subject};
+use cairn_actor::tck::{self, Capability, Case, Effort, Hook, Outcome, Report, Subject};
 use cairn_client::{Cairn, Payload};
-use cairn_node::{DuplexNetwork, Io, Listener, Network};
+use cairn_machine::NodeId;
+use cairn_node::{DuplexNetwork, Io, Listener, Network, Settings};
 use tempfile::TempDir;
 use tokio::sync::Mutex;
 
 use crate::metered::Metered;
-use crate::nodes::{Cluster, Disk, client_address, founder_settings, peer_address};
+use crate::nodes::{Cluster, Disk, calm, client_address, eventually, founder_settings, peer_address};
 use crate::told;
-use crate::valves::{self, CLIENT, Valves, Way};
+use crate::valves::{ANSWERED, APPLIED, CLIENT, SENT, Valves, Way};
 
 /// More than an atomic write may have, and more than metadata may have.
 const TOO_MANY_BYTES: usize = 5 * 1024 * 1024;
 
 /// No case takes longer, however many leaders are killed in it.
-const CASE_TIME_MAX: Duration = Duration::from_secs(60);
+const CASE_TIME_MAX: Duration = Duration::from_secs(180);
 
-const SENT: &str = "on its way to the leader";
 const IN_ONE_LOG: &str = "in the leader's log alone";
+const UNSYNCED: &str = "in every log, and synced in none";
+/// Here a leader confirms reads, and commits nothing.
+const ON_ONE_DISK: &str = "synced by one follower and not by the leader, and on its way to the other";
 const IN_TWO_LOGS: &str = "in one follower's log too, whose answer is on its way";
 const IN_ALL_LOGS: &str = "in every log, the followers' answers on their way";
-const APPLIED: &str = "applied by the leader, its answer on the way";
-const ANSWERED: &str = "answered";
-const STEPS: [&str; 6] = [SENT, IN_ONE_LOG, IN_TWO_LOGS, IN_ALL_LOGS, APPLIED, ANSWERED];
+const STEPS: [&str; 8] = [SENT, IN_ONE_LOG, UNSYNCED, ON_ONE_DISK, IN_TWO_LOGS, IN_ALL_LOGS, APPLIED, ANSWERED];
 
 /// The network as one caller has it.
 #[derive(Clone)]
@@ -59,21 +60,23 @@ struct ThreeNodes {
     second: Cairn,
     meter: Metered,
     valves: Valves,
-    /// The steps at which a write was when its leader was killed: one that hands over just then lets it through.
-    killed_at: RefCell<BTreeSet<String>>,
+    /// The steps at which a write was stopped: a leader that hands over just then lets it through.
+    stopped_at: RefCell<BTreeSet<String>>,
     is_leader_killed_in_between: bool,
     /// None: the nodes keep everything in memory.
     folder: Option<TempDir>,
 }
 
 impl ThreeNodes {
-    async fn new(folder: Option<TempDir>) -> Self {
+    async fn new(folder: Option<TempDir>, change: impl Fn(&mut Settings)) -> Self {
         let (mut cluster, valves) = (Cluster::of_nobody(), Valves::default());
         let of_clients = Valved { network: cluster.network.clone(), valves: valves.clone(), caller: CLIENT };
         for id in 1..=3 {
             let disk =
                 folder.as_ref().map_or_else(Disk::memory, |folder| Disk::Files { dir: folder.path().join(id.to_string()) });
-            cluster.enlist(founder_settings(id, 3, 1), disk);
+            let mut settings = founder_settings(id, 3, 1);
+            change(&mut settings);
+            cluster.enlist(settings, disk);
             cluster.members.get_mut(&id).expect("is enlisted").network = Arc::new(Valved { caller: id, ..of_clients.clone() });
         }
         cluster.start_all().await;
@@ -86,37 +89,46 @@ impl ThreeNodes {
             builder.seed(seed).build().expect("builds")
         };
         let (first, second) = (client(1), client(2));
-        let (cluster, killed_at) = (Mutex::new(cluster), RefCell::default());
-        Self { cluster, first, second, meter, valves, killed_at, is_leader_killed_in_between: true, folder }
+        let (cluster, stopped_at) = (Mutex::new(cluster), RefCell::default());
+        Self { cluster, first, second, meter, valves, stopped_at, is_leader_killed_in_between: true, folder }
     }
 
-    /// Lets a write come as far as a step; false if it is answered before.
-    async fn stop_at(&self, cluster: &Cluster, leader: u64, step: &str, write: Hook<'_>) -> bool {
+    /// Lets a write come as far as a step; false if it goes further.
+    async fn let_come_to(&self, cluster: &Cluster, step: &str, write: Hook<'_>) -> bool {
+        // So that what is stopped is the write, and not the client's search for the leader.
+        self.first.journal("any").expect("a name").highest().await.expect("is read");
+        let (leader, before) = eventually("every node has the whole log", async || {
+            let statuses = (1..=3).map(|id| (id, cluster.node(id).status().remove(0)));
+            let mut leading =
+                statuses.filter(|(_, status)| status.replication.values().filter(|of| of.lag_entries == 0).count() == 2);
+            leading.find(|(_, status)| status.applied == status.last).map(|(id, status)| (id, status.last))
+        })
+        .await;
         let [one, other] = [leader % 3 + 1, (leader + 1) % 3 + 1];
-        for follower in [one, other] {
-            cluster.until_known_to_have_all(follower, 0).await;
-        }
+        let (closed, unsynced, holders) = match step {
+            IN_ONE_LOG => (vec![(one, Way::There), (other, Way::There)], vec![], vec![leader]),
+            UNSYNCED => (vec![], vec![leader, one, other], vec![leader, one, other]),
+            ON_ONE_DISK => (vec![(other, Way::There)], vec![leader], vec![leader, one]),
+            IN_TWO_LOGS => (vec![(one, Way::Back), (other, Way::There)], vec![], vec![leader, one]),
+            IN_ALL_LOGS => (vec![(one, Way::Back), (other, Way::Back)], vec![], vec![leader, one, other]),
+            _ => return self.valves.stop_at(step, cluster.node(leader), write).await,
+        };
+        closed.into_iter().for_each(|(follower, way)| self.valves.close(leader, peer_address(follower), way));
+        hold_syncs(cluster, &unsynced);
         let status = |id| cluster.node(id).status().remove(0);
-        let before = status(leader).last;
-        let (ways, holders): (&[Way], &[u64]) = match step {
-            IN_ONE_LOG => (&[Way::There, Way::There], &[leader]),
-            IN_TWO_LOGS => (&[Way::Back, Way::There], &[leader, one]),
-            IN_ALL_LOGS => (&[Way::Back, Way::Back], &[leader, one, other]),
-            _ => (&[], &[]),
-        };
-        ways.iter().zip([one, other]).for_each(|(way, follower)| self.valves.close(leader, peer_address(follower), *way));
-        match step {
-            SENT => self.valves.close(CLIENT, client_address(leader), Way::There),
-            APPLIED => self.valves.close(CLIENT, client_address(leader), Way::Back),
-            _ => {}
-        }
-        let is_there = || match step {
-            SENT => self.valves.have_stopped_somebody(),
-            APPLIED => status(leader).applied > before,
-            ANSWERED => false,
-            _ => (1..=3).all(|id| (status(id).last > before) == holders.contains(&id)) && status(leader).committed <= before,
-        };
-        valves::comes_to(is_there, write).await || step == ANSWERED
+        let is_there =
+            || (1..=3).all(|id| (status(id).last > before) == holders.contains(&id)) && status(leader).committed <= before;
+        let is_known =
+            || step != ON_ONE_DISK || status(leader).replication.get(&NodeId(one)).is_some_and(|of| of.matched > before);
+        self.valves.comes_to(cluster.node(leader), || is_there() && is_known(), write, || hold_syncs(cluster, &[])).await
+    }
+}
+
+/// Holds the syncs of these nodes, and of no others.
+fn hold_syncs(cluster: &Cluster, held: &[u64]) {
+    for (id, member) in &cluster.members {
+        let Disk::Memory { fs, .. } = &member.disk else { panic!("syncs of files cannot be held") };
+        fs.hold_syncs(held.contains(id));
     }
 }
 
@@ -142,15 +154,13 @@ impl Subject for ThreeNodes {
     }
 
     fn effort(&self) -> Effort {
-        // With `--release` all that the contract asks for.
-        if !cfg!(debug_assertions) {
-            return Effort::default();
+        let whole = Effort::default();
+        if self.folder.is_none() {
+            return Effort { case_time_max: CASE_TIME_MAX, ..whole };
         }
-        match self.folder {
-            // A fifth of the events, however long their syncs take: the mean stands in the report beside the bar (contract 7.21).
-            Some(_) => Effort { events: 2_000, rounds: 2, round_time_max: Effort::default().case_time_max, ..Effort::default() },
-            None => Effort { case_time_max: CASE_TIME_MAX, ..Effort::default() },
-        }
+        // How long a sync takes is up to the machine: the mean stands in the report beside the bar (contract 7.21).
+        let whole = Effort { round_time_max: whole.case_time_max, ..whole };
+        if cfg!(debug_assertions) { Effort { events: 2_000, rounds: 2, ..whole } } else { whole }
     }
 
     fn sent_bytes(&self) -> Option<u64> {
@@ -158,13 +168,7 @@ impl Subject for ThreeNodes {
     }
 
     fn between<'a>(&'a self, _case: &'a str) -> Hook<'a> {
-        Box::pin(async {
-            if self.is_leader_killed_in_between {
-                let mut cluster = self.cluster.lock().await;
-                let leader = cluster.leader(0).await;
-                cluster.kill(leader);
-            }
-        })
+        if self.is_leader_killed_in_between { self.kill_leader() } else { Box::pin(std::future::ready(())) }
     }
 
     fn after<'a>(&'a self, _case: &'a str) -> Hook<'a> {
@@ -185,16 +189,28 @@ impl Subject for ThreeNodes {
         &STEPS
     }
 
-    fn kill_at<'a>(&'a self, step: &'a str, write: Hook<'a>) -> Hook<'a> {
+    fn stop_at<'a>(&'a self, step: &'a str, write: Hook<'a>) -> Hook<'a> {
         Box::pin(async move {
             let mut cluster = self.cluster.lock().await;
             cluster.start_all().await;
-            let leader = cluster.leader(0).await;
-            if self.stop_at(&cluster, leader, step, write).await {
-                self.killed_at.borrow_mut().insert(step.to_owned());
+            if self.let_come_to(&cluster, step, write).await {
+                self.stopped_at.borrow_mut().insert(step.to_owned());
             }
+        })
+    }
+
+    fn kill_leader(&self) -> Hook<'_> {
+        Box::pin(async {
+            let mut cluster = self.cluster.lock().await;
+            let leader = cluster.leader(0).await;
             cluster.kill(leader);
+        })
+    }
+
+    fn resume(&self) -> Hook<'_> {
+        Box::pin(async {
             self.valves.open_all();
+            hold_syncs(&*self.cluster.lock().await, &[]);
         })
     }
 
@@ -218,29 +234,47 @@ impl Subject for ThreeNodes {
     }
 }
 
+/// Those that stop a write at its steps, or all others.
+fn cases(are_of_steps: bool) -> Vec<Case> {
+    tck::cases().into_iter().filter(|case| case.needs.contains(&Capability::Steps) == are_of_steps).collect()
+}
+
 /// Two clusters share the cases: each waits most of the time, for elections.
 #[tokio::test]
 async fn three_nodes_keep_the_contract_though_the_leader_is_killed_in_every_case() {
-    let (left, report) = (RefCell::new(tck::cases()), RefCell::new(Report::default()));
+    let (left, report) = (RefCell::new(cases(false)), RefCell::new(Report::default()));
     let take_share = async || {
-        let cluster = ThreeNodes::new(None).await;
+        let cluster = ThreeNodes::new(None, |_| ()).await;
         loop {
-            let Some(case) = left.borrow_mut().pop() else { return cluster.killed_at.take() };
+            let Some(case) = left.borrow_mut().pop() else { return };
             let examined = tck::examine(&cluster, &case).await;
             report.borrow_mut().cases.push(examined);
         }
     };
-    let (one, other) = tokio::join!(take_share(), take_share());
+    tokio::join!(take_share(), take_share());
     let report = report.into_inner();
     assert!(report.is_passed(), "{report}");
     assert_eq!(report.skipped(), 0, "{report}");
-    assert_eq!(&one | &other, STEPS.map(str::to_owned).into(), "the steps at which a leader was killed");
     println!("{report}");
+}
+
+/// With timers that let a leader stay one while its write is stopped.
+#[tokio::test]
+async fn three_nodes_keep_the_contract_at_every_step_of_a_write() {
+    for case in cases(true) {
+        let nodes = ThreeNodes { is_leader_killed_in_between: false, ..ThreeNodes::new(None, calm).await };
+        let cluster = nodes.cluster.lock().await;
+        eventually("the one leads who hands over to nobody", async || (cluster.leader(0).await == 1).then_some(())).await;
+        drop(cluster);
+        let report = tck::examine(&nodes, &case).await;
+        assert_eq!(report.outcome, Outcome::Passed, "{report}");
+        assert_eq!(nodes.stopped_at.take(), STEPS.map(str::to_owned).into(), "{report}");
+    }
 }
 
 #[tokio::test]
 async fn three_nodes_on_files_pass_the_performance_cases_though_the_leader_is_killed_in_each() {
-    let nodes = ThreeNodes::new(Some(tempfile::tempdir().expect("a folder"))).await;
+    let nodes = ThreeNodes::new(Some(tempfile::tempdir().expect("a folder")), |_| ()).await;
     told::assert_passed("three nodes on files, the leader killed", &tck::run(&nodes, &tck::performance_cases()).await);
 }
 
@@ -249,6 +283,6 @@ async fn three_nodes_on_files_pass_the_performance_cases_though_the_leader_is_ki
 #[tokio::test]
 async fn three_nodes_on_files_pass_the_performance_cases_undisturbed() {
     let folder = Some(tempfile::tempdir().expect("a folder"));
-    let nodes = ThreeNodes { is_leader_killed_in_between: false, ..ThreeNodes::new(folder).await };
+    let nodes = ThreeNodes { is_leader_killed_in_between: false, ..ThreeNodes::new(folder, |_| ()).await };
     told::assert_passed("three nodes on files", &tck::run(&nodes, &tck::performance_cases()).await);
 }

@@ -9,11 +9,17 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use cairn_node::Io;
+use cairn_actor::tck::Hook;
+use cairn_node::{Io, Node};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Who calls, where it is no node.
 pub const CLIENT: u64 = 0;
+
+/// The steps of a write that its client's connection tells apart.
+pub const SENT: &str = "on its way to the leader";
+pub const APPLIED: &str = "applied by the leader, its answer on the way";
+pub const ANSWERED: &str = "answered";
 
 /// A direction of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,9 +47,48 @@ impl Valves {
         self.state().closed.insert((caller, address, way));
     }
 
-    /// Whether somebody has met a closed valve.
-    pub fn have_stopped_somebody(&self) -> bool {
-        !self.state().stopped.is_empty()
+    /// Lets a write come as far as [`SENT`], [`APPLIED`] or [`ANSWERED`]; false if it goes further.
+    pub async fn stop_at(&self, step: &str, leader: &Node, write: Hook<'_>) -> bool {
+        let (address, applied) = (leader.addresses().client.clone(), || leader.status()[0].applied);
+        let before = applied();
+        match step {
+            SENT => {
+                self.close(CLIENT, address, Way::There);
+                self.comes_to(leader, || !self.state().stopped.is_empty(), write, || ()).await
+            }
+            APPLIED => {
+                self.close(CLIENT, address, Way::Back);
+                self.comes_to(leader, || applied() > before, write, || ()).await
+            }
+            _ => {
+                write.await;
+                true
+            }
+        }
+    }
+
+    /// Lets a call go on until it has come to some point; false if it is answered instead. If the node does not lead until then, the valves
+    /// are opened and whatever else stops the call is released.
+    pub async fn comes_to(&self, leader: &Node, is_there: impl Fn() -> bool, call: Hook<'_>, release: impl FnOnce()) -> bool {
+        let there = async {
+            loop {
+                let has_come = is_there();
+                if leader.leads().is_empty() {
+                    break;
+                } else if has_come {
+                    return;
+                }
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            self.open_all();
+            release();
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = call => false,
+            () = there => true,
+        }
     }
 
     pub fn open_all(&self) {
@@ -58,20 +103,6 @@ impl Valves {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("no one panics while holding it")
-    }
-}
-
-/// Lets a call go on until it has come to some point; false if it is answered before.
-pub async fn comes_to(is_there: impl Fn() -> bool, call: impl Future<Output = ()>) -> bool {
-    let there = async {
-        while !is_there() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        () = call => false,
-        () = there => true,
     }
 }
 
