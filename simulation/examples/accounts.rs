@@ -17,7 +17,7 @@ mod account;
 #[path = "../../client/actor/examples/bank/ledger.rs"]
 mod ledger;
 
-use account::{Account, Branch, Command, account_name};
+use account::{Account, Branch, Command, OPENING_BALANCE, account_name};
 use ledger::Ledger;
 
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=5;
@@ -72,7 +72,10 @@ pub(crate) fn main() {
                 crashes.subscribe().wait_for(|count| *count == LIVES_OF_A_BRANCH).await?;
             }
             cluster.heal().await;
-            settle(&open(&cluster).accounts).await?;
+            let accounts = open(&cluster).accounts;
+            settle(&accounts).await?;
+            // Anew: an account that was asked early may have been paid since.
+            assert_eq!(settle(&accounts).await?, ACCOUNTS * OPENING_BALANCE, "the sum of money");
             let wrong = Ledger::read(&cluster.client(), ACCOUNTS).await?.wrong(&all.lock().expect("nobody panicked"));
             assert!(wrong.is_empty(), "money appeared or vanished: {wrong:#?}");
             Ok(())
@@ -115,18 +118,19 @@ fn open(cluster: &Cluster) -> Branch {
     Branch::open(&ActorSystem::builder(cluster.client()).seed(seed).build())
 }
 
-/// Waits until every payment has arrived, and its payer knows.
-async fn settle(accounts: &Entities<Account>) -> Ended {
+/// Waits until every payment has arrived, and its payer knows. Gives the sum of the balances that the accounts told then.
+async fn settle(accounts: &Entities<Account>) -> Result<u64, Box<dyn std::error::Error>> {
     let end = tokio::time::Instant::now() + SETTLED_MAX;
     loop {
-        let mut under_way = 0;
+        let (mut under_way, mut sum) = (0, 0);
         for number in 1..=ACCOUNTS {
             let asked = accounts.get(account_name(number))?.ask(PATIENCE, |reply_to| Command::Look { reply_to }).await;
+            sum += asked.as_ref().map_or(0, |seen| seen.balance);
             // Who gave no answer may have some.
             under_way += asked.map_or(1, |seen| seen.under_way);
         }
         if under_way == 0 {
-            return Ok(());
+            return Ok(sum);
         }
         assert!(tokio::time::Instant::now() < end, "{under_way} payments do not arrive");
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -17,7 +17,7 @@ use cairn_client::PersistenceId;
 use serde::{Deserialize, Serialize};
 
 /// What an account has when it is opened.
-const OPENING_BALANCE: u64 = 100;
+pub const OPENING_BALANCE: u64 = 100;
 
 /// How long a confirmation may take before money is sent again: less than a cluster needs for a new leader, so that one sees it happen.
 const REDELIVER_INTERVAL: Duration = Duration::from_millis(200);
