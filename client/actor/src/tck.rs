@@ -29,6 +29,7 @@
 
 mod beyond;
 mod cases;
+mod dropping;
 mod durable_state;
 mod journal;
 mod performance;

@@ -8,6 +8,7 @@ mod told;
 #[path = "common/valves.rs"]
 mod valves;
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,8 +29,7 @@ const TOO_MANY_BYTES: usize = 5 * 1024 * 1024;
 struct Embedded {
     /// None: it keeps everything in memory.
     folder: Option<TempDir>,
-    /// Whether a round that is measured may be thousands of syncs in a row.
-    are_syncs_timed: bool,
+    effort: Cell<Effort>,
     node: Arc<Mutex<Option<Node>>>,
     first: Cairn,
     second: Cairn,
@@ -62,7 +62,7 @@ impl Embedded {
             builder.seed(seed).build().expect("builds")
         };
         let (first, second) = (client(1), client(2));
-        Self { folder, are_syncs_timed: false, node, first, second, meter, valves }
+        Self { folder, effort: Cell::default(), node, first, second, meter, valves }
     }
 }
 
@@ -91,17 +91,12 @@ impl Subject for Embedded {
         Some(Payload { bytes: vec![0; TOO_MANY_BYTES].into(), ..Payload::default() })
     }
 
+    fn before<'a>(&'a self, case: &'a str) -> Hook<'a> {
+        Box::pin(async { self.effort.set(told::effort_of_nodes(case, self.folder.is_some())) })
+    }
+
     fn effort(&self) -> Effort {
-        // Without `--release` a fifth of the events, in the time that is meant for all.
-        let effort =
-            if cfg!(debug_assertions) { Effort { events: 2_000, rounds: 2, ..Effort::default() } } else { Effort::default() };
-        match self.folder {
-            // Its mean stands in the report beside the bar (contract 7.21).
-            Some(_) if self.are_syncs_timed => Effort { round_time_max: effort.case_time_max, ..effort },
-            Some(_) => effort,
-            // The long prefix is for tables on files.
-            None => Effort { prefix_events: 10_000, ..effort },
-        }
+        self.effort.get()
     }
 
     fn sent_bytes(&self) -> Option<u64> {
@@ -210,12 +205,8 @@ async fn replays_that_are_given_up_leave_no_work_behind_on_the_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_performance_cases_pass_on_files_and_come_in_time_where_no_disk_is_waited_for() {
-    let (writes, reads) = tck::performance_cases().into_iter().partition(|case| case.name.contains("persisted"));
-    for (place, embedded, cases) in [
-        ("writes to files", Embedded { are_syncs_timed: true, ..Embedded::new().await }, writes),
-        ("reads of files", Embedded::new().await, reads),
-        ("in memory", Embedded::within(None).await, tck::performance_cases()),
-    ] {
-        told::assert_passed(&format!("one node, {place}"), &tck::run(&embedded, &cases).await);
+    for (place, folder) in [("on files", Some(tempfile::tempdir().expect("a folder"))), ("in memory", None)] {
+        let report = tck::run(&Embedded::within(folder).await, &tck::performance_cases()).await;
+        told::assert_passed(&format!("one node, {place}"), &report);
     }
 }

@@ -5,7 +5,7 @@ use futures::future::LocalBoxFuture;
 use super::sample::Examined;
 use super::subject::Capability;
 use super::violation::Verdict;
-use super::{beyond, durable_state, journal, performance, saver, snapshots, steps};
+use super::{beyond, dropping, durable_state, journal, performance, saver, snapshots, steps};
 
 /// One claim about a store.
 #[derive(Clone, Copy)]
@@ -25,6 +25,7 @@ pub(super) type Run = for<'a, 'b> fn(&'a Examined<'b>) -> LocalBoxFuture<'a, Ver
 enum Group {
     journal,
     beyond,
+    dropping,
     steps,
     snapshots,
     saver,
@@ -44,7 +45,7 @@ impl Case {
         let of_kind: &[Capability] = match self.group {
             Group::snapshots | Group::saver => &[Capability::Snapshots],
             Group::durable_state => &[Capability::Actors, Capability::Duplicates, Capability::Serialization],
-            Group::journal | Group::beyond | Group::steps | Group::performance => &[],
+            Group::journal | Group::beyond | Group::dropping | Group::steps | Group::performance => &[],
         };
         of_kind.iter().chain(self.needs).copied()
     }
@@ -65,7 +66,7 @@ pub fn cases() -> Vec<Case> {
 /// Akka: `JournalSpec`, `JournalSerializationSpec`.
 #[must_use]
 pub fn journal_cases() -> Vec<Case> {
-    of(|group| matches!(group, Group::journal | Group::beyond | Group::steps))
+    of(|group| matches!(group, Group::journal | Group::beyond | Group::dropping | Group::steps))
 }
 
 /// The cases of snapshot stores.
@@ -202,6 +203,7 @@ macro_rules! store_tests {
             beyond a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends_when_it_is_dropped [Metered];
             beyond the_count_of_a_replay_counts_events_and_not_numbers [];
             beyond a_failed_save_leaves_the_snapshot_that_was_there [Rejection, Snapshots];
+            dropping the_count_of_a_recovery_counts_stored_events_whatever_becomes_of_them [Actors];
             steps an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed [AtomicWrites, Duplicates, Steps];
             steps an_atomic_write_that_is_given_up_at_any_step_is_in_the_next_highest_number_or_never_there [AtomicWrites, Duplicates, Steps];
             snapshots a_name_without_snapshots_gives_none [];

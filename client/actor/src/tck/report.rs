@@ -15,7 +15,7 @@ pub struct Measured {
     pub events: u64,
     /// How often it was done.
     pub rounds: u32,
-    /// The mean time of a round.
+    /// The mean time of a round; of several tries of one round, that of the quickest.
     pub mean: Duration,
     /// How long a round may take here.
     pub allowed: Duration,

@@ -291,20 +291,25 @@ pub(super) async fn a_recovery_offers_the_newest_snapshot_and_the_events_after_i
     for number in [2, 4] {
         sample.save(snapshot(number, format!("s-{number}"))).await?;
     }
-    let cases: [(Option<Criteria>, Option<u64>, &[u64]); 4] = [
-        (Some(Criteria::LATEST), Some(4), &[5]),
-        (Some(up_to(3)), Some(2), &[3, 4, 5]),
-        (Some(up_to(1)), None, &[1, 2, 3, 4, 5]),
-        (None, None, &[1, 2, 3, 4, 5]),
+    let timestamp_max = sample.load(up_to(2)).await?.map_or(0, |snapshot| snapshot.info.timestamp);
+    let cases = [
+        (Some(Criteria::LATEST), NO_BOUND, Some(4), 5..=5),
+        (Some(up_to(3)), NO_BOUND, Some(2), 3..=5),
+        (Some(up_to(1)), NO_BOUND, None, 1..=5),
+        (None, NO_BOUND, None, 1..=5),
+        // The upper bound of a recovery is one of its snapshot, too (contract 2.3, S3, S5 and S6).
+        (Some(Criteria::LATEST), 1, None, 1..=1),
+        (Some(Criteria::LATEST), 3, Some(2), 3..=3),
+        (Some(Criteria { timestamp_max, ..Criteria::LATEST }), 3, Some(2), 3..=3),
     ];
-    for (criteria, offered, expected) in cases {
-        let recovered = sample.recover(None, criteria, NO_BOUND, NO_BOUND).await?;
+    for (criteria, to, offered, expected) in cases {
+        let recovered = sample.recover(None, criteria, to, NO_BOUND).await?;
         let found = recovered.snapshot.as_ref().map(|snapshot| snapshot.info.sequence_number.0);
-        same(&format!("the snapshot that is offered within {criteria:?}"), &found, &offered)?;
+        same(&format!("the snapshot that is offered within {criteria:?} up to {to}"), &found, &offered)?;
         same("the highest number", &recovered.highest.0, &5)?;
         let events: Vec<_> = recovered.events.collect().await;
         let numbers: Result<Vec<_>, _> = events.into_iter().map(|stored| stored.map(|s| s.event.sequence_number.0)).collect();
-        same("the events after it", &numbers?, &expected.to_vec())?;
+        same("the events after it", &numbers?, &expected.collect())?;
     }
     Ok(())
 }

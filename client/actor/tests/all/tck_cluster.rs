@@ -1,10 +1,9 @@
 //! The test kit against three nodes, whose leader is killed in the middle of every case.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use cairn_actor::ActorSystem;
 use cairn_actor::store::Store;
@@ -22,9 +21,6 @@ use crate::valves::{ANSWERED, APPLIED, CLIENT, SENT, Valves, Way};
 
 /// More than an atomic write may have, and more than metadata may have.
 const TOO_MANY_BYTES: usize = 5 * 1024 * 1024;
-
-/// No case takes longer, however many leaders are killed in it.
-const CASE_TIME_MAX: Duration = Duration::from_secs(180);
 
 const IN_ONE_LOG: &str = "in the leader's log alone";
 const UNSYNCED: &str = "in every log, and synced in none";
@@ -63,6 +59,7 @@ struct ThreeNodes {
     /// The steps at which a write was stopped: a leader that hands over just then lets it through.
     stopped_at: RefCell<BTreeSet<String>>,
     is_leader_killed_in_between: bool,
+    effort: Cell<Effort>,
     /// None: the nodes keep everything in memory.
     folder: Option<TempDir>,
 }
@@ -90,7 +87,17 @@ impl ThreeNodes {
         };
         let (first, second) = (client(1), client(2));
         let (cluster, stopped_at) = (Mutex::new(cluster), RefCell::default());
-        Self { cluster, first, second, meter, valves, stopped_at, is_leader_killed_in_between: true, folder }
+        Self {
+            cluster,
+            first,
+            second,
+            meter,
+            valves,
+            stopped_at,
+            is_leader_killed_in_between: true,
+            effort: Cell::default(),
+            folder,
+        }
     }
 
     /// Lets a write come as far as a step; false if it goes further.
@@ -153,14 +160,12 @@ impl Subject for ThreeNodes {
         Some(Payload { bytes: vec![0; TOO_MANY_BYTES].into(), ..Payload::default() })
     }
 
+    fn before<'a>(&'a self, case: &'a str) -> Hook<'a> {
+        Box::pin(async { self.effort.set(told::effort_of_nodes(case, self.folder.is_some())) })
+    }
+
     fn effort(&self) -> Effort {
-        let whole = Effort::default();
-        if self.folder.is_none() {
-            return Effort { case_time_max: CASE_TIME_MAX, ..whole };
-        }
-        // How long a sync takes is up to the machine: the mean stands in the report beside the bar (contract 7.21).
-        let whole = Effort { round_time_max: whole.case_time_max, ..whole };
-        if cfg!(debug_assertions) { Effort { events: 2_000, rounds: 2, ..whole } } else { whole }
+        self.effort.get()
     }
 
     fn sent_bytes(&self) -> Option<u64> {
