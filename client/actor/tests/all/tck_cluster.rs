@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_actor::ActorSystem;
 use cairn_actor::store::Store;
@@ -21,6 +22,9 @@ use crate::valves::{ANSWERED, APPLIED, CLIENT, SENT, Valves, Way};
 
 /// More than an atomic write may have, and more than metadata may have.
 const TOO_MANY_BYTES: usize = 5 * 1024 * 1024;
+
+/// No case takes longer, however many leaders are killed in it; but those that wait for files, or for calm timers.
+const CASE_TIME_MAX: Duration = Duration::from_secs(60);
 
 const IN_ONE_LOG: &str = "in the leader's log alone";
 const UNSYNCED: &str = "in every log, and synced in none";
@@ -161,7 +165,10 @@ impl Subject for ThreeNodes {
     }
 
     fn before<'a>(&'a self, case: &'a str) -> Hook<'a> {
-        Box::pin(async { self.effort.set(told::effort_of_nodes(case, self.folder.is_some())) })
+        let effort = told::effort_of_nodes(case, self.folder.is_some());
+        let is_slow = self.folder.is_some() || tck::case_named(case).needs.contains(&Capability::Steps);
+        self.effort.set(if is_slow { effort } else { Effort { case_time_max: CASE_TIME_MAX, ..effort } });
+        Box::pin(std::future::ready(()))
     }
 
     fn effort(&self) -> Effort {
