@@ -34,7 +34,7 @@ struct State {
 
 impl State {
     fn new(examined: &Examined<'_>, name: &str) -> Self {
-        let system = examined.subject.actors().expect("the case is skipped without");
+        let system = examined.actors().expect("the case is skipped without");
         Self { states: DurableStates::new(system, StateFormat::new(AsIs)), id: examined.journal(name).persistence_id }
     }
 
