@@ -88,7 +88,7 @@ impl Shard {
         }
     }
 
-    /// The same for a read of the highest number, which may come behind the writes that are in the log already (decision 57).
+    /// The same for a read of the highest number, which may come behind the writes that the leader has taken in (decision 57).
     pub(crate) async fn freshen_highest(&self, read: &ReadHighest, deadline: Instant) -> Result<(), Failure> {
         if !read.settles {
             return self.freshen(&read.persistence_id, read.freshness, deadline).await;
@@ -216,7 +216,7 @@ impl Core {
         self.may_take(shard, &command)?;
         let bytes = command.encoded_len();
         let admitted = self.admit(shard, 1, bytes)?;
-        let (submission, answer) = Submission::of_one(command, bytes, admitted);
+        let (submission, answer) = Submission::of_one(command, bytes, admitted, shard.group.take_in());
         shard.proposer.submit(submission);
         match tokio::time::timeout_at(deadline, answer).await {
             Ok(Ok(outcome)) => outcome,

@@ -241,6 +241,10 @@ impl Target for GroupTarget {
         let replies = self.0.propose_start(batch);
         async move { replies.await.map_err(failure::of_propose) }.boxed()
     }
+
+    fn check_term(&self, term: u64) -> Result<(), Failure> {
+        if term == self.0.term() { Ok(()) } else { Err(failure::not_leader(self.0.leader())) }
+    }
 }
 
 struct SyncMeter(Metrics);

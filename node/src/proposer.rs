@@ -10,6 +10,7 @@
 //! - Each command is answered exactly once, also if its caller is gone; the answer is awaited for a bounded time.
 //! - A batch keeps its place in flight until the target answers, also when nobody waits for it any more: it is still in memory. While such batches
 //!   take all places, what comes is refused at once.
+//! - A command is proposed in the term in which it was taken in, or never, and its intake is kept until the target answers (decision 57).
 //! - What was never proposed is never answered as unknown, and what was proposed and has no reply always is.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -19,9 +20,10 @@ use std::time::Duration;
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 use cairn_machine::{Batch, Command, PersistenceId, Refusal, Reply, WriteOutcome};
-use futures::StreamExt;
+use cairn_raft::Intake;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesOrdered, FuturesUnordered};
+use futures::{FutureExt, StreamExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -41,6 +43,9 @@ const LARGE_BYTES: usize = BATCH_BYTES_TARGET / 4;
 pub(crate) trait Target: Send + Sync + 'static {
     /// Puts a batch into the log behind those before it, and answers when it is applied here.
     fn propose(&self, batch: Batch) -> BoxFuture<'static, Result<Vec<Reply>, Failure>>;
+
+    /// Whether what was taken in in this term may be proposed still.
+    fn check_term(&self, term: u64) -> Result<(), Failure>;
 }
 
 /// How a proposer works.
@@ -63,6 +68,7 @@ pub(crate) struct Proposer {
 pub(crate) struct Submission {
     items: VecDeque<Item>,
     admitted: Admitted,
+    intake: Intake,
     route: Route,
     arrived: Instant,
 }
@@ -112,8 +118,13 @@ impl Ticket {
 
 impl Submission {
     /// Commands whose answers go to a stream of answers.
-    pub(crate) fn of_stream(items: VecDeque<Item>, admitted: Admitted, answers: mpsc::UnboundedSender<Answers>) -> Self {
-        Self { items, admitted, route: Route::Stream(answers), arrived: Instant::now() }
+    pub(crate) fn of_stream(
+        items: VecDeque<Item>,
+        admitted: Admitted,
+        intake: Intake,
+        answers: mpsc::UnboundedSender<Answers>,
+    ) -> Self {
+        Self { items, admitted, intake, route: Route::Stream(answers), arrived: Instant::now() }
     }
 
     /// One command, and where its answer comes.
@@ -121,10 +132,11 @@ impl Submission {
         command: Command,
         bytes: usize,
         admitted: Admitted,
+        intake: Intake,
     ) -> (Self, oneshot::Receiver<Result<Reply, Failure>>) {
         let (sender, answer) = oneshot::channel();
         let items = VecDeque::from([Item { ticket: Ticket::of_one_outcome(0), bytes, command }]);
-        (Self { items, admitted, route: Route::One(Some(sender)), arrived: Instant::now() }, answer)
+        (Self { items, admitted, intake, route: Route::One(Some(sender)), arrived: Instant::now() }, answer)
     }
 }
 
@@ -156,6 +168,7 @@ struct Part {
     tickets: Vec<Ticket>,
     route: Route,
     arrived: Instant,
+    intake: Intake,
     _admitted: Admitted,
 }
 
@@ -184,13 +197,14 @@ impl Submission {
             Route::Stream(answers) => Route::Stream(answers.clone()),
         };
         let admitted = self.admitted.split(tickets.len(), bytes);
-        Part { tickets, route, arrived: self.arrived, _admitted: admitted }
+        Part { tickets, route, arrived: self.arrived, intake: self.intake.clone(), _admitted: admitted }
     }
 
     /// Answers what is left of it, none of which was proposed.
     fn refuse(self, failure: Failure) {
         let tickets = self.items.into_iter().map(|item| item.ticket).collect();
-        Part { tickets, route: self.route, arrived: self.arrived, _admitted: self.admitted }.answer(Err(failure));
+        Part { tickets, route: self.route, arrived: self.arrived, intake: self.intake, _admitted: self.admitted }
+            .answer(Err(failure));
     }
 }
 
@@ -293,6 +307,7 @@ impl Gatherer {
             }
             let is_stuck = overdue.len() >= self.settings.in_flight_max;
             self.refuse_stale(is_stuck);
+            self.refuse_earlier_terms();
             let room = in_flight.len() + overdue.len() < self.settings.in_flight_max;
             if room && !self.waiting.is_empty() {
                 in_flight.push_back(self.propose());
@@ -330,6 +345,13 @@ impl Gatherer {
         }
     }
 
+    /// Readers have been told by now that it will not come, also if this node leads again.
+    fn refuse_earlier_terms(&mut self) {
+        while let Some(Err(failure)) = self.waiting.front().map(|first| self.target.check_term(first.intake.term())) {
+            self.waiting.pop_front().expect("there is a first one").refuse(failure);
+        }
+    }
+
     fn propose(&mut self) -> impl Future<Output = Proposed> + Send + use<> {
         let Gathered { commands, parts, .. } = Gathered::from_waiting(&mut self.waiting);
         #[expect(clippy::cast_precision_loss, reason = "at most 1024")]
@@ -341,7 +363,8 @@ impl Gatherer {
                 Ok(outcome) => Proposed { parts, outcome, overdue: None },
                 Err(_) => {
                     let outcome = Err(Failure::unknown("the command has no reply within its deadline"));
-                    Proposed { parts, outcome, overdue: Some(reply) }
+                    let intakes: Vec<_> = parts.iter().map(|part| part.intake.clone()).collect();
+                    Proposed { parts, outcome, overdue: Some(reply.inspect(move |_| drop(intakes)).boxed()) }
                 }
             }
         }

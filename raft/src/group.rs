@@ -40,6 +40,7 @@ use crate::entry::Record;
 use crate::error::{Fatal, ProposeError};
 use crate::held_by_all::HeldByAll;
 use crate::identity::NodeInfo;
+use crate::intake::{Intake, Intakes};
 use crate::log_store::{LogFloor, LogMeter};
 use crate::peers::Peers;
 use crate::receivers::Receivers;
@@ -91,7 +92,10 @@ struct Inner {
     silence: Arc<Silence>,
     /// Room for proposals that are in flight.
     room: Arc<Semaphore>,
+    intakes: Intakes,
     reads: mpsc::Sender<read::Waiter>,
+    /// In rounds of their own: the other reads do not wait for commits.
+    settling_reads: mpsc::Sender<read::Waiter>,
     leadership: watch::Receiver<Leadership>,
     /// To stand for election, after the leader has hung up.
     turn: watch::Sender<Option<hung_up::Turn>>,
@@ -120,6 +124,18 @@ impl Group {
     #[must_use]
     pub fn tables(&self) -> &Tables {
         &self.inner.tables
+    }
+
+    /// Notes commands that this node, as the leader, is going to propose: [`Self::settling_barrier`] waits for them, on every node.
+    #[must_use]
+    pub fn take_in(&self) -> Intake {
+        self.inner.intakes.take_in(self.term())
+    }
+
+    /// The term that this node has voted in.
+    #[must_use]
+    pub fn term(&self) -> u64 {
+        self.inner.raft.metrics().borrow_watched().current_term
     }
 
     /// Proposes a batch and waits for its replies.
@@ -376,11 +392,6 @@ impl Group {
 
     pub(crate) fn settings(&self) -> &GroupSettings {
         &self.inner.settings
-    }
-
-    /// The term that this node has voted in.
-    pub(crate) fn term(&self) -> u64 {
-        self.inner.leadership.borrow().term
     }
 
     /// The birth that the membership knows for a node id.

@@ -24,13 +24,13 @@ use crate::proto::peer_client::PeerClient;
 use crate::seldom::Seldom;
 use crate::wire::{put_node, take_node, take_uuid};
 
-/// What a leader says, whom a quorum has heard of again.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ReadIndex {
-    /// The log index that must be applied before a linearizable read.
-    pub index: u64,
-    /// Where its log ended when it was asked, committed or not.
-    pub last_index: u64,
+/// What a linearizable read comes behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Behind {
+    /// What was acknowledged before it.
+    Acknowledged,
+    /// Also what the leader had [taken in](crate::Intake) before it.
+    TakenIn,
 }
 
 /// The metadata keys of every peer call.
@@ -217,11 +217,16 @@ impl Peers {
     }
 
     /// Asks a shard's leader for its read index, which it tells once a quorum has heard of it again.
-    pub(crate) async fn read_index(&self, leader: &NodeInfo, shard: ShardId, deadline: Duration) -> Result<ReadIndex, Status> {
-        let message = proto::ReadIndexRequest { shard: u32::from(shard.0) };
+    pub(crate) async fn read_index(
+        &self,
+        leader: &NodeInfo,
+        shard: ShardId,
+        behind: Behind,
+        deadline: Duration,
+    ) -> Result<u64, Status> {
+        let message = proto::ReadIndexRequest { shard: u32::from(shard.0), settles: behind == Behind::TakenIn };
         let reply = self.ask(leader, deadline, message, |mut client, request| async move { client.read_index(request).await });
-        let proto::ReadIndexReply { index, last_index } = reply.await?;
-        Ok(ReadIndex { index, last_index })
+        Ok(reply.await?.index)
     }
 
     /// Puts one question to a member, and waits for its answer within `deadline`.

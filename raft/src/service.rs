@@ -32,7 +32,7 @@ use crate::limits::{
     PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT, PEER_MESSAGE_BYTES_MAX, PEER_STREAM_WINDOW_BYTES, PEER_STREAMS_MAX,
     STREAM_OPEN_MAX, STREAM_STALL_MAX, TERM_LEAP_MAX, travel_time,
 };
-use crate::peers::{CLUSTER_KEY, FROM_KEY, NOT_NOW, ReadIndex, TO_KEY, put_hello};
+use crate::peers::{Behind, CLUSTER_KEY, FROM_KEY, NOT_NOW, TO_KEY, put_hello};
 use crate::proto;
 use crate::proto::peer_server::{Peer, PeerServer};
 use crate::runtime;
@@ -265,9 +265,9 @@ impl Peer for PeerService {
         let from = self.admit(request.metadata())?;
         let group = self.group(request.get_ref().shard)?;
         check_member(&group, from)?;
-        let ReadIndex { index, last_index } =
-            group.leader_read_index().await.map_err(|error| Status::new(NOT_NOW, error.to_string()))?;
-        Ok(Response::new(proto::ReadIndexReply { index, last_index }))
+        let behind = if request.get_ref().settles { Behind::TakenIn } else { Behind::Acknowledged };
+        let index = group.leader_read_index(behind).await.map_err(|error| Status::new(NOT_NOW, error.to_string()))?;
+        Ok(Response::new(proto::ReadIndexReply { index }))
     }
 
     async fn was_removed(&self, request: Request<proto::WasRemovedRequest>) -> Result<Response<proto::WasRemovedReply>, Status> {

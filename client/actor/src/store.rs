@@ -156,8 +156,8 @@ pub trait JournalStore: Send + Sync + 'static {
     /// views look for events at intervals then.
     fn follow(&self, persistence_id: &PersistenceId, from: SequenceNumber) -> Events;
 
-    /// The highest number that was ever stored; 0 if none was. It counts a write that is in the store's log, or that write is never stored.
-    /// One that is on its way there, or waits for its turn, is settled only by a recovery that claims. Unlike Akka's it takes no hint,
+    /// The highest number that was ever stored; 0 if none was. It counts a write that the store has taken in, or that write is never stored.
+    /// One that is on its way there is settled only by a recovery that claims. Unlike Akka's it takes no hint,
     /// so that none can be too high (contract 7.14).
     ///
     /// Akka: `asyncReadHighestSequenceNr`, `ReadHighestSequenceNrAsync`

@@ -55,7 +55,7 @@ pub struct ReadHighest {
     pub persistence_id: PersistenceId,
     /// How fresh the answer must be.
     pub freshness: Freshness,
-    /// Whether it comes behind every write in the leader's log, committed or not. Only a strong one does.
+    /// Whether it comes behind every write that the leader has taken in, committed or not. Only a strong one does.
     pub settles: bool,
 }
 

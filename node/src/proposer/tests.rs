@@ -1,9 +1,10 @@
 //! Proposals against a target that answers when the test says so.
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_machine::{Claim, ClaimReply, PersistenceId, SequenceNumber, Timestamp, WriterEpoch, WriterId};
-use futures::FutureExt;
+use cairn_raft::Intakes;
 
 use super::*;
 use crate::admission::Admission;
@@ -23,6 +24,8 @@ type Pending = (Batch, oneshot::Sender<Result<Vec<Reply>, Failure>>);
 struct HeldTarget {
     pending: Mutex<VecDeque<Pending>>,
     proposed: tokio::sync::Notify,
+    term: AtomicU64,
+    intakes: Intakes,
 }
 
 impl Target for HeldTarget {
@@ -31,6 +34,10 @@ impl Target for HeldTarget {
         self.pending.lock().expect("not poisoned").push_back((batch, sender));
         self.proposed.notify_one();
         async move { reply.await.unwrap_or_else(|_| Err(Failure::unknown("dropped"))) }.boxed()
+    }
+
+    fn check_term(&self, term: u64) -> Result<(), Failure> {
+        if term == self.term.load(Ordering::Relaxed) { Ok(()) } else { Err(Failure::not_leader(None)) }
     }
 }
 
@@ -42,6 +49,10 @@ impl HeldTarget {
             }
             self.proposed.notified().await;
         }
+    }
+
+    fn take_in(&self) -> Intake {
+        self.intakes.take_in(self.term.load(Ordering::Relaxed))
     }
 
     fn waiting(&self) -> usize {
@@ -84,7 +95,7 @@ impl World {
             items.map(|(number, bytes)| Item { ticket: Ticket::of_one_outcome(number), bytes, command: claim(number) }).collect();
         let bytes = items.iter().map(|item| item.bytes).sum();
         let admitted = self.admission.admit(items.len(), bytes).expect("there is room");
-        self.proposer.submit(Submission::of_stream(items, admitted, self.answers_sender.clone()));
+        self.proposer.submit(Submission::of_stream(items, admitted, self.target.take_in(), self.answers_sender.clone()));
     }
 }
 
@@ -195,6 +206,35 @@ async fn a_proposal_without_a_reply_is_unknown_and_what_was_never_proposed_is_no
     drop(held);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_proposal_that_was_answered_as_unknown_is_settled_only_by_its_reply() {
+    let mut world = world(1);
+    world.submit(0..1, 10);
+    let (batch, answer) = world.target.next().await;
+    let unknown = world.answers.recv().await.expect("is answered");
+    assert_eq!(unknown.outcome.expect_err("has no reply").reason(), Reason::Unknown);
+    let is_settled = async || tokio::time::timeout(Duration::from_secs(1), world.target.intakes.settled()).await.is_ok();
+    assert!(!is_settled().await);
+    answer.send(Ok(replies(&batch))).expect("is awaited");
+    assert!(is_settled().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_waits_since_an_earlier_term_is_refused_though_the_node_leads_again() {
+    let mut world = world(1);
+    world.submit(0..1, 10);
+    let held = world.target.next().await;
+    world.submit(1..2, 10);
+    world.target.term.store(2, Ordering::Relaxed);
+    world.submit(2..3, 10);
+    drop(held);
+    assert_eq!(world.target.next().await.0.commands, [claim(2)]);
+    for expected in [Reason::Unknown, Reason::NoLeader] {
+        let answers = world.answers.recv().await.expect("is answered");
+        assert_eq!(answers.outcome.expect_err("is not applied").reason(), expected);
+    }
+}
+
 /// As a log does whose disk hangs: it holds all that it was handed.
 #[tokio::test(start_paused = true)]
 async fn a_target_that_never_answers_is_handed_no_more_batches_than_may_be_in_flight() {
@@ -226,7 +266,7 @@ async fn a_target_that_never_answers_is_handed_no_more_batches_than_may_be_in_fl
 async fn a_command_whose_caller_is_gone_is_still_proposed() {
     let world = world(1);
     let admitted = world.admission.admit(1, 10).expect("there is room");
-    let (submission, answer) = Submission::of_one(claim(1), 10, admitted);
+    let (submission, answer) = Submission::of_one(claim(1), 10, admitted, world.target.take_in());
     world.proposer.submit(submission);
     drop(answer);
     let (batch, reply) = world.target.next().await;

@@ -328,7 +328,9 @@ impl Inbound {
     fn submit(&self, shard: &Shard, items: VecDeque<Item>) {
         let bytes = items.iter().map(|item| item.bytes).sum();
         match self.core.admit(shard, items.len(), bytes) {
-            Ok(admitted) => shard.proposer.submit(Submission::of_stream(items, admitted, self.answers.clone())),
+            Ok(admitted) => {
+                shard.proposer.submit(Submission::of_stream(items, admitted, shard.group.take_in(), self.answers.clone()))
+            }
             Err(failure) => {
                 let tickets = items.iter().map(|item| item.ticket).collect();
                 let _ = self.answers.send(Answers { tickets, outcome: Err(failure) });

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::{Group, RaftGroup};
 use crate::identity::NodeInfo;
-use crate::peers::Peers;
+use crate::peers::{Behind, Peers};
 use crate::runtime;
 use crate::settings::GroupSettings;
 
@@ -77,7 +77,7 @@ impl Turn {
     async fn take(self, raft: &RaftGroup, peers: &Peers, settings: &GroupSettings) {
         runtime::sleep(self.wait).await;
         let patience = settings.timing.heartbeat / LAST_WORDS_PER_HEARTBEAT;
-        if peers.read_index(&self.leader, settings.shard, patience).await.is_ok() {
+        if peers.read_index(&self.leader, settings.shard, Behind::Acknowledged, patience).await.is_ok() {
             return;
         }
         // Of the core itself: what it tells others lacks a vote while that is being synced.

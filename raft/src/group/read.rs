@@ -3,7 +3,7 @@
 //! Invariants
 //! - A read is served only by a round that began after the read asked.
 //! - On a follower the round asks the leader for its read index, and the read waits until that is applied here.
-//! - The end of the leader's log that a round tells is no earlier than when the round began.
+//! - A round of settling reads asks the quorum only when all that the leader had taken in before that round is settled.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -18,14 +18,14 @@ use super::{Group, Inner};
 use crate::error::ReadError;
 use crate::identity::NodeInfo;
 use crate::limits::QUESTION_MAX;
-use crate::peers::ReadIndex;
+use crate::peers::Behind;
 
 /// After a round that found no leader the next one waits at least this long.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
 
 /// Somebody who waits for a round.
 pub(super) struct Waiter {
-    answer: oneshot::Sender<Result<ReadIndex, ReadError>>,
+    answer: oneshot::Sender<Result<u64, ReadError>>,
 }
 
 impl Group {
@@ -35,31 +35,23 @@ impl Group {
     /// # Errors
     /// See [`ReadError`]; nothing happened in any case.
     pub async fn read_barrier(&self, deadline: Duration) -> Result<u64, ReadError> {
-        let end = Instant::now() + deadline;
-        let index = self.read_index(end).await?.index;
-        self.wait_applied(index, end).await?;
-        Ok(index)
+        self.barrier(Behind::Acknowledged, deadline).await
     }
 
-    /// As [`Self::read_barrier`], and until every entry that a leader had in its log before this call is applied here, or never will be
+    /// As [`Self::read_barrier`], and until all that a leader had [taken in](Self::take_in) before this call is applied here, or never will be
     /// (contract 1.6). Where nothing is committed for a while, this waits too.
     ///
     /// # Errors
     /// See [`ReadError`]; nothing happened in any case.
     pub async fn settling_barrier(&self, deadline: Duration) -> Result<u64, ReadError> {
+        self.barrier(Behind::TakenIn, deadline).await
+    }
+
+    async fn barrier(&self, behind: Behind, deadline: Duration) -> Result<u64, ReadError> {
         let end = Instant::now() + deadline;
-        let mut leadership = self.inner.leadership.clone();
-        loop {
-            leadership.mark_unchanged();
-            let read = self.read_index(end).await?;
-            let index = read.index.max(read.last_index);
-            tokio::select! {
-                biased;
-                // The next leader's log may be shorter. Its first entry settles all that came before.
-                Ok(()) = leadership.changed() => {}
-                applied = self.wait_applied(index, end) => return applied.map(|()| index),
-            }
-        }
+        let index = self.read_index(behind, end).await?;
+        self.wait_applied(index, end).await?;
+        Ok(index)
     }
 
     /// How many entries that were committed before this call are not applied here, as a leader with a quorum says. While there is no
@@ -68,7 +60,7 @@ impl Group {
     /// # Errors
     /// See [`ReadError`].
     pub async fn lag(&self, deadline: Duration) -> Result<u64, ReadError> {
-        let index = self.read_index(Instant::now() + deadline).await?.index;
+        let index = self.read_index(Behind::Acknowledged, Instant::now() + deadline).await?;
         let applied = self.inner.tables.applied().map_or(0, |entry| entry.index);
         Ok(index.saturating_sub(applied))
     }
@@ -85,10 +77,14 @@ impl Group {
     }
 
     /// The index that must be applied before a linearizable read that begins now.
-    async fn read_index(&self, end: Instant) -> Result<ReadIndex, ReadError> {
+    async fn read_index(&self, behind: Behind, end: Instant) -> Result<u64, ReadError> {
+        let reads = match behind {
+            Behind::Acknowledged => &self.inner.reads,
+            Behind::TakenIn => &self.inner.settling_reads,
+        };
         loop {
             let (answer, answered) = oneshot::channel();
-            match self.inner.reads.try_send(Waiter { answer }) {
+            match reads.try_send(Waiter { answer }) {
                 Ok(()) => {}
                 Err(mpsc::error::TrySendError::Full(_)) => return Err(ReadError::Overloaded),
                 Err(mpsc::error::TrySendError::Closed(_)) => return Err(ReadError::Stopped),
@@ -106,11 +102,11 @@ impl Group {
     }
 
     /// The read index of this node as the leader, for a follower that asks.
-    pub(crate) async fn leader_read_index(&self) -> Result<ReadIndex, ReadError> {
+    pub(crate) async fn leader_read_index(&self, behind: Behind) -> Result<u64, ReadError> {
         if !self.is_leader() {
             return Err(ReadError::NoLeader { leader: self.leader() });
         }
-        let index = self.read_index(Instant::now() + QUESTION_MAX).await;
+        let index = self.read_index(behind, Instant::now() + QUESTION_MAX).await;
         // The follower waits until it has applied that.
         self.inner.trailing.hurry();
         self.inner.commit_news.hurry();
@@ -119,7 +115,7 @@ impl Group {
 }
 
 /// Serves rounds until the group ends.
-pub(super) async fn serve(group: Weak<Inner>, mut reads: mpsc::Receiver<Waiter>) {
+pub(super) async fn serve(group: Weak<Inner>, behind: Behind, mut reads: mpsc::Receiver<Waiter>) {
     let mut waiting = Vec::new();
     loop {
         waiting.clear();
@@ -131,7 +127,7 @@ pub(super) async fn serve(group: Weak<Inner>, mut reads: mpsc::Receiver<Waiter>)
         let outcome = tokio::select! {
             biased;
             () = stop.cancelled() => Err(ReadError::Stopped),
-            outcome = round(&inner) => outcome,
+            outcome = round(&inner, behind) => outcome,
         };
         drop(inner);
         for waiter in waiting.drain(..) {
@@ -144,29 +140,43 @@ pub(super) async fn serve(group: Weak<Inner>, mut reads: mpsc::Receiver<Waiter>)
 }
 
 /// Asks the quorum once, or the leader.
-async fn round(inner: &Inner) -> Result<ReadIndex, ReadError> {
+async fn round(inner: &Inner, behind: Behind) -> Result<u64, ReadError> {
     if !inner.raft.is_leader() {
         let leader = inner.leadership.borrow().leader.clone();
-        return ask_leader(inner, leader).await;
+        return ask_leader(inner, leader, behind).await;
     }
-    // Of the log itself: the core tells later what that holds, as while it waits for the disk.
-    let last_index = inner.log.state().last.map_or(0, |last| last.index);
+    if behind == Behind::TakenIn {
+        settle(inner).await?;
+    }
     match inner.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
-        Ok((read, _applied)) => Ok(ReadIndex { index: read.index(), last_index }),
-        Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => ask_leader(inner, forward.leader_node).await,
+        Ok((read, _applied)) => Ok(read.index()),
+        Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
+            ask_leader(inner, forward.leader_node, behind).await
+        }
         Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ReadError::NoLeader { leader: None }),
         Err(RaftError::Fatal(_)) => Err(ReadError::Stopped),
     }
 }
 
-async fn ask_leader(inner: &Inner, leader: Option<NodeInfo>) -> Result<ReadIndex, ReadError> {
+/// Waits for what this leader has taken in. One that is deposed may never hear of it again: the first entry of the next one settles it.
+async fn settle(inner: &Inner) -> Result<(), ReadError> {
+    let mut leadership = inner.leadership.clone();
+    leadership.mark_unchanged();
+    tokio::select! {
+        biased;
+        () = inner.intakes.settled() => Ok(()),
+        _ = leadership.changed() => Err(ReadError::NoLeader { leader: inner.leadership.borrow().leader.clone() }),
+    }
+}
+
+async fn ask_leader(inner: &Inner, leader: Option<NodeInfo>, behind: Behind) -> Result<u64, ReadError> {
     let Some(leader) = leader.filter(|leader| leader.node_id != inner.peers.identity().node_id) else {
         return Err(ReadError::NoLeader { leader: None });
     };
     let mut leadership = inner.leadership.clone();
     let reply = tokio::select! {
         biased;
-        reply = inner.peers.read_index(&leader, inner.settings.shard, QUESTION_MAX) => reply,
+        reply = inner.peers.read_index(&leader, inner.settings.shard, behind, QUESTION_MAX) => reply,
         // A machine that is gone breaks no connection.
         _ = leadership.wait_for(|now| now.leader.as_ref().is_some_and(|other| other.node_id != leader.node_id)) => {
             Err(Status::unavailable("another node leads by now"))

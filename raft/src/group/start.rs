@@ -20,11 +20,12 @@ use crate::checkpoint;
 use crate::commit_news::CommitNews;
 use crate::error::{Fatal, StartError};
 use crate::held_by_all::HeldByAll;
+use crate::intake::Intakes;
 use crate::limits::{APPEND_ENTRIES_MAX, PROPOSALS_IN_FLIGHT_MAX, READS_WAITING_MAX};
 use crate::log_store::{LogFloor, LogMeter, LogStore};
 use crate::network::PeerNetworks;
 use crate::pace::Pace;
-use crate::peers::Peers;
+use crate::peers::{Behind, Peers};
 use crate::receivers::Receivers;
 use crate::runtime::{Life, Ticks};
 use crate::settings::GroupSettings;
@@ -108,6 +109,7 @@ impl Group {
         // It answers once it has told its state: before that it looks like one that never voted and knows no members.
         life.scope(raft.with_raft_state(|_| ())).await.map_err(|_| broken(core_failure(&raft)))?;
         let (reads, reading) = mpsc::channel(READS_WAITING_MAX);
+        let (settling_reads, settling) = mpsc::channel(READS_WAITING_MAX);
         let (leadership_sender, leadership) = watch::channel(leadership(&raft));
         let (failed_sender, failed) = watch::channel(None);
         let inner = Arc::new(Inner {
@@ -129,7 +131,9 @@ impl Group {
             trailing,
             silence: silence.clone(),
             room: Arc::new(Semaphore::new(PROPOSALS_IN_FLIGHT_MAX)),
+            intakes: Intakes::default(),
             reads,
+            settling_reads,
             leadership,
             turn: watch::Sender::default(),
             failed,
@@ -138,7 +142,8 @@ impl Group {
             stop: CancellationToken::new(),
         });
         let life = &inner.life;
-        life.spawn(read::serve(Arc::downgrade(&inner), reading));
+        life.spawn(read::serve(Arc::downgrade(&inner), Behind::Acknowledged, reading));
+        life.spawn(read::serve(Arc::downgrade(&inner), Behind::TakenIn, settling));
         life.spawn(upkeep::run(Arc::downgrade(&inner)));
         life.spawn(follow(inner.raft.clone(), inner.stop.clone(), leadership_sender));
         life.spawn(tell_voters(inner.leadership.clone(), trailing_beats));

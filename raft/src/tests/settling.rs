@@ -1,8 +1,8 @@
-//! A settling barrier comes behind the entries that a leader has in its log.
+//! A settling barrier comes behind what a leader has taken in.
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::world::{PATIENCE, World, until, write};
 use crate::Group;
@@ -21,18 +21,17 @@ async fn waiting(group: &Group, before: u64) -> impl Future<Output = u64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn on_a_leader_and_on_a_follower_it_waits_for_an_entry_that_is_not_committed_yet() {
+async fn on_a_leader_and_on_a_follower_it_waits_for_what_was_taken_in_before_it_and_for_nothing_later() {
     let world = World::born_here(3, 4).await;
     let leads = world.leader().await;
     let (leader, follower) = (&world.nodes[leads], &world.nodes[(leads + 1) % 3]);
-    world.network.isolate(&world.nodes[(leads + 2) % 3].info.peer_address);
     for (number, node) in [(1, leader), (2, follower)] {
         let before = node.group().settling_barrier(PATIENCE).await.expect("nothing is under way");
-        leader.hold_syncs(true);
-        drop(leader.group().propose_start(write("a", number)));
-        sleep(Duration::from_millis(1)).await;
+        let intake = leader.group().take_in();
         let settling = waiting(node.group(), before).await;
-        leader.hold_syncs(false);
+        let _later = leader.group().take_in();
+        leader.group().propose(write("a", number)).await.expect("is applied");
+        drop(intake);
         assert_eq!(settling.await, before + 1);
     }
 }
@@ -47,6 +46,7 @@ async fn it_does_not_wait_for_entries_that_the_next_leader_lacks() {
     until("all have all", || world.nodes.iter().all(|node| node.group().status().applied == Some(before)).then_some(())).await;
     world.network.isolate(&world.nodes[away].info.peer_address);
     world.nodes[old].hold_syncs(true);
+    let _never_answered = leader.take_in();
     (1..=LOST).for_each(|number| drop(leader.propose_start(write("a", number))));
     until("one follower has them", || (follower.status().last == Some(before + LOST)).then_some(())).await;
     let settling = waiting(&follower, before).await;
@@ -59,4 +59,15 @@ async fn it_does_not_wait_for_entries_that_the_next_leader_lacks() {
     world.write_among(&[old, away], "b", 1, "b/1".into()).await;
     world.network.release();
     assert!((before + 2..before + LOST).contains(&settling.await));
+}
+
+#[tokio::test(start_paused = true)]
+async fn on_a_leader_that_is_deposed_it_goes_on_with_the_next_one() {
+    let world = World::born_here(3, 4).await;
+    let leader = world.nodes[world.leader().await].group();
+    let before = leader.settling_barrier(PATIENCE).await.expect("nothing is under way");
+    let _never_answered = leader.take_in();
+    let settling = waiting(leader, before).await;
+    assert!(leader.hand_over(PATIENCE).await);
+    assert!(settling.await > before);
 }

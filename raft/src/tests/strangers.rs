@@ -386,7 +386,7 @@ async fn a_peer_that_answers_is_asked_on_and_one_that_cannot_be_reached_is_left_
     let target = Party::from(&world.nodes[0].info);
     let link = peers.link("peer-1:1").unwrap();
     let ask = || {
-        let request = peers.request(proto::ReadIndexRequest { shard: 9 }, Some(target));
+        let request = peers.request(proto::ReadIndexRequest { shard: 9, settles: false }, Some(target));
         link.unary(crate::limits::QUESTION_MAX, |mut client| async move { client.read_index(request).await })
     };
     let said = ask().await.expect_err("there is no such shard");
