@@ -1,9 +1,10 @@
-//! The read side on three nodes with several shards, whose leaders are killed while it reads.
+//! The read side on one node and on three, with several shards whose leaders are killed while it reads.
 
 use std::collections::BTreeSet;
 
 use cairn_actor::query::{Envelope, Envelopes, Offset, ReadJournal};
 use cairn_client::{Cairn, JournalWriter, NewEvent, PersistenceId, SequenceNumber, StoredEvent};
+use cairn_machine::Slice;
 use futures::{StreamExt, TryStreamExt};
 use tokio::task::JoinHandle;
 
@@ -17,14 +18,18 @@ const JOURNALS: usize = 12;
 const KILLS: u16 = 4;
 
 fn client_of_cluster(cluster: &Cluster) -> Cairn {
-    let builder = Cairn::builder().endpoints((1..=3).map(client_address));
+    let builder = Cairn::builder().endpoints(cluster.members.keys().copied().map(client_address));
     builder.connector(cluster.node(1).connector()).seed(1).build().expect("builds")
+}
+
+fn name(index: usize) -> PersistenceId {
+    PersistenceId::new(format!("account-{index}")).expect("a name")
 }
 
 async fn writers(cairn: &Cairn) -> Vec<JournalWriter> {
     let mut writers = Vec::new();
     for index in 0..JOURNALS {
-        writers.push(cairn.journal(format!("account-{index}")).expect("a name").claim().await.expect("is claimed"));
+        writers.push(cairn.journal_of(name(index)).claim().await.expect("is claimed"));
     }
     writers
 }
@@ -55,15 +60,18 @@ fn reading(mut events: Envelopes, count: usize) -> JoinHandle<Vec<Envelope<Store
     tokio::spawn(async move { events.by_ref().take(count).try_collect().await.expect("is read") })
 }
 
-/// Each journal's events came once, in order, and these.
-fn assert_each_once_in_order(seen: &[Envelope<StoredEvent>], numbers: impl Iterator<Item = u64> + Clone) {
-    let keys: Vec<_> = seen.iter().map(key).collect();
-    assert_eq!(set(&keys).len(), keys.len(), "each once");
-    for index in 0..JOURNALS {
-        let name = format!("account-{index}");
-        let found = keys.iter().filter(|(of, _)| of.as_str() == name).map(|(_, number)| number.0);
-        assert!(found.clone().eq(numbers.clone()), "{name} in order: {:?}", found.collect::<Vec<_>>());
-    }
+/// The events of all rounds, in the order in which they were acknowledged.
+fn written() -> Vec<Key> {
+    let turns = (0..ROUNDS as u64).flat_map(|round| (0..JOURNALS).map(move |index| (name(index), round * 2)));
+    turns.flat_map(|(name, before)| [1, 2].map(|more| (name.clone(), SequenceNumber(before + more)))).collect()
+}
+
+/// These events came, each once, and those that have something in common in this order.
+fn assert_in_order<Common: Ord>(seen: &[Envelope<StoredEvent>], mut expected: Vec<Key>, common: impl Fn(&Key) -> Common) {
+    let mut seen: Vec<_> = seen.iter().map(key).collect();
+    seen.sort_by_key(&common);
+    expected.sort_by_key(&common);
+    assert_eq!(seen, expected);
 }
 
 /// Asked after the offset of an event, a question gives just the events behind that one.
@@ -77,7 +85,16 @@ async fn assert_resumes(seen: &[Envelope<StoredEvent>], step: usize, after: impl
 
 #[tokio::test]
 async fn live_streams_of_a_tag_of_slices_and_of_a_journal_outlive_killed_leaders_and_resume() {
-    let mut cluster = Cluster::of_founders(3, SHARDS).await;
+    live_streams_outlive_kills_and_resume(3).await;
+}
+
+#[tokio::test]
+async fn live_streams_outlive_an_only_node_that_is_killed_and_comes_back() {
+    live_streams_outlive_kills_and_resume(1).await;
+}
+
+async fn live_streams_outlive_kills_and_resume(nodes: u64) {
+    let mut cluster = Cluster::of_founders(nodes, SHARDS).await;
     let cairn = client_of_cluster(&cluster);
     let read = ReadJournal::new(cairn.clone());
     let mut writers = writers(&cairn).await;
@@ -85,20 +102,18 @@ async fn live_streams_of_a_tag_of_slices_and_of_a_journal_outlive_killed_leaders
     let green = reading(green, ROUNDS * JOURNALS);
     let sliced = read.events_by_slices(None, 0..=1023, &Offset::START).await.expect("begins");
     let sliced = reading(sliced, ROUNDS * JOURNALS * 2);
-    let journals: Vec<_> = (0..JOURNALS)
-        .map(|index| {
-            let name = PersistenceId::new(format!("account-{index}")).expect("a name");
-            // Ends by itself with its last number.
-            reading(read.events_by_persistence_id(&name, 1..=ROUNDS as u64 * 2), usize::MAX)
-        })
-        .collect();
+    // Each ends by itself with its last number.
+    let journal = |index| reading(read.events_by_persistence_id(&name(index), 1..=ROUNDS as u64 * 2), usize::MAX);
+    let journals: Vec<_> = (0..JOURNALS).map(journal).collect();
     for kill in 0..KILLS {
         write_round(&mut writers).await;
         let leader = cluster.leader(kill % SHARDS).await;
         cluster.kill(leader);
+        if nodes == 1 {
+            cluster.start_all().await;
+        }
         write_round(&mut writers).await;
-        cluster.start(leader).await;
-        cluster.all_ready().await;
+        cluster.start_all().await;
     }
     let (green, sliced) = (green.await.expect("no panic"), sliced.await.expect("no panic"));
     let mut of_journals = Vec::new();
@@ -106,9 +121,11 @@ async fn live_streams_of_a_tag_of_slices_and_of_a_journal_outlive_killed_leaders
         of_journals.extend(journal.await.expect("no panic"));
     }
     // The first event of each round has the tag.
-    assert_each_once_in_order(&green, (0..ROUNDS as u64).map(|round| round * 2 + 1));
-    assert_each_once_in_order(&sliced, 1..=ROUNDS as u64 * 2);
-    assert_each_once_in_order(&of_journals, 1..=ROUNDS as u64 * 2);
+    let tagged = written().into_iter().step_by(2).collect();
+    let shard = |(name, _): &Key| Slice::of(name).shard(SHARDS);
+    assert_in_order(&green, tagged, shard);
+    assert_in_order(&sliced, written(), shard);
+    assert_in_order(&of_journals, written(), |(name, _)| name.clone());
     assert_resumes(&green, 1, async |offset| read.current_events_by_tag("green", offset).await.expect("begins")).await;
     let slices = async |offset: &Offset| read.current_events_by_slices(None, 0..=1023, offset).await.expect("begins");
     assert_resumes(&sliced, 5, slices).await;
