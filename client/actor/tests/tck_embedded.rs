@@ -22,9 +22,6 @@ use tempfile::TempDir;
 use tokio::sync::Mutex;
 use valves::{ANSWERED, APPLIED, CLIENT, SENT, Valves};
 
-/// More than an atomic write may have, and more than metadata may have.
-const TOO_MANY_BYTES: usize = 5 * 1024 * 1024;
-
 /// A node, with two clients of it.
 struct Embedded {
     /// None: it keeps everything in memory.
@@ -88,7 +85,7 @@ impl Subject for Embedded {
     }
 
     fn unstorable(&self) -> Option<Payload> {
-        Some(Payload { bytes: vec![0; TOO_MANY_BYTES].into(), ..Payload::default() })
+        Some(told::too_large())
     }
 
     fn before<'a>(&'a self, case: &'a str) -> Hook<'a> {

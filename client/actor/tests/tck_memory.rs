@@ -15,9 +15,6 @@ use cairn_client::{Cairn, Payload};
 use metered::Metered;
 use tokio::sync::{Mutex, oneshot};
 
-/// More than an atomic write may have, and more than metadata may have.
-const TOO_MANY_BYTES: usize = 5 * 1024 * 1024;
-
 const NODES: u16 = 3;
 const NOT_CARRIED_OUT: &str = "with the leader";
 const CARRIED_OUT: &str = "carried out";
@@ -78,7 +75,7 @@ impl Subject for InMemory {
     }
 
     fn unstorable(&self) -> Option<Payload> {
-        Some(Payload { bytes: vec![0; TOO_MANY_BYTES].into(), ..Payload::default() })
+        Some(told::too_large())
     }
 
     fn sent_bytes(&self) -> Option<u64> {

@@ -4,10 +4,12 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_client::{Criteria, Deletion, Error, Event, NewSnapshot, SequenceNumber, Write, WriteOutcome, check_atomic_write};
 use cairn_machine::Refusal;
 use futures::StreamExt;
 use futures::future::{Either, join, select};
+use tokio::time::Instant;
 
 use super::sample::{DELETIONS, Examined, NO_BOUND, Sample, event, first_event, settled, stored, text_payload};
 use super::violation::{Verdict, Violation, holds, same};
@@ -21,6 +23,8 @@ const DISTURBED_WRITES_MAX: u32 = 1000;
 const DISTURBED_WRITES_MIN: u32 = 200;
 /// How many moments there are at which a write is given up.
 const GIVEN_UP_ROUNDS: u32 = 20;
+/// The same for a large save.
+const GIVEN_UP_SAVES: u32 = 8;
 /// Events of a journal that is longer than what may be sent ahead, and how long each is, in bytes.
 const LONG_EVENTS: u64 = 2_048;
 const LONG_EVENT_BYTES: usize = 8 * 1024;
@@ -469,4 +473,27 @@ pub(super) async fn a_failed_save_leaves_the_snapshot_that_was_there(examined: &
     let refused = settled(|| sample.store.save(&sample.persistence_id, bad.clone(), None)).await;
     holds(refused.is_err(), || "it was saved".to_owned())?;
     same("the snapshot", &sample.load(Criteria::LATEST).await?, &before)
+}
+
+pub(super) async fn a_large_save_that_is_given_up_leaves_itself_or_the_snapshot_that_it_was_to_replace(
+    examined: &Examined<'_>,
+) -> Verdict {
+    let sample = examined.five_events().await?;
+    let (good, large) = (Bytes::from("good"), Bytes::from(vec![7; examined.effort().snapshot_bytes_max]));
+    let save = |bytes: &Bytes| {
+        let payload = text_payload(bytes.clone());
+        sample.save(NewSnapshot { sequence_number: SequenceNumber(5), payload, ..NewSnapshot::default() })
+    };
+    let began = Instant::now();
+    save(&large).await?;
+    let whole_time = began.elapsed();
+    for round in 0..GIVEN_UP_SAVES {
+        save(&good).await?;
+        let answer = tokio::time::timeout(whole_time * round / GIVEN_UP_SAVES, save(&large)).await;
+        let is_acknowledged = answer.ok().transpose()?.is_some();
+        let loaded = sample.load(Criteria::LATEST).await?.map(|snapshot| snapshot.bytes);
+        let is_right = loaded.as_ref().is_some_and(|bytes| *bytes == large || (*bytes == good && !is_acknowledged));
+        holds(is_right, || format!("round {round}: the bytes that are left: {:?}", loaded.as_ref().map(Bytes::len)))?;
+    }
+    Ok(())
 }

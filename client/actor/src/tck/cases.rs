@@ -203,6 +203,7 @@ macro_rules! store_tests {
             beyond a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends_when_it_is_dropped [Metered];
             beyond the_count_of_a_replay_counts_events_and_not_numbers [];
             beyond a_failed_save_leaves_the_snapshot_that_was_there [Rejection, Snapshots];
+            beyond a_large_save_that_is_given_up_leaves_itself_or_the_snapshot_that_it_was_to_replace [Snapshots];
             dropping the_count_of_a_recovery_counts_stored_events_whatever_becomes_of_them [Actors];
             steps an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed [AtomicWrites, Duplicates, Steps];
             steps an_atomic_write_that_is_given_up_at_any_step_is_in_the_next_highest_number_or_never_there [AtomicWrites, Duplicates, Steps];

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use cairn_client::Event;
-use futures::future::{join, maybe_done};
+use futures::future::{join3, maybe_done, try_join_all};
 
 use super::sample::{Examined, NO_BOUND, Sample, event, first_event, stored};
 use super::violation::{Verdict, Violation, holds, same};
@@ -66,7 +66,14 @@ impl<'a> Expected<'a> {
                 subject.resume().await;
             }
         };
-        let told = join(self.reader.highest(), resume).await.0?;
+        // Only while all nodes run.
+        let at_each_node = (mishap == Mishap::CallerGivesUp).then(|| subject.highest_at_each_node(&self.reader.persistence_id));
+        let (told, told_at_each_node, ()) =
+            join3(self.reader.highest(), try_join_all(at_each_node.unwrap_or_default()), resume).await;
+        let told = told?;
+        for at_one in told_at_each_node? {
+            same("the highest number at one of the nodes", &at_one.0, &told)?;
+        }
         holds(acknowledged.is_none() || told > before, || "an acknowledged write is not there".to_owned())?;
         if told > before {
             self.events.extend(events);

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use cairn_client::Payload;
+use cairn_client::{Payload, PersistenceId, SequenceNumber};
 use futures::future::LocalBoxFuture;
 
 use crate::ActorSystem;
-use crate::store::Store;
+use crate::store::{Answer, Store};
 
 /// What some stores cannot do; the cases that need it are skipped for them.
 ///
@@ -127,6 +127,11 @@ pub trait Subject {
         self.store()
     }
 
+    /// Reads of a journal's highest number, one at each node that can be asked by itself.
+    fn highest_at_each_node(&self, _persistence_id: &PersistenceId) -> Vec<Answer<'_, SequenceNumber>> {
+        Vec::new()
+    }
+
     /// Whether it can do something; by default all but what hooks do to it. What a hook says nothing of is left out in any case:
     /// [`Subject::unstorable`], [`Subject::sent_bytes`], [`Subject::actors`], [`Subject::steps`].
     ///
@@ -202,7 +207,7 @@ pub trait Subject {
         Box::pin(std::future::ready(()))
     }
 
-    /// Lets the store go on after a write was [stopped](Subject::stop_at). One that had not come to its log is lost.
+    /// Lets the store go on after a write was [stopped](Subject::stop_at). One that had not come to its leader is lost.
     fn resume(&self) -> Hook<'_> {
         Box::pin(std::future::ready(()))
     }

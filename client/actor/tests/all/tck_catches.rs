@@ -60,6 +60,8 @@ enum Bug {
     RefusesLargeDeletions,
     /// A save keeps what is there.
     KeepsTheFirstSave,
+    /// A save deletes what it is to replace before it has stored anything.
+    DeletesBeforeItSaves,
     /// Of saves that are under way together the first is applied last.
     SavesOutOfOrder,
     /// Given timestamps are replaced.
@@ -342,6 +344,14 @@ impl SnapshotStore for Buggy {
                 self.inner.save(&name, snapshot, claim.as_ref()).await
             });
         }
+        if self.bug == Bug::DeletesBeforeItSaves {
+            let name = name.clone();
+            return Box::pin(async move {
+                self.inner.delete(&name, at, None, None).await?;
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                self.inner.save(&name, snapshot, None).await
+            });
+        }
         if self.bug != Bug::KeepsTheFirstSave {
             return self.inner.save(name, snapshot, claim);
         }
@@ -408,6 +418,7 @@ async fn each_bug_breaks_the_claim_that_it_must() {
         (Bug::TearsWhenDisturbed, "an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed"),
         (Bug::StoresWhatWasGivenUp, "an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed"),
         (Bug::StoresWhatWasGivenUp, "an_atomic_write_that_is_given_up_at_any_step_is_in_the_next_highest_number_or_never_there"),
+        (Bug::DeletesBeforeItSaves, "a_large_save_that_is_given_up_leaves_itself_or_the_snapshot_that_it_was_to_replace"),
         (Bug::ReadsWhatIsDeleted, "a_deleted_prefix_does_not_slow_a_replay_down"),
         (Bug::KeepsTheFirstSave, "an_actor_with_events_that_saves_back_to_back_comes_back_from_its_last_snapshot"),
         (Bug::DeletesAllSnapshots, "all_snapshots_within_the_bounds_are_deleted"),

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_actor::ActorSystem;
-use cairn_actor::store::Store;
+use cairn_actor::store::{Answer, Store};
 use cairn_actor::tck::{self, Capability, Case, Effort, Hook, Outcome, Report, Subject};
-use cairn_client::{Cairn, Payload};
+use cairn_client::{Cairn, Payload, PersistenceId, SequenceNumber};
 use cairn_machine::NodeId;
 use cairn_node::{DuplexNetwork, Io, Listener, Network, Settings};
+use futures::FutureExt;
 use tempfile::TempDir;
 use tokio::sync::Mutex;
 
@@ -20,19 +21,18 @@ use crate::nodes::{Cluster, Disk, calm, client_address, eventually, founder_sett
 use crate::told;
 use crate::valves::{ANSWERED, APPLIED, CLIENT, SENT, Valves, Way};
 
-/// More than an atomic write may have, and more than metadata may have.
-const TOO_MANY_BYTES: usize = 5 * 1024 * 1024;
-
 /// No case takes longer, however many leaders are killed in it; but those that wait for files, or for calm timers.
 const CASE_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// Behind a command that is [`ON_ONE_DISK`].
+const QUEUED: &str = "waiting for its turn at the leader";
 const IN_ONE_LOG: &str = "in the leader's log alone";
 const UNSYNCED: &str = "in every log, and synced in none";
 /// Here a leader confirms reads, and commits nothing.
 const ON_ONE_DISK: &str = "synced by one follower and not by the leader, and on its way to the other";
 const IN_TWO_LOGS: &str = "in one follower's log too, whose answer is on its way";
 const IN_ALL_LOGS: &str = "in every log, the followers' answers on their way";
-const STEPS: [&str; 8] = [SENT, IN_ONE_LOG, UNSYNCED, ON_ONE_DISK, IN_TWO_LOGS, IN_ALL_LOGS, APPLIED, ANSWERED];
+const STEPS: [&str; 9] = [SENT, QUEUED, IN_ONE_LOG, UNSYNCED, ON_ONE_DISK, IN_TWO_LOGS, IN_ALL_LOGS, APPLIED, ANSWERED];
 
 /// The network as one caller has it.
 #[derive(Clone)]
@@ -119,7 +119,7 @@ impl ThreeNodes {
         let (closed, unsynced, holders) = match step {
             IN_ONE_LOG => (vec![(one, Way::There), (other, Way::There)], vec![], vec![leader]),
             UNSYNCED => (vec![], vec![leader, one, other], vec![leader, one, other]),
-            ON_ONE_DISK => (vec![(other, Way::There)], vec![leader], vec![leader, one]),
+            QUEUED | ON_ONE_DISK => (vec![(other, Way::There)], vec![leader], vec![leader, one]),
             IN_TWO_LOGS => (vec![(one, Way::Back), (other, Way::There)], vec![], vec![leader, one]),
             IN_ALL_LOGS => (vec![(one, Way::Back), (other, Way::Back)], vec![], vec![leader, one, other]),
             _ => return self.valves.stop_at(step, cluster.node(leader), write).await,
@@ -130,8 +130,14 @@ impl ThreeNodes {
         let is_there =
             || (1..=3).all(|id| (status(id).last > before) == holders.contains(&id)) && status(leader).committed <= before;
         let is_known =
-            || step != ON_ONE_DISK || status(leader).replication.get(&NodeId(one)).is_some_and(|of| of.matched > before);
-        self.valves.comes_to(cluster.node(leader), || is_there() && is_known(), write, || hold_syncs(cluster, &[])).await
+            || unsynced != [leader] || status(leader).replication.get(&NodeId(one)).is_some_and(|of| of.matched > before);
+        let (leader, release) = (cluster.node(leader), || hold_syncs(cluster, &[]));
+        if step != QUEUED {
+            return self.valves.comes_to(leader, || is_there() && is_known(), write, release).await;
+        }
+        let ahead = Box::pin(async { drop(self.second.journal("ahead").expect("a name").claim().await) });
+        self.valves.comes_to(leader, || is_there() && is_known(), ahead, release).await
+            && self.valves.comes_to(leader, || leader.in_flight().commands > 1, write, release).await
     }
 }
 
@@ -152,6 +158,11 @@ impl Subject for ThreeNodes {
         &self.second
     }
 
+    fn highest_at_each_node(&self, persistence_id: &PersistenceId) -> Vec<Answer<'_, SequenceNumber>> {
+        let journals = (1..=3).map(|id| self.second.journal_of(persistence_id.clone()).read_at(client_address(id)));
+        journals.map(|journal| async move { Ok(journal.highest().await?.highest) }.boxed()).collect()
+    }
+
     fn actors(&self) -> Option<ActorSystem> {
         Some(ActorSystem::new(self.first.clone()))
     }
@@ -161,7 +172,7 @@ impl Subject for ThreeNodes {
     }
 
     fn unstorable(&self) -> Option<Payload> {
-        Some(Payload { bytes: vec![0; TOO_MANY_BYTES].into(), ..Payload::default() })
+        Some(told::too_large())
     }
 
     fn before<'a>(&'a self, case: &'a str) -> Hook<'a> {
@@ -270,11 +281,15 @@ async fn three_nodes_keep_the_contract_though_the_leader_is_killed_in_every_case
     println!("{report}");
 }
 
-/// With timers that let a leader stay one while its write is stopped.
+/// With timers that let a leader stay one while its write is stopped, and where one command that is stopped holds up the next.
 #[tokio::test]
 async fn three_nodes_keep_the_contract_at_every_step_of_a_write() {
+    let change = |settings: &mut Settings| {
+        calm(settings);
+        settings.limits.proposals_in_flight_max = 1;
+    };
     for case in cases(true) {
-        let nodes = ThreeNodes { is_leader_killed_in_between: false, ..ThreeNodes::new(None, calm).await };
+        let nodes = ThreeNodes { is_leader_killed_in_between: false, ..ThreeNodes::new(None, change).await };
         let cluster = nodes.cluster.lock().await;
         eventually("the one leads who hands over to nobody", async || (cluster.leader(0).await == 1).then_some(())).await;
         drop(cluster);

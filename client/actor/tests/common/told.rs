@@ -1,8 +1,14 @@
-//! What the kit has measured is shown, also by a test that passes (contract 7.21); and how much it asks of real nodes.
+//! What the kit has measured is shown, also by a test that passes (contract 7.21); and what it is told of Cairn.
 
 use std::io::Write;
 
 use cairn_actor::tck::{Effort, Report};
+use cairn_client::Payload;
+
+/// More than an atomic write may have, and more than metadata may have.
+pub fn too_large() -> Payload {
+    Payload { bytes: vec![0; 5 * 1024 * 1024].into(), ..Payload::default() }
+}
 
 /// What is asked of real nodes in a case: with `--release` all that the contract asks for, else a fifth of the events in the time that is meant
 /// for all. How long thousands of syncs in a row take is up to the machine: their mean stands in the report beside the bar.
