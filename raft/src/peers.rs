@@ -18,7 +18,7 @@ use tonic::{Code, Request, Status};
 
 use crate::beats::BeatLine;
 use crate::identity::{Identity, NodeInfo, Party};
-use crate::limits::{PEER_MESSAGE_BYTES_MAX, QUESTION_MAX, UNREACHABLE_PAUSE};
+use crate::limits::{PEER_MESSAGE_BYTES_MAX, QUESTION_MAX, SETTLING_MAX, UNREACHABLE_PAUSE};
 use crate::proto;
 use crate::proto::peer_client::PeerClient;
 use crate::seldom::Seldom;
@@ -31,6 +31,16 @@ pub(crate) enum Behind {
     Acknowledged,
     /// Also what the leader had [taken in](crate::Intake) before it.
     TakenIn,
+}
+
+impl Behind {
+    /// How long the leader may take to tell its read index.
+    pub(crate) fn question_max(self) -> Duration {
+        match self {
+            Self::Acknowledged => QUESTION_MAX,
+            Self::TakenIn => SETTLING_MAX,
+        }
+    }
 }
 
 /// The metadata keys of every peer call.

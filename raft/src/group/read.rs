@@ -3,7 +3,8 @@
 //! Invariants
 //! - A read is served only by a round that began after the read asked.
 //! - On a follower the round asks the leader for its read index, and the read waits until that is applied here.
-//! - A round of settling reads asks the quorum only when all that the leader had taken in before that round is settled.
+//! - A round of settling reads asks the quorum only when all that the leader had taken in before that round is settled, and counts only
+//!   once the leader's first entry is committed, which settles what those before it had.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -11,13 +12,13 @@ use std::time::Duration;
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 
 use super::{Group, Inner};
 use crate::error::ReadError;
 use crate::identity::NodeInfo;
-use crate::limits::QUESTION_MAX;
+use crate::limits::SETTLING_MAX;
 use crate::peers::Behind;
 
 /// After a round that found no leader the next one waits at least this long.
@@ -106,7 +107,7 @@ impl Group {
         if !self.is_leader() {
             return Err(ReadError::NoLeader { leader: self.leader() });
         }
-        let index = self.read_index(behind, Instant::now() + QUESTION_MAX).await;
+        let index = self.read_index(behind, Instant::now() + behind.question_max()).await;
         // The follower waits until it has applied that.
         self.inner.trailing.hurry();
         self.inner.commit_news.hurry();
@@ -149,7 +150,15 @@ async fn round(inner: &Inner, behind: Behind) -> Result<u64, ReadError> {
         settle(inner).await?;
     }
     match inner.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
-        Ok((read, _applied)) => Ok(read.index()),
+        Ok((read, applied)) => {
+            let is_established = applied.is_some_and(|applied| applied.committed_leader_id() == read.committed_leader_id());
+            // Else another leader may put a tail of its own at that index, and behind it.
+            if is_established || behind == Behind::Acknowledged {
+                Ok(read.index())
+            } else {
+                Err(ReadError::NoLeader { leader: None })
+            }
+        }
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
             ask_leader(inner, forward.leader_node, behind).await
         }
@@ -164,7 +173,7 @@ async fn settle(inner: &Inner) -> Result<(), ReadError> {
     leadership.mark_unchanged();
     tokio::select! {
         biased;
-        () = inner.intakes.settled() => Ok(()),
+        settled = timeout(SETTLING_MAX, inner.intakes.settled()) => settled.map_err(|_| ReadError::NoLeader { leader: None }),
         _ = leadership.changed() => Err(ReadError::NoLeader { leader: inner.leadership.borrow().leader.clone() }),
     }
 }
@@ -176,7 +185,7 @@ async fn ask_leader(inner: &Inner, leader: Option<NodeInfo>, behind: Behind) -> 
     let mut leadership = inner.leadership.clone();
     let reply = tokio::select! {
         biased;
-        reply = inner.peers.read_index(&leader, inner.settings.shard, behind, QUESTION_MAX) => reply,
+        reply = inner.peers.read_index(&leader, inner.settings.shard, behind, behind.question_max()) => reply,
         // A machine that is gone breaks no connection.
         _ = leadership.wait_for(|now| now.leader.as_ref().is_some_and(|other| other.node_id != leader.node_id)) => {
             Err(Status::unavailable("another node leads by now"))

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
+use futures::FutureExt;
+use tokio::time::{sleep, timeout};
 
 use super::world::{PATIENCE, World, until, write};
 use crate::Group;
+use crate::limits::QUESTION_MAX;
+use crate::peers::Behind;
 
 /// Long enough for a round to the quorum.
 const MOMENT: Duration = Duration::from_millis(200);
@@ -70,4 +73,41 @@ async fn on_a_leader_that_is_deposed_it_goes_on_with_the_next_one() {
     let settling = waiting(leader, before).await;
     assert!(leader.hand_over(PATIENCE).await);
     assert!(settling.await > before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn on_a_follower_it_ends_though_commands_keep_coming_and_each_takes_longer_than_a_small_question() {
+    let world = World::born_here(3, 4).await;
+    let leads = world.leader().await;
+    let leader = world.nodes[leads].group().clone();
+    tokio::spawn(async move {
+        loop {
+            let intake = leader.take_in();
+            tokio::spawn(sleep(3 * QUESTION_MAX).map(|()| drop(intake)));
+            sleep(MOMENT).await;
+        }
+    });
+    sleep(MOMENT).await;
+    world.nodes[(leads + 1) % 3].group().settling_barrier(PATIENCE).await.expect("it ends");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_first_entry_is_not_committed_settles_nothing() {
+    let world = World::born_here(3, 4).await;
+    let old = world.leader().await;
+    let (next, behind) = (&world.nodes[(old + 1) % 3], &world.nodes[(old + 2) % 3].info.peer_address);
+    world.network.isolate(behind);
+    for number in 1..=LOST {
+        world.write("a", number).await;
+    }
+    world.network.heal();
+    world.network.isolate(&world.nodes[old].info.peer_address);
+    // A heartbeat takes one round trip, and the first entry more: the end of that log has to be found first.
+    world.network.delay(behind, MOMENT / 2);
+    until("the next one leads", || next.group().is_leader().then_some(())).await;
+    let is_committed = async |behind| {
+        let index = next.group().leader_read_index(behind).await.expect("a quorum hears it");
+        next.group().status().committed >= Some(index)
+    };
+    assert_eq!(tokio::join!(is_committed(Behind::Acknowledged), is_committed(Behind::TakenIn)), (false, true));
 }
