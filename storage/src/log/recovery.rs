@@ -280,12 +280,13 @@ impl Scan<'_> {
     async fn check_behind(&mut self, numbers: &[u32]) -> Result<(), LogError> {
         for number in numbers {
             let bytes = self.read_segment(*number).await?;
-            let torn_opening = match look(&bytes, *number, None, 0) {
-                Found::Torn(header) => header.batch == self.next_batch.unwrap_or(1),
-                _ => false,
+            // A file that is used again is full of payloads, which may look like frames of any generation but the right one.
+            let (generation, start) = match look(&bytes, *number, None, 0) {
+                Found::Torn(header) if header.batch == self.next_batch.unwrap_or(1) => (Some(header.generation), FRAME_ALIGNMENT),
+                Found::Stale => (self.expected_generation(*number), 0),
+                Found::Frame(..) | Found::Torn(_) | Found::Nothing(_) => (None, 0),
             };
-            let start = if torn_opening { FRAME_ALIGNMENT } else { 0 };
-            if let Some(found) = find_header(&bytes, *number, None, start) {
+            if let Some(found) = find_header(&bytes, *number, generation, start) {
                 return Err(self.bad_frame_with_later(found.batch));
             }
         }

@@ -334,6 +334,27 @@ async fn a_payload_that_looks_like_a_frame_is_not_taken_for_one() {
 }
 
 #[tokio::test]
+async fn a_payload_that_looks_like_a_frame_is_not_taken_for_one_in_a_spare_that_was_used_before() {
+    let fs = MemoryFs::new();
+    let running = start(&fs, small()).await;
+    append(&running.log.shard(A), entries(1, 0..1, 10)).await.expect("append");
+    let spare = "0000000002.segment";
+    while !fs.list(Path::new(DIR)).await.expect("lists").iter().any(|name| name == spare) {
+        tokio::task::yield_now().await;
+    }
+    running.kill().await;
+    let earlier = FrameHeader::decode(&file_bytes(&fs, "0000000001.segment").await).expect("an opening");
+    let forged = FrameHeader { segment: 2, offset: 1024, batch: 99, generation: 7, ..earlier };
+    overwrite(&fs, spare, 1024, &forged.encode()).await;
+    let torn_opening = FrameHeader { segment: 2, batch: 3, ..earlier };
+    for first in [earlier, torn_opening] {
+        let fs = fs.duplicate();
+        overwrite(&fs, spare, 0, &first.encode()).await;
+        assert_eq!(reopened(&fs).await[0].entries, entries(1, 0..1, 10));
+    }
+}
+
+#[tokio::test]
 async fn a_frame_of_another_generation_is_not_the_next_batch() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
