@@ -111,12 +111,19 @@ pub struct WriteRetry {
 pub struct Supervision {
     /// Before it is started again.
     pub backoff: Backoff,
-    /// Failures in a row after which it is given up: then the commands that wait are dropped. An entity whose
-    /// [messages](crate::outbox::Outbox) wait for confirmation drops the commands too, but is tried again, each time after the longest
-    /// back-off; not where this is 0.
+    /// Failures in a row after which it is given up, its own or those of an outage, each counted by themselves: then the commands that wait
+    /// are dropped. An entity whose [messages](crate::outbox::Outbox) wait for confirmation drops the commands too, but is tried again, each
+    /// time after the longest back-off; not where this is 0.
     pub restarts_max: u32,
     /// Who has run for so long after its recovery is well again: its failures are forgotten.
     pub stable_after: Duration,
+}
+
+/// Failures in a row. Outages are counted apart: they use up none of the restarts that an actor has for faults of its own.
+#[derive(Default)]
+pub(crate) struct Failures {
+    pub own: u32,
+    pub unreached: u32,
 }
 
 /// Between the tries of one that is past its last restart, at least: a kind may have no back-off.

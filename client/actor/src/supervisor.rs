@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::actor_ref::StopReason;
 use crate::behavior::Behavior;
 use crate::cell::{Cell, Ending};
-use crate::kind::ActorKind;
+use crate::kind::{ActorKind, Failures};
 use crate::mailbox::{Mailbox, Starter};
 use crate::recovery::Recovery;
 use crate::system::ActorSystem;
@@ -86,14 +86,14 @@ impl<B: Behavior> Supervisor<B> {
                 recovery
             }
         };
-        let (mut failures, mut was_done_at_once) = (0, false);
+        let (mut failures, mut was_done_at_once) = (Failures::default(), false);
         loop {
             let mut recovered = None;
             let incarnation = self.incarnation(&mailbox, recovery, &mut recovered);
             let ending = AssertUnwindSafe(incarnation).catch_unwind().await;
             let ending = ending.unwrap_or_else(|panic| Ending::Failed(panic_message(panic.as_ref())));
             if self.kind.shared().supervision.is_stable(recovered) {
-                failures = 0;
+                failures = Failures::default();
             }
             let is_done_at_once = matches!(ending, Ending::DoneAtOnce);
             if std::mem::replace(&mut was_done_at_once, is_done_at_once) && is_done_at_once {
@@ -125,7 +125,7 @@ impl<B: Behavior> Supervisor<B> {
         }
     }
 
-    async fn next(&self, mailbox: &Mailbox<B::Command>, ending: Ending, failures: &mut u32) -> Next {
+    async fn next(&self, mailbox: &Mailbox<B::Command>, ending: Ending, failures: &mut Failures) -> Next {
         match ending {
             Ending::Rests if mailbox.can_rest() => rest(mailbox, StopReason::Done),
             Ending::Done | Ending::DoneAtOnce if mailbox.can_rest() => {
@@ -142,10 +142,10 @@ impl<B: Behavior> Supervisor<B> {
                 mailbox.set_owes(false);
                 self.give_up(mailbox, StopReason::Superseded)
             }
-            Ending::Failed(reason) => self.restart(mailbox, reason, mailbox.owes(), failures).await,
+            Ending::Failed(reason) => self.restart(mailbox, reason, mailbox.owes(), &mut failures.own).await,
             Ending::Unreached(reason) => {
                 let goes_on = mailbox.owes() || mailbox.is_without_starter();
-                self.restart(mailbox, reason, goes_on, failures).await
+                self.restart(mailbox, reason, goes_on, &mut failures.unreached).await
             }
         }
     }

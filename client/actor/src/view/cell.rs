@@ -22,6 +22,7 @@ use super::reference::Letter;
 use super::{AutoUpdate, Update, UpdateFailure, View, ViewContext, ViewIds, ViewKind, ViewRef};
 use crate::actor_ref::StopReason;
 use crate::format::FormatError;
+use crate::kind::Failures;
 use crate::mailbox::{Asked, Taken};
 use crate::maintenance::{Maintenance, Origin, Stores};
 use crate::newest_snapshot::{Found, Search, TimeLimit, Unusable};
@@ -76,20 +77,21 @@ impl<V: View> Cell<V> {
     pub(super) async fn supervise(system: ActorSystem, kind: ViewKind<V>, view: ViewRef<V::Message>) {
         let supervision = kind.shared().supervision;
         let view_id = &view.ids().view_id;
-        let mut failures = 0;
+        let mut failures = Failures::default();
         loop {
             let mut recovered = None;
             let incarnation = Self::incarnation(&system, &kind, &view, &mut recovered);
             let incarnation = AssertUnwindSafe(Box::pin(incarnation)).catch_unwind().await;
-            let (reason, goes_on) = match incarnation.unwrap_or_else(|panic| Ending::Failed(panic_message(panic.as_ref()))) {
-                Ending::Stopped => return view.mailbox().stop(StopReason::Done),
-                Ending::Failed(reason) => (reason, false),
-                Ending::Unreached(reason) => (reason, view.mailbox().is_without_starter()),
-            };
             if supervision.is_stable(recovered) {
-                failures = 0;
+                failures = Failures::default();
             }
-            let Some(delay) = supervision.restart(&mut failures, goes_on, system.random(), view.mailbox()) else {
+            let (reason, goes_on, count) = match incarnation.unwrap_or_else(|panic| Ending::Failed(panic_message(panic.as_ref())))
+            {
+                Ending::Stopped => return view.mailbox().stop(StopReason::Done),
+                Ending::Failed(reason) => (reason, false, &mut failures.own),
+                Ending::Unreached(reason) => (reason, view.mailbox().is_without_starter(), &mut failures.unreached),
+            };
+            let Some(delay) = supervision.restart(count, goes_on, system.random(), view.mailbox()) else {
                 tracing::warn!(%view_id, reason, "a view is given up");
                 return view.mailbox().stop(StopReason::Failed(reason));
             };

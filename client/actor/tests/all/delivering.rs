@@ -425,7 +425,7 @@ async fn entity_whose_message_was_not_stored_owes_nothing_and_is_given_up() {
     let sent = actor.ask(PATIENCE, |reply_to| Command::Send("a".to_owned(), reply_to)).await;
     assert_eq!(sent, Err(AskError::NoAnswer));
     seconds(600.0).await;
-    assert_eq!(store.calls(Call::Recover), 1 + 2, "it is restarted twice, and then rests");
+    assert_eq!(store.calls(Call::Recover), 1 + 1 + 2, "it is restarted for its write, twice for the outage, and then rests");
 }
 
 #[tokio::test(start_paused = true)]

@@ -526,6 +526,7 @@ async fn an_outage_that_is_longer_than_all_restarts_lets_commands_go_and_does_no
     assert_eq!(state(&actor).await, Err(AskError::NoAnswer), "whoever waits is told");
     assert_eq!(started.elapsed().as_secs(), 1 + 2 + 4 + 4);
     tokio::time::sleep(outage).await;
+    make(&actor, |_, _| panic!("for which all its restarts are left")).await;
     assert_eq!(state(&actor).await, Ok(Vec::new()));
 }
 
