@@ -19,6 +19,8 @@ type Last<C> = Mutex<Option<Arc<Mailbox<C>>>>;
 /// All clones are of one actor: once it has had the journal, an incarnation that is started after another one claims it only if nobody else
 /// has since, and else ends as [`Superseded`](crate::StopReason::Superseded). Who wants the journal back makes a new setup. One that was
 /// killed before it had the journal ends so too, and drops what it was sent, once the next one is started.
+///
+/// Each incarnation has a mailbox of its own: what waits there when it fails is dropped, and whoever asked is told so.
 pub struct Setup<B: Behavior> {
     system: ActorSystem,
     kind: ActorKind<B>,

@@ -10,6 +10,8 @@
 //! - An actor that is stopped, also by a supervisor that starts it again, by the death of one that it is linked to or by a panic, lets its
 //!   behaviour end first: the next incarnation would take the journal from it, and what it was still to persist would be lost. One that is
 //!   killed has no time for that.
+//! - A behaviour that fails, in its recovery too, drops the commands that it was handed and has not handled, and whoever asked is told so: they
+//!   have left kameo's mailbox, which outlives a restart. What must not be lost is asked, and not told.
 //! - Nothing is restarted twice: the behaviour's own supervision is off.
 //!
 //! # Supervise with `RestartPolicy::Transient`

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A store that is slow or away holds no message back.
-//! - An incarnation that only sends again, and so writes nothing by which it would be told, still ends when another has the journal.
+//! - An incarnation that only sends again, and so writes nothing by which it would be told, still ends when another has stored an event.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

@@ -88,8 +88,8 @@ impl<M> ViewRef<M> {
         self.actor().ask(deadline, |reply_to| Letter::Message(message(reply_to))).await
     }
 
-    /// Updates the view, and gives the number of the event that was applied last. With the default, all events are applied that were
-    /// stored before, and what is sent after it sees them.
+    /// Updates the view, and gives the number of the event that was applied last. With [`Update::AWAITED`] all events are applied that
+    /// were stored before, and what is sent after it sees them; one that is not awaited may be answered by an update that is under way.
     ///
     /// Akka: `Update` as a message
     ///
