@@ -143,8 +143,8 @@ impl Table for MeasuredTable {
         self.real.view()
     }
 
-    fn compact(&self) -> Result<Compaction, EngineError> {
-        let compaction = self.real.compact()?;
+    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+        let compaction = self.real.compact(is_wanted)?;
         if compaction == Compaction::Done {
             let everything = Scan { from: &[], to: &END, order: Order::Ascending, rows_max: usize::MAX, bytes_max: usize::MAX };
             let mut size = Size::default();
@@ -196,7 +196,7 @@ mod tests {
         let table = open();
         let size = || (table.disk_bytes(), table.rows_removed_estimate().expect("is known"));
         assert_eq!(size(), (300, 1));
-        assert_eq!(table.compact(), Ok(Compaction::Done));
+        assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
         assert_eq!(size(), (200, 0));
     }
 }

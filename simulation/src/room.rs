@@ -81,8 +81,8 @@ impl Table for TableOnDisk {
         self.real.ingest_in(manner, &mut run.into_iter())
     }
 
-    fn compact(&self) -> Result<Compaction, EngineError> {
-        with_room(&self.disk, || self.real.compact())
+    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+        with_room(&self.disk, || self.real.compact(is_wanted))
     }
 
     fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
@@ -125,10 +125,10 @@ mod tests {
         let ingest = |key: u8| table.ingest(&mut std::iter::once((Bytes::from(vec![key]), Some(Bytes::from_static(b"value")))));
         disk.set_room(Some(10));
         assert_eq!((ingest(1), disk.room()), (Ok(()), Some(4)));
-        assert!(matches!(table.compact(), Ok(Compaction::Postponed { .. })));
+        assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
         ingest(2).expect_err("there is no room");
         assert!(disk.has_met_end() && table.get(&[2]) == Ok(None));
         disk.set_room(None);
-        assert_eq!((ingest(2), table.compact()), (Ok(()), Ok(Compaction::Done)));
+        assert_eq!((ingest(2), table.compact(&|| true)), (Ok(()), Ok(Compaction::Done)));
     }
 }

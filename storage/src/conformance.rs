@@ -118,7 +118,7 @@ fn views_do_not_see_later_runs(place: &impl Reopen) {
     ingest(&*table, vec![row("a", "1"), row("b", "1")]);
     let view = table.view();
     ingest(&*table, vec![removal("a"), row("b", "2"), row("c", "2")]);
-    assert!(matches!(table.compact(), Ok(Compaction::Done | Compaction::NotItsTurn)));
+    assert!(matches!(table.compact(&|| true), Ok(Compaction::Done | Compaction::NotItsTurn)));
     assert_eq!(get(&*view, "a").as_deref(), Some("1"));
     assert_eq!(get(&*view, "b").as_deref(), Some("1"));
     assert_eq!(keys(&*view, Scan::ascending(b"a", b"z", 9, usize::MAX)), ["a", "b"]);
@@ -205,7 +205,7 @@ fn compaction_changes_no_answer(place: &impl Reopen) {
     }
     let all = || table.scan(Scan::ascending(b"k", b"l", 999, usize::MAX)).expect("scans");
     let before = all();
-    assert_eq!(table.compact(), Ok(Compaction::Done));
+    assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
     assert_eq!(all(), before);
     assert_eq!(table.sweep(&|| true), Ok(Compaction::Done));
     assert_eq!(all(), before);

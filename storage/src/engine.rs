@@ -160,12 +160,12 @@ pub trait Table: TableView {
     /// The table as it is now; later ingestions are not seen. Holding it keeps files: read it and let it go.
     fn view(&self) -> Box<dyn TableView>;
 
-    /// Gives back the space of rows that were removed or replaced. May take seconds, and room on the disk of its own: where there is
-    /// none it is postponed.
+    /// Gives back the space of rows that were removed or replaced. May take minutes, and room on the disk of its own: where there is
+    /// none it is postponed. It asks whether it `is_wanted` as a [sweep](Table::sweep) does.
     ///
     /// # Errors
     /// The node stops.
-    fn compact(&self) -> Result<Compaction, EngineError>;
+    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
 
     /// Gives back what compactions have found and left, as it is a small part of the files that it lies in. For each such byte up to 64
     /// are written, a bounded amount at a time and as far as there is room: it may take minutes. Before each amount it asks whether it

@@ -44,6 +44,8 @@ mod write_back;
 const NO_KEY: [u8; 1] = [0];
 /// Values of at least this many bytes are kept apart from their keys, in files of values.
 const SEPARATION_BYTES: u32 = 512;
+/// More than all of a file: fjall would open every stale one at once, and hold a value of each. We move them by ourselves (decision 58).
+const NEVER_STALE: f32 = 2.0;
 /// fjall's name for the folder of a table's files of values.
 const VALUES_DIR: &str = "blobs";
 /// fjall's name for the folder of a table's sorted runs.
@@ -64,7 +66,7 @@ pub struct FjallSettings {
     pub value_file_bytes: u64,
     /// A table whose sorted runs take more than so many bytes is compacted level by level, so that merges go on meanwhile.
     pub compacted_at_once_bytes_max: u64,
-    /// One pass of a sweep moves so many bytes of values at most, or a multiple of the sorted runs, which each pass writes anew.
+    /// One pass of a compaction or a sweep moves so many bytes of values at most, or a multiple of the sorted runs, which each pass writes anew.
     pub swept_at_once_bytes_max: u64,
     /// Compress values: less space, more time.
     pub is_compressed: bool,
@@ -166,7 +168,7 @@ impl FjallEngine {
         sync_dir(dir)?;
         sync_dir(parent(dir))?;
         suspicion.clear();
-        let room = Arc::new(Room::of_disk(settings.staleness));
+        let room = Arc::new(Room::of_disk());
         let merger = Merger::start(database.clone(), Arc::clone(&room));
         let shared = Arc::new(Shared { tables_dir, room, viewed: Arc::default(), compacting: Mutex::new(()), suspicion });
         let merger = Arc::new(merger.map_err(|error| EngineError::Unopenable { place: place(), reason: error.to_string() })?);
@@ -207,9 +209,7 @@ impl FjallEngine {
             .compression(compression)
             .file_target_size(self.settings.value_file_bytes)
             .separation_threshold(SEPARATION_BYTES)
-            .staleness_threshold(self.settings.staleness)
-            // Every file that is stale enough, not only the oldest.
-            .age_cutoff(1.0);
+            .staleness_threshold(NEVER_STALE);
         KeyspaceCreateOptions::default()
             .manual_journal_persist(true)
             .compaction_strategy(Arc::new(merging::idle_strategy()))
@@ -373,9 +373,9 @@ impl Table for FjallTable {
         Box::new(FjallView { _viewed: Arc::clone(&shared.viewed), keyspace, snapshot: self.database.snapshot(), shared })
     }
 
-    fn compact(&self) -> Result<Compaction, EngineError> {
+    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
         self.check()?;
-        compacting::compact(self)
+        compacting::compact(self, is_wanted)
     }
 
     fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
@@ -389,7 +389,7 @@ impl Table for FjallTable {
     }
 
     fn rows_removed_estimate(&self) -> Result<u64, EngineError> {
-        let counted = self.shared.room.rows_removed(&self.keyspace);
+        let counted = room::rows_removed(&self.keyspace, self.settings.staleness);
         counted.map_err(|error| EngineError::Failed { operation: "measure a table", reason: error.to_string() })
     }
 

@@ -204,7 +204,7 @@ impl Table for MemoryTable {
         Box::new(MemoryView(self.rows()))
     }
 
-    fn compact(&self) -> Result<Compaction, EngineError> {
+    fn compact(&self, _is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
         let Some(disk) = self.disk.upgrade() else { return Ok(Compaction::Done) };
         disk.compactions.fetch_add(1, Ordering::SeqCst);
         Ok(lock(&disk.undone_compactions).pop().unwrap_or(Compaction::Done))

@@ -163,7 +163,7 @@ impl Table for BrokenTable {
 
     delegate! {
         to self.real {
-            fn compact(&self) -> Result<Compaction, EngineError>;
+            fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
             fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
             fn compacted_bytes(&self) -> u64;
             fn rows_removed_estimate(&self) -> Result<u64, EngineError>;

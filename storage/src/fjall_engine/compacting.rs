@@ -1,5 +1,8 @@
 //! Giving back the space of what was removed, as far as there is [room](super::room) for that.
 //!
+//! A first pass over the sorted runs drops what was removed, and so tells which values are left without a key. Files that hold nothing else go
+//! at its end. Those that are stale enough are [emptied](super::moving) in further passes, as many in each as there is room for.
+//!
 //! fjall keeps the files that a merge has replaced as long as a view is open or a read is under way, of whichever table, and then until it
 //! is told to look again.
 //!
@@ -7,6 +10,7 @@
 //! - No compaction begins while a view is open: it would take room, and give none.
 //! - None is postponed for the room that its table's replaced files take.
 
+use std::ops::ControlFlow;
 use std::sync::TryLockError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,20 +20,20 @@ use fjall::{AbstractTree, Error, LsmError};
 
 use super::merging::{is_left_to_us, levels_of};
 use super::moving::{self, Files};
-use super::room::Estimate;
+use super::room::{Estimate, StaleFile, stale_files};
 use super::{FjallTable, NO_KEY};
 use crate::engine::{Compaction, EngineError, Table};
 use crate::fs;
 
-/// How often a compaction goes over the table: fjall learns in one merge which values are left without a key, and moves the others in the next.
-const PASSES_MAX: usize = 4;
+/// A pass may always move so many times what it writes of sorted runs.
+const MOVED_FOR_RUNS: u64 = 4;
 /// Values without a key are worth another pass, which writes all sorted runs anew, if they take this part of those.
 const KEYLESS_PART: u64 = 16;
 /// How long reads are waited for that have begun before a table was moved on, in milliseconds. Each look is one run more.
 const READS_PAUSES_MS: [u64; 5] = [0, 10, 50, 250, 1_000];
 
-pub(super) fn compact(table: &FjallTable) -> Result<Compaction, EngineError> {
-    in_turn(table, || passes(table))
+pub(super) fn compact(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+    in_turn(table, || passes(table, is_wanted))
 }
 
 /// Goes over a table if no other one is being compacted or swept: each is judged by what is free when it begins.
@@ -49,38 +53,84 @@ pub(super) fn in_turn(table: &FjallTable, passes: impl FnOnce() -> fjall::Result
     }
 }
 
-pub(super) fn passes(table: &FjallTable) -> fjall::Result<Compaction> {
-    let mut may_take_long_way = is_left_to_us(&table.keyspace);
-    for number in 0..PASSES_MAX {
-        let room = room_without_replaced_files(table)?;
-        if !room.suffices_with(0) {
-            return Ok(without_room(&room, 0));
-        }
-        let levels = levels_of(&table.keyspace);
-        let is_large = levels.bytes.iter().sum::<u64>() > table.settings.compacted_at_once_bytes_max;
-        let is_long = may_take_long_way && is_large && room.suffices_with(levels.detour_bytes());
-        let way = if is_long { Way::LevelByLevel } else { Way::AtOnce };
-        let is_through = match pass(table, way, &Emptied::default())? {
-            Passed::Through => true,
-            Passed::OutOfRoom => false,
-            Passed::BehindAReader => return Ok(behind_a_reader()),
-        };
-        may_take_long_way &= is_through;
-        if is_through && !is_another_pass_worth_it(table, number) {
-            break;
-        }
+fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
+    if let ControlFlow::Break(ended) = pass_within_room(table, &[])? {
+        return Ok(ended);
     }
-    Ok(Compaction::Done)
+    let mut stale = stale_files(&table.keyspace)?;
+    stale.retain(|file| file.is_stale_by(table.settings.staleness));
+    let stale_bytes: u64 = stale.iter().map(|file| file.stale_bytes).sum();
+    if stale_bytes * KEYLESS_PART <= table.compacted_bytes() {
+        return Ok(Compaction::Done);
+    }
+    empty(table, &stale, is_wanted)
 }
 
-pub(super) fn room_without_replaced_files(table: &FjallTable) -> fjall::Result<Estimate> {
-    let room = table.shared.room.for_compaction(&table.keyspace)?;
+/// Moves the live values out of these files, pass by pass, the first ones first.
+pub(super) fn empty(table: &FjallTable, files: &[StaleFile], is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
+    let mut left = files.to_vec();
+    while !left.is_empty() {
+        if !table.database.keyspace_exists(table.keyspace.name()) {
+            return Ok(Compaction::Done);
+        }
+        if !is_wanted() {
+            return Ok(Compaction::NotItsTurn);
+        }
+        match pass_within_room(table, &left)? {
+            ControlFlow::Continue(emptied) => left.retain(|file| !emptied.contains(&file.number)),
+            ControlFlow::Break(ended) => return Ok(ended),
+        }
+    }
+    // A value whose row was removed or replaced during its pass has stayed, and its file with it, until one more pass has found that.
+    let has_stayed = |file: &StaleFile| table.keyspace.tree.current_version().blob_files.get(file.number).is_some();
+    let ended = if files.iter().any(has_stayed) { pass_within_room(table, &[])?.break_value() } else { None };
+    Ok(ended.unwrap_or(Compaction::Done))
+}
+
+/// Makes one pass, which empties as many of these files as fit, and one at least if there are any. Gives those, or why it has to wait.
+fn pass_within_room(table: &FjallTable, files: &[StaleFile]) -> fjall::Result<ControlFlow<Compaction, Files>> {
+    let least_bytes = files.iter().map(|file| file.live_bytes).min().unwrap_or(0);
+    let bytes_max = table.settings.swept_at_once_bytes_max.max(table.compacted_bytes() * MOVED_FOR_RUNS).max(least_bytes);
+    let mut may_take_long_way = is_left_to_us(&table.keyspace);
+    loop {
+        let room = room_without_replaced_files(table)?;
+        if !room.suffices_with(least_bytes) {
+            let need_bytes = room.need_bytes + least_bytes;
+            return Ok(ControlFlow::Break(postponed(&format!(
+                "it may write {need_bytes} bytes, and {} are free",
+                room.free_bytes
+            ))));
+        }
+        let emptied = those_that_fit(files, |bytes| bytes <= bytes_max && room.suffices_with(bytes));
+        let takes_long = !files.is_empty() || room.need_bytes > table.settings.compacted_at_once_bytes_max;
+        let has_room = room.suffices_with(emptied.live_bytes + levels_of(&table.keyspace).detour_bytes());
+        match pass(table, if may_take_long_way && takes_long && has_room { Way::LevelByLevel } else { Way::AtOnce }, &emptied)? {
+            Passed::Through => return Ok(ControlFlow::Continue(emptied.files)),
+            Passed::OutOfRoom => may_take_long_way = false,
+            Passed::BehindAReader => return Ok(ControlFlow::Break(behind_a_reader())),
+        }
+    }
+}
+
+fn those_that_fit(files: &[StaleFile], fits: impl Fn(u64) -> bool) -> Emptied {
+    let mut emptied = Emptied::default();
+    for file in files {
+        if fits(emptied.live_bytes + file.live_bytes) {
+            emptied.files.insert(file.number);
+            emptied.live_bytes += file.live_bytes;
+        }
+    }
+    emptied
+}
+
+fn room_without_replaced_files(table: &FjallTable) -> fjall::Result<Estimate> {
+    let room = table.shared.room.for_compaction(&table.keyspace);
     // Letting go adds a run: not again and again to a table that stays as it is.
     if room.suffices_with(0) || has_let_go(table) {
         return Ok(room);
     }
     let_go(table)?;
-    Ok(table.shared.room.for_compaction(&table.keyspace)?)
+    Ok(table.shared.room.for_compaction(&table.keyspace))
 }
 
 /// Whether nothing has become of the table since replaced files were removed.
@@ -92,33 +142,24 @@ fn version(table: &FjallTable) -> u64 {
     table.keyspace.tree.current_version().id()
 }
 
-/// After the pass of this number, counted from 0.
-fn is_another_pass_worth_it(table: &FjallTable, number: usize) -> bool {
-    let keyless = table.keyspace.fragmented_blob_bytes();
-    // Less than a quarter of a file stays in it.
-    let is_moved = number > 0 && keyless * 4 <= table.keyspace.disk_space();
-    !is_moved && keyless * KEYLESS_PART > table.compacted_bytes()
-}
-
 /// How a pass writes the sorted runs anew.
 #[derive(Clone, Copy)]
-pub(super) enum Way {
+enum Way {
     /// It writes least, and nothing is merged meanwhile.
     AtOnce,
-    /// What is flushed meanwhile is merged, too. One step may leave files of values stale that the next one writes anew, so that each
-    /// asks for room.
+    /// What is flushed meanwhile is merged, too. That takes room, so that each step asks for it.
     LevelByLevel,
 }
 
-/// Files of values that a pass is to empty, beside those that fjall finds stale enough.
+/// Files of values that a pass is to empty.
 #[derive(Default)]
-pub(super) struct Emptied {
-    pub files: Files,
-    pub live_bytes: u64,
+struct Emptied {
+    files: Files,
+    live_bytes: u64,
 }
 
 /// How a pass has ended.
-pub(super) enum Passed {
+enum Passed {
     Through,
     /// On its way.
     OutOfRoom,
@@ -127,11 +168,11 @@ pub(super) enum Passed {
 }
 
 /// Writes the sorted runs anew, and removes the files that this replaces.
-pub(super) fn pass(table: &FjallTable, way: Way, emptied: &Emptied) -> fjall::Result<Passed> {
+fn pass(table: &FjallTable, way: Way, emptied: &Emptied) -> fjall::Result<Passed> {
     if !move_on(table)? {
         return Ok(Passed::BehindAReader);
     }
-    let has_room = || Ok(table.shared.room.for_compaction(&table.keyspace)?.suffices_with(emptied.live_bytes));
+    let has_room = || table.shared.room.for_compaction(&table.keyspace).suffices_with(emptied.live_bytes);
     let is_through = match way {
         Way::AtOnce => moving::merge(&table.keyspace, &emptied.files, || table.keyspace.major_compact()).map(|()| true)?,
         Way::LevelByLevel => table.merger.merge_down(&table.database, &table.keyspace, &emptied.files, has_room)?,
@@ -182,10 +223,6 @@ fn move_on(table: &FjallTable) -> fjall::Result<bool> {
     Ok(false)
 }
 
-pub(super) fn without_room(room: &Estimate, more_bytes: u64) -> Compaction {
-    postponed(&format!("it may write {} bytes, and {} are free", room.need_bytes + more_bytes, room.free_bytes))
-}
-
 pub(super) fn behind_a_reader() -> Compaction {
     postponed("a checkpoint or a long read keeps the files that were replaced")
 }
@@ -206,8 +243,6 @@ pub(super) mod tests {
     use std::path::Path;
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
-
-    use lsm_tree::compaction::PullDown;
 
     use super::*;
     use crate::engine::{Engine, Table};
@@ -265,7 +300,7 @@ pub(super) mod tests {
             let table = engine.open("t").expect("opens");
             let full = fill_and_remove_three_quarters(&*table);
             assert!(full > 16 * 1024 * 1024, "{full}");
-            assert_eq!(table.compact(), Ok(Compaction::Done));
+            assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
             assert!(table.disk_bytes() < full * 2 / 5, "{} of {full}", table.disk_bytes());
             let left = bytes_below(dir.path());
             assert!(left < full * 2 / 5, "{left} of {full} are on the disk");
@@ -288,7 +323,7 @@ pub(super) mod tests {
             table.ingest(&mut (0..8_000).map(|number| (key(number), Some(Bytes::from(vec![7; 300]))))).expect("ingests");
             let full = bytes_below(dir.path());
             table.ingest(&mut (0..8_000).step_by(4).map(|number| (key(number), None))).expect("ingests");
-            assert_eq!(table.compact(), Ok(Compaction::Done));
+            assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
             let left = bytes_below(dir.path());
             assert!(left < full * 4 / 5, "{left} of {full} are on the disk");
             if compacted_at_once_bytes_max > 0 {
@@ -304,9 +339,9 @@ pub(super) mod tests {
         let table = engine.open("t").expect("opens");
         let full = fill_and_remove_three_quarters(&*table);
         let view = engine.open("other").expect("opens").view();
-        assert_eq!(table.compact(), Ok(Compaction::NotItsTurn));
+        assert_eq!(table.compact(&|| true), Ok(Compaction::NotItsTurn));
         drop(view);
-        assert_eq!(table.compact(), Ok(Compaction::Done));
+        assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
         assert!(bytes_below(dir.path()) < full * 2 / 5);
     }
 
@@ -323,7 +358,7 @@ pub(super) mod tests {
             drop(opened.send(viewed.upgrade().expect("it is being compacted").view()));
             Ok(u64::MAX)
         });
-        assert!(matches!(table.compact(), Ok(Compaction::Postponed { .. })));
+        assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
     }
 
     #[test]
@@ -333,9 +368,9 @@ pub(super) mod tests {
         let table = engine.open("t").expect("opens");
         let full = fill_and_remove_three_quarters(&*table);
         let read = engine.database.keyspace("other", || engine.options()).expect("opens").iter();
-        assert!(matches!(table.compact(), Ok(Compaction::Postponed { .. })));
+        assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
         drop(read);
-        assert_eq!(table.compact(), Ok(Compaction::Done));
+        assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
         assert!(bytes_below(dir.path()) < full * 2 / 5);
     }
 
@@ -351,7 +386,7 @@ pub(super) mod tests {
         drop(view);
         assert!(bytes_below(dir.path()) > 3 * live);
         let _engine = engine.with_free_bytes(move |table| Ok(FREE_BYTES_MIN + 4 * live - bytes_below(table)));
-        assert_eq!(table.compact(), Ok(Compaction::Done));
+        assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
         assert!(bytes_below(dir.path()) < live * 3 / 2);
     }
 
@@ -360,7 +395,7 @@ pub(super) mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let table = open_with_free(dir.path()).0.open("t").expect("opens");
         table.ingest(&mut std::iter::once((key(1), Some(value())))).expect("ingests");
-        (0..20).for_each(|_| assert!(matches!(table.compact(), Ok(Compaction::Postponed { .. }))));
+        (0..20).for_each(|_| assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. }))));
         assert!(table.runs() <= 3, "{} runs", table.runs());
     }
 
@@ -373,38 +408,42 @@ pub(super) mod tests {
         let before = table.disk_bytes();
         assert!(table.compacted_bytes() * 20 < full, "{} of {full}: large values are apart", table.compacted_bytes());
         free.store(FREE_BYTES_MIN, Ordering::SeqCst);
-        assert!(matches!(table.compact(), Ok(Compaction::Postponed { .. })));
+        assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
         assert!(table.disk_bytes().abs_diff(before) < full / 100, "{} of {before}", table.disk_bytes());
         // Room for the keys, and not for the values that it finds then.
-        free.store(FREE_BYTES_MIN + full / 8, Ordering::SeqCst);
-        assert!(matches!(table.compact(), Ok(Compaction::Postponed { .. })));
+        free.store(FREE_BYTES_MIN + full / 64, Ordering::SeqCst);
+        assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
         assert!(table.disk_bytes() * 2 > full, "{} of {full}", table.disk_bytes());
         assert!(table.live_bytes() < full * 2 / 5, "{} of {full} are known to live", table.live_bytes());
-        free.store(FREE_BYTES_MIN + full, Ordering::SeqCst);
-        assert_eq!(table.compact(), Ok(Compaction::Done));
+        // Room for those of one file at a time.
+        free.store(FREE_BYTES_MIN + full / 24, Ordering::SeqCst);
+        assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
         assert!(table.disk_bytes() < full * 2 / 5, "{} of {full}", table.disk_bytes());
     }
 
+    /// It would open all stale files at once, of which there can be more than a process may have open.
     #[test]
-    fn a_compaction_level_by_level_moves_no_values_that_it_has_found_on_its_way_and_has_no_room_for() {
+    fn fjall_moves_no_values_by_itself() {
         let dir = tempfile::tempdir().expect("a directory");
-        let settings = FjallSettings { compacted_at_once_bytes_max: 0, ..FjallSettings::default() };
-        // Room for the keys alone.
-        let engine = FjallEngine::open(dir.path(), settings).expect("opens").with_free_bytes(|_| Ok(FREE_BYTES_MIN + (1 << 20)));
-        let table = engine.open("t").expect("opens");
-        engine.merger.stop();
+        let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
+        fill_and_remove_three_quarters(&*engine.open("t").expect("opens"));
         let keyspace = engine.database.keyspace("t", || engine.options()).expect("opens");
-        // The values and their removal meet above the last level.
-        for (level, value) in [(6, Bytes::from_static(b"old")), (5, value())] {
-            table.ingest(&mut (0..1024).map(|number| (key(number), Some(value.clone())))).expect("ingests");
-            keyspace.tree.compact(Arc::new(PullDown(0, level)), 0).expect("merges");
-        }
-        table.ingest(&mut (0..1024).step_by(2).map(|number| (key(number), None))).expect("ingests");
-        let files = || keyspace.tree.current_version().blob_files.list_ids().copied().collect::<Vec<_>>();
+        let files = || keyspace.tree.current_version().blob_files.list_ids().copied().collect::<Files>();
         let before = files();
-        assert!(matches!(table.compact(), Ok(Compaction::Postponed { .. })));
+        for _ in 0..2 {
+            keyspace.tree.major_compact(u64::MAX, u64::MAX).expect("merges");
+        }
+        assert!(keyspace.fragmented_blob_bytes() * 2 > keyspace.disk_space(), "it knows that they are stale");
         assert_eq!(files(), before);
-        assert_eq!((table.get(&key(0)), table.get(&key(1))), (Ok(None), Ok(Some(value()))));
+    }
+
+    #[test]
+    fn a_compaction_that_is_not_wanted_any_more_ends_after_its_pass() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let table = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens").open("t").expect("opens");
+        let full = fill_and_remove_three_quarters(&*table);
+        assert_eq!(table.compact(&|| false), Ok(Compaction::NotItsTurn));
+        assert!(table.disk_bytes() * 2 > full, "{} of {full}", table.disk_bytes());
     }
 
     #[test]
@@ -422,8 +461,9 @@ pub(super) mod tests {
         drop(table);
         let table = open();
         check(&*table, 768..=2 * 768);
-        assert_eq!(table.compact(), Ok(Compaction::Done));
-        check(&*table, 0..=1);
+        assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
+        // Those by which it was moved on.
+        check(&*table, 0..=2);
     }
 
     #[test]
@@ -443,7 +483,7 @@ pub(super) mod tests {
         let full = bytes_below(dir.path());
         table.ingest(&mut (0..4).flat_map(|part| run(part, None))).expect("ingests");
         free.store(FREE_BYTES_MIN + full / 8, Ordering::SeqCst);
-        assert_eq!(table.compact(), Ok(Compaction::Done));
+        assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
         let left = bytes_below(dir.path());
         assert!(left * 10 < full * 6, "{left} of {full} are on the disk");
     }
@@ -454,11 +494,11 @@ pub(super) mod tests {
         let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
         let table = engine.open("t").expect("opens");
         let other = engine.shared.compacting.lock().expect("nobody has it");
-        assert_eq!(table.compact(), Ok(Compaction::NotItsTurn));
+        assert_eq!(table.compact(&|| true), Ok(Compaction::NotItsTurn));
         assert!(table.is_merging_held_up());
         drop(other);
         assert!(!table.is_merging_held_up());
-        assert_eq!(table.compact(), Ok(Compaction::Done));
+        assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
     }
 
     #[test]

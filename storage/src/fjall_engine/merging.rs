@@ -141,13 +141,13 @@ impl Merger {
         database: &Database,
         table: &Keyspace,
         emptied: &Files,
-        may_go_on: impl Fn() -> std::io::Result<bool>,
+        may_go_on: impl Fn() -> bool,
     ) -> lsm_tree::Result<bool> {
         let loan = Loan::of_all_levels(&self.queue, table);
         for step in levels_of(table).way_down().windows(2) {
             let (from, into) = (step[0], step[1]);
             loan.give_back_above(from);
-            if from > 0 && !may_go_on()? {
+            if from > 0 && !may_go_on() {
                 return Ok(false);
             }
             // The last level is written anew in any case: that is where what was removed goes.
@@ -164,7 +164,7 @@ impl Merger {
     /// here that of the second level with itself, which passes no other, and is mostly empty. For one table at a time.
     pub(super) fn let_old_versions_go(&self, database: &Database, table: &Keyspace) -> lsm_tree::Result<()> {
         let _loan = Loan::of_all_levels(&self.queue, table);
-        if self.queue.room.suffices_for(table, Merge::Whole { from: 1, into: 1 })? {
+        if self.queue.room.suffices_for(table, Merge::Whole { from: 1, into: 1 }) {
             make(database, table, whole(1, 1))
         } else {
             remove_replaced_files(database, table)
@@ -273,7 +273,7 @@ enum Merged {
 fn merge_once(database: &Database, room: &Room, table: &Keyspace, lent: usize) -> lsm_tree::Result<Merged> {
     let before = levels_of(table);
     for merge in before.due_above(lent) {
-        if !room.suffices_for(table, merge)? {
+        if !room.suffices_for(table, merge) {
             tracing::debug!(table = &**table.name(), ?merge, "a merge waits for room");
             remove_replaced_files(database, table)?;
             let above = merge_once(database, room, table, *merge.levels().end())?;

@@ -1,6 +1,6 @@
 //! What our merges do to files of values beside what fjall does: they empty those that we choose, and make the names of new ones durable.
 //!
-//! fjall itself moves the values of files that are stale by a part that is fixed when a table is made, and it syncs the new files but not
+//! fjall itself would move the values of all stale files in one merge, and is told not to (decision 58); and it syncs new files but not
 //! their folder. Both are made up for by a compaction filter: a value that is replaced by itself goes to a new file, and the filter is
 //! finished when the last file has its name, before the merge takes effect. fjall asks for the filter on the thread that merges, and tells
 //! nothing of the merge: so that thread keeps it ready.

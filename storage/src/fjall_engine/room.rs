@@ -1,15 +1,14 @@
 //! Whether the disk has room for what a merge writes.
 //!
-//! A merge writes what stays before it lets go what was there: the sorted runs of its levels, and of the files of values that no other
-//! level refers to those that are stale enough, live values and all. That can be gigabytes for some megabytes of keys. Where a disk does
-//! not have so much the merge must not begin: it would fill the disk for the log and for flushes, and those stop the node.
+//! A merge writes what stays before it lets go what was there: the sorted runs of its levels, and in a compaction the live values of the
+//! files that it empties. Where a disk does not have so much the merge must not begin: it would
+//! fill the disk for the log and for flushes, and those stop the node.
 //!
 //! What a merge wrote before the disk was full stays: fjall gives its names to nobody, and others write into the same folders. It goes
 //! when the tables are opened again, as fjall then removes every file that no manifest names. So to ask before is what helps.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock};
@@ -17,7 +16,7 @@ use std::sync::{PoisonError, RwLock};
 use fjall::{AbstractTree, Keyspace};
 
 use super::VALUES_DIR;
-use super::levels::{LEVELS, Merge};
+use super::levels::Merge;
 use super::merging::levels_of;
 use crate::fs;
 
@@ -29,8 +28,6 @@ const FREE_PART: u64 = 4;
 /// What a file of values holds beside each, in bytes: fjall's header, and a key like that of a chunk.
 const BESIDE_A_VALUE_BYTES: u64 = 38 + 18;
 
-const ALL_LEVELS: RangeInclusive<usize> = 0..=LEVELS - 1;
-
 /// Asks how many bytes this process may still write to the disk that holds a path.
 type FreeBytes = dyn Fn(&Path) -> io::Result<u64> + Send + Sync;
 
@@ -39,8 +36,6 @@ pub(super) struct Room {
     free_bytes: RwLock<Box<FreeBytes>>,
     /// What that said last.
     known_free_bytes: AtomicU64,
-    /// Files of values are written anew when this part of them is removed.
-    staleness: f32,
 }
 
 /// What a merge of all runs would write now, and what the disk has for it.
@@ -57,11 +52,10 @@ impl Estimate {
 
 impl Room {
     /// As the operating system tells it.
-    pub fn of_disk(staleness: f32) -> Self {
+    pub fn of_disk() -> Self {
         Self {
             free_bytes: RwLock::new(Box::new(|path| Ok(fs::disk_space(path)?.available))),
             known_free_bytes: AtomicU64::new(u64::MAX),
-            staleness,
         }
     }
 
@@ -77,45 +71,26 @@ impl Room {
         self.known_free_bytes.load(Ordering::Relaxed)
     }
 
-    pub fn for_compaction(&self, table: &Keyspace) -> io::Result<Estimate> {
-        let need_bytes = levels_of(table).bytes.iter().sum::<u64>() + self.moved_bytes(table, &ALL_LEVELS)?;
-        Ok(Estimate { need_bytes, free_bytes: self.free_bytes(table.path()) })
+    pub fn for_compaction(&self, table: &Keyspace) -> Estimate {
+        Estimate { need_bytes: levels_of(table).bytes.iter().sum(), free_bytes: self.free_bytes(table.path()) }
     }
 
     /// A small merge has to leave only as much as it takes: deletions on a disk that is nearly full wait for their runs to be merged.
-    pub fn suffices_for(&self, table: &Keyspace, merge: Merge) -> io::Result<bool> {
+    pub fn suffices_for(&self, table: &Keyspace, merge: Merge) -> bool {
         let run_bytes = levels_of(table).written_bytes(merge);
-        if run_bytes == 0 {
-            return Ok(true);
-        }
-        let free_bytes = self.free_bytes(table.path());
         // Above the second level there is none that the runs could go to instead.
         let left_bytes_min = if merge == (Merge::Whole { from: 0, into: 1 }) { 0 } else { FREE_BYTES_MIN };
-        let has_room = |need_bytes: u64| fits(need_bytes, need_bytes.min(left_bytes_min), free_bytes);
-        // Mostly there is room for the whole table, and no file has to be looked into.
-        Ok(has_room(table.disk_space()) || has_room(run_bytes + self.moved_bytes(table, &merge.levels())?))
+        run_bytes == 0 || fits(run_bytes, run_bytes.min(left_bytes_min), self.free_bytes(table.path()))
     }
+}
 
-    /// How many rows were removed and are given back by a compaction: those that no merge has met yet, and those that merges have left
-    /// without a key in files of values that are stale enough.
-    pub fn rows_removed(&self, table: &Keyspace) -> io::Result<u64> {
-        let files = files_of_values(table, &ALL_LEVELS)?;
-        let stale = files.values().filter(|values| is_stale(values.rows, values.live_rows, self.staleness));
-        let stale: u64 = stale.map(|values| values.rows.saturating_sub(values.live_rows)).sum();
-        Ok(table.tree.tombstone_count() + stale)
-    }
-
-    /// The most bytes of values that a merge of these levels writes anew. A file that no run refers to any more goes without being
-    /// written: on a disk that is nearly full that may be all that there is room for.
-    fn moved_bytes(&self, table: &Keyspace, levels: &RangeInclusive<usize>) -> io::Result<u64> {
-        let mut moved = 0;
-        for (file, values) in files_of_values(table, levels)? {
-            // Keys and checksums count as stale here, so that it is too much rather than too little.
-            let size = bytes_of(table, file)?;
-            moved += if is_stale(size, values.live_bytes, self.staleness) { values.live_bytes } else { 0 };
-        }
-        Ok(moved)
-    }
+/// How many rows were removed and are given back by a compaction: those that no merge has met yet, and those that merges have left
+/// without a key in files of values of which the part `staleness` is stale.
+pub(super) fn rows_removed(table: &Keyspace, staleness: f32) -> io::Result<u64> {
+    let files = files_of_values(table)?;
+    let stale = files.values().filter(|values| is_stale(values.rows, values.live_rows, staleness));
+    let stale: u64 = stale.map(|values| values.rows.saturating_sub(values.live_rows)).sum();
+    Ok(table.tree.tombstone_count() + stale)
 }
 
 fn fits(need_bytes: u64, left_bytes_min: u64, free_bytes: u64) -> bool {
@@ -130,9 +105,16 @@ pub(super) struct StaleFile {
     pub stale_bytes: u64,
 }
 
+impl StaleFile {
+    /// Whether at least this part of it is stale.
+    pub fn is_stale_by(&self, staleness: f32) -> bool {
+        is_stale(self.live_bytes + self.stale_bytes, self.live_bytes, staleness)
+    }
+}
+
 /// All of them, with estimates of their bytes.
 pub(super) fn stale_files(table: &Keyspace) -> io::Result<Vec<StaleFile>> {
-    let files = files_of_values(table, &ALL_LEVELS)?.into_iter().filter(|(_, values)| values.live_rows < values.rows);
+    let files = files_of_values(table)?.into_iter().filter(|(_, values)| values.live_rows < values.rows);
     let measured = files.map(|(number, values)| {
         let live_bytes = values.live_bytes + values.live_rows * BESIDE_A_VALUE_BYTES;
         Ok(StaleFile { number, live_bytes, stale_bytes: bytes_of(table, number)?.saturating_sub(live_bytes) })
@@ -148,20 +130,16 @@ struct Values {
     live_bytes: u64,
 }
 
-/// Those that no other level refers to.
-fn files_of_values(table: &Keyspace, levels: &RangeInclusive<usize>) -> io::Result<BTreeMap<u64, Values>> {
+/// By their numbers.
+fn files_of_values(table: &Keyspace) -> io::Result<BTreeMap<u64, Values>> {
     let version = table.tree.current_version();
     let files = version.blob_files.iter().map(|file| (file.id(), Values { rows: file.len(), ..Values::default() }));
     let mut files: BTreeMap<u64, Values> = files.collect();
-    for (number, level) in version.iter_levels().enumerate() {
-        for part in level.iter().flat_map(|run| run.iter()) {
-            for live in part.list_blob_file_references().map_err(io::Error::other)?.unwrap_or_default() {
-                if !levels.contains(&number) {
-                    files.remove(&live.blob_file_id);
-                } else if let Some(values) = files.get_mut(&live.blob_file_id) {
-                    values.live_rows += live.len as u64;
-                    values.live_bytes += live.on_disk_bytes;
-                }
+    for part in version.iter_tables() {
+        for live in part.list_blob_file_references().map_err(io::Error::other)?.unwrap_or_default() {
+            if let Some(values) = files.get_mut(&live.blob_file_id) {
+                values.live_rows += live.len as u64;
+                values.live_bytes += live.on_disk_bytes;
             }
         }
     }

@@ -9,13 +9,8 @@
 
 use std::cmp::Reverse;
 
-use fjall::AbstractTree;
-
 use super::FjallTable;
-use super::compacting::{
-    self, Emptied, Passed, Way, behind_a_reader, has_let_go, in_turn, let_go, pass, room_without_replaced_files, without_room,
-};
-use super::merging::{is_left_to_us, levels_of};
+use super::compacting::{behind_a_reader, empty, has_let_go, in_turn, let_go};
 use super::room::{StaleFile, stale_files};
 use crate::engine::{Compaction, EngineError, Table};
 
@@ -23,8 +18,6 @@ use crate::engine::{Compaction, EngineError, Table};
 const MOVED_FOR_EACH_MAX: u64 = 64;
 /// This part of what is stale stays: that which would cost most.
 const LEFT_PART: u64 = 32;
-/// A pass may always move so many times what it writes of sorted runs.
-const MOVED_FOR_RUNS: u64 = 4;
 
 pub(super) fn sweep(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
     in_turn(table, || passes(table, is_wanted))
@@ -32,31 +25,9 @@ pub(super) fn sweep(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> Result<
 
 fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
     let chosen = worth_emptying(stale_files(&table.keyspace)?, table.compacted_bytes());
-    let (mut left, mut may_take_long_way) = (chosen.clone(), is_left_to_us(&table.keyspace));
-    while let Some(least_bytes) = left.iter().map(|file| file.live_bytes).min() {
-        if !table.database.keyspace_exists(table.keyspace.name()) {
-            return Ok(Compaction::Done);
-        }
-        if !is_wanted() {
-            return Ok(Compaction::NotItsTurn);
-        }
-        let room = room_without_replaced_files(table)?;
-        if !room.suffices_with(least_bytes) {
-            return Ok(without_room(&room, least_bytes));
-        }
-        let bytes_max = table.settings.swept_at_once_bytes_max.max(table.compacted_bytes() * MOVED_FOR_RUNS).max(least_bytes);
-        let emptied = those_that_fit(&left, |bytes| bytes <= bytes_max && room.suffices_with(bytes));
-        let is_long = may_take_long_way && room.suffices_with(emptied.live_bytes + levels_of(&table.keyspace).detour_bytes());
-        match pass(table, if is_long { Way::LevelByLevel } else { Way::AtOnce }, &emptied)? {
-            Passed::Through => left.retain(|file| !emptied.files.contains(&file.number)),
-            Passed::OutOfRoom => may_take_long_way = false,
-            Passed::BehindAReader => return Ok(behind_a_reader()),
-        }
-    }
-    // A value whose row was removed or replaced during its pass has stayed, and its file with it: that is stale enough for fjall now.
-    let has_stayed = |file: &StaleFile| table.keyspace.tree.current_version().blob_files.get(file.number).is_some();
-    if chosen.iter().any(has_stayed) {
-        return compacting::passes(table);
+    let emptied = empty(table, &chosen, is_wanted)?;
+    if emptied != Compaction::Done || !table.database.keyspace_exists(table.keyspace.name()) {
+        return Ok(emptied);
     }
     // What the last pass of a sweep has replaced that was postponed then.
     Ok(if has_let_go(table) || let_go(table)? { Compaction::Done } else { behind_a_reader() })
@@ -77,17 +48,6 @@ fn worth_emptying(mut files: Vec<StaleFile>, run_bytes: u64) -> Vec<StaleFile> {
     files
 }
 
-fn those_that_fit(files: &[StaleFile], fits: impl Fn(u64) -> bool) -> Emptied {
-    let mut emptied = Emptied::default();
-    for file in files {
-        if fits(emptied.live_bytes + file.live_bytes) {
-            emptied.files.insert(file.number);
-            emptied.live_bytes += file.live_bytes;
-        }
-    }
-    emptied
-}
-
 #[cfg(test)]
 mod tests {
     use std::path::Path;
@@ -95,6 +55,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
     use bytes::Bytes;
+    use fjall::AbstractTree;
 
     use super::*;
     use crate::engine::Engine;
@@ -125,7 +86,7 @@ mod tests {
             table.ingest(&mut (file..ROWS).step_by(FILES as usize).map(|row| (key(row), Some(value(row))))).expect("ingests");
         }
         table.ingest(&mut (0..removed_below).map(|row| (key(row), None))).expect("ingests");
-        assert_eq!(table.compact(), Ok(Compaction::Done));
+        assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
         assert!(table.disk_bytes() >= u64::from(ROWS) * VALUE_BYTES);
     }
 
@@ -186,7 +147,7 @@ mod tests {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 while is_changing.load(Ordering::SeqCst) {
-                    assert_eq!((table.sweep(&|| true), table.compact()), (Ok(Compaction::Done), Ok(Compaction::Done)));
+                    assert_eq!((table.sweep(&|| true), table.compact(&|| true)), (Ok(Compaction::Done), Ok(Compaction::Done)));
                 }
             });
             let ingested =

@@ -13,7 +13,7 @@ use super::Inner;
 use super::flushing::FailOnPanic;
 use super::mass_deletion::{MassDeletion, Span};
 use crate::blocking::BlockingExt;
-use crate::engine::{Compaction, EngineError};
+use crate::engine::{Compaction, EngineError, Table};
 
 /// A compaction waits at most this many times the idle time for an idle engine.
 const COMPACT_WAITS_MAX: u32 = 10;
@@ -29,6 +29,10 @@ const COMPACT_DOUBLINGS_MAX: u32 = 10;
 pub(crate) const COMPACTED_BYTES_FOR_EACH_REMOVED_MAX: u64 = 6 * 1024;
 /// After a mass deletion, as many for each of its events, of which one row may hold thousands: one event of 64 always suffices.
 const COMPACTED_BYTES_FOR_EACH_EVENT_MAX: u64 = 40 * 1024;
+/// Few rows may be many bytes, as those of snapshots: it is also due when merges have found this part of a table without a key, so many bytes at
+/// least, and more than it writes anew. It leaves less than a quarter.
+const KEYLESS_PART: u64 = 3;
+const KEYLESS_BYTES_MIN: u64 = 8 * 1024 * 1024;
 /// A mass deletion of so many times the least size ends the rest after a compaction.
 const HURRYING_MASS_DELETIONS: u64 = 5;
 
@@ -108,14 +112,27 @@ async fn is_compaction_worth_it(inner: &Inner, mass_deletion: Option<Span>) -> b
         // Whoever deletes on a full disk waits for the space, and there are no writes beside whose work this would be.
         return removed > 0;
     }
+    if removed == 0 {
+        return false;
+    }
     let for_rows = removed.saturating_mul(COMPACTED_BYTES_FOR_EACH_REMOVED_MAX);
     let bytes_max = match mass_deletion {
-        Some(span) if removed > 0 => span.events.saturating_mul(COMPACTED_BYTES_FOR_EACH_EVENT_MAX).max(for_rows),
-        _ if removed >= inner.settings.compact_after_rows_removed => for_rows,
-        _ => return false,
+        Some(span) => Some(span.events.saturating_mul(COMPACTED_BYTES_FOR_EACH_EVENT_MAX).max(for_rows)),
+        None => (removed >= inner.settings.compact_after_rows_removed).then_some(for_rows),
     };
     let table = inner.table();
-    inner.blocking.run(move || table.compacted_bytes()).await <= bytes_max
+    inner.blocking.run(move || bytes_max.is_some_and(|max| table.compacted_bytes() <= max) || is_much_keyless(&*table)).await
+}
+
+fn is_much_keyless(table: &dyn Table) -> bool {
+    let all_bytes = table.disk_bytes();
+    all_bytes.saturating_sub(table.live_bytes()) >= (all_bytes / KEYLESS_PART).max(KEYLESS_BYTES_MIN).max(table.compacted_bytes())
+}
+
+/// Whether anybody but this task holds the tables.
+fn is_held(inner: &Arc<Inner>) -> impl Fn() -> bool + use<> {
+    let weak = Arc::downgrade(inner);
+    move || weak.strong_count() > 1
 }
 
 /// Compacts and sweeps, each if it is due, and says for how long the next time is to wait; none if it failed.
@@ -135,10 +152,10 @@ async fn give_back(inner: &Arc<Inner>) -> Option<Duration> {
     rest_after(inner, outcome, began.elapsed())
 }
 
-async fn compact(inner: &Inner) -> Result<Compaction, EngineError> {
-    let table = inner.table();
+async fn compact(inner: &Arc<Inner>) -> Result<Compaction, EngineError> {
+    let (table, is_held) = (inner.table(), is_held(inner));
     let removed = std::mem::take(&mut inner.reclaim().rows_removed);
-    let compaction = inner.blocking.run_in_background(move || table.compact()).await?;
+    let compaction = inner.blocking.run_in_background(move || table.compact(&is_held)).await?;
     if compaction != Compaction::Done {
         inner.reclaim().rows_removed += removed;
     }
@@ -146,10 +163,7 @@ async fn compact(inner: &Inner) -> Result<Compaction, EngineError> {
 }
 
 async fn sweep(inner: &Arc<Inner>, mass_deletion: Option<Span>) -> Result<Compaction, EngineError> {
-    let table = inner.table();
-    // By anybody but this task.
-    let weak = Arc::downgrade(inner);
-    let is_held = move || weak.strong_count() > 1;
+    let (table, is_held) = (inner.table(), is_held(inner));
     let compaction = inner.blocking.run_in_background(move || table.sweep(&is_held)).await?;
     inner.is_sweep_owed.store(compaction != Compaction::Done, Ordering::Release);
     if let (Compaction::Done, Some(span)) = (&compaction, mass_deletion) {

@@ -120,7 +120,7 @@ async fn the_newest_row_is_read_through_all_levels_and_a_compaction() {
         }
     }
     assert!(top_min <= LEVELS - 3, "three levels were in use");
-    assert_eq!(bench.table.compact(), Ok(Compaction::Done));
+    assert_eq!(bench.table.compact(&|| true), Ok(Compaction::Done));
     assert_eq!(bench.levels().top(), Some(LEVELS - 1));
     bench.check();
 }
@@ -148,25 +148,28 @@ async fn runs_are_merged_above_the_levels_that_a_compaction_has_borrowed() {
 }
 
 #[tokio::test]
-async fn a_merge_without_room_for_the_values_that_it_would_move_waits_and_runs_are_merged_above_it() {
+async fn a_merge_without_room_waits_and_runs_are_merged_above_it() {
     let mut bench = Bench::new();
     let key = |number: u32| Bytes::from([*b"wide", number.to_be_bytes()].concat());
-    bench.table.ingest(&mut (0..512).map(|number| (key(number), Some(Bytes::from(vec![7; 16 * 1024]))))).expect("ingests");
-    bench.table.ingest(&mut (0..512).step_by(2).map(|number| (key(number), None))).expect("ingests");
+    // Beside their keys: the next merge of the last level takes twice its 60 kB, and more.
+    bench.table.ingest(&mut (0..130).map(|number| (key(number), Some(Bytes::from(vec![7; 400]))))).expect("ingests");
     bench.ingest(0..10, |_| false);
-    // That leaves half of a file of values stale: the next merge of the last level moves the other 4 MiB.
     bench.keyspace.major_compact().expect("merges");
-    let values = |bench: &Bench| bench.keyspace.tree.current_version().blob_files.on_disk_size();
-    let before = values(&bench);
-    bench.engine = bench.engine.with_free_bytes(|_| Ok(1 << 20));
+    let last_level = |bench: &Bench| {
+        let version = bench.keyspace.tree.current_version();
+        let parts = version.level(LEVELS - 1).expect("there is one").iter().flat_map(|run| run.iter());
+        parts.map(|part| part.id()).collect::<Vec<_>>()
+    };
+    let before = last_level(&bench);
+    bench.engine = bench.engine.with_free_bytes(|_| Ok(100_000));
     for _ in 0..12 {
         bench.ingest(0..10, |_| false);
         bench.until("runs are merged", |bench| bench.levels().runs < 4).await;
     }
-    assert_eq!(values(&bench), before);
+    assert_eq!(last_level(&bench), before);
     bench.until("it waits", |bench| !bench.engine.merger.queue.lock().postponed.is_empty()).await;
     bench.engine = bench.engine.with_free_bytes(|_| Ok(u64::MAX));
-    bench.until("it is made, though nothing is ingested", |bench| values(bench) < before * 2 / 3).await;
+    bench.until("it is made, though nothing is ingested", |bench| last_level(bench) != before).await;
     bench.check();
 }
 
@@ -178,7 +181,7 @@ async fn a_disk_that_does_not_say_how_full_it_is_fails_no_merge_and_no_compactio
         bench.ingest(0..10, |_| false);
     }
     bench.merged().await;
-    assert_eq!(bench.table.compact(), Ok(Compaction::Done));
+    assert_eq!(bench.table.compact(&|| true), Ok(Compaction::Done));
     bench.check();
 }
 
@@ -188,7 +191,7 @@ async fn no_row_is_lost_or_comes_back_where_compactions_and_merges_go_on_at_once
     bench.ingest(0..4_000, |_| false);
     let table = Arc::clone(&bench.table);
     std::thread::scope(|scope| {
-        let compacting = scope.spawn(|| (0..6).map(|_| table.compact()).collect::<Vec<_>>());
+        let compacting = scope.spawn(|| (0..6).map(|_| table.compact(&|| true)).collect::<Vec<_>>());
         for run in (0..200).take_while(|run| *run < 40 || !compacting.is_finished()) {
             bench.ingest((run * 37 % 100..4_000).step_by(50), |key| (key / 50 + run) % 3 == 0);
             if run % 10 == 9 {

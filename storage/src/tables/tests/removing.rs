@@ -393,6 +393,29 @@ async fn what_was_removed_before_a_restart_is_given_back_after_it() {
     timeout(Duration::from_secs(20), given_back).await.expect("the space is given back");
 }
 
+#[tokio::test]
+async fn few_rows_of_many_bytes_are_given_back_once_merges_have_found_them() {
+    let settings =
+        TablesSettings { compact_after_rows_removed: 1_000, compact_idle: Duration::from_millis(10), ..small(1 << 26) };
+    let mut world = World::new(Place::fjall(), settings).await;
+    let mut large = event(1, &[]);
+    large.payload.bytes = vec![7; 512 * 1024].into();
+    for journal in 0..30 {
+        world.write(&format!("j{journal}"), &[large.clone()]).await;
+    }
+    world.flush().await;
+    let full = world.tables().statistics().await.disk_bytes;
+    world.apply((0..20).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
+    let given_back = async {
+        while world.tables().statistics().await.disk_bytes * 2 > full {
+            world.append("small", 1).await;
+            world.flush().await;
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(20), given_back).await.expect("the space is given back");
+}
+
 /// A world with journals of one chunk each, in which time is free.
 async fn world_of_chunks(journals: u64) -> (World, MemoryDisk) {
     let disk = MemoryDisk::new();

@@ -57,8 +57,8 @@ impl Table for Interrupted {
         }
     }
 
-    fn compact(&self) -> Result<Compaction, EngineError> {
-        self.real.compact()
+    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+        self.real.compact(is_wanted)
     }
 
     fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
