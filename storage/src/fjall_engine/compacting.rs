@@ -467,6 +467,19 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn one_removed_row_of_many_is_counted_where_it_is_most_of_its_file() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
+        let table = engine.open("t").expect("opens");
+        let row = |number| (key(number), Some(Bytes::from(vec![7; if number == 0 { 512 * 1024 } else { 1024 }])));
+        table.ingest(&mut (0..100).map(row)).expect("ingests");
+        table.ingest(&mut std::iter::once((key(0), None))).expect("ingests");
+        let keyspace = engine.database.keyspace("t", || engine.options()).expect("opens");
+        keyspace.tree.major_compact(u64::MAX, u64::MAX).expect("merges");
+        assert_eq!((keyspace.tree.tombstone_count(), table.rows_removed_estimate()), (0, Ok(1)));
+    }
+
+    #[test]
     fn files_that_hold_nothing_live_need_no_room_for_what_the_others_hold() {
         let dir = tempfile::tempdir().expect("a directory");
         let (engine, free) = open_with_free(dir.path());

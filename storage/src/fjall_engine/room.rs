@@ -87,9 +87,7 @@ impl Room {
 /// How many rows were removed and are given back by a compaction: those that no merge has met yet, and those that merges have left
 /// without a key in files of values of which the part `staleness` is stale.
 pub(super) fn rows_removed(table: &Keyspace, staleness: f32) -> io::Result<u64> {
-    let files = files_of_values(table)?;
-    let stale = files.values().filter(|values| is_stale(values.rows, values.live_rows, staleness));
-    let stale: u64 = stale.map(|values| values.rows.saturating_sub(values.live_rows)).sum();
+    let stale: u64 = stale_files(table)?.iter().filter(|file| file.is_stale_by(staleness)).map(|file| file.stale_rows).sum();
     Ok(table.tree.tombstone_count() + stale)
 }
 
@@ -103,6 +101,7 @@ pub(super) struct StaleFile {
     pub number: u64,
     pub live_bytes: u64,
     pub stale_bytes: u64,
+    pub stale_rows: u64,
 }
 
 impl StaleFile {
@@ -117,7 +116,8 @@ pub(super) fn stale_files(table: &Keyspace) -> io::Result<Vec<StaleFile>> {
     let files = files_of_values(table)?.into_iter().filter(|(_, values)| values.live_rows < values.rows);
     let measured = files.map(|(number, values)| {
         let live_bytes = values.live_bytes + values.live_rows * BESIDE_A_VALUE_BYTES;
-        Ok(StaleFile { number, live_bytes, stale_bytes: bytes_of(table, number)?.saturating_sub(live_bytes) })
+        let stale_bytes = bytes_of(table, number)?.saturating_sub(live_bytes);
+        Ok(StaleFile { number, live_bytes, stale_bytes, stale_rows: values.rows - values.live_rows })
     });
     measured.collect()
 }

@@ -1,7 +1,7 @@
 //! Giving back the space of values that are too small a part of their files for a [compaction](super::compacting) (decision 46).
 //!
 //! The stalest files are [emptied](super::moving), some in each pass over the sorted runs, and go at its end. So a sweep needs the room of
-//! a compaction and that of one file, however large the table is.
+//! the sorted runs and that of one file, however large the table is.
 //!
 //! Invariants
 //! - The files are chosen once: a sweep ends, whatever is removed beside it.
@@ -212,6 +212,7 @@ mod tests {
             number,
             live_bytes: 1_000,
             stale_bytes,
+            stale_rows: 1,
         });
         let chosen = |run_bytes| worth_emptying(files.into(), run_bytes).iter().map(|file| file.number).collect::<Vec<_>>();
         assert_eq!(chosen(1_000), [3, 1]);

@@ -22,7 +22,8 @@ pub struct TablesSettings {
     pub subscriptions_max: usize,
     /// Rows that one background step removes at most.
     pub reclaim_rows_max: usize,
-    /// The engine gives space back when this many rows were removed since it last did, and they are worth the work.
+    /// The engine gives space back when this many rows were removed since it last did, and they are worth the work; or fewer that are
+    /// many bytes.
     pub compact_after_rows_removed: u64,
     /// So many events, removed at one time, are a mass deletion: their space is given back also where they are a small part of their files.
     pub mass_deletion_events_min: u64,
