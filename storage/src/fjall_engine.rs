@@ -67,7 +67,7 @@ pub struct FjallSettings {
     /// A table whose sorted runs take more than so many bytes is compacted level by level, so that merges go on meanwhile.
     pub compacted_at_once_bytes_max: u64,
     /// One pass of a compaction or a sweep moves so many bytes of values at most, or a multiple of the sorted runs, which each pass writes anew.
-    pub swept_at_once_bytes_max: u64,
+    pub moved_at_once_bytes_max: u64,
     /// Compress values: less space, more time.
     pub is_compressed: bool,
     /// Files kept open.
@@ -81,7 +81,7 @@ impl Default for FjallSettings {
             staleness: 0.25,
             value_file_bytes: 64 * 1024 * 1024,
             compacted_at_once_bytes_max: 256 * 1024 * 1024,
-            swept_at_once_bytes_max: 512 * 1024 * 1024,
+            moved_at_once_bytes_max: 512 * 1024 * 1024,
             is_compressed: false,
             open_files_max: 512,
         }

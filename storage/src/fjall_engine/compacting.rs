@@ -28,7 +28,7 @@ use crate::fs;
 /// A pass may always move so many times what it writes of sorted runs.
 const MOVED_FOR_RUNS: u64 = 4;
 /// Values without a key are worth another pass, which writes all sorted runs anew, if they take this part of those.
-const KEYLESS_PART: u64 = 16;
+const KEYLESS_PART_OF_RUNS: u64 = 16;
 /// How long reads are waited for that have begun before a table was moved on, in milliseconds. Each look is one run more.
 const READS_PAUSES_MS: [u64; 5] = [0, 10, 50, 250, 1_000];
 
@@ -60,7 +60,7 @@ fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Com
     let mut stale = stale_files(&table.keyspace)?;
     stale.retain(|file| file.is_stale_by(table.settings.staleness));
     let stale_bytes: u64 = stale.iter().map(|file| file.stale_bytes).sum();
-    if stale_bytes * KEYLESS_PART <= table.compacted_bytes() {
+    if stale_bytes * KEYLESS_PART_OF_RUNS <= table.compacted_bytes() {
         return Ok(Compaction::Done);
     }
     empty(table, &stale, is_wanted)
@@ -69,28 +69,36 @@ fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Com
 /// Moves the live values out of these files, pass by pass, the first ones first.
 pub(super) fn empty(table: &FjallTable, files: &[StaleFile], is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
     let mut left = files.to_vec();
+    let next_pass = |files: &[StaleFile]| {
+        if is_dropped(table) {
+            Ok(ControlFlow::Break(Compaction::Done))
+        } else if !is_wanted() {
+            Ok(ControlFlow::Break(Compaction::NotItsTurn))
+        } else {
+            pass_within_room(table, files)
+        }
+    };
     while !left.is_empty() {
-        if !table.database.keyspace_exists(table.keyspace.name()) {
-            return Ok(Compaction::Done);
-        }
-        if !is_wanted() {
-            return Ok(Compaction::NotItsTurn);
-        }
-        match pass_within_room(table, &left)? {
+        match next_pass(&left)? {
             ControlFlow::Continue(emptied) => left.retain(|file| !emptied.contains(&file.number)),
             ControlFlow::Break(ended) => return Ok(ended),
         }
     }
     // A value whose row was removed or replaced during its pass has stayed, and its file with it, until one more pass has found that.
     let has_stayed = |file: &StaleFile| table.keyspace.tree.current_version().blob_files.get(file.number).is_some();
-    let ended = if files.iter().any(has_stayed) { pass_within_room(table, &[])?.break_value() } else { None };
+    let ended = if files.iter().any(has_stayed) { next_pass(&[])?.break_value() } else { None };
     Ok(ended.unwrap_or(Compaction::Done))
+}
+
+/// Whether a checkpoint has replaced it: its files go as a whole.
+pub(super) fn is_dropped(table: &FjallTable) -> bool {
+    !table.database.keyspace_exists(table.keyspace.name())
 }
 
 /// Makes one pass, which empties as many of these files as fit, and one at least if there are any. Gives those, or why it has to wait.
 fn pass_within_room(table: &FjallTable, files: &[StaleFile]) -> fjall::Result<ControlFlow<Compaction, Files>> {
     let least_bytes = files.iter().map(|file| file.live_bytes).min().unwrap_or(0);
-    let bytes_max = table.settings.swept_at_once_bytes_max.max(table.compacted_bytes() * MOVED_FOR_RUNS).max(least_bytes);
+    let bytes_max = table.settings.moved_at_once_bytes_max.max(table.compacted_bytes() * MOVED_FOR_RUNS).max(least_bytes);
     let mut may_take_long_way = is_left_to_us(&table.keyspace);
     loop {
         let room = room_without_replaced_files(table)?;
@@ -435,6 +443,46 @@ pub(super) mod tests {
         }
         assert!(keyspace.fragmented_blob_bytes() * 2 > keyspace.disk_space(), "it knows that they are stale");
         assert_eq!(files(), before);
+    }
+
+    /// A table that is compacted level by level. `free` says the free bytes by how often that was asked before.
+    fn with_long_way(
+        dir: &Path,
+        free: impl Fn(&dyn Table, u64) -> u64 + Send + Sync + 'static,
+    ) -> (FjallEngine, Arc<dyn Table>, u64) {
+        let settings = FjallSettings { compacted_at_once_bytes_max: 0, ..FjallSettings::default() };
+        let engine = FjallEngine::open(dir, settings).expect("opens");
+        engine.merger.stop();
+        let table = engine.open("t").expect("opens");
+        let full = fill_and_remove_three_quarters(&*table);
+        let (compacted, asked) = (Arc::downgrade(&table), AtomicU64::new(0));
+        let engine = engine.with_free_bytes(move |_| {
+            Ok(free(&*compacted.upgrade().expect("it is being compacted"), asked.fetch_add(1, Ordering::SeqCst)))
+        });
+        (engine, table, full)
+    }
+
+    #[test]
+    fn a_pass_that_runs_out_of_room_between_two_levels_writes_no_more() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (_engine, table, full) = with_long_way(dir.path(), |_, asked| if asked == 0 { u64::MAX } else { 0 });
+        assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
+        assert!(table.rows_removed_estimate().expect("counts") >= 768 && table.disk_bytes() >= full);
+        assert_eq!((table.get(&key(4)), table.get(&key(5))), (Ok(Some(value())), Ok(None)));
+    }
+
+    #[test]
+    fn rows_that_are_removed_at_each_step_of_a_compaction_keep_no_file() {
+        let dir = tempfile::tempdir().expect("a directory");
+        // One of each file in turn.
+        let removed = |asked: u64| key(asked as u32 % 8 * 128 + asked as u32 / 8 * 4);
+        let (_engine, table, full) = with_long_way(dir.path(), move |table, asked| {
+            table.ingest(&mut std::iter::once((removed(asked), None))).expect("ingests");
+            u64::MAX
+        });
+        assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
+        assert!(bytes_below(dir.path()) < full * 3 / 10, "{} of {full} are on the disk", bytes_below(dir.path()));
+        assert_eq!((table.get(&removed(2)), table.get(&key(1020))), (Ok(None), Ok(Some(value()))));
     }
 
     #[test]

@@ -10,7 +10,7 @@
 use std::cmp::Reverse;
 
 use super::FjallTable;
-use super::compacting::{behind_a_reader, empty, has_let_go, in_turn, let_go};
+use super::compacting::{behind_a_reader, empty, has_let_go, in_turn, is_dropped, let_go};
 use super::room::{StaleFile, stale_files};
 use crate::engine::{Compaction, EngineError, Table};
 
@@ -26,7 +26,7 @@ pub(super) fn sweep(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> Result<
 fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
     let chosen = worth_emptying(stale_files(&table.keyspace)?, table.compacted_bytes());
     let emptied = empty(table, &chosen, is_wanted)?;
-    if emptied != Compaction::Done || !table.database.keyspace_exists(table.keyspace.name()) {
+    if emptied != Compaction::Done || is_dropped(table) {
         return Ok(emptied);
     }
     // What the last pass of a sweep has replaced that was postponed then.
@@ -74,7 +74,7 @@ mod tests {
     }
 
     fn open(dir: &Path) -> (FjallEngine, Arc<dyn Table>) {
-        let settings = FjallSettings { swept_at_once_bytes_max: 3 * FILE_BYTES, ..FjallSettings::default() };
+        let settings = FjallSettings { moved_at_once_bytes_max: 3 * FILE_BYTES, ..FjallSettings::default() };
         let engine = FjallEngine::open(dir, settings).expect("opens");
         let table = engine.open("t").expect("opens");
         (engine, table)

@@ -31,7 +31,7 @@ pub(crate) const COMPACTED_BYTES_FOR_EACH_REMOVED_MAX: u64 = 6 * 1024;
 const COMPACTED_BYTES_FOR_EACH_EVENT_MAX: u64 = 40 * 1024;
 /// Few rows may be many bytes, as those of snapshots: it is also due when merges have found this part of a table without a key, so many bytes at
 /// least, and more than it writes anew. It leaves less than a quarter.
-const KEYLESS_PART: u64 = 3;
+const KEYLESS_PART_OF_TABLE: u64 = 3;
 const KEYLESS_BYTES_MIN: u64 = 8 * 1024 * 1024;
 /// A mass deletion of so many times the least size ends the rest after a compaction.
 const HURRYING_MASS_DELETIONS: u64 = 5;
@@ -126,7 +126,8 @@ async fn is_compaction_worth_it(inner: &Inner, mass_deletion: Option<Span>) -> b
 
 fn is_much_keyless(table: &dyn Table) -> bool {
     let all_bytes = table.disk_bytes();
-    all_bytes.saturating_sub(table.live_bytes()) >= (all_bytes / KEYLESS_PART).max(KEYLESS_BYTES_MIN).max(table.compacted_bytes())
+    all_bytes.saturating_sub(table.live_bytes())
+        >= (all_bytes / KEYLESS_PART_OF_TABLE).max(KEYLESS_BYTES_MIN).max(table.compacted_bytes())
 }
 
 /// Whether anybody but this task holds the tables.

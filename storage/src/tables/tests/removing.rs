@@ -363,6 +363,19 @@ async fn a_large_permanent_deletion_gives_most_of_its_space_back() {
     timeout(Duration::from_secs(60), given_back).await.expect("80 % of the space is given back");
 }
 
+/// A world on fjall whose journals hold one large event each, and what it takes on the disk, in bytes.
+async fn world_of_large_events(settings: TablesSettings, journals: u64, event_bytes: usize) -> (World, u64) {
+    let mut world = World::new(Place::fjall(), settings).await;
+    let mut large = event(1, &[]);
+    large.payload.bytes = vec![7; event_bytes].into();
+    for journal in 0..journals {
+        world.write(&format!("j{journal}"), &[large.clone()]).await;
+    }
+    world.flush().await;
+    let full = world.tables().statistics().await.disk_bytes;
+    (world, full)
+}
+
 #[tokio::test]
 async fn what_was_removed_before_a_restart_is_given_back_after_it() {
     let settings = TablesSettings {
@@ -371,14 +384,7 @@ async fn what_was_removed_before_a_restart_is_given_back_after_it() {
         reclaim_rows_max: 1_000,
         ..small(1 << 24)
     };
-    let mut world = World::new(Place::fjall(), settings).await;
-    let mut large = event(1, &[]);
-    large.payload.bytes = vec![7; 16 * 1024].into();
-    for journal in 0..100 {
-        world.write(&format!("j{journal}"), &[large.clone()]).await;
-    }
-    world.flush().await;
-    let full = world.tables().statistics().await.disk_bytes;
+    let (mut world, full) = world_of_large_events(settings, 100, 16 * 1024).await;
     world.apply((0..60).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
     world.flush().await;
     world.reclaimed().await;
@@ -397,14 +403,7 @@ async fn what_was_removed_before_a_restart_is_given_back_after_it() {
 async fn few_rows_of_many_bytes_are_given_back_once_merges_have_found_them() {
     let settings =
         TablesSettings { compact_after_rows_removed: 1_000, compact_idle: Duration::from_millis(10), ..small(1 << 26) };
-    let mut world = World::new(Place::fjall(), settings).await;
-    let mut large = event(1, &[]);
-    large.payload.bytes = vec![7; 512 * 1024].into();
-    for journal in 0..30 {
-        world.write(&format!("j{journal}"), &[large.clone()]).await;
-    }
-    world.flush().await;
-    let full = world.tables().statistics().await.disk_bytes;
+    let (mut world, full) = world_of_large_events(settings, 30, 512 * 1024).await;
     world.apply((0..20).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
     let given_back = async {
         while world.tables().statistics().await.disk_bytes * 2 > full {
