@@ -410,8 +410,9 @@ impl Inner {
         // What was installed holds nothing that was removed.
         *self.reclaim() = reclaiming::Queue::new(removals, 0, Joining::new(self.settings.hash_seed, newest));
         self.chunk_cache.clear();
-        self.progress.send_replace(progress);
+        // In this order: who has waited for an entry asks for the newest position next.
         self.observers.advance(newest, &[]);
+        self.progress.send_replace(progress);
         drop(old);
         self.wake_flusher.notify_one();
         Ok(())
@@ -518,8 +519,9 @@ impl Inner {
         if state.note_removals() {
             self.wake_flusher.notify_one();
         }
-        self.progress.send_modify(|progress| progress.applied = Some(entry));
+        // In this order, as in `replace`.
         self.observers.advance(newest_position(state.shard()), &changed);
+        self.progress.send_modify(|progress| progress.applied = Some(entry));
         Ok(Outcome { replies, decisions, state_hash: state.shard().chain })
     }
 }

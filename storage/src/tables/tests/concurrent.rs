@@ -120,6 +120,17 @@ async fn run(engine: Arc<dyn Engine>) {
         }
         seen.0
     });
+    readers.spawn_blocking({
+        let (progress, position) = (tables.progress(), tables.newest_position());
+        // It does not wait for either, so as to come between the two.
+        move || loop {
+            let applied = progress.borrow().applied.map_or(0, |entry| entry.index);
+            assert!(*position.borrow() >= Position(2 * applied), "an entry is told to be applied before its positions are");
+            if applied == ENTRIES || progress.has_changed().is_err() {
+                return applied;
+            }
+        }
+    });
     write_all(&tables, &done).await;
     while let Some(outcome) = readers.join_next().await {
         assert!(outcome.expect("a reader does not panic") > 0);
