@@ -29,7 +29,9 @@ pub(crate) use window::Knowledge;
 /// The writer of one journal: got by [`Journal::claim`], or by recovery.
 ///
 /// There is one at a time: a later claim fences this one for ever. Every write expects the one before it, so that however many
-/// are in flight, no write is ever stored after a gap that an earlier, failed one left.
+/// are in flight, no write is ever stored after a gap that an earlier, failed one left. The numbers of writes that have failed for certain are
+/// given out again once the caller has been told: until a [`Submitted`] of them has given its error, further writes are refused. If all of
+/// those were dropped, one further write is.
 ///
 /// After an [`Error`] that is not [`Error::is_definite`], or a refusal, it writes no more until [`JournalWriter::resume`].
 pub struct JournalWriter {
@@ -126,7 +128,8 @@ impl JournalWriter {
     /// as it may have.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if it is over a limit; the error with which the writer ended, if it did.
+    /// [`Error::Invalid`] if it is over a limit; the error with which the writer ended, if it did; [`Error::Unavailable`] or
+    /// [`Error::ReadOnly`] if a write before it has failed, and the caller has not been told.
     pub async fn submit(&mut self, event: impl Into<NewEvent>) -> Result<Submitted, Error> {
         let event = event.into();
         let submitting = self.core.submit(event.encoded_len_max(), |first, heading| {
@@ -191,7 +194,7 @@ impl JournalWriter {
     async fn receipt(&mut self, mut submitted: Submitted) -> Result<Receipt, Error> {
         submitted.timer = std::mem::take(&mut self.timer);
         let receipt = poll_fn(|context| submitted.poll_receipt(context)).await;
-        self.timer = submitted.timer;
+        self.timer = std::mem::take(&mut submitted.timer);
         receipt
     }
 
@@ -247,10 +250,20 @@ pub struct Submitted {
     deadline: Instant,
     /// Set when the outcome is not there at once.
     timer: LazyTimer,
+    is_told: bool,
 }
 
 impl Submitted {
     fn poll_receipt(&mut self, context: &mut Context<'_>) -> Poll<Result<Receipt, Error>> {
+        let outcome = ready!(self.poll_until_deadline(context));
+        self.is_told = true;
+        if outcome.is_err() {
+            self.core.lock().window.told(self.ticket);
+        }
+        Poll::Ready(outcome)
+    }
+
+    fn poll_until_deadline(&mut self, context: &mut Context<'_>) -> Poll<Result<Receipt, Error>> {
         if let Poll::Ready(outcome) = self.poll_outcome(context) {
             return Poll::Ready(outcome);
         }
@@ -265,6 +278,16 @@ impl Submitted {
     fn poll_outcome(&mut self, context: &mut Context<'_>) -> Poll<Result<Receipt, Error>> {
         let gone = |_| Err(Error::Unknown { message: "the writer is gone".to_owned() });
         Pin::new(&mut self.outcome).poll(context).map(|outcome| outcome.unwrap_or_else(gone))
+    }
+}
+
+impl Drop for Submitted {
+    fn drop(&mut self) {
+        if !self.is_told {
+            // First, so that a failure from now on does not count on it.
+            self.outcome.close();
+            self.core.lock().window.forsaken(self.ticket);
+        }
     }
 }
 
@@ -303,7 +326,7 @@ impl Core {
         }
         self.recover_if_stalled(&mut state);
         drop(state);
-        Ok(Submitted { core: self.clone(), ticket, outcome, deadline, timer: LazyTimer::default() })
+        Ok(Submitted { core: self.clone(), ticket, outcome, deadline, timer: LazyTimer::default(), is_told: false })
     }
 
     fn send(self: &Arc<Self>, state: &mut State, ticket: u64, body: Bytes) {

@@ -11,6 +11,7 @@
 //!
 //! Invariants
 //! - Numbers are given out without gaps, and a number is given out again only if no write with it can have been stored.
+//! - It is given out again only when the caller has been told of a failure: else a write would take the place of one that it was to follow.
 //! - A write is in flight at most once.
 //! - Every write gets exactly one outcome; `Unknown` unless it is certain.
 //! - Where a write may still be on its way, nothing more is written under its epoch: it could land behind a later one.
@@ -142,6 +143,14 @@ pub(crate) enum Knowledge {
     Assumed,
 }
 
+/// Writes that have failed for certain and given their numbers back, of which the caller knows nothing yet.
+struct Untold {
+    /// What a write behind them is refused with.
+    error: Error,
+    /// Those whose outcome can still be asked for.
+    tickets: Vec<u64>,
+}
+
 /// The window.
 pub(crate) struct Window {
     entries: VecDeque<Entry>,
@@ -154,18 +163,31 @@ pub(crate) struct Window {
     is_held: bool,
     /// Why nothing can be written any more.
     ended: Option<Error>,
+    untold: Option<Untold>,
 }
 
 impl Window {
     pub(crate) fn new(next: SequenceNumber, knowledge: Knowledge) -> Self {
-        Self { entries: VecDeque::new(), ticket_next: 0, next, in_flight: 0, knowledge, is_held: true, ended: None }
+        Self { entries: VecDeque::new(), ticket_next: 0, next, in_flight: 0, knowledge, is_held: true, ended: None, untold: None }
     }
 
-    /// The number that the next event gets; an error if nothing can be written any more.
-    pub(crate) fn next(&self) -> Result<SequenceNumber, Error> {
-        match &self.ended {
-            None => Ok(self.next),
-            Some(error) => Err(error.clone()),
+    /// The number that the next event gets; an error if nothing can be written any more, or until the caller is told that a write before
+    /// it has failed. Where nobody can ask for that outcome any more, this error tells of it.
+    pub(crate) fn next(&mut self) -> Result<SequenceNumber, Error> {
+        let error = self.ended.as_ref().or(self.untold.as_ref().map(|untold| &untold.error)).cloned();
+        self.untold.take_if(|untold| untold.tickets.is_empty());
+        error.map_or(Ok(self.next), Err)
+    }
+
+    /// The caller has been told that a write has failed.
+    pub(crate) fn told(&mut self, ticket: u64) {
+        self.untold.take_if(|untold| untold.tickets.contains(&ticket));
+    }
+
+    /// Nobody will ask for the outcome of a write.
+    pub(crate) fn forsaken(&mut self, ticket: u64) {
+        if let Some(untold) = &mut self.untold {
+            untold.tickets.retain(|other| *other != ticket);
         }
     }
 
@@ -293,6 +315,7 @@ impl Window {
             return Some(error);
         }
         self.give_up_from(index, &message, outcomes);
+        self.untold = None;
         Some(Error::Unavailable { message })
     }
 
@@ -315,27 +338,9 @@ impl Window {
 
     /// The first write is refused for good, and with it all that expect it.
     fn refuse(&mut self, error: &Error, outcomes: &mut Outcomes) {
-        let first = self.entries.front().expect("refused is the front").first;
         // An answer such as "read-only" is about one try, a refusal by the rules is about the write.
-        let is_of_one_try = matches!(error, Error::ReadOnly { .. } | Error::Invalid { .. } | Error::Unsafe { .. });
-        if is_of_one_try {
-            let mut is_certain = true;
-            for (index, entry) in self.entries.drain(..).enumerate() {
-                is_certain &= entry.is_certainly_not_applied();
-                let outcome = match error {
-                    Error::ReadOnly { .. } | Error::Unsafe { .. } => error.clone(),
-                    error if index == 0 => error.clone(),
-                    error => Error::Unavailable { message: format!("a write before it was refused: {error}") },
-                };
-                let outcome = if is_certain { outcome } else { Error::Unknown { message: error.to_string() } };
-                outcomes.extend(entry.waiter.map(|waiter| (waiter, Err(outcome))));
-            }
-            if is_certain {
-                self.next = first;
-            } else {
-                self.ended = Some(Error::Unknown { message: error.to_string() });
-            }
-            return;
+        if matches!(error, Error::ReadOnly { .. } | Error::Invalid { .. } | Error::Unsafe { .. }) {
+            return self.take_back_from(0, error, &error.to_string(), outcomes);
         }
         for (index, entry) in self.entries.drain(..).enumerate() {
             // The refusal is the first one's; an earlier try of a later one may have got through.
@@ -348,21 +353,34 @@ impl Window {
 
     /// Nothing more is tried for the writes from this one on.
     fn give_up_from(&mut self, index: usize, message: &str, outcomes: &mut Outcomes) {
-        let first = self.entries[index].first;
-        let mut is_certain = true;
+        self.take_back_from(index, &Error::Unavailable { message: message.to_owned() }, message, outcomes);
+    }
+
+    /// The writes from this one on end with a definite error, and give their numbers back. If one of them may be stored, it and those
+    /// behind it end as unknown, with `message`, and so does the writer.
+    fn take_back_from(&mut self, index: usize, error: &Error, message: &str, outcomes: &mut Outcomes) {
+        let (first, first_ticket) = (self.entries[index].first, self.entries[index].ticket);
+        let unknown = Error::Unknown { message: message.to_owned() };
+        let behind = match error {
+            Error::ReadOnly { .. } | Error::Unsafe { .. } => error.clone(),
+            _ => Error::Unavailable { message: format!("a write before it has failed: {message}") },
+        };
+        let (mut is_certain, mut tickets) = (true, Vec::new());
         for entry in self.entries.drain(index..) {
             if entry.is_sent {
                 self.in_flight -= 1;
             }
             is_certain &= entry.is_certainly_not_applied();
-            let message = message.to_owned();
-            let outcome = if is_certain { Error::Unavailable { message } } else { Error::Unknown { message } };
-            outcomes.extend(entry.waiter.map(|waiter| (waiter, Err(outcome))));
+            let Some(waiter) = entry.waiter else { continue };
+            tickets.extend((!waiter.is_closed()).then_some(entry.ticket));
+            let definite = if entry.ticket == first_ticket { error } else { &behind };
+            outcomes.push((waiter, Err(if is_certain { definite } else { &unknown }.clone())));
         }
         if is_certain {
             self.next = first;
+            self.untold = Some(Untold { error: behind, tickets });
         } else {
-            self.ended = Some(Error::Unknown { message: message.to_owned() });
+            self.ended = Some(unknown);
         }
     }
 

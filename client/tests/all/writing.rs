@@ -232,6 +232,34 @@ async fn a_full_disk_is_said_at_once_and_nothing_is_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_write_takes_the_place_of_a_failed_one_before_the_caller_was_told() {
+    for fate in ["awaited", "dropped at once", "dropped later"] {
+        let cluster = MemoryCairn::new();
+        let cairn = cluster.client();
+        let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
+        fault_writes(&cluster, |place| match place {
+            0 => Fault::Refuse(Box::new(Failure::new(Reason::ReadOnly, "the disks are full"))),
+            _ => Fault::None,
+        });
+        let deposit = Some(writer.submit("deposited").await.unwrap()).filter(|_| fate != "dropped at once");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        let mut is_refused = async || matches!(writer.append("withdrew").await, Err(Error::ReadOnly { .. }));
+        assert!(is_refused().await, "{fate}");
+        if let Some(deposit) = deposit {
+            assert!(is_refused().await, "as long as it can be asked: {fate}");
+            if fate == "awaited" {
+                assert!(matches!(deposit.await, Err(Error::ReadOnly { .. })));
+            } else {
+                drop(deposit);
+                assert!(is_refused().await);
+            }
+        }
+        writer.append("0").await.unwrap();
+        assert_eq!(payloads(&cairn, "account").await, numbered(1), "{fate}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_newer_claim_fences_the_writer_and_says_who_it_is() {
     let cairn = MemoryCairn::new().client();
     let journal = cairn.journal("account").unwrap();
