@@ -11,6 +11,9 @@ use crate::limits::{HINTS_FOLLOWED_MAX, RETRY_DELAY_ASKED_FACTOR, RETRY_DELAY_MA
 /// Delays between tries: growing, with jitter from a seed, and never beyond the deadline.
 pub(crate) struct Retry {
     delays: ExponentialBackoff,
+    /// While there is nobody to send to. They grow by themselves: a new leader refuses writes until a quorum has heard of it, and who
+    /// comes within those milliseconds must not be sent away for the longest delay.
+    unsent_delays: ExponentialBackoff,
     hints_followed: u32,
 }
 
@@ -22,9 +25,8 @@ impl Retry {
             .with_factor(2.0)
             .with_jitter()
             .with_jitter_seed(seed)
-            .without_max_times()
-            .build();
-        Self { delays, hints_followed: 0 }
+            .without_max_times();
+        Self { delays: delays.build(), unsent_delays: delays.build(), hints_followed: 0 }
     }
 
     /// How long to wait after this failure.
@@ -37,14 +39,10 @@ impl Retry {
             Failed::Answered(failure) => {
                 failure.retry_after().unwrap_or_default().min(RETRY_DELAY_MAX * RETRY_DELAY_ASKED_FACTOR)
             }
-            Failed::NotSent(_) => return self.next().min(RETRY_DELAY_UNSENT_MAX),
+            Failed::NotSent(_) => return next(&mut self.unsent_delays).min(RETRY_DELAY_UNSENT_MAX),
             Failed::Lost(_) => Duration::ZERO,
         };
-        self.next().max(asked)
-    }
-
-    fn next(&mut self) -> Duration {
-        self.delays.next().unwrap_or(RETRY_DELAY_MAX)
+        next(&mut self.delays).max(asked)
     }
 
     /// Waits before the next try; false if the deadline leaves no time for one.
@@ -55,5 +53,26 @@ impl Retry {
         }
         tokio::time::sleep_until(next_try).await;
         true
+    }
+}
+
+fn next(delays: &mut ExponentialBackoff) -> Duration {
+    delays.next().unwrap_or(RETRY_DELAY_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::v1::{Failure, Reason};
+
+    use super::*;
+
+    #[test]
+    fn the_first_refusal_after_an_outage_costs_the_shortest_delay_and_many_cost_the_longest() {
+        let mut retry = Retry::new(1);
+        let unsent = Failed::NotSent("nobody leads".to_owned());
+        assert!((0..20).all(|_| retry.delay(&unsent) <= RETRY_DELAY_UNSENT_MAX));
+        let refused = Failed::Answered(Box::new(Failure::new(Reason::NoLeader, "not yet")));
+        let delays: Vec<_> = (0..10).map(|_| retry.delay(&refused)).collect();
+        assert!(delays[0] <= 2 * RETRY_DELAY_MIN && delays[9] >= RETRY_DELAY_MAX, "{delays:?}");
     }
 }
