@@ -91,8 +91,9 @@ impl<C: Cursor> Running<C> {
     async fn opened(&mut self) -> Result<&mut (Messages<C::Message>, String), Error> {
         if self.open.is_none() {
             let mut opened = self.open_anew().await;
-            let is_unavailable = matches!(opened, Err(Error::Unavailable { .. }));
-            if is_unavailable && self.outage_end.take_if(|end| end.elapsed() > UNATTENDED_MIN).is_some() {
+            // Also where it has opened: what breaks next is no outage that has lasted too long.
+            let was_unattended = self.outage_end.take_if(|end| end.elapsed() > UNATTENDED_MIN).is_some();
+            if was_unattended && matches!(opened, Err(Error::Unavailable { .. })) {
                 opened = self.open_anew().await;
             }
             self.open = Some(opened?);

@@ -72,3 +72,17 @@ async fn a_replay_that_is_left_alone_beyond_its_deadline_while_it_opens_goes_on(
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(replay.collect_all().await.map(|events| events.len()), Ok(1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_has_opened_and_broken_while_it_was_left_alone_goes_on() {
+    let cluster = MemoryCairn::new();
+    let journal = journal_of(&cluster, 1).await;
+    // Its connection is there, so that the call leaves at the first poll.
+    journal.follow(1).next().await.unwrap();
+    cluster.break_streams_after(Some(0));
+    let mut follow = journal.follow(1);
+    assert!(follow.next().now_or_never().is_none());
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    cluster.break_streams_after(None);
+    assert!(follow.next().await.is_ok());
+}
