@@ -64,7 +64,7 @@ pub(crate) struct Router {
 /// The error of a call whose last try was answered so, after tries of which one may have taken effect.
 pub(crate) fn final_error(failure: &Failure, may_be_applied: bool) -> Error {
     // This try was refused for a reason that says nothing about the ones before.
-    let is_of_this_try = matches!(failure.reason(), Reason::ReadOnly | Reason::Unsafe);
+    let is_of_this_try = matches!(failure.reason(), Reason::ReadOnly | Reason::Unsafe | Reason::TooMany);
     match Error::from_failure(failure.clone()) {
         error if may_be_applied && is_of_this_try => Error::Unknown { message: error.to_string() },
         error => error,
@@ -445,7 +445,9 @@ mod tests {
 
     #[test]
     fn an_answer_about_its_own_try_says_nothing_of_an_earlier_one() {
-        for (reason, is_of_this_try) in [(Reason::Unsafe, true), (Reason::ReadOnly, true), (Reason::Invalid, false)] {
+        for (reason, is_of_this_try) in
+            [(Reason::Unsafe, true), (Reason::ReadOnly, true), (Reason::TooMany, true), (Reason::Invalid, false)]
+        {
             let failure = Failure::new(reason, "test");
             assert!(!matches!(final_error(&failure, false), Error::Unknown { .. }));
             assert_eq!(matches!(final_error(&failure, true), Error::Unknown { .. }), is_of_this_try, "{reason:?}");
