@@ -27,6 +27,13 @@ pub struct Cluster {
     change_deadline: Duration,
 }
 
+/// What it does to a change to be asked for a second time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Again {
+    GoesOn,
+    Undoes,
+}
+
 impl Cluster {
     pub(crate) fn new(client: Cairn) -> Self {
         Self { client, target: Target::Any, change_deadline: CHANGE_DEADLINE_DEFAULT }
@@ -63,7 +70,7 @@ impl Cluster {
     pub async fn add(&self, peer_address: impl Into<String>) -> Result<Vec<String>, Error> {
         let request = AddRequest { peer_address: peer_address.into() };
         check_address("peer address", &request.peer_address)?;
-        self.change(|mut cluster| {
+        self.change(Again::GoesOn, |mut cluster| {
             let request = request.clone();
             async move { cluster.add(request).await }
         })
@@ -75,7 +82,7 @@ impl Cluster {
     /// # Errors
     /// As [`Cluster::add`].
     pub async fn remove(&self, node: NodeId) -> Result<Vec<String>, Error> {
-        self.change(|mut cluster| async move { cluster.remove(RemoveRequest { node_id: node.0 }).await }).await
+        self.change(Again::GoesOn, |mut cluster| async move { cluster.remove(RemoveRequest { node_id: node.0 }).await }).await
     }
 
     /// Puts a waiting node with a new identity in the place of a lost or wiped one.
@@ -85,7 +92,7 @@ impl Cluster {
     pub async fn replace(&self, lost: NodeId, peer_address: impl Into<String>) -> Result<Vec<String>, Error> {
         let request = ReplaceRequest { node_id: lost.0, peer_address: peer_address.into() };
         check_address("peer address", &request.peer_address)?;
-        self.change(|mut cluster| {
+        self.change(Again::GoesOn, |mut cluster| {
             let request = request.clone();
             async move { cluster.replace(request).await }
         })
@@ -95,28 +102,33 @@ impl Cluster {
     /// Hands leadership over: of one shard or of all, to a node or to any other one. The client's deadline bounds it.
     ///
     /// # Errors
-    /// As [`Cluster::add`].
+    /// As [`Cluster::add`]. To any other node it is not asked for again once it may have happened, which would hand it back.
     pub async fn transfer_leader(&self, shard: Option<ShardId>, to: Option<NodeId>) -> Result<Vec<String>, Error> {
         let request = TransferLeaderRequest { shard: shard.map(|shard| shard.0.into()), node_id: to.map_or(0, |node| node.0) };
         // Nobody needs to catch up: it takes no longer than any other call.
         let quick = Self { change_deadline: self.change_deadline.min(self.client.call_deadline()), ..self.clone() };
-        quick.change(|mut cluster| async move { cluster.transfer_leader(request).await }).await
+        let again = if to.is_some() { Again::GoesOn } else { Again::Undoes };
+        quick.change(again, |mut cluster| async move { cluster.transfer_leader(request).await }).await
     }
 
     /// Makes a change, or says what helps where it may be half done.
-    async fn change<Asked>(&self, ask: impl Fn(ClusterClient<Calls>) -> Asked) -> Result<Vec<String>, Error>
+    async fn change<Asked>(&self, again: Again, ask: impl Fn(ClusterClient<Calls>) -> Asked) -> Result<Vec<String>, Error>
     where
         Asked: Future<Output = Result<Response<ChangeResponse>, Status>>,
     {
-        self.ask_until_done(ask).await.map_err(|error| match error {
-            Error::Unknown { message } => Error::Unknown { message: format!("{message}; ask again to go on") },
+        let advice = match again {
+            Again::GoesOn => "ask again to go on",
+            Again::Undoes => "see who leads before asking again",
+        };
+        self.ask_until_done(again, ask).await.map_err(|error| match error {
+            Error::Unknown { message } => Error::Unknown { message: format!("{message}; {advice}") },
             error => error,
         })
     }
 
     /// Asks for a change until it is done. A try may take as long as the change: only its deadline bounds it. While nothing has
     /// begun, as when the new node does not answer, nobody waits longer than for any other call.
-    async fn ask_until_done<Asked>(&self, ask: impl Fn(ClusterClient<Calls>) -> Asked) -> Result<Vec<String>, Error>
+    async fn ask_until_done<Asked>(&self, again: Again, ask: impl Fn(ClusterClient<Calls>) -> Asked) -> Result<Vec<String>, Error>
     where
         Asked: Future<Output = Result<Response<ChangeResponse>, Status>>,
     {
@@ -144,7 +156,7 @@ impl Cluster {
             }
             may_be_under_way |= !failed.is_not_applied();
             let patience = if may_be_under_way { deadline } else { begin_deadline };
-            if !retry.wait(&failed, patience).await {
+            if (may_be_under_way && again == Again::Undoes) || !retry.wait(&failed, patience).await {
                 return Err(failed.at_the_deadline(may_be_under_way));
             }
         }

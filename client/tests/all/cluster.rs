@@ -65,9 +65,26 @@ async fn the_status_of_a_node_that_answers_late_is_waited_for() {
 async fn handing_leadership_over_ends_at_the_clients_deadline_as_unknown_with_what_to_do_next() {
     let begun = Instant::now();
     let cairn = client_of_a_silent_node(Duration::from_secs(20));
-    let error = cairn.cluster().transfer_leader(None, None).await.unwrap_err();
+    let error = cairn.cluster().transfer_leader(None, Some(cairn_machine::NodeId(2))).await.unwrap_err();
     assert!(matches!(&error, Error::Unknown { message } if message.ends_with("ask again to go on")), "{error}");
     assert!(begun.elapsed() < Duration::from_secs(21), "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn handing_leadership_to_any_other_node_is_not_asked_for_again_once_its_answer_is_lost() {
+    let (begun, lost_after) = (Instant::now(), Duration::from_millis(100));
+    let connector = move |_: String| {
+        let (ours, theirs) = tokio::io::duplex(64 * 1024);
+        tokio::spawn(async move {
+            tokio::time::sleep(lost_after).await;
+            drop(theirs);
+        });
+        async move { Ok::<_, io::Error>(ours) }
+    };
+    let cairn = Cairn::builder().endpoints(["node-1:1"]).connector(connector).build().unwrap();
+    let error = cairn.cluster().transfer_leader(None, None).await.unwrap_err();
+    assert!(matches!(&error, Error::Unknown { message } if message.ends_with("before asking again")), "{error}");
+    assert!(begun.elapsed() < 2 * lost_after, "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

@@ -343,6 +343,11 @@ async fn transfer(core: &Core, shard: &Shard, to: Option<NodeId>, steps: &mut St
             Err(error @ MembersError::Unknown { .. }) => return Err(failure::of_members(error)),
             Err(error) => last = failure::of_members(error),
         }
+        // Any other one will do, also one that was elected instead.
+        if let Some(elected) = shard.group.leader().filter(|elected| to.is_none() && elected.node_id != leader.node_id) {
+            steps.did(format!("shard {} is led by node {}", shard.id, elected.node_id));
+            return Ok(());
+        }
     }
     Err(last)
 }
