@@ -12,13 +12,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::{Admission, Admitted, InFlight};
+use crate::admission::{Admission, InFlight};
 use crate::clock::Clock;
 use crate::disk::DiskState;
 use crate::failure::{self, RETRY_LATER, RETRY_SOON};
 use crate::metrics::Metrics;
 use crate::process::Process;
-use crate::proposer::{Proposer, Submission};
+use crate::proposer::{Proposer, Submission, Taken};
 use crate::readiness::NotReady;
 use crate::service::{Pipelined, Place, Places};
 use crate::settings::Settings;
@@ -176,12 +176,13 @@ impl Core {
         Ok(())
     }
 
-    /// Room for commands to a shard that wait for their answer.
-    pub(crate) fn admit(&self, shard: &Shard, commands: usize, bytes: usize) -> Result<Admitted, Failure> {
-        self.admission.admit(commands, bytes).ok_or_else(|| {
+    /// Takes commands to a shard in, if there is room for them to wait for their answer.
+    pub(crate) fn admit(&self, shard: &Shard, commands: usize, bytes: usize) -> Result<Taken, Failure> {
+        let Some(admitted) = self.admission.admit(commands, bytes) else {
             self.metrics.overloaded.inc_by(commands as u64);
-            self.full(std::slice::from_ref(shard), "commands that wait for their answer", RETRY_SOON)
-        })
+            return Err(self.full(std::slice::from_ref(shard), "commands that wait for their answer", RETRY_SOON));
+        };
+        Ok(Taken { admitted, intake: shard.group.take_in() })
     }
 
     /// There is no room for what shards are asked for.
@@ -215,8 +216,7 @@ impl Core {
         self.may_propose(shard)?;
         self.may_take(shard, &command)?;
         let bytes = command.encoded_len();
-        let admitted = self.admit(shard, 1, bytes)?;
-        let (submission, answer) = Submission::of_one(command, bytes, admitted, shard.group.take_in());
+        let (submission, answer) = Submission::of_one(command, bytes, self.admit(shard, 1, bytes)?);
         shard.proposer.submit(submission);
         match tokio::time::timeout_at(deadline, answer).await {
             Ok(Ok(outcome)) => outcome,

@@ -67,10 +67,18 @@ pub(crate) struct Proposer {
 #[derive(Debug)]
 pub(crate) struct Submission {
     items: VecDeque<Item>,
-    admitted: Admitted,
-    intake: Intake,
+    taken: Taken,
     route: Route,
     arrived: Instant,
+}
+
+/// What commands hold from when they are taken in until they are answered.
+#[derive(Debug)]
+pub(crate) struct Taken {
+    /// Their room in the node.
+    pub admitted: Admitted,
+    /// What a read of the highest number waits for.
+    pub intake: Intake,
 }
 
 /// What a command is answered by.
@@ -118,25 +126,15 @@ impl Ticket {
 
 impl Submission {
     /// Commands whose answers go to a stream of answers.
-    pub(crate) fn of_stream(
-        items: VecDeque<Item>,
-        admitted: Admitted,
-        intake: Intake,
-        answers: mpsc::UnboundedSender<Answers>,
-    ) -> Self {
-        Self { items, admitted, intake, route: Route::Stream(answers), arrived: Instant::now() }
+    pub(crate) fn of_stream(items: VecDeque<Item>, taken: Taken, answers: mpsc::UnboundedSender<Answers>) -> Self {
+        Self { items, taken, route: Route::Stream(answers), arrived: Instant::now() }
     }
 
     /// One command, and where its answer comes.
-    pub(crate) fn of_one(
-        command: Command,
-        bytes: usize,
-        admitted: Admitted,
-        intake: Intake,
-    ) -> (Self, oneshot::Receiver<Result<Reply, Failure>>) {
+    pub(crate) fn of_one(command: Command, bytes: usize, taken: Taken) -> (Self, oneshot::Receiver<Result<Reply, Failure>>) {
         let (sender, answer) = oneshot::channel();
         let items = VecDeque::from([Item { ticket: Ticket::of_one_outcome(0), bytes, command }]);
-        (Self { items, admitted, intake, route: Route::One(Some(sender)), arrived: Instant::now() }, answer)
+        (Self { items, taken, route: Route::One(Some(sender)), arrived: Instant::now() }, answer)
     }
 }
 
@@ -168,8 +166,7 @@ struct Part {
     tickets: Vec<Ticket>,
     route: Route,
     arrived: Instant,
-    intake: Intake,
-    _admitted: Admitted,
+    taken: Taken,
 }
 
 impl Part {
@@ -196,15 +193,14 @@ impl Submission {
             Route::One(sender) => Route::One(sender.take()),
             Route::Stream(answers) => Route::Stream(answers.clone()),
         };
-        let admitted = self.admitted.split(tickets.len(), bytes);
-        Part { tickets, route, arrived: self.arrived, intake: self.intake.clone(), _admitted: admitted }
+        let taken = Taken { admitted: self.taken.admitted.split(tickets.len(), bytes), intake: self.taken.intake.clone() };
+        Part { tickets, route, arrived: self.arrived, taken }
     }
 
     /// Answers what is left of it, none of which was proposed.
     fn refuse(self, failure: Failure) {
         let tickets = self.items.into_iter().map(|item| item.ticket).collect();
-        Part { tickets, route: self.route, arrived: self.arrived, intake: self.intake, _admitted: self.admitted }
-            .answer(Err(failure));
+        Part { tickets, route: self.route, arrived: self.arrived, taken: self.taken }.answer(Err(failure));
     }
 }
 
@@ -347,7 +343,7 @@ impl Gatherer {
 
     /// Readers have been told by now that it will not come, also if this node leads again.
     fn refuse_earlier_terms(&mut self) {
-        while let Some(Err(failure)) = self.waiting.front().map(|first| self.target.check_term(first.intake.term())) {
+        while let Some(Err(failure)) = self.waiting.front().map(|first| self.target.check_term(first.taken.intake.term())) {
             self.waiting.pop_front().expect("there is a first one").refuse(failure);
         }
     }
@@ -363,7 +359,7 @@ impl Gatherer {
                 Ok(outcome) => Proposed { parts, outcome, overdue: None },
                 Err(_) => {
                     let outcome = Err(Failure::unknown("the command has no reply within its deadline"));
-                    let intakes: Vec<_> = parts.iter().map(|part| part.intake.clone()).collect();
+                    let intakes: Vec<_> = parts.iter().map(|part| part.taken.intake.clone()).collect();
                     Proposed { parts, outcome, overdue: Some(reply.inspect(move |_| drop(intakes)).boxed()) }
                 }
             }

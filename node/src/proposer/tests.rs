@@ -95,7 +95,11 @@ impl World {
             items.map(|(number, bytes)| Item { ticket: Ticket::of_one_outcome(number), bytes, command: claim(number) }).collect();
         let bytes = items.iter().map(|item| item.bytes).sum();
         let admitted = self.admission.admit(items.len(), bytes).expect("there is room");
-        self.proposer.submit(Submission::of_stream(items, admitted, self.target.take_in(), self.answers_sender.clone()));
+        self.proposer.submit(Submission::of_stream(
+            items,
+            Taken { admitted, intake: self.target.take_in() },
+            self.answers_sender.clone(),
+        ));
     }
 }
 
@@ -266,7 +270,7 @@ async fn a_target_that_never_answers_is_handed_no_more_batches_than_may_be_in_fl
 async fn a_command_whose_caller_is_gone_is_still_proposed() {
     let world = world(1);
     let admitted = world.admission.admit(1, 10).expect("there is room");
-    let (submission, answer) = Submission::of_one(claim(1), 10, admitted, world.target.take_in());
+    let (submission, answer) = Submission::of_one(claim(1), 10, Taken { admitted, intake: world.target.take_in() });
     world.proposer.submit(submission);
     drop(answer);
     let (batch, reply) = world.target.next().await;

@@ -298,8 +298,8 @@ impl Inbound {
     }
 
     fn read_short(&self, shard: ShardId, reads: ShortReads) {
-        let (core, answers) = (Arc::clone(&self.core), self.reads.clone());
-        tokio::spawn(async move {
+        let core = Arc::clone(&self.core);
+        self.answer_beside(async move {
             let (core, shard) = (&*core, &core.shards[usize::from(shard.0)]);
             let deadline = Instant::now() + core.settings.request_deadline();
             let answering = reads.into_iter().map(|(request_id, read, place)| async move {
@@ -309,28 +309,31 @@ impl Inbound {
                 }
                 Answer { ticket: Ticket::of_one_outcome(request_id), kind, _place: Some(place) }
             });
-            tokio::select! {
-                biased;
-                () = answers.closed() => {}
-                ready = join_all(answering) => drop(answers.send(ready)),
-            }
+            join_all(answering).await
         });
     }
 
     fn read(&self, shard: ShardId, reads: Vec<(u64, ReadHighest)>) {
-        let (core, answers) = (Arc::clone(&self.core), self.reads.clone());
+        let core = Arc::clone(&self.core);
+        self.answer_beside(async move { read_all(&core, &core.shards[usize::from(shard.0)], reads).await });
+    }
+
+    /// Reads in a task of their own, which ends with the stream: from then on nothing counts what it holds.
+    fn answer_beside(&self, reading: impl Future<Output = Ready> + Send + 'static) {
+        let answers = self.reads.clone();
         tokio::spawn(async move {
-            let ready = read_all(&core, &core.shards[usize::from(shard.0)], reads).await;
-            let _ = answers.send(ready);
+            tokio::select! {
+                biased;
+                () = answers.closed() => {}
+                ready = reading => drop(answers.send(ready)),
+            }
         });
     }
 
     fn submit(&self, shard: &Shard, items: VecDeque<Item>) {
         let bytes = items.iter().map(|item| item.bytes).sum();
         match self.core.admit(shard, items.len(), bytes) {
-            Ok(admitted) => {
-                shard.proposer.submit(Submission::of_stream(items, admitted, shard.group.take_in(), self.answers.clone()))
-            }
+            Ok(taken) => shard.proposer.submit(Submission::of_stream(items, taken, self.answers.clone())),
             Err(failure) => {
                 let tickets = items.iter().map(|item| item.ticket).collect();
                 let _ = self.answers.send(Answers { tickets, outcome: Err(failure) });

@@ -10,7 +10,7 @@ use cairn_storage::TablesError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, watch};
 
-use crate::common::{self, Cluster, eventually, reason, replay_request, stored, strong, write_request};
+use crate::common::{self, Cluster, at_least, eventually, node_here, reason, replay_request, stored, strong, write_request};
 use crate::pipeline::{Answer, Kind, Pipeline, request};
 
 #[tokio::test]
@@ -161,6 +161,22 @@ async fn a_message_with_too_many_requests_ends_its_pipeline_when_what_came_befor
     assert!(matches!(pipeline.answer(7).await, Answer::Write(_)));
     let ended = pipeline.responses.message().await;
     assert_eq!(reason(ended), Reason::TooLarge);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_that_wait_end_with_their_pipeline() {
+    let (_node, mut journal) = node_here().await;
+    let tasks = async || {
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        tokio::runtime::Handle::current().metrics().num_alive_tasks()
+    };
+    let highest = v1::HighestRequest { persistence_id: "a".into(), freshness: Some(at_least(1)), acknowledged_only: false };
+    let requests = (0..100).map(|id| request(id, Kind::Highest(highest.clone()))).collect();
+    let before = tasks().await;
+    let answers = journal.pipeline(tokio_stream::once(v1::PipelineRequest { requests })).await.expect("opens");
+    assert!(tasks().await >= before + 100);
+    drop(answers);
+    assert!(tasks().await < before + 10);
 }
 
 #[tokio::test]
