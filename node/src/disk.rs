@@ -31,6 +31,8 @@ const SILENCE_FACTOR: u32 = 4;
 const HOPE_MAX: Duration = Duration::from_secs(10);
 /// Leadership is handed over within this time, or stays.
 const HAND_OVER_MAX: Duration = Duration::from_secs(2);
+/// Why a leader whose own disk is nearly full refuses a write, while others may have room.
+const ANOTHER_IS_TO_LEAD: &str = "the disk is nearly full: another node is to lead";
 
 /// What is known of the disks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,7 +65,10 @@ impl DiskState {
     /// Why a shard that this node leads takes no writes, if it takes none. Where too few disks have room it is for the caller to do something.
     /// Otherwise it should try again for a while: another node is about to lead, or those with room do not all answer and may at any moment.
     pub(crate) fn refusal(&self, group: &Group, own: NodeId) -> Option<Failure> {
-        let since = self.read_only.get(&group.shard())?;
+        let Some(since) = self.read_only.get(&group.shard()) else {
+            // It has come to lead since the last look, and has not asked the others for their room yet.
+            return self.nearly_full.then(|| Failure::new(Reason::Overloaded, ANOTHER_IS_TO_LEAD));
+        };
         let voters = group.status().members.voters;
         let is_full = |id: &NodeId| if *id == own { self.nearly_full } else { self.others_nearly_full.contains(id) };
         let roomy = voters.iter().filter(|voter| !is_full(&voter.node_id)).count();
@@ -71,7 +76,7 @@ impl DiskState {
         let (reason, message) = if roomy * 2 <= voters.len() {
             (Reason::ReadOnly, "the disk is nearly full: deletions and reads still work")
         } else if self.nearly_full {
-            (passing, "the disk is nearly full: another node is to lead")
+            (passing, ANOTHER_IS_TO_LEAD)
         } else if has_roomy_quorum(group, own, &self.others_nearly_full, Duration::MAX) {
             return None;
         } else {

@@ -308,6 +308,20 @@ async fn who_deletes_events_on_a_nearly_full_disk_gets_room_to_write_again() {
 }
 
 #[tokio::test]
+async fn a_nearly_full_node_that_comes_to_lead_takes_no_write_before_its_next_look() {
+    let mut cluster = cluster_of_three_with(|settings| settings.disk.check_interval_ms = 2_000).await;
+    for id in [1, 2, 3] {
+        set_room(&cluster, id, FULL);
+    }
+    for id in [1, 2, 3] {
+        eventually("it has looked", async || cluster.status(id).await.read_only.then_some(())).await;
+    }
+    let old = cluster.leader(0).await;
+    cluster.kill(old);
+    assert_eq!(write_until_read_only(&cluster, 0).await, 0);
+}
+
+#[tokio::test]
 async fn a_roomy_leader_with_two_full_followers_takes_no_writes_and_is_not_ready_until_it_does() {
     let cluster = cluster_of_three().await;
     let leader = cluster.leader(0).await;
