@@ -85,6 +85,8 @@ struct Inner {
     /// As it was at the last look: see [`hung_disk`].
     is_disk_hung: AtomicBool,
     log_floor: Arc<LogFloor>,
+    /// The index behind the last entry that the core was told to purge.
+    purge_told_next: AtomicU64,
     receivers: Arc<Receivers>,
     held_by_all: Arc<HeldByAll>,
     commit_news: Arc<CommitNews>,

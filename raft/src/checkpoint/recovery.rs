@@ -6,10 +6,11 @@
 //! - Until this is done the shard neither votes nor answers, as its group is not open.
 //! - What is fetched reaches the log's purge point at least.
 //! - Of the own log only what contradicts the checkpoint is cut: those entries were never committed.
+//! - Afterwards the log holds the last entry applied, or begins behind it.
 
 use std::time::Duration;
 
-use cairn_storage::log::ShardLog;
+use cairn_storage::log::{LogError, ShardLog};
 use cairn_storage::{EntryId, Tables};
 use tokio::time::Instant;
 use tonic::Status;
@@ -27,7 +28,7 @@ use crate::wire::take_log_id;
 /// Between two rounds of asking peers for a checkpoint.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 
-/// Fetches the tables from a peer if they are lost, and cuts what contradicts them from the log.
+/// Fetches the tables from a peer if they are lost, and makes the log go on from them.
 pub(crate) async fn make_good(
     settings: &GroupSettings,
     log: &ShardLog,
@@ -47,10 +48,9 @@ pub(crate) async fn make_good(
         })?;
     }
     // Also after a crash between the switch to a checkpoint and the cut.
-    match tables.applied() {
-        Some(applied) => cut_contradiction(settings, log, applied).await,
-        None => Ok(()),
-    }
+    let Some(applied) = tables.applied() else { return Ok(()) };
+    let followed = follow_tables(log, applied).await;
+    followed.map_err(|error| StartError::Broken { shard: settings.shard, reason: format!("cut the log: {error}") })
 }
 
 /// Asks peers in turn until one gives a checkpoint.
@@ -108,14 +108,15 @@ async fn fetch(
     Ok(entry_id(&applied))
 }
 
-/// Cuts the own log where it holds another entry than the last one applied: that one was committed, so ours was not.
-async fn cut_contradiction(settings: &GroupSettings, log: &ShardLog, applied: EntryId) -> Result<(), StartError> {
+/// Makes a log that lacks the last entry applied go on behind that. Where it holds another one there, that one was never committed, and
+/// neither were those behind it. openraft would purge by itself only a log whose last term is no higher: it compares terms first.
+async fn follow_tables(log: &ShardLog, applied: EntryId) -> Result<(), LogError> {
     let state = log.state();
-    let is_held = state.last.is_some_and(|last| last.index >= applied.index)
-        && state.purged.is_none_or(|purged| purged.index < applied.index);
-    if !is_held || log.entry_id(applied.index) == Some(applied) {
+    if state.purged.is_some_and(|purged| purged.index >= applied.index) || log.entry_id(applied.index) == Some(applied) {
         return Ok(());
     }
-    let cut = log.truncate_after(applied.index.checked_sub(1)).await;
-    cut.map_err(|error| StartError::Broken { shard: settings.shard, reason: format!("cut the log: {error}") })
+    if state.last.is_some_and(|last| last.index >= applied.index) {
+        log.truncate_after(applied.index.checked_sub(1)).await?;
+    }
+    log.purge(applied).await
 }

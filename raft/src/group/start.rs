@@ -125,6 +125,7 @@ impl Group {
             is_room_short: AtomicBool::new(false),
             is_disk_hung: AtomicBool::new(false),
             log_floor,
+            purge_told_next: 0.into(),
             receivers,
             held_by_all,
             commit_news,

@@ -15,14 +15,16 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use openraft::LogIdOptionExt;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::Fatal;
 use tokio::time::Instant;
 
 use super::Inner;
 use super::hung_disk::DiskProgress;
 use super::members::leave_joint;
 use crate::runtime;
-use crate::type_config::RaftLogId;
+use crate::type_config::{RaftLogId, Types};
 
 /// A purge is worth its sync only for so many entries, or so many bytes, or where the log holds all that it may.
 const PURGE_ENTRIES_MIN: u64 = 256;
@@ -118,10 +120,24 @@ async fn purge(inner: &Inner, lately: &Lately) {
     if purge_to < purged_next || !is_worth_it {
         return;
     }
-    match inner.raft.trigger().purge_log(purge_to).await {
-        Ok(()) => inner.log_floor.set(behind_from.min(purge_to + 1)),
+    match tell_to_purge(inner, purge_to).await {
+        Ok(told) => inner.log_floor.set(behind_from.min(told + 1)),
         Err(error) => tracing::debug!(shard = %inner.settings.shard, %error, "the core purged nothing"),
     }
+}
+
+/// Tells the core to purge up to an entry, or up to an earlier one, and gives which. It purges all that it was told or nothing, once no
+/// follower reads any of it. So it is told no more while it waits: a follower that is steadily behind would never get past the mark.
+async fn tell_to_purge(inner: &Inner, purge_to: u64) -> Result<u64, Fatal<Types>> {
+    let told_next = inner.purge_told_next.load(Ordering::Relaxed);
+    let is_short_of_it = |id: &Option<RaftLogId>| id.next_index() < told_next;
+    let metrics = inner.raft.metrics().borrow_watched().clone();
+    if is_short_of_it(&metrics.purged) && metrics.replication.iter().flatten().any(|(_, stored)| is_short_of_it(stored)) {
+        return Ok(purge_to.min(told_next - 1));
+    }
+    inner.raft.trigger().purge_log(purge_to).await?;
+    inner.purge_told_next.fetch_max(purge_to + 1, Ordering::Relaxed);
+    Ok(purge_to)
 }
 
 /// Whether the node's log, that of all shards, takes more than it may for single followers.
@@ -186,7 +202,7 @@ pub(super) async fn purge_now(inner: &Inner) -> Result<(), String> {
         let told = if checkpoint < Some(flushed) {
             inner.raft.trigger().snapshot().await
         } else {
-            inner.raft.trigger().purge_log(purge_to).await
+            tell_to_purge(inner, purge_to).await.map(drop)
         };
         told.map_err(|error| error.to_string())?;
         tokio::time::sleep(COMPACT_LOOK).await;

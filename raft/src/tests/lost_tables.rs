@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use cairn_machine::ShardId;
+use cairn_storage::EntryId;
+use cairn_storage::log::LogEntry;
 
 use super::kept_log::append_and_purge;
 use super::world::{World, until};
+use crate::checkpoint::make_good;
 use crate::{MembersError, StartError};
 
 /// A cluster whose nodes purge early, with 400 events.
@@ -61,6 +64,23 @@ async fn tables_that_are_merely_behind_are_made_good_by_the_log() {
     world.start(0).await;
     world.leader().await;
     world.converge("a", &(1..=20).collect::<Vec<_>>()).await;
+}
+
+#[tokio::test]
+async fn a_log_that_ends_below_the_tables_or_beside_them_in_a_higher_term_goes_on_behind_them() {
+    let world = World::born(1).await;
+    for number in 1..=20 {
+        world.write("a", number).await;
+    }
+    let (node, tables) = (&world.nodes[0], world.nodes[0].group().tables());
+    let applied = tables.applied().expect("it was written to");
+    for (shard, last) in [(1, applied.index - 5), (2, applied.index + 5)] {
+        let log = node.log().shard(ShardId(shard));
+        let entry = |index| LogEntry { id: EntryId { term: applied.term + 2, leader: 2, index }, payload: "x".into() };
+        log.append((0..=last).map(entry).collect(), Box::new(|written| written.expect("it is written")));
+        make_good(&node.settings, &log, tables, node.peers()).await.expect("nothing is lost");
+        assert_eq!((log.state().purged, log.state().last), (Some(applied), Some(applied)));
+    }
 }
 
 #[tokio::test]
@@ -163,20 +183,36 @@ async fn a_voter_is_not_removed_while_the_quorum_would_need_one_that_waits_for_a
     world.write("a", 601).await;
 }
 
-/// Its answers come steadily, so that nobody gives its stream up.
-#[tokio::test(start_paused = true)]
-async fn a_follower_slower_than_the_writes_does_not_keep_the_log_for_ever() {
+/// A cluster, its leader, a follower whose answers come slowly and steadily, so that nobody gives its stream up, and the third.
+async fn with_a_slow_follower(log_behind_bytes_max: u64) -> (World, [usize; 3]) {
     let mut world = World::founders(3, 4);
     for node in &mut world.nodes {
         node.settings.log_keep_entries = 10;
-        node.settings.log_behind_bytes_max = 1024 * 1024;
+        node.settings.log_behind_bytes_max = log_behind_bytes_max;
         node.memtable_bytes_max = 256 * 1024;
     }
     world.start_all_here().await;
     let leader = world.leader().await;
     let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let group = |index: usize| world.nodes[index].group().status();
     world.network.throttle(&world.nodes[leader].info.peer_address, &world.nodes[slow].info.peer_address, Some(2_000_000));
+    (world, [leader, slow, other])
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_a_follower_that_is_steadily_behind_has_passed_leaves_the_log() {
+    let (world, [leader, slow, other]) = with_a_slow_follower(64 * 1024 * 1024).await;
+    let group = |index: usize| world.nodes[index].group().status();
+    for number in 1..=1_500_u64 {
+        until("it is not too far behind", || (group(slow).last >= number.checked_sub(300)).then_some(())).await;
+        world.write_among(&[leader, other], "a", number, vec![b'x'; 16 * 1024].into()).await;
+    }
+    assert!(group(slow).last < Some(1_400) && group(leader).purged > Some(600), "{:?}", (group(slow).last, group(leader).purged));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_slower_than_the_writes_does_not_keep_the_log_for_ever() {
+    let (world, [leader, slow, other]) = with_a_slow_follower(1024 * 1024).await;
+    let group = |index: usize| world.nodes[index].group().status();
     let writes = async {
         for number in 1.. {
             world.write_among(&[leader, other], "a", number, vec![b'x'; 16 * 1024].into()).await;
