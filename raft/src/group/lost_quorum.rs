@@ -41,8 +41,8 @@ use crate::type_config::Ballot;
 
 /// A quorum that has answered nothing new for so many times the longest draw of an election is asked whether it is there.
 const UNHEARD_ELECTIONS: u32 = 4;
-/// One that is there and answers nothing new is believed in so many times while something waits for it. Beyond that those who hang, or
-/// have not opened the shard yet, may keep the others from a quorum without them.
+/// One that is there and answers nothing new is believed in so many times while something waits for it, or it does not serve. Beyond that
+/// those who hang, or have not opened the shard yet, may keep the others from a quorum without them.
 const BELIEVED_MAX: u32 = 10;
 /// So many times the longest draw a leader is silent: followers wait for its lease, which is as long, and for their draws; then they vote.
 const SILENT_ELECTIONS: u32 = 3;
@@ -142,7 +142,8 @@ impl QuorumWatch {
             }
             let is_believed = believed < BELIEVED_MAX;
             if is_believed && self.is_quorum_there().await {
-                believed += u32::from(self.has_uncommitted());
+                // Without a lease no write comes into the log: so that nothing waits there does not say that nobody does.
+                believed += u32::from(self.has_uncommitted() || !self.is_quorum_serving().await);
                 continue;
             }
             // One that comes and goes is not believed in anew each time.
@@ -153,10 +154,18 @@ impl QuorumWatch {
                 continue;
             }
             tracing::warn!(term, "no quorum answers this leader: it is silent for a while, so that another one can be elected");
-            // One that is there all the time, and stores nothing, is no reason to speak.
-            let back =
-                async { if is_believed { self.until(|| self.is_quorum_there()).await } else { std::future::pending().await } };
-            self.silence.fall(Cause::LostQuorum, term, self.timing.election_max, back).await;
+            self.silence.fall(Cause::LostQuorum, term, self.timing.election_max, self.quorum_back(is_believed)).await;
+        }
+    }
+
+    /// Waits for a reason to speak again. A quorum that says all the time that it serves, and stores nothing, gives none.
+    async fn quorum_back(&self, is_believed: bool) {
+        if is_believed {
+            self.until(|| self.is_quorum_there()).await;
+        } else if !self.is_quorum_serving().await {
+            self.until(|| self.is_quorum_serving()).await;
+        } else {
+            std::future::pending().await
         }
     }
 
@@ -183,6 +192,12 @@ impl QuorumWatch {
     /// Whether a quorum says at once that it is there, whatever its disks do.
     async fn is_quorum_there(&self) -> bool {
         self.is_quorum(Some(self.me()), |others| self.peers.greet(others)).await
+    }
+
+    /// Whether a quorum says that it has the shard open, on disks that do not hang.
+    async fn is_quorum_serving(&self) -> bool {
+        let serving = async |others| self.peers.greet(others).await.into_iter().filter(|(_, hello)| hello.serves).collect();
+        self.is_quorum(Some(self.me()), serving).await
     }
 
     /// Whether those of the other members that answer a greeting are a quorum, with one more if that is given. The members are those that

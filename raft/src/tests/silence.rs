@@ -269,16 +269,26 @@ async fn a_leader_whose_followers_wait_for_their_disks_leads_on() {
 /// Two of five reach the leader, and one of these cannot store anything: the other one is a quorum with those that do not reach it.
 #[tokio::test(start_paused = true)]
 async fn a_quorum_that_answers_and_does_not_store_is_not_believed_in_for_ever() {
+    replace_a_leader_whose_quorum_does_not_store(true).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn nor_is_it_where_no_write_was_under_way_when_the_lease_ran_out() {
+    replace_a_leader_whose_quorum_does_not_store(false).await;
+}
+
+async fn replace_a_leader_whose_quorum_does_not_store(is_write_under_way: bool) {
     let world = World::born_here(5, 1).await;
     world.write("a", 1).await;
     let old = world.leader().await;
     let [hung, between, far, farther] = [1, 2, 3, 4].map(|step| (old + step) % 5);
     let address = |index: usize| &world.nodes[index].info.peer_address;
+    world.nodes[hung].hold_syncs(true);
+    world.write("b", 1).await;
     for away in [far, farther] {
         world.network.part(address(old), address(away));
     }
-    world.nodes[hung].hold_syncs(true);
-    let _uncertain = world.nodes[old].group().propose_start(write("a", 2));
+    let _uncertain = is_write_under_way.then(|| world.nodes[old].group().propose_start(write("a", 2)));
     let others = [between, far, farther];
     super::world::until("another one leads", || others.iter().find(|index| world.nodes[**index].group().is_leader())).await;
     world.write_among(&others, "a", 2, "a/2".into()).await;
