@@ -8,16 +8,22 @@
 //! - Nothing is handed over to a node that is behind, was silent, or does not serve its clients: what it leads may take no writes while it has
 //!   other shards to open, while its disk hangs, or while it stops.
 //! - Nor to one that takes longer than a heartbeat to answer while others do not: it could keep no lease.
+//! - Nor soon again to one that did not take over, as where its syncs are too slow for an election: each try is an outage of the shard.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_machine::{NodeId, ShardId};
+use tokio::time::Instant;
 
 use crate::group::Group;
 use crate::groups::Groups;
 use crate::identity::NodeInfo;
+
+/// The pause after a hand-over that has failed doubles so often at most.
+const PAUSE_DOUBLINGS_MAX: u32 = 9;
 
 /// How leaders are spread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,26 +51,51 @@ pub fn preferred_leader(shard: ShardId, voters: &[NodeId]) -> Option<NodeId> {
     Some(voters[at])
 }
 
+/// The nodes that did not take over: how often in a row, and until when they are left alone.
+#[derive(Default)]
+struct Failures(BTreeMap<NodeId, (u32, Instant)>);
+
+impl Failures {
+    fn note(&mut self, successor: NodeId, interval: Duration, now: Instant) {
+        let times = self.0.get(&successor).map_or(1, |(times, _)| (times + 1).min(PAUSE_DOUBLINGS_MAX));
+        self.0.insert(successor, (times, now + interval * 2_u32.pow(times)));
+    }
+
+    fn forget(&mut self, successor: NodeId) {
+        self.0.remove(&successor);
+    }
+
+    fn is_left_alone(&self, successor: NodeId, now: Instant) -> bool {
+        self.0.get(&successor).is_some_and(|(_, until)| now < *until)
+    }
+}
+
 /// Hands shards over for as long as it runs; the node spawns it.
 pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
     let me = groups.card().node.node_id;
     // Nodes look at different moments, so that they do not all hand over at once.
     let jitter = settings.interval.mul_f64((me.0 % 8) as f64 / 16.0);
-    let mut led_since = std::collections::BTreeMap::new();
+    let (mut led_since, mut failures) = (BTreeMap::new(), Failures::default());
     loop {
         tokio::time::sleep(settings.interval + jitter).await;
-        let now = tokio::time::Instant::now();
+        let now = Instant::now();
         let all = groups.all();
         led_since.retain(|shard, _| all.iter().any(|group| group.shard() == *shard && group.is_leader()));
         let ripe = all.into_iter().filter(Group::is_leader).filter_map(|group| {
             let since = *led_since.entry(group.shard()).or_insert(now);
-            let successor = successor(&group, me, settings)?;
+            let successor = successor(&group, me, settings).filter(|node| !failures.is_left_alone(node.node_id, now))?;
             (now.duration_since(since) >= settings.settle).then_some((group, successor))
         });
         let Some((group, successor)) = first_served(ripe.collect(), me).await else { continue };
         match group.transfer_leader(successor).await {
-            Ok(()) => tracing::info!(shard = %group.shard(), %successor, "handed leadership to the preferred node"),
-            Err(error) => tracing::info!(shard = %group.shard(), %successor, %error, "leadership was not handed over"),
+            Ok(()) => {
+                tracing::info!(shard = %group.shard(), %successor, "handed leadership to the preferred node");
+                failures.forget(successor);
+            }
+            Err(error) => {
+                tracing::info!(shard = %group.shard(), %successor, %error, "leadership was not handed over");
+                failures.note(successor, settings.interval, Instant::now());
+            }
         }
     }
 }
@@ -110,4 +141,23 @@ fn successor(group: &Group, me: NodeId, settings: BalanceSettings) -> Option<Nod
         && follower.lag_entries <= settings.lag_entries_max
         && follower.silent.is_some_and(|silent| silent < lease);
     status.members.get(preferred).filter(|_| fit).cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_never_takes_over_is_tried_more_and_more_seldom_and_no_other_waits_for_it() {
+        let (mut failures, interval, begun) = (Failures::default(), BalanceSettings::default().interval, Instant::now());
+        let mut tried_at = Vec::new();
+        for now in (0..1_800).map(|look| begun + interval * look) {
+            assert!(!failures.is_left_alone(NodeId(2), now));
+            if !failures.is_left_alone(NodeId(1), now) {
+                failures.note(NodeId(1), interval, now);
+                tried_at.push((now - begun).as_secs());
+            }
+        }
+        assert_eq!(tried_at, [0, 4, 12, 28, 60, 124, 252, 508, 1_020, 2_044, 3_068]);
+    }
 }

@@ -133,3 +133,26 @@ async fn a_leader_to_whom_everybody_seems_slow_hands_over_to_the_preferred_one()
     balanced_under_writes(&world, 1).await;
     assert!(world.nodes[0].group().is_leader());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_preferred_leader_whose_syncs_take_longer_than_an_election_costs_few_terms() {
+    let world = led_by_the_first().await;
+    let (slow, second) = (&world.nodes[0], &world.nodes[1]);
+    slow.group().transfer_leader(NodeId(2)).await.expect("it takes over");
+    let term = second.group().status().term;
+    let settings = BalanceSettings { interval: Duration::from_millis(250), settle: Duration::ZERO, ..BalanceSettings::default() };
+    for node in &world.nodes {
+        tokio::spawn(balance_leaders(node.groups().clone(), settings));
+    }
+    let mut terms = Vec::new();
+    for _half in 0..2 {
+        for _ in 0..100 {
+            slow.hold_syncs(true);
+            sleep(2 * ROUND_TRIP).await;
+            slow.hold_syncs(false);
+            sleep(Duration::from_millis(1)).await;
+        }
+        terms.push(second.group().status().term - term);
+    }
+    assert!(terms[0] >= 4 && terms[1] - terms[0] <= 6, "{terms:?}");
+}
