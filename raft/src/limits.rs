@@ -29,9 +29,9 @@ pub(crate) const TERM_LEAP_MAX: u64 = 1 << 40;
 pub(crate) const COMMIT_HELD_MAX: Duration = Duration::from_millis(2);
 /// Heartbeats that wait to be sent to one peer.
 pub(crate) const BEATS_QUEUED_MAX: usize = 256;
-/// Heartbeats that were sent to one peer and not answered yet.
+/// Heartbeats that were sent to one peer and not answered yet: more than all shards send while a disk stalls for [`STREAM_STALL_MAX`].
 pub(crate) const BEATS_IN_FLIGHT_MAX: usize = 1024;
-/// Heartbeats in one message, and answered at once by the other side.
+/// Heartbeats in one message.
 pub(crate) const BEATS_PER_MESSAGE_MAX: usize = 128;
 /// After a peer could not be reached it is left alone for this long.
 pub(crate) const UNREACHABLE_PAUSE: Duration = Duration::from_millis(50);

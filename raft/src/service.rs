@@ -28,9 +28,9 @@ use crate::group::{Group, put_members_error, take_change};
 use crate::groups::Groups;
 use crate::identity::Party;
 use crate::limits::{
-    BEAT_MESSAGES_QUEUED_MAX, BEATS_PER_MESSAGE_MAX, PEER_CONNECTION_WINDOW_BYTES, PEER_FRAME_BYTES, PEER_HEADERS_BYTES_MAX,
-    PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT, PEER_MESSAGE_BYTES_MAX, PEER_STREAM_WINDOW_BYTES, PEER_STREAMS_MAX,
-    STREAM_OPEN_MAX, STREAM_STALL_MAX, TERM_LEAP_MAX, travel_time,
+    BEAT_MESSAGES_QUEUED_MAX, BEATS_IN_FLIGHT_MAX, BEATS_PER_MESSAGE_MAX, PEER_CONNECTION_WINDOW_BYTES, PEER_FRAME_BYTES,
+    PEER_HEADERS_BYTES_MAX, PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT, PEER_MESSAGE_BYTES_MAX, PEER_STREAM_WINDOW_BYTES,
+    PEER_STREAMS_MAX, STREAM_OPEN_MAX, STREAM_STALL_MAX, TERM_LEAP_MAX, travel_time,
 };
 use crate::peers::{Behind, CLUSTER_KEY, FROM_KEY, NOT_NOW, TO_KEY, put_hello};
 use crate::proto;
@@ -313,7 +313,7 @@ async fn answer_beats(
                     return;
                 }
             }
-            message = incoming.message(), if answering.len() < BEATS_PER_MESSAGE_MAX => {
+            message = incoming.message(), if answering.len() < BEATS_IN_FLIGHT_MAX => {
                 let Ok(Some(message)) = message else { return };
                 if message.beats.len() > BEATS_PER_MESSAGE_MAX {
                     let _ = replies.send(Err(Status::invalid_argument("too many heartbeats in one message"))).await;

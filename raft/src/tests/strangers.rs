@@ -11,8 +11,9 @@ use super::network::Connector;
 use super::world::{Node, SHARD, World, until};
 use crate::birth::left_out;
 use crate::identity::{Identity, Party};
+use crate::limits::{BEATS_IN_FLIGHT_MAX, STREAM_STALL_MAX};
 use crate::peers::Peers;
-use crate::{Birth, BirthError, Groups, NodeCard, PeerService, form, proto};
+use crate::{Birth, BirthError, Groups, NodeCard, PeerService, Timing, form, proto};
 
 /// A caller with an identity of its choice.
 fn caller(world: &World, identity: Identity) -> Arc<Peers> {
@@ -401,6 +402,18 @@ async fn a_peer_that_answers_is_asked_on_and_one_that_cannot_be_reached_is_left_
 /// All shards' heartbeats from one peer come over one stream.
 #[tokio::test(start_paused = true)]
 async fn a_shard_whose_core_is_stuck_does_not_keep_other_heartbeats_unanswered() {
+    answer_behind_stuck_beats(2 * BEATS_IN_FLIGHT_MAX as u64, 6 * STREAM_STALL_MAX).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_are_heard_at_once_behind_those_that_all_shards_send_while_a_disk_stalls() {
+    let heartbeat = Timing::default().heartbeat;
+    let rounds = STREAM_STALL_MAX.div_duration_f32(heartbeat).ceil() as u64;
+    answer_behind_stuck_beats(rounds * u64::from(cairn_machine::limits::SHARDS_MAX), heartbeat).await;
+}
+
+/// Sends so many heartbeats that wait for a disk, and one more, which is to be answered in time.
+async fn answer_behind_stuck_beats(last: u64, patience: Duration) {
     let world = World::born_here(3, 1).await;
     let (target, honest) = (Party::from(&world.nodes[0].info), world.nodes[1].identity());
     world.network.isolate("peer-1:1");
@@ -421,7 +434,6 @@ async fn a_shard_whose_core_is_stuck_does_not_keep_other_heartbeats_unanswered()
     let request = peers.request(tokio_stream::wrappers::ReceiverStream::new(stream), Some(target));
     let mut client = link.client();
     let mut replies = client.beat(request).await.expect("a stream").into_inner();
-    let last = 2 * crate::limits::BEATS_PER_MESSAGE_MAX as u64;
     tokio::spawn(async move {
         for ticket in 0..last {
             beats.send(beat(ticket, u32::from(SHARD.0))).await.expect("the stream goes on");
@@ -438,5 +450,5 @@ async fn a_shard_whose_core_is_stuck_does_not_keep_other_heartbeats_unanswered()
             }
         }
     };
-    tokio::time::timeout(6 * crate::limits::STREAM_STALL_MAX, answered).await.expect("the other shard's heartbeat is answered");
+    tokio::time::timeout(patience, answered).await.expect("the other shard's heartbeat is answered");
 }
