@@ -32,6 +32,9 @@ pub(super) struct Redelivering(Option<Box<Waiting>>);
 struct Waiting {
     /// Of the next tick.
     timer: Pin<Box<Sleep>>,
+    /// How long the last tick took. The next one is so much later (a fixed delay, contract 3.3): else ticks that take long would
+    /// leave no turn to the confirmations that end them.
+    took: Duration,
     /// Since whose the journal is was asked last.
     ticks: u32,
     /// Whether others have taken the journal, while that is being asked.
@@ -45,9 +48,9 @@ impl Redelivering {
             self.0 = None;
             return Poll::Pending;
         };
-        let waiting = || Box::new(Waiting { timer: Box::pin(sleep_until(due)), ticks: 0, taken: None });
+        let waiting = || Box::new(Waiting { timer: Box::pin(sleep_until(due)), took: Duration::ZERO, ticks: 0, taken: None });
         let waiting = self.0.get_or_insert_with(waiting);
-        let timer = &mut waiting.timer;
+        let (timer, due) = (&mut waiting.timer, due.checked_add(waiting.took).unwrap_or(due));
         if timer.deadline() != due {
             timer.as_mut().reset(due);
         }
@@ -68,9 +71,11 @@ impl<B: Behavior> Cell<B> {
     /// Sends what is overdue, and asks now and then whether others have taken the journal. A write in flight tells that, too.
     pub(super) fn redeliver(&mut self) {
         let Some(outbox) = self.behavior.outbox() else { return };
-        self.stash.bring(outbox.tick(Instant::now()));
+        let began = Instant::now();
+        self.stash.bring(outbox.tick(began));
         self.note_owed();
         let Some(waiting) = &mut self.redelivering.0 else { return };
+        waiting.took = began.elapsed();
         waiting.ticks += 1;
         if waiting.ticks >= TICKS_PER_QUESTION && self.write.is_none() {
             waiting.ticks = 0;

@@ -19,6 +19,7 @@ use cairn_actor::store::Store;
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{Cairn, Deletion, Error};
+use futures::FutureExt;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -132,6 +133,8 @@ struct World {
     /// Whom the receiver knows as the sender: who started last.
     confirm_to: Arc<Mutex<Option<ActorRef<Command>>>>,
     started: Instant,
+    /// How long it takes to send a message.
+    send_time: Duration,
 }
 
 /// No message has this id, and its confirmation makes a snapshot due.
@@ -151,7 +154,7 @@ impl World {
     fn new() -> Self {
         let is_deaf = Arc::new(AtomicBool::new(false));
         let (notes, cluster, confirm_to) = (Notes::default(), MemoryCairn::new(), Arc::default());
-        Self { notes, cluster, is_deaf, confirm_to, started: Instant::now() }
+        Self { notes, cluster, is_deaf, confirm_to, started: Instant::now(), send_time: Duration::ZERO }
     }
 
     fn spawn(&self, seed: u64, settings: DeliverySettings) -> ActorRef<Command> {
@@ -161,12 +164,16 @@ impl World {
     /// An entity on this store, which is restarted twice.
     fn spawn_on(&self, store: impl Store, seed: u64, settings: DeliverySettings) -> ActorRef<Command> {
         let (notes, is_deaf, started) = (self.notes.clone(), self.is_deaf.clone(), self.started);
-        let confirm_to = self.confirm_to.clone();
+        let (confirm_to, send_time) = (self.confirm_to.clone(), self.send_time);
         let kind = ActorKind::new(
             move |persistence_id| {
                 let (is_deaf, confirm_to, sent) = (is_deaf.clone(), confirm_to.clone(), notes.clone());
                 let send = move |delivery: UnconfirmedDelivery<(), String>| {
                     sent.add(format!("{} after {} s", delivery.message, started.elapsed().as_secs_f32()));
+                    if !send_time.is_zero() {
+                        // The clock has moved after the first poll.
+                        tokio::time::advance(send_time).now_or_never();
+                    }
                     let known = confirm_to.lock().unwrap().clone();
                     if let Some(sender) = known.filter(|_| !is_deaf.load(Ordering::Relaxed)) {
                         // One that has no room is told again.
@@ -238,6 +245,16 @@ async fn message_is_sent_again_each_interval_until_it_is_confirmed() {
     seconds(60.0).await;
     assert_eq!(unconfirmed(&actor).await, 0);
     assert_eq!(world.notes.all(), ["a 1 after 0 s", "a 1 after 5 s", "a 1 after 10 s", "a 1 after 15 s"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tick_that_takes_long_leaves_half_an_interval_to_commands_before_the_next() {
+    let world = World { send_time: Duration::from_secs(6), ..World::new() };
+    let actor = world.spawn(1, UNWARNED);
+    world.is_deaf.store(true, Ordering::Relaxed);
+    drop(actor.try_tell(Command::SendAsync));
+    seconds(25.0).await;
+    assert_eq!(world.notes.all(), ["a 1 after 0 s", "a 1 after 6 s", "a 1 after 14.5 s", "a 1 after 23 s"]);
 }
 
 #[tokio::test(start_paused = true)]
