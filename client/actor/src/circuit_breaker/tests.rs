@@ -404,6 +404,17 @@ async fn a_snapshot_that_comes_slowly_with_a_recovery_is_no_outage_of_the_journa
     assert_eq!(slow_recovery(any, unlimited, 3600).await, (true, 0));
 }
 
+#[tokio::test(start_paused = true)]
+async fn what_an_open_breaker_refuses_is_no_call_of_a_faulty_store() {
+    let faulty = FaultyStore::new(MemoryCairn::new().client());
+    faulty.inject(|_, _| faulty::Fault::Fail(Error::Unavailable { message: "away".to_owned() }));
+    let store = GuardedStore::with_settings(faulty.clone(), settings(), settings(), 1);
+    for _ in 0..100 {
+        store.highest(&PersistenceId::new("a").unwrap()).await.unwrap_err();
+    }
+    assert_eq!(faulty.calls(Call::Highest), u64::from(settings().failures_max));
+}
+
 #[test]
 fn it_stays_open_for_the_longest_duration() {
     let mut hand = Hand::opened(CircuitBreakerSettings { reset_timeout: Duration::MAX, ..settings() });

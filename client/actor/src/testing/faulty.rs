@@ -158,6 +158,20 @@ impl<S> FaultyStore<S> {
             None => Fault::None,
         }
     }
+
+    /// Carries out a call as its fault says, which is drawn when it is polled: one that is dropped before has never been made.
+    fn call<'a, T: Send + 'a>(
+        &'a self,
+        call: Call,
+        persistence_id: &PersistenceId,
+        make: impl FnOnce(&PersistenceId) -> Answer<'a, T> + Send + 'a,
+    ) -> Answer<'a, T>
+    where
+        S: Sync + Send,
+    {
+        let name = persistence_id.clone();
+        Box::pin(async move { faulted(self.fault(call, &name), move || make(&name)).await })
+    }
 }
 
 /// Carries out a call as its fault says.
@@ -211,11 +225,10 @@ fn broken_after(events: Events, count: usize, error: Error) -> Events {
 
 impl<S: JournalStore> JournalStore for FaultyStore<S> {
     fn recover(&self, request: RecoverRequest) -> Answer<'_, Recovered> {
-        let fault = self.fault(Call::Recover, &request.persistence_id);
-        let breaking = if let Fault::BreakEvents(count, error) = &fault { Some((*count, error.clone())) } else { None };
-        let recovering = faulted(fault, || self.inner.recover(request));
         Box::pin(async move {
-            let recovered = recovering.await?;
+            let fault = self.fault(Call::Recover, &request.persistence_id);
+            let breaking = if let Fault::BreakEvents(count, error) = &fault { Some((*count, error.clone())) } else { None };
+            let recovered = faulted(fault, || self.inner.recover(request)).await?;
             match breaking {
                 None => Ok(recovered),
                 Some((count, error)) => Ok(Recovered { events: broken_after(recovered.events, count, error), ..recovered }),
@@ -228,14 +241,16 @@ impl<S: JournalStore> JournalStore for FaultyStore<S> {
     }
 
     fn write<'a>(&'a self, write: &'a cairn_client::Write) -> Answer<'a, WriteReply> {
-        match self.fault(Call::Write, &write.persistence_id) {
-            Fault::Refuse(refusal) => Box::pin(async move {
-                let highest = self.inner.highest(&write.persistence_id).await?;
-                let outcomes = write.atomic_writes.iter().map(|_| WriteOutcome::Refused(refusal.clone())).collect();
-                Ok(WriteReply { highest, check: None, outcomes })
-            }),
-            fault => faulted(fault, || self.inner.write(write)),
-        }
+        Box::pin(async move {
+            match self.fault(Call::Write, &write.persistence_id) {
+                Fault::Refuse(refusal) => {
+                    let highest = self.inner.highest(&write.persistence_id).await?;
+                    let outcomes = write.atomic_writes.iter().map(|_| WriteOutcome::Refused(refusal.clone())).collect();
+                    Ok(WriteReply { highest, check: None, outcomes })
+                }
+                fault => faulted(fault, || self.inner.write(write)).await,
+            }
+        })
     }
 
     fn replay(&self, persistence_id: &PersistenceId, numbers: RangeInclusive<u64>, max: u64) -> Events {
@@ -249,8 +264,7 @@ impl<S: JournalStore> JournalStore for FaultyStore<S> {
     }
 
     fn highest(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber> {
-        let name = persistence_id.clone();
-        faulted(self.fault(Call::Highest, persistence_id), move || self.inner.highest(&name))
+        self.call(Call::Highest, persistence_id, move |name| self.inner.highest(name))
     }
 
     fn delete_to(
@@ -260,21 +274,19 @@ impl<S: JournalStore> JournalStore for FaultyStore<S> {
         deletion: Deletion,
         claim: Option<&Claim>,
     ) -> Answer<'_, ()> {
-        let (name, claim) = (persistence_id.clone(), claim.cloned());
-        let call = move || self.inner.delete_to(&name, to, deletion, claim.as_ref());
-        faulted(self.fault(Call::DeleteTo, persistence_id), call)
+        let claim = claim.cloned();
+        self.call(Call::DeleteTo, persistence_id, move |name| self.inner.delete_to(name, to, deletion, claim.as_ref()))
     }
 }
 
 impl<S: SnapshotStore> SnapshotStore for FaultyStore<S> {
     fn load(&self, persistence_id: &PersistenceId, criteria: Criteria) -> Answer<'_, Option<Snapshot>> {
-        let name = persistence_id.clone();
-        faulted(self.fault(Call::Load, persistence_id), move || self.inner.load(&name, criteria))
+        self.call(Call::Load, persistence_id, move |name| self.inner.load(name, criteria))
     }
 
     fn save(&self, persistence_id: &PersistenceId, snapshot: NewSnapshot, claim: Option<&Claim>) -> Answer<'_, i64> {
-        let (name, claim) = (persistence_id.clone(), claim.cloned());
-        faulted(self.fault(Call::Save, persistence_id), move || self.inner.save(&name, snapshot, claim.as_ref()))
+        let claim = claim.cloned();
+        self.call(Call::Save, persistence_id, move |name| self.inner.save(name, snapshot, claim.as_ref()))
     }
 
     fn delete(
@@ -284,14 +296,12 @@ impl<S: SnapshotStore> SnapshotStore for FaultyStore<S> {
         timestamp: Option<i64>,
         claim: Option<&Claim>,
     ) -> Answer<'_, ()> {
-        let (name, claim) = (persistence_id.clone(), claim.cloned());
-        let call = move || self.inner.delete(&name, number, timestamp, claim.as_ref());
-        faulted(self.fault(Call::Delete, persistence_id), call)
+        let claim = claim.cloned();
+        self.call(Call::Delete, persistence_id, move |name| self.inner.delete(name, number, timestamp, claim.as_ref()))
     }
 
     fn delete_matching(&self, persistence_id: &PersistenceId, criteria: Criteria, claim: Option<&Claim>) -> Answer<'_, ()> {
-        let (name, claim) = (persistence_id.clone(), claim.cloned());
-        let call = move || self.inner.delete_matching(&name, criteria, claim.as_ref());
-        faulted(self.fault(Call::DeleteMatching, persistence_id), call)
+        let claim = claim.cloned();
+        self.call(Call::DeleteMatching, persistence_id, move |name| self.inner.delete_matching(name, criteria, claim.as_ref()))
     }
 }
