@@ -126,7 +126,7 @@ pub async fn run(arguments: &BenchArguments, shared: &Shared) -> anyhow::Result<
         ));
     }
     if let Some(mut json) = json {
-        json.file().write_all(&serde_json::to_vec_pretty(&report)?).context("write the report as JSON")?;
+        json.write_all(&serde_json::to_vec_pretty(&report)?).context("write the report as JSON")?;
         json.finish()?;
     }
     match shared.output {

@@ -3,7 +3,7 @@
 //! Invariant: the file appears under its name when it is whole. A command that fails, or is stopped, leaves the one before it as it was.
 
 use std::fs::{File, Metadata, Permissions};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -53,8 +53,7 @@ impl Destination {
         Ok(Self { path, out: Out::Beside(beside) })
     }
 
-    /// What is written to.
-    pub fn file(&mut self) -> &mut File {
+    fn file(&mut self) -> &mut File {
         match &mut self.out {
             Out::Beside(beside) => beside.as_file_mut(),
             Out::Direct(file) => file,
@@ -78,9 +77,23 @@ impl Destination {
     }
 }
 
+impl Write for Destination {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        // Who closes standard output has what it wanted. Who names a pipe wants all to arrive, and no shell tells how its reader ended.
+        self.file().write(bytes).map_err(|error| match error.kind() {
+            io::ErrorKind::BrokenPipe => io::Error::other("its reader has gone before the end"),
+            _ => error,
+        })
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file().flush()
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
+    use std::os::fd::AsRawFd;
 
     use super::*;
 
@@ -92,11 +105,21 @@ mod tests {
         std::fs::set_permissions(&file, Permissions::from_mode(0o600)).expect("the file is ours");
         std::os::unix::fs::symlink(&file, &link).expect("the directory is ours");
         let mut to = Destination::open(&link).expect("it can be written");
-        to.file().write_all(b"after").expect("there is room");
+        to.write_all(b"after").expect("there is room");
         assert_eq!(std::fs::read(&file).expect("it is there"), b"before");
         to.finish().expect("it can be renamed");
         assert_eq!(std::fs::read(&file).expect("it is there"), b"after");
         assert_eq!(std::fs::metadata(&file).expect("it is there").permissions().mode() & 0o777, 0o600);
         assert!(std::fs::symlink_metadata(&link).expect("it is there").is_symlink());
+    }
+
+    #[test]
+    fn a_named_pipe_whose_reader_has_gone_fails_the_command() {
+        let (reader, writer) = io::pipe().expect("a pipe");
+        let mut to = Destination::open(Path::new(&format!("/dev/fd/{}", writer.as_raw_fd()))).expect("it can be written");
+        drop(reader);
+        // More than a pipe holds: a process that another test starts may have the reading end for a moment.
+        let error = to.write_all(&vec![0; 1 << 20]).expect_err("nobody reads");
+        assert_eq!(crate::failure::exit_of(&error.into()), crate::exit::Exit::Failed);
     }
 }

@@ -3,7 +3,7 @@
 //! Invariants
 //! - The lines of one atomic write follow one another, in either order, so that an export can be imported.
 //! - They are handed on together: an export that breaks off never ends within an atomic write, which an import would take for a whole one.
-//! - Deletions do not end an export: what is deleted before its turn is left out, and [`lacking`] tells of it.
+//! - Deletions do not end an export: what is deleted before its turn is left out, and [`Losses::lacking`] tells of it.
 
 use std::io::Write;
 
@@ -43,29 +43,52 @@ pub async fn export(source: &Source, prefix: &str, order: Order, out: &mut impl 
     writer.finish()
 }
 
-/// What an import of the export that was just made would lack, in words; none if nothing. The export is whole already: that this cannot be
-/// found out is told, too, and is no failure.
-pub async fn lacking(source: &Source, prefix: &str) -> Option<String> {
-    match cut_journals(source, prefix).await {
-        Ok((_, None)) => None,
-        Ok((count, Some(first))) => Some(format!(
-            "{count} journal(s) lack events that are deleted, such as {first:?}; snapshots that stand for them are not exported"
-        )),
-        Err(error) => Some(format!("whether journals lack events that are deleted is not known: {error}")),
-    }
+/// The journals with a prefix that have lost events.
+#[derive(Default)]
+pub struct Losses {
+    /// Those that have events or snapshots left.
+    cut: u64,
+    first_cut: Option<PersistenceId>,
+    /// Those of which nothing is left. An export lacks nothing of them, unless that has come about while it was made.
+    gone: u64,
 }
 
-/// How many journals have lost events, and the first of them. One that has lost all, and has no snapshot, is none: nothing is left of it.
-async fn cut_journals(source: &Source, prefix: &str) -> Result<(u64, Option<PersistenceId>), Error> {
-    let mut journals = source.journals(prefix);
-    let (mut count, mut first) = (0, None);
-    while let Some(Listing { persistence_id, known, snapshots, .. }) = journals.next().await? {
-        if known.deleted_to > SequenceNumber(0) && (known.deleted_to < known.highest || snapshots > 0) {
-            count += 1;
-            first.get_or_insert(persistence_id);
+impl Losses {
+    /// As they are now.
+    ///
+    /// # Errors
+    /// Why the journals cannot be listed.
+    pub async fn of(source: &Source, prefix: &str) -> Result<Self, Error> {
+        let (mut journals, mut losses) = (source.journals(prefix), Self::default());
+        while let Some(Listing { persistence_id, known, snapshots, .. }) = journals.next().await? {
+            if known.deleted_to == SequenceNumber(0) {
+                continue;
+            }
+            if known.deleted_to < known.highest || snapshots > 0 {
+                losses.cut += 1;
+                losses.first_cut.get_or_insert(persistence_id);
+            } else {
+                losses.gone += 1;
+            }
         }
+        Ok(losses)
     }
-    Ok((count, first))
+
+    /// What an import of the export that was made since would lack, in words; none if nothing. The export is whole already: that this
+    /// cannot be found out is told, too, and is no failure.
+    pub async fn lacking(&self, source: &Source, prefix: &str) -> Option<String> {
+        let now = match Self::of(source, prefix).await {
+            Ok(now) => now,
+            Err(error) => return Some(format!("whether journals lack events that are deleted is not known: {error}")),
+        };
+        let cut = now.first_cut.map(|first| {
+            let count = now.cut;
+            format!("{count} journal(s) lack events that are deleted, such as {first:?}; snapshots that stand for them are not exported")
+        });
+        let gone = now.gone.saturating_sub(self.gone);
+        let gone = (gone > 0).then(|| format!("{gone} journal(s) were deleted whole meanwhile, and may be exported in part"));
+        cut.into_iter().chain(gone).reduce(|cut, gone| format!("{cut}; {gone}"))
+    }
 }
 
 async fn by_id<W: Write, P: Fn(u64)>(source: &Source, prefix: &str, writer: &mut LineWriter<'_, W, P>) -> Result<()> {
@@ -253,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_export_tells_of_journals_that_lack_events_and_of_none_that_is_all_deleted() {
+    async fn an_export_tells_of_journals_that_lack_events_and_of_none_that_was_all_deleted_before_it() {
         let cluster = MemoryCairn::new();
         let source = Source::cluster(cluster.client());
         for (persistence_id, deleted_to, has_snapshot) in [("gone", 2, false), ("long", 1, false), ("saved", 2, true)] {
@@ -266,11 +289,16 @@ mod tests {
             }
             journal.delete_to(SequenceNumber(deleted_to), Deletion::Permanent).await.expect("it is answered");
         }
-        let told = lacking(&source, "").await.expect("two of them do");
-        assert!(told.starts_with("2 journal(s) lack") && told.contains("long"), "{told}");
-        assert_eq!(lacking(&source, "gone").await, None);
+        let before = Losses::of(&source, "").await.expect("they are listed");
+        let told = before.lacking(&source, "").await.expect("two of them do");
+        assert!(told.starts_with("2 journal(s) lack") && told.contains("long") && !told.contains("meanwhile"), "{told}");
+        assert_eq!(before.lacking(&source, "gone").await, None);
+        let long = cluster.client().journal("long").expect("a good id");
+        long.delete_to(SequenceNumber(2), Deletion::Permanent).await.expect("it is answered");
+        let told = before.lacking(&source, "").await.expect("its first events may be in the export");
+        assert!(told.starts_with("1 journal(s) lack") && told.contains("1 journal(s) were deleted whole"), "{told}");
         cluster.stop(0);
-        let told = lacking(&source, "").await.expect("nobody answers");
+        let told = before.lacking(&source, "").await.expect("nobody answers");
         assert!(told.contains("not known"), "{told}");
     }
 }

@@ -218,7 +218,7 @@ async fn load(persistence_id: &str, file: &Path, bounds: &Bounds, shared: &Share
         out.flush()?;
         return Ok(());
     };
-    to.file().write_all(&snapshot.bytes).with_context(|| format!("write {}", file.display()))?;
+    to.write_all(&snapshot.bytes).with_context(|| format!("write {}", file.display()))?;
     to.finish()?;
     shared.output().record(&SnapshotView::of(&snapshot.info))
 }

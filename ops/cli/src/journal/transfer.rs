@@ -15,7 +15,7 @@ use super::FromNode;
 use crate::connect::connect;
 use crate::destination::Destination;
 use crate::exit::{Exit, Stop};
-use crate::export::{Order, export, lacking};
+use crate::export::{Losses, Order, export};
 use crate::import::{ImportError, InputWrite, InputWrites, Observer, Pace, import};
 use crate::output::remark;
 use crate::shared::Shared;
@@ -120,8 +120,12 @@ pub async fn export_file(file: &Path, prefix: &str, order: Order, from: &FromNod
     // First, as the cluster may be waited for.
     let to = if file == Path::new("-") { None } else { Some(Destination::open(file)?) };
     let source = from.source(shared).await?;
+    let bar = progress::of_unknown("list the journals");
+    let before = Losses::of(&source, prefix).await;
+    bar.finish_and_clear();
+    let before = before.context("list the journals")?;
     if let Some(mut out) = to {
-        let events = export_told(&source, prefix, order, out.file(), &progress::of_unknown("export")).await;
+        let events = export_told(&source, prefix, order, &mut out, &progress::of_unknown("export")).await;
         let events = events.with_context(|| format!("export to {}", file.display()))?;
         out.finish()?;
         shared.output().record(&ExportedView { events, file: file.to_owned() })?;
@@ -130,7 +134,7 @@ pub async fn export_file(file: &Path, prefix: &str, order: Order, from: &FromNod
         let bar = if io::stdout().is_terminal() { ProgressBar::hidden() } else { progress::of_unknown("export") };
         export_told(&source, prefix, order, &mut io::stdout(), &bar).await.context("export to standard output")?;
     }
-    if let Some(lacking) = lacking(&source, prefix).await {
+    if let Some(lacking) = before.lacking(&source, prefix).await {
         remark(format_args!("cairn: {lacking}"));
     }
     Ok(())
