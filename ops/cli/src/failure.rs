@@ -59,7 +59,7 @@ fn exit_of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
     if let Some(error) = cause.downcast_ref::<ImportError<Error>>() {
         return match error {
             ImportError::Input(_) => Some(Exit::Input),
-            ImportError::Refused { .. } => Some(Exit::Refused),
+            ImportError::Refused { .. } | ImportError::Left { .. } => Some(Exit::Refused),
             // Its cause says more.
             ImportError::Write { .. } => None,
         };

@@ -5,6 +5,8 @@
 //! - Every atomic write carries the numbers that it would carry in another run, and one of a few writers that all runs share, so that an
 //!   import that was stopped is run again from the start and stores each event once.
 //! - Every request says after which number its new writes come, so that none is stored behind one that was refused.
+//! - A write whose numbers are deleted permanently cannot be compared with what was stored. Its journal is left, the others go on, and the
+//!   import fails at its end: else one that was stopped could never be finished once an actor has deleted events.
 //! - What is read ahead is bounded in count and bytes. Beside it there is a small entry for each journal that the input has named.
 
 mod input;
@@ -94,6 +96,19 @@ pub enum ImportError<E: std::error::Error + 'static> {
         /// Why.
         refusal: RefusalText,
     },
+    /// Journals were left, and all others are imported.
+    #[error(
+        "{journals} journal(s) are left as they are, such as {persistence_id:?} from line {line} on: events at these numbers are deleted \
+         permanently, so that it is not known whether they were the same; all other journals are imported"
+    )]
+    Left {
+        /// How many.
+        journals: usize,
+        /// The first line that was left, from 1.
+        line: u64,
+        /// Its journal.
+        persistence_id: PersistenceId,
+    },
     /// A write has no answer.
     #[error("write {persistence_id:?}, from line {line} on")]
     Write {
@@ -144,8 +159,14 @@ where
             Some(answered) = in_flight.next(), if !in_flight.is_empty() => {
                 let (writes, known, result): (Vec<InputWrite>, Known, Result<WriteReply, _>) = answered;
                 queues.finish(&writes, known);
-                if let Err(error) = settle(writes, result, observer, &mut imported) {
-                    stopped.get_or_insert(error);
+                match settle(writes, result, observer, &mut imported) {
+                    Ok(()) => {}
+                    Err(ImportError::Refused { line, persistence_id, refusal, .. }) if *refusal.0 == Refusal::Forgotten => {
+                        queues.leave(persistence_id, line);
+                    }
+                    Err(error) => {
+                        stopped.get_or_insert(error);
+                    }
                 }
             }
             () = observer.ready(), if may_send => {
@@ -163,7 +184,11 @@ where
             else => break,
         }
     }
-    stopped.map_or(Ok(imported), Err)
+    let journals = queues.left.len();
+    let first_left = queues.left.into_iter().min_by_key(|(_, line)| *line);
+    stopped
+        .or(first_left.map(|(persistence_id, line)| ImportError::Left { journals, line, persistence_id }))
+        .map_or(Ok(imported), Err)
 }
 
 /// What this run knows of a journal.
@@ -264,6 +289,8 @@ struct Queues {
     /// Journals that have something to send and nothing in flight, by the line of what they send next: the file's order is kept
     /// as far as it can be, so that no journal is left for the end, where it would be sent alone.
     ready: BTreeMap<u64, PersistenceId>,
+    /// Journals of which nothing is sent any more, and from which line on.
+    left: HashMap<PersistenceId, u64>,
     writes: usize,
     bytes: usize,
 }
@@ -281,6 +308,9 @@ impl Queues {
     }
 
     fn put(&mut self, write: InputWrite) {
+        if self.left.contains_key(&write.persistence_id) {
+            return;
+        }
         self.writes += 1;
         self.bytes += write.atomic_write.body().len();
         let queue = self.journals.entry(write.persistence_id.clone()).or_default();
@@ -322,6 +352,16 @@ impl Queues {
             // The queue stays until the end, and may have held thousands.
             queue.waiting = VecDeque::new();
         }
+    }
+
+    /// Drops what a journal has waiting, and what comes for it. It has no request in flight.
+    fn leave(&mut self, persistence_id: PersistenceId, line: u64) {
+        for write in self.journals.remove(&persistence_id).into_iter().flat_map(|queue| queue.waiting) {
+            self.ready.remove(&write.line);
+            self.writes -= 1;
+            self.bytes -= write.atomic_write.body().len();
+        }
+        self.left.insert(persistence_id, line);
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::cell::{Cell, RefCell};
 
-use cairn_machine::{AtomicWrite, Batch, Claim, Command, Event, MemoryStore, Payload, Reply, Timestamp, Write, WriterId};
+use cairn_machine::{
+    AtomicWrite, Batch, Claim, Command, DeleteTo, Event, MemoryStore, Payload, Reply, Timestamp, Write, WriterId,
+};
 
 use super::*;
 
@@ -155,6 +157,20 @@ fn lines(numbers: std::ops::RangeInclusive<u64>) -> String {
         )
     };
     numbers.map(|number| line(number) + "\n").collect()
+}
+
+#[tokio::test]
+async fn a_journal_whose_imported_events_are_deleted_is_left_and_keeps_no_other_from_being_imported() {
+    let rules = Rules::new(usize::MAX);
+    run(&rules, &lines(1..=20)).await.expect("nothing is in the way");
+    let (persistence_id, writer) =
+        (PersistenceId::new("one").expect("a good id"), WriterId::new("operator").expect("short ASCII"));
+    let deletion = DeleteTo { persistence_id, to: SequenceNumber(10), permanent: true, writer, epoch: None };
+    rules.execute(Command::DeleteTo(deletion));
+    let other = lines(1..=30).replace("one", "other");
+    let error = run(&rules, &(lines(1..=2 * PACE.writes_ahead_max as u64) + &other)).await.expect_err("not all of it is known");
+    assert!(matches!(&error, ImportError::Left { journals: 1, line: 1, .. }), "{error}");
+    assert_eq!(rules.exported(), lines(11..=20) + &other);
 }
 
 #[tokio::test]
