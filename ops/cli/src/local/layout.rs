@@ -7,7 +7,7 @@ use std::fmt::Write;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use cairn_machine::limits::SHARDS_MAX;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -16,6 +16,8 @@ use crate::exit::Stop;
 
 /// Says what the cluster in a directory is made of.
 pub const CLUSTER_FILE: &str = "cluster.json";
+/// By this the settings that are made here are known.
+const HEADING: &str = " of a cluster on this machine.";
 /// More nodes than this make no sense on one machine, and their ports would meet.
 const NODES_MAX: usize = 9;
 
@@ -96,6 +98,12 @@ impl Layout {
         std::fs::create_dir_all(dir).map_err(|error| Stop::input(format!("create {}: {error}", dir.display())))?;
         let mut layout = Self { cluster_id: Uuid::new_v4(), shards, nodes };
         layout.place(dir)?;
+        if let Some(path) = layout.nodes.iter().find_map(NodeFiles::taken_place) {
+            bail!(Stop::input(format!(
+                "{} is there already, and was not made for such a cluster: take another directory",
+                path.display()
+            )));
+        }
         for node in &layout.nodes {
             let text = layout.settings(node)?;
             std::fs::write(&node.settings, text).with_context(|| format!("write {}", node.settings.display()))?;
@@ -119,7 +127,7 @@ impl Layout {
     fn settings(&self, node: &NodeFiles) -> anyhow::Result<String> {
         let data_dir = toml::Value::String(node.data_dir.to_str().context("the path is not UTF-8")?.to_owned());
         let mut text = format!(
-            "# Node {} of a cluster on this machine. `cairn config check` shows every setting.\n\
+            "# Node {}{HEADING} `cairn config check` shows every setting.\n\
              # `cairn dev` finds the data beside this file, also after both were moved.\n\
              data_dir = {data_dir}\n\n\
              [node]\nid = {}\n\n\
@@ -139,6 +147,15 @@ impl Layout {
 }
 
 impl NodeFiles {
+    /// What is somebody else's where this node's files are to be. Settings that are left of a cluster that was never whole are not.
+    fn taken_place(&self) -> Option<&Path> {
+        let are_ours = || std::fs::read_to_string(&self.settings).is_ok_and(|text| text.is_empty() || text.contains(HEADING));
+        if self.settings.exists() && !are_ours() {
+            return Some(&self.settings);
+        }
+        [&self.data_dir, &self.log].into_iter().map(PathBuf::as_path).find(|path| path.exists())
+    }
+
     /// An error if something listens already where this node is to.
     pub fn addresses_are_free(&self) -> anyhow::Result<()> {
         for address in [&self.client_address, &self.peer_address, &self.http_address] {
@@ -189,5 +206,20 @@ mod tests {
         assert!(!dir.exists());
         Layout::create(&dir, 3, Some(4), Ports::Free).expect("nothing stands in the way");
         assert_eq!(Layout::read(&dir).expect("it is whole").expect("it is there").shards, 4);
+    }
+
+    #[test]
+    fn a_new_cluster_takes_the_place_of_nothing_but_of_settings_that_were_made_for_one() {
+        for name in ["node-2.toml", "node-2", "node-2.log"] {
+            let dir = tempfile::tempdir().expect("a temporary directory");
+            std::fs::write(dir.path().join(name), "mine").expect("the directory is ours");
+            let error = Layout::create(dir.path(), 3, None, Ports::Free).expect_err("it is in the way");
+            assert!(error.to_string().contains(name), "{error}");
+            assert_eq!(std::fs::read_dir(dir.path()).expect("lists").count(), 1);
+            std::fs::remove_file(dir.path().join(name)).expect("it is there");
+            Layout::create(dir.path(), 3, None, Ports::Free).expect("nothing is in the way");
+            std::fs::remove_file(dir.path().join(CLUSTER_FILE)).expect("it is there");
+            Layout::create(dir.path(), 3, None, Ports::Free).expect("the one before was never whole");
+        }
     }
 }
