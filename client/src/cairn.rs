@@ -40,7 +40,8 @@ const IN_FLIGHT_BYTES_MAX_LEAST: usize = 8 * 1024 * 1024;
 
 /// A client of a Cairn cluster.
 ///
-/// One for the whole process: all journals share its connections and its bound on what is in flight.
+/// One for the whole process: all journals share its connections and its bound on what is in flight. Connections run on the runtime that
+/// first needs them, which must be driven for as long as it lives, and are made anew when that has ended.
 #[derive(Clone)]
 pub struct Cairn {
     inner: Arc<Inner>,
@@ -267,6 +268,7 @@ pub struct Builder {
     attempt_timeout: Duration,
     in_flight_bytes_max: usize,
     seed: Option<u64>,
+    may_members_change: bool,
 }
 
 impl Default for Builder {
@@ -278,11 +280,17 @@ impl Default for Builder {
             attempt_timeout: ATTEMPT_TIMEOUT_DEFAULT,
             in_flight_bytes_max: IN_FLIGHT_BYTES_MAX_DEFAULT,
             seed: None,
+            may_members_change: true,
         }
     }
 }
 
 impl Builder {
+    /// For a cluster whose members never change: nothing is asked while nothing is done, so that a paused clock may leap over years.
+    pub(crate) fn fixed_members(self) -> Self {
+        Self { may_members_change: false, ..self }
+    }
+
     /// Where nodes of the cluster may be reached: `host:port`.
     #[must_use]
     pub fn endpoints<A: Into<String>>(mut self, endpoints: impl IntoIterator<Item = A>) -> Self {
@@ -340,7 +348,7 @@ impl Builder {
         let most = u32::MAX as usize;
         let admission_bytes_max = self.in_flight_bytes_max.clamp(IN_FLIGHT_BYTES_MAX_LEAST, most.min(Semaphore::MAX_PERMITS));
         let inner = Inner {
-            router: Arc::new(Router::new(self.endpoints, self.connector, self.attempt_timeout, seed)),
+            router: Arc::new(Router::new(self.endpoints, self.connector, self.attempt_timeout, seed, self.may_members_change)),
             admission: Arc::new(Semaphore::new(admission_bytes_max)),
             admission_bytes_max,
             uploads: Mutex::default(),

@@ -34,6 +34,8 @@ pub(crate) const RETRY_DELAY_UNSENT_MAX: Duration = Duration::from_millis(40);
 pub(crate) const LEADER_SUSPECTED: Duration = RETRY_DELAY_MAX.saturating_mul(RETRY_DELAY_ASKED_FACTOR + 1);
 /// Rounds of questions who leads begin at least so far apart.
 pub(crate) const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// While nothing fails the nodes are asked so often who the members are: all that are known may be replaced, one after the other.
+pub(crate) const MEMBERS_INTERVAL: Duration = Duration::from_secs(30);
 /// Most addresses that are asked in one such round.
 pub(crate) const REFRESH_ADDRESSES_MAX: usize = 32;
 /// A leader that is doubted is not asked after more often than this, by all callers together.

@@ -64,7 +64,7 @@ impl MemoryCairn {
     /// were made before it.
     #[must_use]
     pub fn builder(&self) -> Builder {
-        Cairn::builder().endpoints(self.addresses()).connector(self.clone()).seed(self.world.next_seed())
+        Cairn::builder().endpoints(self.addresses()).connector(self.clone()).seed(self.world.next_seed()).fixed_members()
     }
 
     /// Where its nodes are reached through its connector.

@@ -15,6 +15,7 @@ use cairn_api::v1::pipeline_response::response;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_api::v1::{Reason, ShortAnswer};
 use tokio::sync::Semaphore;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 
@@ -38,6 +39,8 @@ pub(crate) struct Node {
     short_read_turns: Semaphore,
     attempt_timeout: Duration,
     is_deposed: IsDeposed,
+    /// Ends with the runtime on which the connections' tasks run.
+    witness: AbortOnDropHandle<()>,
 }
 
 impl Node {
@@ -74,7 +77,13 @@ impl Node {
             short_read_turns: Semaphore::new(SHORT_READS_MAX),
             attempt_timeout,
             is_deposed,
+            witness: AbortOnDropHandle::new(tokio::spawn(std::future::pending())),
         }))
+    }
+
+    /// False once the runtime on which it was made has ended: its connections are never made again.
+    pub(crate) fn is_usable(&self) -> bool {
+        !self.witness.is_finished()
     }
 
     pub(crate) fn address(&self) -> &str {

@@ -1,7 +1,7 @@
 //! Brings each call to the node that can serve it, and again, until it is answered or its deadline ends.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason, StatusRequest, StatusResponse};
@@ -11,15 +11,16 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, Timeout};
+use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
 use crate::attempt::Failed;
 use crate::cairn::deadline_in;
 use crate::connector::Connector;
 use crate::error::Error;
-use crate::limits::{DOUBT_INTERVAL_MIN, REFRESH_INTERVAL_MIN, SILENCE_DOUBTED, STATUS_GRACE, STATUS_TIMEOUT};
+use crate::limits::{DOUBT_INTERVAL_MIN, MEMBERS_INTERVAL, REFRESH_INTERVAL_MIN, SILENCE_DOUBTED, STATUS_GRACE, STATUS_TIMEOUT};
 use crate::node::Node;
 use crate::pipeline::IsDeposed;
 use crate::retry::Retry;
@@ -59,6 +60,24 @@ pub(crate) struct Router {
     refreshing: Mutex<Option<(Refreshing, Instant)>>,
     /// What the last round met, for messages.
     obstacle: Mutex<String>,
+    /// For the one round that waits on for late answers.
+    waiting_on: Semaphore,
+    may_members_change: bool,
+    /// Asks for the members from time to time, from the first round on.
+    asking_for_members: Mutex<Option<AbortOnDropHandle<()>>>,
+}
+
+fn is_over(round: &Refreshing) -> bool {
+    // Not `peek`: that knows only what somebody has waited for to its end.
+    round.clone().now_or_never().is_some()
+}
+
+async fn ask_for_members(router: Weak<Router>) {
+    loop {
+        tokio::time::sleep(MEMBERS_INTERVAL).await;
+        let Some(router) = router.upgrade() else { return };
+        drop(router.refresh());
+    }
 }
 
 /// The error of a call whose last try was answered so, after tries of which one may have taken effect.
@@ -86,7 +105,13 @@ fn shard_of(map: &ShardMap, target: &Target) -> Option<ShardId> {
 }
 
 impl Router {
-    pub(crate) fn new(endpoints: Vec<String>, connector: Arc<dyn Connector>, attempt_timeout: Duration, seed: u64) -> Self {
+    pub(crate) fn new(
+        endpoints: Vec<String>,
+        connector: Arc<dyn Connector>,
+        attempt_timeout: Duration,
+        seed: u64,
+        may_members_change: bool,
+    ) -> Self {
         Self {
             connector,
             attempt_timeout,
@@ -95,6 +120,9 @@ impl Router {
             nodes: Mutex::default(),
             refreshing: Mutex::default(),
             obstacle: Mutex::default(),
+            waiting_on: Semaphore::new(1),
+            may_members_change,
+            asking_for_members: Mutex::default(),
         }
     }
 
@@ -241,7 +269,11 @@ impl Router {
     pub(crate) fn connected(&self, target: &Target) -> Option<Arc<Node>> {
         let map = self.map();
         let address = map.leader(shard_of(&map, target)?, Instant::now)?;
-        self.nodes().get(address).cloned()
+        self.usable(address)
+    }
+
+    fn usable(&self, address: &str) -> Option<Arc<Node>> {
+        self.nodes().get(address).filter(|node| node.is_usable()).cloned()
     }
 
     fn address_of(&self, target: &Target) -> Option<String> {
@@ -277,7 +309,7 @@ impl Router {
         let mut refreshing = self.refreshing.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         let begin = match refreshing.as_ref() {
-            Some((round, _)) if round.peek().is_none() => return round.clone(),
+            Some((round, _)) if !is_over(round) => return round.clone(),
             // However many callers look for a leader, the nodes are not asked more often than this.
             Some((_, begun)) => now.max(*begun + REFRESH_INTERVAL_MIN),
             None => now,
@@ -288,10 +320,19 @@ impl Router {
         let router = self.clone();
         tokio::spawn(async move {
             tokio::time::sleep_until(begin).await;
-            router.ask_around().await;
-            drop(ended);
+            router.keep_asking_for_members();
+            router.ask_around(ended).await;
         });
         round
+    }
+
+    /// Else a client whose leaders stay would know no node that is left when they fail.
+    fn keep_asking_for_members(self: &Arc<Self>) {
+        let mut asking = self.asking_for_members.lock().unwrap_or_else(PoisonError::into_inner);
+        // It ends with its runtime.
+        if self.may_members_change && asking.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
+            *asking = Some(AbortOnDropHandle::new(tokio::spawn(ask_for_members(Arc::downgrade(self)))));
+        }
     }
 
     /// Asks who leads, on behalf of those whom a leader does not answer: what the last round has brought does for a while, however many
@@ -300,7 +341,7 @@ impl Router {
         let has_just_asked = {
             let refreshing = self.refreshing.lock().unwrap_or_else(PoisonError::into_inner);
             refreshing.as_ref().is_some_and(|(round, begun)| {
-                round.peek().is_some() && Instant::now().saturating_duration_since(*begun) < DOUBT_INTERVAL_MIN
+                is_over(round) && Instant::now().saturating_duration_since(*begun) < DOUBT_INTERVAL_MIN
             })
         };
         if !has_just_asked {
@@ -308,7 +349,8 @@ impl Router {
         }
     }
 
-    async fn ask_around(self: &Arc<Self>) {
+    /// One round, which has `ended` when enough have answered.
+    async fn ask_around(self: &Arc<Self>, ended: oneshot::Sender<()>) {
         let addresses = self.map().addresses();
         let ask = |address: String| async move {
             let status = tokio::time::timeout(STATUS_TIMEOUT, self.status_of(&address)).await;
@@ -346,6 +388,16 @@ impl Router {
         if answered > 0 && !is_hindered {
             self.obstacle.lock().unwrap_or_else(PoisonError::into_inner).clear();
         }
+        drop(ended);
+        // The few that are near may be cut off from the others, which are too far away to be heard within any round.
+        if 2 * answered <= count
+            && let Ok(_turn) = self.waiting_on.try_acquire()
+        {
+            while let Some((status, _)) = asked.next().await {
+                // What is not believed has been told, or is by a round that it answers in time.
+                drop(status.map(|status| self.map().learn(&status)));
+            }
+        }
     }
 
     /// What one node knows of the cluster, whenever it says so. If it says something else, the failure names its address.
@@ -369,8 +421,8 @@ impl Router {
 
     /// The connections to an address.
     pub(crate) fn node(self: &Arc<Self>, address: &str) -> Result<Arc<Node>, Failed> {
-        if let Some(node) = self.nodes().get(address) {
-            return Ok(node.clone());
+        if let Some(node) = self.usable(address) {
+            return Ok(node);
         }
         let (cluster, known) = {
             let map = self.map();
@@ -380,7 +432,7 @@ impl Router {
             .map_err(|error| Failed::NotSent(error.to_string()))?;
         let mut nodes = self.nodes();
         // Connections to nodes that left the cluster go.
-        nodes.retain(|kept, _| known.contains(kept) || kept == address);
+        nodes.retain(|kept, node| node.is_usable() && (known.contains(kept) || kept == address));
         // Another caller may have been faster.
         Ok(nodes.entry(address.to_owned()).or_insert(node).clone())
     }
@@ -430,6 +482,23 @@ impl Router {
 mod tests {
     use super::*;
     use crate::memory::MemoryCairn;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_nodes_are_asked_from_time_to_time_though_nothing_fails_and_no_more_once_the_client_is_gone() {
+        let cluster = MemoryCairn::with_nodes(3);
+        let client = crate::Cairn::builder().endpoints(cluster.addresses()).connector(cluster.clone()).connect().await.unwrap();
+        for leader in [1, 2] {
+            cluster.lead(leader);
+            tokio::time::sleep(MEMBERS_INTERVAL + STATUS_TIMEOUT).await;
+            assert_eq!(
+                client.router().address_of(&Target::Shard(ShardId(0))).as_ref(),
+                cluster.addresses().get(usize::from(leader))
+            );
+        }
+        let router = Arc::downgrade(client.router());
+        drop(client);
+        assert!(router.upgrade().is_none());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn an_obstacle_is_told_until_a_round_meets_none() {

@@ -83,7 +83,8 @@ impl ShardMap {
     /// Every address at which the cluster may be reached.
     pub(crate) fn addresses(&self) -> Vec<String> {
         let mut addresses: Vec<String> = self.endpoints.clone();
-        for address in self.members.values() {
+        // A hint may name a member that is newer than the last status.
+        for address in self.members.values().chain(self.shards.iter().flatten().map(|leader| &leader.address)) {
             if !addresses.contains(address) {
                 addresses.push(address.clone());
             }
@@ -275,5 +276,13 @@ mod tests {
         let first = map.any().unwrap();
         map.pass_over(&first);
         assert_ne!(map.any().unwrap(), first);
+    }
+
+    #[test]
+    fn a_leader_that_is_known_by_a_hint_alone_is_asked_like_any_member() {
+        let mut map = ShardMap::new(Vec::new());
+        map.learn(&status(1, 1, 1)).unwrap();
+        map.hint(ShardId(0), "node-4:1");
+        assert_eq!(map.addresses(), ["node-1:1", "node-2:1", "node-3:1", "node-4:1"]);
     }
 }

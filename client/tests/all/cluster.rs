@@ -25,7 +25,13 @@ fn client_of_a_silent_node(deadline: Duration) -> Cairn {
 fn client_of_a_late_node(lateness: Duration) -> Cairn {
     let cluster = MemoryCairn::new();
     let node = cluster.clone();
+    client_of_late_nodes(&cluster, move |_| (node.clone(), lateness))
+}
+
+/// `way` says of each address who answers there, and how late.
+fn client_of_late_nodes(cluster: &MemoryCairn, way: impl Fn(&str) -> (MemoryCairn, Duration) + Send + Sync + 'static) -> Cairn {
     let connector = move |address: String| {
+        let (node, lateness) = way(&address);
         let connecting = node.connect(address);
         async move {
             let (mut from_node, mut to_node) = tokio::io::split(connecting.await?);
@@ -59,6 +65,28 @@ fn client_of_a_late_node(lateness: Duration) -> Cairn {
 async fn the_status_of_a_node_that_answers_late_is_waited_for() {
     let cairn = client_of_a_late_node(Duration::from_millis(2_500));
     assert_eq!(cairn.cluster().status().await.unwrap().nodes.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quorum_far_away_is_found_beside_a_near_node_that_knows_no_leader() {
+    let (cut_off, quorum) = (MemoryCairn::with_nodes(3), MemoryCairn::with_nodes(3));
+    cut_off.depose();
+    quorum.lead(1);
+    let near = cut_off.addresses().remove(0);
+    let cairn = client_of_late_nodes(&quorum.clone(), move |address| {
+        if address == near { (cut_off.clone(), Duration::ZERO) } else { (quorum.clone(), Duration::from_millis(80)) }
+    });
+    cairn.journal("a").unwrap().claim().await.unwrap();
+}
+
+#[test]
+fn a_client_outlives_the_runtime_on_which_it_was_first_used() {
+    let client = MemoryCairn::new().builder().deadline(Duration::from_secs(5)).build().unwrap();
+    for number in 1..=2 {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+        let appended = runtime.block_on(async { client.journal("a")?.claim().await?.append("x").await });
+        assert_eq!(appended.unwrap().first.0, number);
+    }
 }
 
 #[tokio::test(start_paused = true)]
