@@ -33,6 +33,8 @@ pub(crate) const BEATS_QUEUED_MAX: usize = 256;
 pub(crate) const BEATS_IN_FLIGHT_MAX: usize = 1024;
 /// Heartbeats in one message.
 pub(crate) const BEATS_PER_MESSAGE_MAX: usize = 128;
+/// A peer that refuses this node is connected to anew at most so often.
+pub(crate) const RECONNECT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// After a peer could not be reached it is left alone for this long.
 pub(crate) const UNREACHABLE_PAUSE: Duration = Duration::from_millis(50);
 /// Replication to an unreachable peer is tried again after this long at first, doubling.

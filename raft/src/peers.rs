@@ -18,7 +18,7 @@ use tonic::{Code, Request, Status};
 
 use crate::beats::BeatLine;
 use crate::identity::{Identity, NodeInfo, Party};
-use crate::limits::{PEER_MESSAGE_BYTES_MAX, QUESTION_MAX, SETTLING_MAX, UNREACHABLE_PAUSE};
+use crate::limits::{PEER_MESSAGE_BYTES_MAX, QUESTION_MAX, RECONNECT_INTERVAL_MIN, SETTLING_MAX, UNREACHABLE_PAUSE};
 use crate::proto;
 use crate::proto::peer_client::PeerClient;
 use crate::seldom::Seldom;
@@ -185,8 +185,14 @@ impl Peers {
 
     fn new_link(&self, address: &str) -> Result<Arc<PeerLink>, Status> {
         let channel = self.connector.channel(address).map_err(Status::invalid_argument)?;
-        let (address, refusals) = (address.to_owned(), Seldom::default());
-        Ok(Arc::new(PeerLink { channel, address, closed_until: Mutex::default(), refusals, beats: Mutex::default() }))
+        Ok(Arc::new(PeerLink {
+            channel: Mutex::new((channel, Instant::now())),
+            connector: Arc::clone(&self.connector),
+            address: address.to_owned(),
+            closed_until: Mutex::default(),
+            refusals: Seldom::default(),
+            beats: Mutex::default(),
+        }))
     }
 
     #[cfg(test)]
@@ -302,7 +308,9 @@ fn explained(status: Status) -> Status {
 
 /// The channel to one peer.
 pub(crate) struct PeerLink {
-    channel: Channel,
+    /// And when it was made.
+    channel: Mutex<(Channel, Instant)>,
+    connector: Arc<dyn PeerConnector>,
     address: String,
     /// Until when the peer is left alone after it could not be reached.
     closed_until: Mutex<Option<Instant>>,
@@ -312,7 +320,7 @@ pub(crate) struct PeerLink {
 
 impl PeerLink {
     pub fn client(&self) -> PeerClient<Channel> {
-        PeerClient::new(self.channel.clone())
+        PeerClient::new(self.channel.lock().expect("no one panics while holding it").0.clone())
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
     }
@@ -352,9 +360,22 @@ impl PeerLink {
         if status.code() == Code::Unavailable || std::error::Error::source(status).is_some() {
             let mut closed_until = self.closed_until.lock().expect("no one panics while holding it");
             *closed_until = Some(Instant::now() + UNREACHABLE_PAUSE);
-        } else if status.code() == Code::PermissionDenied && self.refusals.is_due() {
-            // A node that its peers refuse looks like one that has no leader: only its log can tell why.
-            tracing::warn!(peer = self.address, reason = status.message(), "a peer refuses this node");
+        } else if status.code() == Code::PermissionDenied {
+            self.reconnect();
+            if self.refusals.is_due() {
+                // A node that its peers refuse looks like one that has no leader: only its log can tell why.
+                tracing::warn!(peer = self.address, reason = status.message(), "a peer refuses this node");
+            }
+        }
+    }
+
+    /// The peer's name may have led to another node, whose connection would last for ever.
+    fn reconnect(&self) {
+        let mut channel = self.channel.lock().expect("no one panics while holding it");
+        if channel.1.elapsed() >= RECONNECT_INTERVAL_MIN
+            && let Ok(new) = self.connector.channel(&self.address)
+        {
+            *channel = (new, Instant::now());
         }
     }
 }

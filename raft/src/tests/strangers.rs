@@ -1,6 +1,6 @@
 //! What comes to the peer port from somebody who has no business there changes nothing.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_machine::NodeId;
@@ -11,8 +11,8 @@ use super::network::Connector;
 use super::world::{Node, SHARD, World, until};
 use crate::birth::left_out;
 use crate::identity::{Identity, Party};
-use crate::limits::{BEATS_IN_FLIGHT_MAX, STREAM_STALL_MAX};
-use crate::peers::Peers;
+use crate::limits::{BEATS_IN_FLIGHT_MAX, RECONNECT_INTERVAL_MIN, STREAM_STALL_MAX};
+use crate::peers::{Behind, PeerConnector, Peers};
 use crate::{Birth, BirthError, Groups, NodeCard, PeerService, Timing, form, proto};
 
 /// A caller with an identity of its choice.
@@ -62,6 +62,31 @@ async fn a_call_of_a_foreign_cluster_node_or_birth_is_refused_and_moves_no_term(
     }
     assert_eq!(world.nodes[0].group().status().term, term);
     world.write("a", 1).await;
+}
+
+/// The first connection leads to this address, whichever is asked for.
+struct Misled(Connector, Mutex<Option<String>>);
+
+impl PeerConnector for Misled {
+    fn channel(&self, address: &str) -> Result<tonic::transport::Channel, String> {
+        self.0.channel(self.1.lock().unwrap().take().as_deref().unwrap_or(address))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_has_led_to_another_node_is_looked_up_again() {
+    let world = World::born_here(3, 1).await;
+    let leader = world.leader().await;
+    let [meant, other, asking] = [0, 1, 2].map(|step| &world.nodes[(leader + step) % 3]);
+    let connector = Connector { network: world.network.clone(), from: asking.info.peer_address.clone() };
+    let peers = Peers::new(asking.identity(), Arc::new(Misled(connector, Mutex::new(Some(other.info.peer_address.clone())))));
+    let ask = async || {
+        peers.read_index(&meant.info, SHARD, Behind::Acknowledged, STREAM_STALL_MAX).await.map_err(|status| status.code())
+    };
+    assert_eq!(ask().await, Err(Code::PermissionDenied));
+    tokio::time::sleep(RECONNECT_INTERVAL_MIN).await;
+    assert_eq!(ask().await, Err(Code::PermissionDenied));
+    assert!(ask().await.is_ok());
 }
 
 #[tokio::test]
