@@ -221,6 +221,7 @@ async fn waiting_node(core: &Core, peer_address: &str, replaced: Option<NodeId>)
     see_members(core).await?;
     check_waiting(core, peer_address, &hello)?;
     check_reaches_members(core, &hello.node, replaced)?;
+    check_client_address(core, &hello.node, replaced)?;
     let advertised = answer(|| core.peers.check_advertised(&hello.node, peer_address)).await;
     advertised.map_err(|status| unsafe_change(format!("the node at {peer_address}: {}", status.message())))?;
     Ok(hello.node)
@@ -293,6 +294,22 @@ fn check_reaches_members(core: &Core, node: &NodeInfo, replaced: Option<NodeId>)
         Some(member) => Err(unsafe_change(format!(
             "{node} does not reach {member}, whose address there is for good: replace that one first, by a node that others reach"
         ))),
+        None => Ok(()),
+    }
+}
+
+/// An address is for good, and clients that are sent to one of two nodes there never reach the other. One that takes over all addresses of a
+/// lost node has them alone.
+fn check_client_address(core: &Core, node: &NodeInfo, replaced: Option<NodeId>) -> Result<(), Failure> {
+    let is_there = |member: &&NodeInfo| {
+        Some(member.node_id) != replaced
+            && member.client_address == node.client_address
+            && member.peer_address != node.peer_address
+    };
+    match core.statuses().iter().flat_map(|status| status.members.all()).find(is_there) {
+        Some(member) => {
+            Err(unsafe_change(format!("{node} tells clients {}, which is the address of {member}", node.client_address)))
+        }
         None => Ok(()),
     }
 }

@@ -247,12 +247,15 @@ async fn nodes_that_do_not_fit_are_not_added() {
     founder.cluster.founders[0].peer_address = peer_address(6);
     founder.cluster.founders[1].node_id = 7;
     founder.cluster.founders[1].peer_address = peer_address(7);
+    // Its file was copied from a member's.
+    let mut copied = joining_settings(9, 2);
+    copied.advertise.client = Some(common::client_address(1));
     // A node id that is taken.
     let mut taken = joining_settings(2, 2);
     taken.listen.peer = peer_address(8);
     taken.listen.client = common::client_address(8);
     taken.listen.http = String::new();
-    for (at, settings) in [(4, foreign), (5, shards), (6, founder), (8, taken)] {
+    for (at, settings) in [(4, foreign), (5, shards), (6, founder), (8, taken), (9, copied)] {
         let id = settings.node.id;
         if id == 2 {
             // Beside the real one: under another key of the test's table.
