@@ -157,7 +157,7 @@ fn read_write(
     first: SequenceNumber,
     chunk: &mut Vec<StoredWrite>,
 ) -> Result<Option<StoredWrite>, TablesError> {
-    let is_there = chunk.first().is_some_and(|write| write.journal == journal && write.first <= first)
+    let is_there = chunk.first().is_some_and(|write| write.journal == journal && write.previous < first)
         && chunk.last().is_some_and(|write| first <= write.last);
     if !is_there {
         *chunk = read_chunk(table, journal, first)?.unwrap_or_default();

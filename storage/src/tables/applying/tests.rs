@@ -98,6 +98,18 @@ async fn writes_that_come_again_are_looked_up_chunk_by_chunk() {
 }
 
 #[tokio::test]
+async fn writes_into_a_gap_read_the_chunk_behind_it_once() {
+    let disk = MemoryDisk::new();
+    let mut world = World::new(Place::Memory(disk.clone()), small(64 << 20)).await;
+    world.write("a", &[event(1_000, &[])]).await;
+    world.flush().await;
+    let reads = disk.reads();
+    world.apply((1..=100).map(|number| write("a", &[event(number, &[])])).collect()).await;
+    assert_eq!(disk.reads() - reads, 1);
+    world.check().await;
+}
+
+#[tokio::test]
 async fn a_deletion_reads_snapshots_once_if_they_are_few_and_on_to_their_end_if_they_are_many() {
     for (count, scans) in [(3, 1), (100, 2)] {
         let disk = MemoryDisk::new();
