@@ -70,16 +70,13 @@ impl Settings {
             "cluster.founders",
             "must name the nodes that form the cluster, or set cluster.join",
         );
-        let (mut ids, mut client_addresses) = (BTreeSet::new(), BTreeSet::new());
+        let mut ids = BTreeSet::new();
         for (index, founder) in cluster.founders.iter().enumerate() {
             let key = |name: &str| format!("cluster.founders[{index}].{name}");
             problems.unless(founder.node_id != 0, &key("node_id"), "must be at least 1");
             problems.unless(ids.insert(founder.node_id), &key("node_id"), format_args!("{} is there twice", founder.node_id));
             problems.address(&key("peer_address"), &founder.peer_address);
             problems.address(&key("client_address"), &founder.client_address);
-            // Port 0 is whichever is free.
-            let is_its_own = client_addresses.insert(&founder.client_address) || founder.client_address.ends_with(":0");
-            problems.unless(is_its_own, &key("client_address"), "is that of another founder: clients must reach each node");
         }
         if !cluster.founders.is_empty() {
             problems.unless(
@@ -280,7 +277,6 @@ mod tests {
         check(|s| s.cluster.join = true, "cluster.founders");
         check(|s| s.cluster.founders[0].peer_address = "nowhere".into(), "cluster.founders[0].peer_address");
         check(|s| s.cluster.founders.push(s.cluster.founders[0].clone()), "cluster.founders[1].node_id");
-        check(|s| s.cluster.founders.push(s.cluster.founders[0].clone()), "cluster.founders[1].client_address");
         check(|s| s.listen.client = "127.0.0.1:99999".into(), "listen.client");
         for address in ["http://db-1:7101", "db 1:7101", "::1:7101", ":7101", "me@db-1:7101"] {
             check(|s| s.advertise.client = Some(address.into()), "advertise.client");

@@ -245,6 +245,7 @@ async fn nodes_that_do_not_fit_are_not_added() {
     founder.cluster.founders.remove(0);
     founder.cluster.founders[0].node_id = 6;
     founder.cluster.founders[0].peer_address = peer_address(6);
+    founder.cluster.founders[0].client_address = common::client_address(6);
     founder.cluster.founders[1].node_id = 7;
     founder.cluster.founders[1].peer_address = peer_address(7);
     // Its file was copied from a member's.

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::network::Connector;
 use super::world::{Node, SHARD, World, until};
 use crate::birth::left_out;
-use crate::identity::{Identity, Party};
+use crate::identity::{Identity, NodeInfo, Party};
 use crate::limits::{BEATS_IN_FLIGHT_MAX, RECONNECT_INTERVAL_MIN, STREAM_STALL_MAX};
 use crate::peers::{Behind, PeerConnector, Peers};
 use crate::{Birth, BirthError, Groups, NodeCard, PeerService, Timing, form, proto};
@@ -232,13 +232,17 @@ fn serve(world: &World, groups: &Arc<Groups>, address: &str) {
 
 /// Two founders without a shard, of which one advertises another address than the founders have.
 fn founders(elsewhere: usize, advertised: &str) -> (World, [Arc<Groups>; 2]) {
+    founders_with(elsewhere, |node| node.peer_address = advertised.to_owned())
+}
+
+fn founders_with(changed: usize, change: impl Fn(&mut NodeInfo)) -> (World, [Arc<Groups>; 2]) {
     let mut world = World::new(2);
     world.found();
     let groups = [0, 1].map(|index| {
         let Node { info, cluster_id, founders, .. } = &world.nodes[index];
         let mut card = NodeCard { cluster_id: *cluster_id, node: info.clone(), shards: 1, founders: founders.clone() };
-        if index == elsewhere {
-            card.node.peer_address = advertised.to_owned();
+        if index == changed {
+            change(&mut card.node);
         }
         let groups = Arc::new(Groups::new(card, &[]));
         serve(&world, &groups, &info.peer_address);
@@ -255,6 +259,13 @@ async fn a_founder_that_advertises_the_address_of_another_node_keeps_the_cluster
         let refused = form(&groups[0], &caller(&world, world.nodes[0].identity()), false).await;
         assert!(matches!(&refused, Err(BirthError::Disagreement { reason, .. }) if reason.contains(advertised)), "{refused:?}");
     }
+}
+
+#[tokio::test]
+async fn founders_that_tell_clients_the_same_address_keep_the_cluster_from_being_born() {
+    let (world, groups) = founders_with(1, |node| node.client_address = "client-1:1".to_owned());
+    let refused = form(&groups[0], &caller(&world, world.nodes[0].identity()), false).await;
+    assert!(matches!(&refused, Err(BirthError::Disagreement { reason, .. }) if reason.contains("client-1:1")), "{refused:?}");
 }
 
 /// It may have been started a moment later, or anew.
