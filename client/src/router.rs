@@ -390,9 +390,7 @@ impl Router {
         }
         drop(ended);
         // The few that are near may be cut off from the others, which are too far away to be heard within any round.
-        if 2 * answered <= count
-            && let Ok(_turn) = self.waiting_on.try_acquire()
-        {
+        if let Ok(_turn) = self.waiting_on.try_acquire() {
             while let Some((status, _)) = asked.next().await {
                 // What is not believed has been told, or is by a round that it answers in time.
                 drop(status.map(|status| self.map().learn(&status)));
@@ -423,6 +421,10 @@ impl Router {
     pub(crate) fn node(self: &Arc<Self>, address: &str) -> Result<Arc<Node>, Failed> {
         if let Some(node) = self.usable(address) {
             return Ok(node);
+        }
+        // On a new runtime there may be no round for a long time.
+        if self.shards().is_some() {
+            self.keep_asking_for_members();
         }
         let (cluster, known) = {
             let map = self.map();
