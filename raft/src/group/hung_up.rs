@@ -24,6 +24,9 @@ use crate::settings::GroupSettings;
 const TURNS_PER_HEARTBEAT: u32 = 16;
 /// For such a part of a heartbeat the leader's last word is waited for: a process that starts may listen, and not answer yet.
 const LAST_WORDS_PER_HEARTBEAT: u32 = 4;
+/// A lease counts from when a core has dealt with the leader's last message, which may be after the connection's end: then a pre-vote is in vain.
+/// It is tried again after such parts of a heartbeat, the longer one for slow links.
+const AGAIN_PER_HEARTBEAT: [u32; 2] = [4, 2];
 const AFTER_A_PRE_VOTE: bool = true;
 
 /// When this node is to stand for election.
@@ -75,16 +78,25 @@ pub(super) async fn take_turns(
 
 impl Turn {
     async fn take(self, raft: &RaftGroup, peers: &Peers, settings: &GroupSettings) {
-        runtime::sleep(self.wait).await;
-        let patience = settings.timing.heartbeat / LAST_WORDS_PER_HEARTBEAT;
-        if peers.read_index(&self.leader, settings.shard, Behind::Acknowledged, patience).await.is_ok() {
-            return;
-        }
-        // Of the core itself: what it tells others lacks a vote while that is being synced.
-        let term = raft.with_raft_state(|state| state.vote_ref().leader_id.term).await;
-        if term.is_ok_and(|term| term == self.term) {
+        let again = AGAIN_PER_HEARTBEAT.map(|part| settings.timing.heartbeat / part);
+        for wait in std::iter::once(self.wait).chain(again) {
+            runtime::sleep(wait).await;
+            if !self.is_vacant(raft, peers, settings).await {
+                return;
+            }
             // That the core has stopped is told elsewhere.
             let _ = raft.trigger().elect(AFTER_A_PRE_VOTE).await;
         }
+    }
+
+    /// Whether the leader does not say that it leads, and no other term has begun.
+    async fn is_vacant(&self, raft: &RaftGroup, peers: &Peers, settings: &GroupSettings) -> bool {
+        let patience = settings.timing.heartbeat / LAST_WORDS_PER_HEARTBEAT;
+        if peers.read_index(&self.leader, settings.shard, Behind::Acknowledged, patience).await.is_ok() {
+            return false;
+        }
+        // Of the core itself: what it tells others lacks a vote while that is being synced.
+        let term = raft.with_raft_state(|state| state.vote_ref().leader_id.term).await;
+        term.is_ok_and(|term| term == self.term)
     }
 }
