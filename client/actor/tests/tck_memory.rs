@@ -9,7 +9,7 @@ use std::cell::Cell;
 
 use cairn_actor::ActorSystem;
 use cairn_actor::store::Store;
-use cairn_actor::tck::{self, Capability, Case, Hook, Subject};
+use cairn_actor::tck::{self, Capability, Case, Effort, Hook, Subject};
 use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::{Cairn, Payload};
 use metered::Metered;
@@ -72,6 +72,11 @@ impl Subject for InMemory {
 
     fn can(&self, _: Capability) -> bool {
         true
+    }
+
+    /// All events of the contract. The further rounds are for the figures, which say nothing in a build that is not optimised.
+    fn effort(&self) -> Effort {
+        if cfg!(debug_assertions) { Effort { rounds: 2, ..Effort::default() } } else { Effort::default() }
     }
 
     fn unstorable(&self) -> Option<Payload> {
@@ -175,7 +180,7 @@ async fn come_in_time(cases: &[Case]) {
     told::assert_passed("in memory", &tck::run(&InMemory::new(), cases).await);
 }
 
-/// Each half keeps a processor busy for a minute.
+/// Each half keeps a processor busy.
 #[tokio::test]
 async fn the_first_half_of_the_performance_cases_comes_in_time() {
     let cases = tck::performance_cases();
