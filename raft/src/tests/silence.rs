@@ -269,16 +269,20 @@ async fn a_leader_whose_followers_wait_for_their_disks_leads_on() {
 /// Two of five reach the leader, and one of these cannot store anything: the other one is a quorum with those that do not reach it.
 #[tokio::test(start_paused = true)]
 async fn a_quorum_that_answers_and_does_not_store_is_not_believed_in_for_ever() {
-    replace_a_leader_whose_quorum_does_not_store(true).await;
+    replace_a_leader_whose_quorum_does_not_store(true, Duration::ZERO).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn nor_is_it_where_no_write_was_under_way_when_the_lease_ran_out() {
-    replace_a_leader_whose_quorum_does_not_store(false).await;
+    // At some moments a greeting fails by chance, which ends the belief, too.
+    for later_ms in [170, 510] {
+        replace_a_leader_whose_quorum_does_not_store(false, Duration::from_millis(later_ms)).await;
+    }
 }
 
-async fn replace_a_leader_whose_quorum_does_not_store(is_write_under_way: bool) {
+async fn replace_a_leader_whose_quorum_does_not_store(is_write_under_way: bool, after: Duration) {
     let world = World::born_here(5, 1).await;
+    tokio::time::sleep(after).await;
     world.write("a", 1).await;
     let old = world.leader().await;
     let [hung, between, far, farther] = [1, 2, 3, 4].map(|step| (old + step) % 5);
