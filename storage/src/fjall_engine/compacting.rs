@@ -445,6 +445,13 @@ pub(super) mod tests {
         assert_eq!(files(), before);
     }
 
+    /// Removes a row by a run that overlaps what a pass has merged so far: fjall's worker would move another one down, in time for the pass.
+    pub fn remove_above_a_pass(table: &dyn Table, key: Bytes) {
+        let mut run = [(key, None), (Bytes::from_static(&NO_KEY), None)];
+        run.sort();
+        table.ingest(&mut run.into_iter()).expect("ingests");
+    }
+
     /// A table that is compacted level by level. `free` says the free bytes by how often that was asked before.
     fn with_long_way(
         dir: &Path,
@@ -477,7 +484,7 @@ pub(super) mod tests {
         // One of each file in turn.
         let removed = |asked: u64| key(asked as u32 % 8 * 128 + asked as u32 / 8 * 4);
         let (_engine, table, full) = with_long_way(dir.path(), move |table, asked| {
-            table.ingest(&mut std::iter::once((removed(asked), None))).expect("ingests");
+            remove_above_a_pass(table, removed(asked));
             u64::MAX
         });
         assert_eq!(table.compact(&|| true), Ok(Compaction::Done));

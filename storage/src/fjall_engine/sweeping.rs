@@ -59,7 +59,7 @@ mod tests {
 
     use super::*;
     use crate::engine::Engine;
-    use crate::fjall_engine::compacting::tests::{bytes_below, key};
+    use crate::fjall_engine::compacting::tests::{bytes_below, key, remove_above_a_pass};
     use crate::fjall_engine::moving::Files;
     use crate::fjall_engine::room::FREE_BYTES_MIN;
     use crate::fjall_engine::{FjallEngine, FjallSettings};
@@ -170,11 +170,7 @@ mod tests {
         let _engine = engine.with_free_bytes(move |_| {
             // The second time is between two steps of the pass.
             if asked.fetch_add(1, Ordering::SeqCst) == 1 {
-                swept
-                    .upgrade()
-                    .expect("it is being swept")
-                    .ingest(&mut std::iter::once((key(2 * FILES), None)))
-                    .expect("ingests");
+                remove_above_a_pass(&*swept.upgrade().expect("it is being swept"), key(2 * FILES));
             }
             Ok(u64::MAX)
         });
