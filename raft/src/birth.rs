@@ -134,15 +134,9 @@ async fn ask_founders(groups: &Groups, peers: &Peers) -> Result<Vec<NodeInfo>, B
     if card.founders.0.len() == 1 {
         return Ok(vec![card.node.clone()]);
     }
-    let mut founders = Vec::<NodeInfo>::new();
+    let mut founders = Vec::new();
     for (node_id, address) in &card.founders.0 {
-        let founder = ask_until_fit(groups, peers, *node_id, address).await?;
-        // It is for good, and clients that are sent to one of two nodes there never reach the other.
-        if let Some(other) = founders.iter().find(|other| other.client_address == founder.client_address) {
-            let reason = format!("it tells clients {}, as node {} does", founder.client_address, other.node_id);
-            return Err(disagreement(*node_id, address, reason));
-        }
-        founders.push(founder);
+        founders.push(ask_until_fit(groups, peers, *node_id, address).await?);
     }
     Ok(founders)
 }

@@ -4,7 +4,7 @@
 //! behind that is patience with a leader that may only be late.
 //!
 //! Invariants
-//! - It only brings a pre-vote forward, which those refuse who still hear of the leader.
+//! - It only begins pre-votes, which those refuse who still hear of the leader.
 //! - Nobody stands early against a leader that says by then that it leads (one that was started again does not), nor who has seen another term since.
 //! - Voters stand one after the other, the greatest id first, as its ballot would win anyway.
 
@@ -25,8 +25,8 @@ const TURNS_PER_HEARTBEAT: u32 = 16;
 /// For such a part of a heartbeat the leader's last word is waited for: a process that starts may listen, and not answer yet.
 const LAST_WORDS_PER_HEARTBEAT: u32 = 4;
 /// A lease counts from when a core has dealt with the leader's last message, which may be after the connection's end: then a pre-vote is in vain.
-/// It is tried again after such parts of a heartbeat, the longer one for slow links.
-const AGAIN_PER_HEARTBEAT: [u32; 2] = [4, 2];
+/// It is tried again after such parts of a heartbeat. Each try begins openraft's own draw anew: so the last one comes about when that would have ended.
+const AGAIN_PER_HEARTBEAT: [u32; 3] = [4, 2, 2];
 const AFTER_A_PRE_VOTE: bool = true;
 
 /// When this node is to stand for election.

@@ -72,14 +72,16 @@ async fn a_leader_that_is_there_again_and_leads_nothing_or_does_not_answer_yet_i
 #[tokio::test(start_paused = true)]
 async fn followers_that_deal_with_the_last_message_after_the_hang_up_stand_again_when_its_lease_is_over() {
     let Timing { heartbeat, election_max, .. } = Timing::default();
-    let (world, leader, others) = led(3).await;
-    let node = &world.nodes[leader];
-    others.iter().for_each(|index| world.nodes[*index].group().peer_has_hung_up(node.info.node_id));
-    sleep(heartbeat / 2).await;
-    node.group().read_barrier(PATIENCE).await.expect("it leads");
-    world.network.hold(&node.info.peer_address);
-    let (time, terms) = replaced(&world, &others).await;
-    assert!(time < election_max + heartbeat / 2 && terms == 1, "{time:?}, {terms} terms");
+    for lateness in [heartbeat / 2, heartbeat] {
+        let (world, leader, others) = led(3).await;
+        let node = &world.nodes[leader];
+        others.iter().for_each(|index| world.nodes[*index].group().peer_has_hung_up(node.info.node_id));
+        sleep(lateness).await;
+        node.group().read_barrier(PATIENCE).await.expect("it leads");
+        world.network.hold(&node.info.peer_address);
+        let (time, terms) = replaced(&world, &others).await;
+        assert!(time < election_max + lateness && terms == 1, "{time:?}, {terms} terms");
+    }
 }
 
 #[tokio::test(start_paused = true)]
