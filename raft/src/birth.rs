@@ -122,9 +122,21 @@ pub async fn form(groups: &Groups, peers: &Peers, may_be_known: bool) -> Result<
         let founders = ask_founders(groups, peers).await?;
         // Whoever answered first may have been started anew while the others were waited for, at other addresses or with an empty disk.
         if ask_founders(groups, peers).await? == founders {
+            check_client_addresses(&founders)?;
             return initialize(groups, founders).await;
         }
     }
+}
+
+/// They are for good, and clients that are sent to one of two nodes at an address never reach the other.
+fn check_client_addresses(founders: &[NodeInfo]) -> Result<(), BirthError> {
+    for (at, founder) in founders.iter().enumerate() {
+        if let Some(other) = founders[..at].iter().find(|other| other.client_address == founder.client_address) {
+            let reason = format!("it tells clients {}, as node {} does", founder.client_address, other.node_id);
+            return Err(disagreement(founder.node_id, &founder.peer_address, reason));
+        }
+    }
+    Ok(())
 }
 
 /// What all founders say of themselves, once each has answered.
