@@ -215,15 +215,19 @@ async fn nothing_is_stored_over_a_write_that_was_turned_away() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_full_disk_is_said_at_once_and_nothing_is_given_up() {
+/// A client, and its writer of "account", whose first writes find the disks full.
+async fn with_full_disks_for(writes: usize) -> (Cairn, cairn_client::JournalWriter) {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
-    let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
-    fault_writes(&cluster, |place| match place {
-        0..3 => Fault::Refuse(Box::new(Failure::new(Reason::ReadOnly, "the disks are full"))),
-        _ => Fault::None,
-    });
+    let writer = cairn.journal("account").unwrap().claim().await.unwrap();
+    let full = || Fault::Refuse(Box::new(Failure::new(Reason::ReadOnly, "the disks are full")));
+    fault_writes(&cluster, move |place| if place < writes { full() } else { Fault::None });
+    (cairn, writer)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_is_said_at_once_and_nothing_is_given_up() {
+    let (_cairn, mut writer) = with_full_disks_for(3).await;
     assert!(matches!(writer.append("0").await, Err(Error::ReadOnly { .. })));
     let (first, second) = (writer.submit("1").await.unwrap(), writer.submit("2").await.unwrap());
     assert!(matches!(first.await, Err(Error::ReadOnly { .. })));
@@ -234,13 +238,7 @@ async fn a_full_disk_is_said_at_once_and_nothing_is_given_up() {
 #[tokio::test(start_paused = true)]
 async fn no_write_takes_the_place_of_a_failed_one_before_the_caller_was_told() {
     for fate in ["awaited", "dropped at once", "dropped later"] {
-        let cluster = MemoryCairn::new();
-        let cairn = cluster.client();
-        let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
-        fault_writes(&cluster, |place| match place {
-            0 => Fault::Refuse(Box::new(Failure::new(Reason::ReadOnly, "the disks are full"))),
-            _ => Fault::None,
-        });
+        let (cairn, mut writer) = with_full_disks_for(1).await;
         let deposit = Some(writer.submit("deposited").await.unwrap()).filter(|_| fate != "dropped at once");
         tokio::time::sleep(Duration::from_millis(10)).await;
         let mut is_refused = async || matches!(writer.append("withdrew").await, Err(Error::ReadOnly { .. }));
