@@ -57,9 +57,9 @@ impl Measure {
     pub const MEMORY: Self =
         lower("servers' memory MiB (PSS)", |sample| Some(sample.usage?.servers_memory_bytes? as f64 / f64::from(1 << 20)));
     /// How many processors others kept busy.
-    pub const OTHERS: Self = lower("others' processors", |sample| Some(sample.usage?.others_processors));
+    pub const OTHERS: Self = lower("others' processors", |sample| sample.others_processors);
     /// Disk of one event on one node.
-    pub const DISK: Self = lower("disk B per event and node", |sample| sample.disk_bytes_per_event);
+    pub const DISK: Self = lower("disk B per event and node, without the log", |sample| sample.disk_bytes_per_event);
     /// What the servers take at rest.
     pub const IDLE: Self = lower("% of a processor at rest", |sample| sample.idle_percent);
     /// How long a killed node takes until it serves again.
@@ -191,12 +191,8 @@ pub(crate) mod tests {
         let latency_buckets =
             vec![LatencyBucket { to_micros: 1_000.0, count: 90 }, LatencyBucket { to_micros: 2_000.0, count: 10 }];
         let events = events_per_second as u64 * 2;
-        let usage = Usage {
-            servers_processor_seconds: Some(1.5),
-            client_processor_seconds: 0.5,
-            others_processors: 0.1,
-            servers_memory_bytes: Some(100 << 20),
-        };
+        let usage =
+            Usage { servers_processor_seconds: Some(1.5), client_processor_seconds: 0.5, servers_memory_bytes: Some(100 << 20) };
         let writes = Flow { operations: events, events, events_per_second, latency, latency_buckets };
         Some(Sample { writes: Some(writes), usage: Some(usage), ..Sample::default() })
     }
@@ -216,8 +212,14 @@ pub(crate) mod tests {
         };
         let failover = |longest_wait_millis| {
             let acknowledged = vec![10, 0, 0, 8];
-            let failover =
-                Failover { longest_wait_millis, silence_millis: 100.0, killed_at_millis: 50.0, bin_millis: 50, acknowledged };
+            let failover = Failover {
+                longest_wait_millis,
+                silence_millis: 100.0,
+                killed_at_millis: 50.0,
+                back_at_millis: 150.0,
+                bin_millis: 50,
+                acknowledged,
+            };
             Some(Sample { failover: Some(failover), ..Sample::default() })
         };
         let lacking = ContenderSamples { lacks: Some("no automatic failover".to_owned()), ..of("other", vec![None, None]) };
@@ -251,6 +253,7 @@ pub(crate) mod tests {
             rounds: 2,
             warm_up_seconds: 0.5,
             seconds: 2.0,
+            client_threads: 1,
             sizes: Sizes::default(),
             contenders: vec![
                 contender("cairn", "Cairn", None),

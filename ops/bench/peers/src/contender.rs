@@ -65,6 +65,11 @@ pub trait System: Send + Sync {
     /// Where each node keeps its data.
     fn data_dirs(&self) -> Vec<PathBuf>;
 
+    /// Where within that it keeps a log of bounded size, which is no part of what an event takes.
+    fn log_folder(&self) -> Option<&'static str> {
+        None
+    }
+
     /// The only writer of a new journal.
     ///
     /// `patience` is how long one try may go unanswered before it is looked into; a client that does so by itself need not heed it.
@@ -76,7 +81,7 @@ pub trait System: Send + Sync {
     /// A journal's highest sequence number, linearizable.
     async fn highest(&self, journal: &str) -> Result<u64>;
 
-    /// Asks every node to give back what it need not keep. What it does by itself is waited for by the caller.
+    /// Asks every node to write out what only its log holds, and to give back what it need not keep. What it does by itself is waited for by the caller.
     async fn settle(&self) -> Result<()>;
 
     /// Kills the leader with SIGKILL: of several, the node that leads most.

@@ -1,5 +1,6 @@
 //! What a load costs the machine: processor time, memory, disk.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,25 +32,35 @@ pub(crate) async fn measured(
         tokio::time::sleep_until(meter.end()).await;
         let (after, ended) = (ProcessorTime::read(&servers)?, Instant::now());
         let memory = if servers.is_empty() { None } else { Some(memory_bytes(&servers)?) };
-        Ok(usage(before, after, (ended - begun).as_secs_f64(), memory))
+        Ok((usage(before, after, memory), others_processors(before, after, ended - begun)))
     };
-    let ((), usage) = tokio::try_join!(load, gauges)?;
+    let ((), (usage, others)) = tokio::try_join!(load, gauges)?;
     let seconds = (meter.end() - meter.begin()).as_secs_f64();
     let flow = |meter: &Meter| Flow::of(&meter.counts(), seconds);
-    Ok(Sample { writes: writes.map(flow), reads: reads.map(flow), usage: Some(usage), ..Sample::default() })
+    let (writes, reads) = (writes.map(flow), reads.map(flow));
+    Ok(Sample { writes, reads, usage: Some(usage), others_processors: Some(others), ..Sample::default() })
 }
 
-fn usage(before: ProcessorTime, after: ProcessorTime, seconds: f64, servers_memory_bytes: Option<u64>) -> Usage {
+/// Measures a point, and what everybody else does in all that time, unless the point says so of its own measured time.
+pub(crate) async fn beside_others(point: impl Future<Output = Result<Sample>>) -> Result<Sample> {
+    let (before, begun) = (ProcessorTime::read(&[])?, Instant::now());
+    let sample = point.await?;
+    let others = others_processors(before, ProcessorTime::read(&[])?, begun.elapsed());
+    Ok(Sample { others_processors: sample.others_processors.or(Some(others)), ..sample })
+}
+
+fn usage(before: ProcessorTime, after: ProcessorTime, servers_memory_bytes: Option<u64>) -> Usage {
     // A server that ended in between takes its time with it.
     let servers = (after.servers - before.servers).max(0.0);
-    let own = after.own - before.own;
-    let others = (after.everybody - before.everybody - servers - own).max(0.0);
     Usage {
         servers_processor_seconds: servers_memory_bytes.map(|_| servers),
-        client_processor_seconds: own,
-        others_processors: others / seconds,
+        client_processor_seconds: after.own - before.own,
         servers_memory_bytes,
     }
+}
+
+fn others_processors(before: ProcessorTime, after: ProcessorTime, between: Duration) -> f64 {
+    (after.others - before.others).max(0.0) / between.as_secs_f64()
 }
 
 /// What each event that `fill` stores adds to a node's disk. `fill` says how many they were.
@@ -64,11 +75,11 @@ pub(crate) async fn disk_bytes_per_event(
     Ok(after.saturating_sub(before) as f64 / events as f64 / system.data_dirs().len() as f64)
 }
 
-/// What all data occupies once it does not change any more.
+/// What all data but the logs occupies once it does not change any more.
 async fn settled_bytes(system: &Arc<dyn System>, calm: Duration) -> Result<u64> {
-    system.settle().await.context("settle")?;
     let dirs = system.data_dirs();
-    let size = || dirs.iter().map(|dir| disk_bytes(dir)).sum::<u64>();
+    let log_bytes = |dir: &Path| system.log_folder().map_or(0, |log| disk_bytes(&dir.join(log)));
+    let size = || dirs.iter().map(|dir| disk_bytes(dir).saturating_sub(log_bytes(dir))).sum::<u64>();
     let end = Instant::now() + SETTLE_DEADLINE;
     let (mut last, mut since) = (size(), Instant::now());
     while since.elapsed() < calm && Instant::now() < end {
@@ -86,21 +97,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_neither_the_servers_nor_ours_is_others() {
-        let before = ProcessorTime { everybody: 100.0, servers: 10.0, own: 5.0 };
-        let after = ProcessorTime { everybody: 104.0, servers: 12.0, own: 6.0 };
-        let usage = usage(before, after, 2.0, Some(7));
-        assert_eq!(
-            (usage.servers_processor_seconds, usage.client_processor_seconds, usage.others_processors),
-            (Some(2.0), 1.0, 0.5)
-        );
+    fn servers_and_client_are_told_in_seconds_and_others_in_processors() {
+        let before = ProcessorTime { others: 100.0, servers: 10.0, own: 5.0 };
+        let after = ProcessorTime { others: 101.0, servers: 12.0, own: 6.0 };
+        let usage = usage(before, after, Some(7));
+        assert_eq!((usage.servers_processor_seconds, usage.client_processor_seconds), (Some(2.0), 1.0));
+        assert_eq!(others_processors(before, after, Duration::from_secs(2)), 0.5);
     }
 
     #[test]
     fn floors_have_no_servers_time_of_their_own() {
-        let before = ProcessorTime { everybody: 1.0, servers: 0.0, own: 1.0 };
-        let after = ProcessorTime { everybody: 2.0, servers: 0.0, own: 2.5 };
-        let usage = usage(before, after, 1.0, None);
-        assert_eq!((usage.servers_processor_seconds, usage.others_processors), (None, 0.0));
+        let before = ProcessorTime { others: 1.0, servers: 0.0, own: 1.0 };
+        let after = ProcessorTime { others: 0.99, servers: 0.0, own: 2.5 };
+        assert_eq!(usage(before, after, None).servers_processor_seconds, None);
+        assert_eq!(others_processors(before, after, Duration::from_secs(1)), 0.0, "ticks are not counted exactly");
     }
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use cairn_bench::{Counts, Meter};
 use tokio::time::Instant;
 
@@ -68,14 +68,7 @@ pub(crate) async fn replace(system: &Arc<dyn System>, plan: &Plan) -> Result<Sam
         tokio::time::sleep_until(meter.begin()).await;
         system.replace_node().await
     };
-    let took = tokio::select! {
-        biased;
-        took = replaced => took?,
-        appended = appenders.append(Point::background(), &meter) => {
-            appended?;
-            bail!("the node is not replaced after {REPLACE_DEADLINE:?}");
-        }
-    };
+    let took = work::beside(appenders.append(Point::background(), &meter), replaced).await?;
     Ok(Sample {
         writes: Some(Flow::of(&meter.counts(), (Instant::now() - meter.begin()).as_secs_f64())),
         baseline: Some(Flow::of(&before, plan.duration.as_secs_f64())),

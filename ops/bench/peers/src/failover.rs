@@ -18,6 +18,8 @@ pub struct Failover {
     pub silence_millis: f64,
     /// When the leader was killed, in milliseconds from the time line's begin.
     pub killed_at_millis: f64,
+    /// When the longest wait ended, counted so too.
+    pub back_at_millis: f64,
     /// How long each bin of the time line is, in milliseconds.
     pub bin_millis: u64,
     /// Events acknowledged in each bin.
@@ -33,6 +35,7 @@ pub(crate) struct Record {
 struct Shared {
     begin: Instant,
     killed: Option<Instant>,
+    longest_wait_ended: Option<Instant>,
     last: Instant,
     silence: Duration,
     longest_wait: Duration,
@@ -42,7 +45,15 @@ struct Shared {
 impl Record {
     pub fn begin_at(begin: Instant) -> Self {
         let (silence, longest_wait) = (Duration::ZERO, Duration::ZERO);
-        let shared = Shared { begin, killed: None, last: begin, silence, longest_wait, acknowledged: Vec::new() };
+        let shared = Shared {
+            begin,
+            killed: None,
+            longest_wait_ended: None,
+            last: begin,
+            silence,
+            longest_wait,
+            acknowledged: Vec::new(),
+        };
         Self { shared: Arc::new(Mutex::new(shared)) }
     }
 
@@ -50,7 +61,10 @@ impl Record {
     pub fn acknowledged(&self, since: Instant, now: Instant) {
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
         if shared.killed.is_some() {
-            shared.longest_wait = shared.longest_wait.max(now.saturating_duration_since(since));
+            let wait = now.saturating_duration_since(since);
+            if wait >= shared.longest_wait {
+                (shared.longest_wait, shared.longest_wait_ended) = (wait, Some(now));
+            }
             shared.silence = shared.silence.max(now.saturating_duration_since(shared.last));
         }
         shared.last = shared.last.max(now);
@@ -67,9 +81,9 @@ impl Record {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner).killed = Some(now);
     }
 
-    /// Whether a moment is after the kill.
-    pub fn is_after_kill(&self, moment: Instant) -> bool {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner).killed.is_some_and(|killed| moment > killed)
+    /// When the longest wait so far has ended; none until one has ended after the kill.
+    pub fn back_since(&self) -> Option<Instant> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner).longest_wait_ended
     }
 
     /// What became of it.
@@ -80,6 +94,7 @@ impl Record {
             longest_wait_millis: millis(shared.longest_wait),
             silence_millis: millis(shared.silence),
             killed_at_millis: shared.killed.map_or(0.0, |killed| millis(killed - shared.begin)),
+            back_at_millis: shared.longest_wait_ended.map_or(0.0, |back| millis(back - shared.begin)),
             bin_millis: u64::try_from(BIN.as_millis()).expect("milliseconds"),
             acknowledged: shared.acknowledged.clone(),
         }
@@ -98,9 +113,10 @@ mod tests {
         record.acknowledged(at(0), at(500)); // a long wait before the kill is no failover
         record.acknowledged(at(490), at(510));
         record.killed(at(600));
-        assert!(record.is_after_kill(at(601)) && !record.is_after_kill(at(600)));
+        assert_eq!(record.back_since(), None);
         record.acknowledged(at(510), at(700)); // of a shard that goes on
         record.acknowledged(at(500), at(1_000));
+        assert_eq!(record.back_since(), Some(at(1_000)));
         let outcome = record.outcome();
         assert_eq!((outcome.longest_wait_millis, outcome.silence_millis, outcome.killed_at_millis), (500.0, 300.0, 600.0));
         assert_eq!(outcome.acknowledged.iter().sum::<u64>(), 4);

@@ -55,8 +55,8 @@ fn version(release: &str) -> &str {
 /// Processor time used so far, in seconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct ProcessorTime {
-    /// By everybody.
-    pub everybody: f64,
+    /// By all but this process and those that it has started, whether they live or have ended.
+    pub others: f64,
     /// By the servers' processes and all that they started.
     pub servers: f64,
     /// By this process.
@@ -76,10 +76,12 @@ impl ProcessorTime {
             + total.softirq.unwrap_or(0)
             + total.steal.unwrap_or(0);
         let own = Process::myself().and_then(|process| process.stat()).context("read /proc/self/stat")?;
-        let servers: u64 = trees(servers)?.into_iter().filter_map(|process| process.stat().ok()).map(|stat| ticks(&stat)).sum();
+        let of_trees = |roots: &[u32]| -> Result<u64> {
+            Ok(trees(roots)?.into_iter().filter_map(|process| process.stat().ok()).map(|stat| ticks(&stat)).sum())
+        };
         Ok(Self {
-            everybody: busy as f64 / ticks_per_second,
-            servers: servers as f64 / ticks_per_second,
+            others: (busy as f64 - of_trees(&[std::process::id()])? as f64) / ticks_per_second,
+            servers: of_trees(servers)? as f64 / ticks_per_second,
             own: (own.utime + own.stime) as f64 / ticks_per_second,
         })
     }
@@ -206,7 +208,7 @@ mod tests {
     #[test]
     fn this_process_is_seen_and_is_not_counted_as_a_server() {
         let none = ProcessorTime::read(&[]).expect("readable");
-        assert!(none.servers == 0.0 && none.own <= none.everybody);
+        assert!(none.servers == 0.0 && none.own <= ProcessorTime::read(&[std::process::id()]).expect("readable").servers);
         assert!(memory_bytes(&[std::process::id()]).expect("readable") > 100_000);
         assert_eq!(memory_bytes(&[]).expect("readable"), 0);
     }

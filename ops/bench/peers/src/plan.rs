@@ -15,10 +15,10 @@ const LARGE_BYTES: usize = 4096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Point {
-    /// What the servers take of a processor while nobody asks them for anything. First: nothing is left over from a load.
-    Idle,
-    /// What an event takes on disk, once everything has settled. Before all load: nothing else is stored yet.
+    /// What an event takes on disk, once everything has settled.
     Disk,
+    /// What the servers take of a processor while nobody asks them for anything. First on its cluster: nothing is left over from a load.
+    Idle,
     /// One writer of small events.
     #[value(name = "append-1")]
     #[serde(rename = "append-1")]
@@ -49,6 +49,8 @@ pub enum Point {
     Mixed,
     /// All journals are read at once while others write.
     Storm,
+    /// Many journals again and again, which were written event by event and side by side, as actors do.
+    ReplaySingles,
     /// A node of a million events is killed and started again, five times: how long until it serves, in the median.
     Restart,
     /// The leader is killed under load. Last on its cluster: the killed node stays dead.
@@ -99,10 +101,15 @@ impl Point {
         Append { writers: 128, payload_bytes: SMALL_BYTES, batch: 1 }
     }
 
-    /// Whether it takes minutes and gigabytes. Such a point runs only if it is named, and on a cluster of its own.
+    /// Whether it takes minutes and gigabytes. Such a point runs only if it is named.
     #[must_use]
     pub fn is_long(self) -> bool {
         matches!(self, Self::Scattered | Self::Steady | Self::Growth | Self::Replace)
+    }
+
+    /// Whether it runs on a cluster of its own.
+    pub(crate) fn is_alone(self) -> bool {
+        self.is_long() || self == Self::Disk
     }
 
     /// Whether other systems are not asked to do it: none of them says when exactly a node serves again, and at their rates these
@@ -117,7 +124,7 @@ impl Point {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// Whether it reads journals that must be filled before.
+    /// Whether it reads the journals that are filled once for several points.
     pub(crate) fn reads(self) -> bool {
         matches!(self, Self::ReplayOne | Self::ReplayMany | Self::Mixed | Self::Storm)
     }
@@ -137,6 +144,7 @@ impl fmt::Display for Point {
             Self::Highest => "highest sequence number, 128 clients",
             Self::ReplayOne => "replay of one long journal",
             Self::ReplayMany => "replay of many journals",
+            Self::ReplaySingles => "replay of many journals of single writes",
             Self::Mixed => "mixed: 128 writers beside 16 readers",
             Self::Storm => "recovery storm beside 128 writers",
             Self::Scattered => "writes scattered over many journals",
@@ -231,7 +239,8 @@ mod tests {
     #[test]
     fn what_needs_an_empty_cluster_is_first_and_the_kill_is_last_on_its_cluster() {
         let points = Point::value_variants();
-        assert_eq!((points.first(), points.iter().rfind(|point| !point.is_long())), (Some(&Point::Idle), Some(&Point::Failover)));
+        let together: Vec<_> = points.iter().copied().filter(|point| !point.is_alone()).collect();
+        assert_eq!((together.first(), together.last()), (Some(&Point::Idle), Some(&Point::Failover)));
         assert!(points.is_sorted(), "points are sorted before they run");
     }
 }

@@ -57,7 +57,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Starts it as before, after it was killed.
+    /// Starts it as before, after it has ended.
     pub fn start_again(&self) -> Result<()> {
         let mut command = self.command.lock().unwrap_or_else(PoisonError::into_inner);
         let child = command.spawn().with_context(|| format!("start {}: {}", self.name, command.get_program().display()))?;

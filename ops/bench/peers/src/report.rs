@@ -24,6 +24,8 @@ pub struct Report {
     pub warm_up_seconds: f64,
     /// How long each point was measured, in seconds.
     pub seconds: f64,
+    /// Threads of the clients, of all systems alike.
+    pub client_threads: usize,
     /// How much there was to read.
     pub sizes: Sizes,
     /// Who took part, and who did not.
@@ -72,7 +74,7 @@ pub struct ContenderSamples {
 /// One system at one point in one round.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Sample {
-    /// Events stored.
+    /// Events stored; beside a storm, only while that lasts.
     pub writes: Option<Flow>,
     /// Events read; for highest numbers, the reads.
     pub reads: Option<Flow>,
@@ -80,7 +82,9 @@ pub struct Sample {
     pub baseline: Option<Flow>,
     /// What it cost.
     pub usage: Option<Usage>,
-    /// Bytes on disk of one event on one node.
+    /// How many processors everybody else kept busy, on average: what disturbed, and what the kernel did for us in its own name.
+    pub others_processors: Option<f64>,
+    /// Bytes on disk of one event on one node, without its log.
     pub disk_bytes_per_event: Option<f64>,
     /// Of one processor, in percent, what the servers took at rest.
     pub idle_percent: Option<f64>,
@@ -125,8 +129,6 @@ pub struct Usage {
     pub servers_processor_seconds: Option<f64>,
     /// Processor time of the clients, in seconds; the servers' too if they are within its process.
     pub client_processor_seconds: f64,
-    /// How many processors everybody else kept busy, on average: what disturbed, and what the kernel did for us in its own name.
-    pub others_processors: f64,
     /// Memory of the servers at the end, in bytes.
     pub servers_memory_bytes: Option<u64>,
 }

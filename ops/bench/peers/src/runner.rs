@@ -13,17 +13,20 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::contender::{Contender, System};
-use crate::cost::{disk_bytes_per_event, measured};
+use crate::cost::{beside_others, disk_bytes_per_event, measured};
 use crate::failover::Record;
 use crate::machine::{Machine, ProcessorTime};
 use crate::plan::{Append, Plan, Point};
 use crate::process::until_within;
-use crate::report::{ContenderReport, ContenderSamples, PointReport, Report, Sample};
+use crate::report::{ContenderReport, ContenderSamples, Flow, PointReport, Report, Sample};
 use crate::work::{self, Appenders, Library};
 use crate::{endurance, statistics};
 
 /// How long a leader is under load before it is killed, beside the warm-up.
 const BEFORE_KILL: Duration = Duration::from_secs(1);
+
+/// How long a storm may last.
+const STORM_DEADLINE: Duration = Duration::from_secs(60);
 
 /// How often a node is killed and started again.
 const RESTARTS: usize = 5;
@@ -81,6 +84,7 @@ pub async fn run(contenders: &[Box<dyn Contender>], plan: &Plan, dir: &Path, obs
         rounds: plan.rounds,
         warm_up_seconds: plan.warm_up.as_secs_f64(),
         seconds: plan.duration.as_secs_f64(),
+        client_threads: Handle::current().metrics().num_workers(),
         sizes: plan.sizes,
         contenders: reports,
         points: points.iter().map(samples).collect(),
@@ -125,7 +129,7 @@ impl Turn<'_> {
     async fn take(&mut self) -> Result<()> {
         let mine = self.report.points.iter().enumerate().filter(|(_, report)| report.contenders[self.place].lacks.is_none());
         let mine: Vec<_> = mine.map(|(place, report)| (place, report.point)).collect();
-        for together in mine.chunk_by(|(_, one), (_, next)| !one.is_long() && !next.is_long()) {
+        for together in mine.chunk_by(|(_, one), (_, next)| !one.is_alone() && !next.is_alone()) {
             let (data, places, tasks_before) = (self.folder()?, together.iter().map(|(place, _)| *place), tasks());
             self.measure_on_one_cluster(places.clone(), data.path()).await;
             if let Err(error) = until_tasks_end(tasks_before).await {
@@ -152,7 +156,7 @@ impl Turn<'_> {
         let mut library = None;
         for place in places {
             let point = self.report.points[place].point;
-            match self.measure(&system, &mut library, point).await.with_context(|| point.to_string()) {
+            match beside_others(self.measure(&system, &mut library, point)).await.with_context(|| point.to_string()) {
                 Ok(sample) => {
                     self.observer.measured(point, &sample);
                     self.report.points[place].contenders[self.place].rounds[self.round] = Some(sample);
@@ -188,9 +192,10 @@ impl Turn<'_> {
                 let meter = Meter::start(warm_up, duration);
                 measured(system, None, Some(&meter), library.replay_one(system, &meter)).await
             }
-            (Point::ReplayMany, Some(library)) => {
-                let meter = Meter::start(warm_up, duration);
-                measured(system, None, Some(&meter), library.replay_many(system, &meter)).await
+            (Point::ReplayMany, Some(library)) => self.measure_replays(system, library).await,
+            (Point::ReplaySingles, _) => {
+                let library = Library::fill_singly(system, self.plan.sizes).await.context("fill journals")?;
+                self.measure_replays(system, &library).await
             }
             (Point::Mixed, Some(library)) => {
                 let appenders = Appenders::new(system, &point.name(), Point::background()).await?;
@@ -202,19 +207,7 @@ impl Turn<'_> {
                 };
                 measured(system, Some(&writes), Some(&reads), load).await
             }
-            (Point::Storm, Some(library)) => {
-                let appenders = Appenders::new(system, &point.name(), Point::background()).await?;
-                let writes = Meter::start(warm_up, duration);
-                let reads = writes.beside();
-                let mut seconds = 0.0;
-                let load = async {
-                    let append = appenders.append(Point::background(), &writes);
-                    ((), seconds) = tokio::try_join!(append, library.storm(system, &reads))?;
-                    Ok(())
-                };
-                let sample = measured(system, Some(&writes), Some(&reads), load).await?;
-                Ok(Sample { storm_seconds: Some(seconds), ..sample })
-            }
+            (Point::Storm, Some(library)) => self.measure_storm(system, library).await,
             (Point::Highest, _) => {
                 let clients = self.plan.sizes.highest_clients;
                 work::fill_highest(system, &point.name(), clients).await?;
@@ -239,6 +232,20 @@ impl Turn<'_> {
         let appenders = Appenders::new(system, &point.name(), append).await?;
         let meter = Meter::start(self.plan.warm_up, self.plan.duration);
         measured(system, Some(&meter), None, appenders.append(append, &meter)).await
+    }
+
+    async fn measure_replays(&self, system: &Arc<dyn System>, library: &Library) -> Result<Sample> {
+        let meter = Meter::start(self.plan.warm_up, self.plan.duration);
+        measured(system, None, Some(&meter), library.replay_many(system, &meter)).await
+    }
+
+    async fn measure_storm(&self, system: &Arc<dyn System>, library: &Library) -> Result<Sample> {
+        let appenders = Appenders::new(system, &Point::Storm.name(), Point::background()).await?;
+        let writes = Meter::start(self.plan.warm_up, STORM_DEADLINE);
+        let reads = writes.beside();
+        let seconds = work::beside(appenders.append(Point::background(), &writes), library.storm(system, &reads)).await?;
+        let [writes, reads] = [writes, reads].map(|meter| Some(Flow::of(&meter.counts(), seconds)));
+        Ok(Sample { writes, reads, storm_seconds: Some(seconds), ..Sample::default() })
     }
 
     async fn measure_idle(&self, system: &Arc<dyn System>) -> Result<Sample> {
@@ -270,10 +277,12 @@ impl Turn<'_> {
     }
 
     async fn measure_disk(&self, system: &Arc<dyn System>) -> Result<Sample> {
-        let prefix = Point::Disk.name();
-        let bytes =
-            disk_bytes_per_event(system, self.plan.calm, work::append_events(system, &prefix, self.plan.sizes.disk_events))
-                .await?;
+        system.settle().await.context("settle")?;
+        let fill = async {
+            let events = work::append_events(system, &Point::Disk.name(), self.plan.sizes.disk_events).await?;
+            system.settle().await.context("settle").map(|()| events)
+        };
+        let bytes = disk_bytes_per_event(system, self.plan.calm, fill).await?;
         Ok(Sample { disk_bytes_per_event: Some(bytes), ..Sample::default() })
     }
 }

@@ -5,6 +5,7 @@
 
 use std::fmt::Write as _;
 
+use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 
 use crate::comparison::{Comparison, Figure, Measure};
@@ -23,7 +24,7 @@ struct Section {
 /// What the tables say, in order.
 fn sections(sizes: &Sizes) -> Vec<Section> {
     let appends = [Point::Append1, Point::Append16, Point::Append128, Point::Append1024, Point::AppendBatch, Point::AppendLarge];
-    let reads = [Point::Highest, Point::ReplayOne, Point::ReplayMany];
+    let reads = [Point::Highest, Point::ReplayOne, Point::ReplayMany, Point::ReplaySingles];
     let plain =
         |points: &[Point], measure: Measure| points.iter().map(|point| (point.to_string(), *point, measure)).collect::<Vec<_>>();
     let told = |points: &[Point], measure: Measure| {
@@ -116,16 +117,13 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
         Section {
             title: "Space".to_owned(),
             rows: vec![
-                ("disk per 256 B event and node, settled, B".to_owned(), Point::Disk, Measure::DISK),
+                ("disk per 256 B event and node, settled, without the log, B".to_owned(), Point::Disk, Measure::DISK),
                 ("memory of the servers, 128 writers, MiB (PSS)".to_owned(), Point::Append128, Measure::MEMORY),
             ],
         },
         Section {
             title: "Processors that everything else kept busy meanwhile".to_owned(),
-            rows: plain(
-                &[&appends[..], &reads[..], &[Point::Mixed, Point::Storm, Point::Scattered, Point::Steady]].concat(),
-                Measure::OTHERS,
-            ),
+            rows: plain(Point::value_variants(), Measure::OTHERS),
         },
     ]
 }
@@ -189,14 +187,15 @@ fn conditions(report: &Report) -> String {
     let machine = &report.machine;
     let rounds = if report.rounds == 1 { "one round".to_owned() } else { format!("medians of {} rounds", report.rounds) };
     format!(
-        "{} processors ({}), {} of memory, Linux {}; {rounds}, {} s each after {} s of warm-up; replays of {} events, and of {} journals \
-         of {} events each",
+        "{} processors ({}), {} of memory, Linux {}; {rounds}, {} s each after {} s of warm-up; clients on {} thread(s); replays of {} \
+         events, and of {} journals of {} events each",
         machine.processors,
         machine.processor,
         bytesize::ByteSize(machine.memory_bytes),
         machine.kernel,
         report.seconds,
         report.warm_up_seconds,
+        report.client_threads,
         number(report.sizes.long_events as f64),
         number(report.sizes.journals as f64),
         report.sizes.journal_events,

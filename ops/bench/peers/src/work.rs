@@ -4,7 +4,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use cairn_bench::{Meter, finish, journal_name};
 use futures::{StreamExt, TryStreamExt};
@@ -151,6 +151,18 @@ where
     finish(tasks.collect()).await
 }
 
+/// Does some work under a load, which ends with it; an error if the load's time is over first.
+pub(crate) async fn beside<T>(load: impl Future<Output = Result<()>>, work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::select! {
+        biased;
+        done = work => done,
+        ended = load => {
+            ended?;
+            bail!("it is not done in the time that it has");
+        }
+    }
+}
+
 /// Writes so many events as batches of as many journals as are written at once.
 pub(crate) async fn append_events(system: &Arc<dyn System>, prefix: &str, events: usize) -> Result<u64> {
     let each = events.div_ceil(JOURNALS_IN_FLIGHT);
@@ -166,17 +178,36 @@ pub(crate) async fn populate(system: &Arc<dyn System>, events: usize, journal_ev
 }
 
 /// The journals that are read.
+#[derive(Clone, Copy)]
 pub(crate) struct Library {
+    /// What the names of the many begin with.
+    prefix: &'static str,
     sizes: Sizes,
 }
 
 impl Library {
-    /// Writes them.
+    /// Writes them in batches.
     pub async fn fill(system: &Arc<dyn System>, sizes: Sizes) -> Result<Self> {
-        let many = (0..sizes.journals).map(|ordinal| (journal_name("many", ordinal), sizes.journal_events));
-        let journals = std::iter::once(("one".to_owned(), sizes.long_events)).chain(many).collect();
-        fill(system, journals).await?;
-        Ok(Self { sizes })
+        let library = Self { prefix: "many", sizes };
+        fill(system, std::iter::once(("one".to_owned(), sizes.long_events)).chain(library.many()).collect()).await?;
+        library.read_once(system).await
+    }
+
+    /// Writes the many alone, event by event and side by side.
+    pub async fn fill_singly(system: &Arc<dyn System>, sizes: Sizes) -> Result<Self> {
+        let library = Self { prefix: "singles", sizes };
+        fill_as(system, library.many().collect(), Point::background()).await?;
+        library.read_once(system).await
+    }
+
+    fn many(&self) -> impl Iterator<Item = (String, usize)> {
+        (0..self.sizes.journals).map(|ordinal| (journal_name(self.prefix, ordinal), self.sizes.journal_events))
+    }
+
+    /// After that whatever a system opens for its readers is open.
+    async fn read_once(self, system: &Arc<dyn System>) -> Result<Self> {
+        self.storm(system, &Meter::start(Duration::ZERO, Duration::ZERO)).await?;
+        Ok(self)
     }
 
     /// Reads the one long journal until the meter is over.
@@ -191,13 +222,13 @@ impl Library {
     pub async fn replay_many(&self, system: &Arc<dyn System>, meter: &Meter) -> Result<()> {
         let mut tasks = JoinSet::new();
         for reader in 0..READERS.min(self.sizes.journals) {
-            let (system, meter, sizes) = (system.clone(), meter.clone(), self.sizes);
+            let (system, meter, Self { prefix, sizes }) = (system.clone(), meter.clone(), *self);
             tasks.spawn(async move {
                 for ordinal in (reader..sizes.journals).step_by(READERS).cycle() {
                     if meter.is_over() {
                         break;
                     }
-                    replay(&system, &journal_name("many", ordinal), sizes.journal_events, &meter).await?;
+                    replay(&system, &journal_name(prefix, ordinal), sizes.journal_events, &meter).await?;
                 }
                 Ok(())
             });
@@ -209,9 +240,9 @@ impl Library {
     pub async fn storm(&self, system: &Arc<dyn System>, meter: &Meter) -> Result<f64> {
         tokio::time::sleep_until(meter.begin()).await;
         let mut tasks = JoinSet::new();
-        for ordinal in 0..self.sizes.journals {
-            let (system, meter, events) = (system.clone(), meter.clone(), self.sizes.journal_events);
-            tasks.spawn(async move { replay(&system, &journal_name("many", ordinal), events, &meter).await });
+        for (journal, events) in self.many() {
+            let (system, meter) = (system.clone(), meter.clone());
+            tasks.spawn(async move { replay(&system, &journal, events, &meter).await });
         }
         finish(tasks).await?;
         Ok((Instant::now() - meter.begin()).as_secs_f64())
@@ -250,15 +281,20 @@ pub(crate) async fn ask_highest(system: &Arc<dyn System>, prefix: &str, clients:
 }
 
 async fn fill(system: &Arc<dyn System>, journals: Vec<(String, usize)>) -> Result<()> {
-    let payload = cairn_bench::payload(FILL_BYTES);
+    fill_as(system, journals, Append { writers: JOURNALS_IN_FLIGHT, payload_bytes: FILL_BYTES, batch: FILL_BATCH }).await
+}
+
+/// Writes journals of so many events each, `append.writers` of them at a time.
+async fn fill_as(system: &Arc<dyn System>, journals: Vec<(String, usize)>, append: Append) -> Result<()> {
+    let payload = cairn_bench::payload(append.payload_bytes);
     let journals = futures::stream::iter(journals.into_iter().map(Ok));
-    let filled = journals.try_for_each_concurrent(JOURNALS_IN_FLIGHT, |(journal, events)| {
+    let filled = journals.try_for_each_concurrent(append.writers, |(journal, events)| {
         let payload = payload.clone();
         async move {
             let mut writer = Persistent::new(system, &journal, PATIENCE).await?;
             let mut left = events;
             while left > 0 {
-                let batch = left.min(FILL_BATCH);
+                let batch = left.min(append.batch);
                 left -= batch;
                 writer.store(&payload, batch).await?;
             }
@@ -268,20 +304,19 @@ async fn fill(system: &Arc<dyn System>, journals: Vec<(String, usize)>) -> Resul
     filled.await
 }
 
-/// Kills the leader after some time under load, and goes on until every writer has had an acknowledgement, at least for `after`.
+/// Kills the leader after some time under load, and goes on for `after` behind the longest wait of a writer.
 pub(crate) async fn lose_leader(system: &Arc<dyn System>, prefix: &str, before: Duration, after: Duration) -> Result<Record> {
     let append = Point::background();
     let payload = cairn_bench::payload(append.payload_bytes);
     let writers = writers(system, prefix, append.writers, PATIENCE_IN_FAILOVER).await?;
     let begin = Instant::now();
     let record = Record::begin_at(begin);
-    let end = begin + before + after;
     let mut tasks = JoinSet::new();
     for mut writer in writers {
         let (payload, record) = (payload.clone(), record.clone());
         tasks.spawn(async move {
             let mut last = Instant::now();
-            while last < end || !record.is_after_kill(last) {
+            while record.back_since().is_none_or(|back| last <= back + after) {
                 writer.store(&payload, append.batch).await?;
                 let now = Instant::now();
                 record.acknowledged(last, now);

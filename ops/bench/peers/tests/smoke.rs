@@ -84,6 +84,12 @@ async fn check(name: SystemName) {
         done_at_all += [&sample.writes, &sample.reads].into_iter().flatten().map(|flow| flow.events).sum::<u64>();
         if let Some(failover) = &sample.failover {
             assert!(failover.longest_wait_millis > 0.0 && failover.silence_millis > 0.0, "writers went on: {failover:?}");
+            let drawn_millis = (failover.acknowledged.len() as u64 * failover.bin_millis) as f64;
+            assert!(drawn_millis > failover.back_at_millis + 250.0, "and are seen to for a while: {failover:?}");
+        }
+        assert!(sample.others_processors.is_some(), "{}", point.point);
+        if let (Some(seconds), Some(writes)) = (sample.storm_seconds, &sample.writes) {
+            assert_eq!(writes.events_per_second, writes.events as f64 / seconds, "only what is written during the storm counts");
         }
         if point.point == Point::Disk {
             let bytes = sample.disk_bytes_per_event.expect("it is measured");

@@ -157,6 +157,19 @@ impl Cluster {
         self.client.as_ref().context("the cluster is not ready yet")
     }
 
+    /// Waits for the server at this place.
+    async fn until_it_serves_again(&self, place: usize) -> Result<()> {
+        let client = self.client()?;
+        let served = async {
+            while ready_status(client, &self.addresses[place]).await.is_err() {
+                self.servers[place].still_runs()?;
+                tokio::time::sleep(LOOK_INTERVAL).await;
+            }
+            Ok(())
+        };
+        tokio::time::timeout(READY_DEADLINE, served).await.context("the node does not serve again")?
+    }
+
     /// The places of the servers, from the one that leads the fewest shards to the one that leads the most.
     async fn by_shards_led(&self) -> Result<Vec<usize>> {
         let status = self.client()?.cluster().at(&self.addresses[0]).status().await?;
@@ -176,6 +189,10 @@ impl System for Cluster {
         self.data_dirs.clone()
     }
 
+    fn log_folder(&self) -> Option<&'static str> {
+        Some("log")
+    }
+
     async fn writer(&self, journal: &str, _: Duration) -> Result<Box<dyn Writer>> {
         Ok(Box::new(Claimed(self.client()?.journal(journal)?.claim().await?)))
     }
@@ -193,7 +210,13 @@ impl System for Cluster {
         Ok(self.client()?.journal(journal)?.highest().await?.highest.0)
     }
 
+    /// A node that is stopped flushes its tables.
     async fn settle(&self) -> Result<()> {
+        stop_all(&self.servers).await;
+        self.servers.iter().try_for_each(Server::start_again)?;
+        for place in 0..self.servers.len() {
+            self.until_it_serves_again(place).await?;
+        }
         Ok(())
     }
 
@@ -203,19 +226,11 @@ impl System for Cluster {
     }
 
     async fn restart_node(&self) -> Result<Duration> {
-        let (server, address) = (&self.servers[0], &self.addresses[0]);
-        server.kill()?;
+        self.servers[0].kill()?;
         let started = Instant::now();
-        server.start_again()?;
-        let client = self.client()?;
-        let served = async {
-            while ready_status(client, address).await.is_err() {
-                server.still_runs()?;
-                tokio::time::sleep(LOOK_INTERVAL).await;
-            }
-            Ok(started.elapsed())
-        };
-        tokio::time::timeout(READY_DEADLINE, served).await.context("the node does not serve again")?
+        self.servers[0].start_again()?;
+        self.until_it_serves_again(0).await?;
+        Ok(started.elapsed())
     }
 
     async fn replace_node(&self) -> Result<Duration> {

@@ -176,6 +176,10 @@ impl System for Cluster {
         self.data_dirs.clone()
     }
 
+    fn log_folder(&self) -> Option<&'static str> {
+        Some("member/wal")
+    }
+
     async fn writer(&self, journal: &str, patience: Duration) -> Result<Box<dyn Writer>> {
         let clients = self.connections().into_iter().map(client).collect();
         Ok(Box::new(Appender { journal: journal.to_owned(), clients, member: 0, highest: 0, patience }))

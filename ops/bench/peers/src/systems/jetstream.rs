@@ -34,6 +34,8 @@ const STREAM: &str = "events";
 const CONNECTIONS: usize = 3;
 /// How long the client itself waits for an answer: longer than the patience of any writer, which is what counts.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
+/// How long the deletion of a consumer is waited for: its server may have been killed.
+const DELETION_DEADLINE: Duration = Duration::from_secs(10);
 /// How long the client waits before it connects to another server, beside what the driver waits.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(5);
 /// The event's number stands in front of its payload.
@@ -108,11 +110,13 @@ impl Contender for Jetstream {
     }
 
     fn lacks(&self, point: Point) -> Option<&'static str> {
-        if point.is_ours_alone() {
-            return Some(NOT_MEASURED);
+        match point {
+            _ if point.is_ours_alone() => Some(NOT_MEASURED),
+            _ if self.sync == Sync::NowAndThen || point.append().is_some() => None,
+            // To fill its journals would take minutes.
+            Point::Mixed | Point::Storm | Point::Failover | Point::Scattered => Some(NOT_MEASURED),
+            _ => Some("as unsynced"),
         }
-        // It reads as the other one does, and to fill its journals would take minutes.
-        (self.sync == Sync::BeforeTheAnswer && point.append().is_none()).then_some("as unsynced")
     }
 
     async fn start(&self, dir: &Path) -> Result<Arc<dyn System>> {
@@ -239,6 +243,10 @@ impl System for Cluster {
         self.data_dirs.clone()
     }
 
+    fn log_folder(&self) -> Option<&'static str> {
+        Some("jetstream/$SYS")
+    }
+
     async fn writer(&self, journal: &str, patience: Duration) -> Result<Box<dyn Writer>> {
         let context = self.context();
         let stream = context.get_stream_no_info(STREAM).await?;
@@ -253,7 +261,9 @@ impl System for Cluster {
             filter_subject: subject(journal),
             ..OrderedConfig::default()
         };
-        let mut messages = stream.create_consumer(config).await?.messages().await?;
+        let consumer = stream.create_consumer(config).await?;
+        let name = consumer.cached_info().name.clone();
+        let mut messages = consumer.messages().await?;
         let mut count = 0;
         while let Some(message) = messages.try_next().await? {
             count += 1;
@@ -261,6 +271,8 @@ impl System for Cluster {
                 break;
             }
         }
+        // Left alone it would stay for half a minute, and thousands would burden what is measured next. No reader need wait for its end.
+        tokio::spawn(tokio::time::timeout(DELETION_DEADLINE, async move { stream.delete_consumer(&name).await.is_ok() }));
         Ok(count)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Each event is a row; the primary key (persistence id, number) refuses the stale writer. A batch is one statement, so it is stored
 //! whole. Statements are prepared, connections are kept, and there are not more of them than a pool has: beyond that writers share.
-//! There is no automatic failover: that is the work of other programs.
+//! Replays have a pool of their own, so that none waits behind a commit. There is no automatic failover: that is the work of other programs.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use cairn_bench::free_ports;
 use futures::TryStreamExt;
 use rustix::process::Signal;
-use tokio::sync::Mutex;
+use tokio::sync::OnceCell;
 use tokio_postgres::{Client, Config, NoTls, Statement};
 
 use crate::contender::{Contender, NOT_MEASURED, Skipped, System, Writer};
@@ -30,8 +30,10 @@ use crate::process::{Server, find_program, run, stop_all, until_ready, version_o
 const PLACES: &[(&str, &str)] = &[("/usr/lib/postgresql", "bin"), ("/usr/local/pgsql", "bin")];
 /// Whose processes they are when we are root: PostgreSQL refuses to run as root.
 const USER: &str = "postgres";
-/// Connections of a pool.
+/// Connections of the writers, and of those who ask for highest numbers.
 const CONNECTIONS: usize = 128;
+/// Connections of the replays.
+const REPLAY_CONNECTIONS: usize = 32;
 /// Connections that the server takes.
 const CONNECTIONS_MAX: usize = 200;
 
@@ -148,8 +150,8 @@ impl Contender for Postgresql {
         })
         .await?;
         client.batch_execute(SCHEMA).await.context("make the table")?;
-        let sessions = (0..CONNECTIONS).map(|_| Mutex::new(None)).collect();
-        Ok(Arc::new(Cluster { servers, data_dirs, ports, sessions, next: AtomicUsize::new(0) }))
+        let (sessions, replays) = (Pool::new(ports[0], CONNECTIONS), Pool::new(ports[0], REPLAY_CONNECTIONS));
+        Ok(Arc::new(Cluster { servers, data_dirs, ports, sessions, replays }))
     }
 }
 
@@ -230,24 +232,30 @@ impl Session {
     }
 }
 
+/// Connections that are handed out in turn, each opened when it is first used.
+struct Pool {
+    port: u16,
+    sessions: Vec<OnceCell<Arc<Session>>>,
+    next: AtomicUsize,
+}
+
+impl Pool {
+    fn new(port: u16, connections: usize) -> Self {
+        Self { port, sessions: vec![OnceCell::new(); connections], next: AtomicUsize::new(0) }
+    }
+
+    async fn session(&self) -> Result<Arc<Session>> {
+        let next = self.next.fetch_add(1, Ordering::Relaxed) % self.sessions.len();
+        self.sessions[next].get_or_try_init(async || Session::open(self.port).await.map(Arc::new)).await.cloned()
+    }
+}
+
 struct Cluster {
     servers: Vec<Server>,
     data_dirs: Vec<PathBuf>,
     ports: Vec<u16>,
-    /// The pool: opened when first used.
-    sessions: Vec<Mutex<Option<Arc<Session>>>>,
-    next: AtomicUsize,
-}
-
-impl Cluster {
-    async fn session(&self) -> Result<Arc<Session>> {
-        let next = self.next.fetch_add(1, Ordering::Relaxed) % CONNECTIONS;
-        let mut session = self.sessions[next].lock().await;
-        if let Some(session) = &*session {
-            return Ok(session.clone());
-        }
-        Ok(session.insert(Arc::new(Session::open(self.ports[0]).await?)).clone())
-    }
+    sessions: Pool,
+    replays: Pool,
 }
 
 #[async_trait]
@@ -260,12 +268,16 @@ impl System for Cluster {
         self.data_dirs.clone()
     }
 
+    fn log_folder(&self) -> Option<&'static str> {
+        Some("pg_wal")
+    }
+
     async fn writer(&self, journal: &str, patience: Duration) -> Result<Box<dyn Writer>> {
-        Ok(Box::new(Appender { journal: journal.to_owned(), session: self.session().await?, highest: 0, patience }))
+        Ok(Box::new(Appender { journal: journal.to_owned(), session: self.sessions.session().await?, highest: 0, patience }))
     }
 
     async fn replay(&self, journal: &str) -> Result<u64> {
-        let session = self.session().await?;
+        let session = self.replays.session().await?;
         let rows = session.client.query_raw(&session.replay, [journal]).await?;
         let mut rows = std::pin::pin!(rows);
         let mut count = 0;
@@ -277,7 +289,7 @@ impl System for Cluster {
     }
 
     async fn highest(&self, journal: &str) -> Result<u64> {
-        self.session().await?.highest(journal).await
+        self.sessions.session().await?.highest(journal).await
     }
 
     async fn settle(&self) -> Result<()> {
