@@ -43,7 +43,8 @@ enum Claimant {
 
 /// What an actor needs at start.
 pub struct Recovered {
-    /// The journal's writer from now on; none if no claim was asked for.
+    /// The journal's writer from now on; none if no claim was asked for. Where the snapshot is above the journal's highest number, its events
+    /// are numbered from above the snapshot on.
     pub writer: Option<JournalWriter>,
     /// The newest snapshot that was allowed, if there is one.
     pub snapshot: Option<Snapshot>,
@@ -187,6 +188,7 @@ impl RecoverRequest {
         };
         let snapshot = arriving.map(Arriving::finish);
         let after = snapshot.as_ref().map_or(SequenceNumber(0), |snapshot| snapshot.info.sequence_number);
+        let writer = writer.map(|writer| writer.numbering_above(after));
         // Whatever other reads of the journal may make do with, the rest of this one is as fresh as its beginning.
         let replay = self.journal.clone().at_the_leader().replay(after.0 + 1..=self.to.0).max(self.max);
         let cursor = ReplayCursor::new(replay);

@@ -48,6 +48,8 @@ struct Core {
     epoch: Option<WriterEpoch>,
     /// The journal's highest number when it was made.
     highest: SequenceNumber,
+    /// Its events are numbered from above this on: that, or the number of a snapshot above it.
+    floor: SequenceNumber,
     target: Target,
     state: Mutex<State>,
 }
@@ -70,10 +72,20 @@ impl JournalWriter {
         knowledge: Knowledge,
     ) -> Self {
         let target = journal.target();
-        let window = Window::new(SequenceNumber(highest.min(SequenceNumber::MAX).0 + 1), knowledge);
+        let floor = highest.min(SequenceNumber::MAX);
+        let window = Window::new(SequenceNumber(floor.0 + 1), knowledge);
         let state = Mutex::new(State { window, route: None, is_recovering: false, retry: None });
         let resuming = journal.new_writer_id();
-        Self { core: Arc::new(Core { journal, writer, epoch, highest, target, state }), resuming, timer: LazyTimer::default() }
+        let core = Arc::new(Core { journal, writer, epoch, highest, floor, target, state });
+        Self { core, resuming, timer: LazyTimer::default() }
+    }
+
+    /// Leaves out the numbers that a snapshot covers, before anything is written: a recovery from it would skip their events (contract 1.2).
+    pub(crate) fn numbering_above(mut self, covered: SequenceNumber) -> Self {
+        let core = Arc::get_mut(&mut self.core).expect("nothing is written yet");
+        core.floor = core.floor.max(covered.min(SequenceNumber::MAX));
+        core.lock().window.begin_at(SequenceNumber(core.floor.0 + 1));
+        self
     }
 
     /// The journal.
@@ -100,10 +112,11 @@ impl JournalWriter {
         self.core.epoch
     }
 
-    /// The number of the last event that was submitted: the journal's highest once all writes in flight are stored.
+    /// The number of the last event that was submitted: the journal's highest once all writes in flight are stored. The next event
+    /// gets the number after it, unless the writer was [recovered](crate::Recovered) from a snapshot above it.
     #[must_use]
     pub fn submitted(&self) -> SequenceNumber {
-        self.core.lock().window.submitted()
+        self.core.highest_at(self.core.lock().window.submitted())
     }
 
     /// Stores one event and waits until it is synced on a quorum.
@@ -168,7 +181,8 @@ impl JournalWriter {
     }
 
     /// Begins anew after an error that ended the writer: claims the journal again, under a new name, if nobody else has claimed
-    /// it, and goes on behind its highest number. Returns that number. A writer without an epoch that has no event in the journal takes it as
+    /// it, and goes on behind its highest number, or behind the snapshot that it was recovered from if that is higher. Returns the highest number.
+    /// A writer without an epoch that has no event in the journal takes it as
     /// its first write would: only if the highest number is found to be the one that the writer was made with.
     ///
     /// The caller finds out what became of its writes by reading up to that number: the new claim fences those that are still on
@@ -182,8 +196,8 @@ impl JournalWriter {
         let mut outcomes = Vec::new();
         self.core.lock().window.abandon(&mut outcomes);
         hand_out(outcomes);
-        let Core { journal, writer, epoch, highest, .. } = &*self.core;
-        let resumed = journal.claim_after(writer, *epoch, *highest, self.resuming.clone()).await?;
+        let Core { journal, writer, epoch, highest, floor, .. } = &*self.core;
+        let resumed = journal.claim_after(writer, *epoch, *highest, self.resuming.clone()).await?.numbering_above(*floor);
         let highest = resumed.submitted();
         self.core = resumed.core;
         self.resuming = self.core.journal.new_writer_id();
@@ -304,6 +318,11 @@ impl Core {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The journal's highest number when all events up to this one are stored.
+    fn highest_at(&self, number: SequenceNumber) -> SequenceNumber {
+        if number == self.floor { self.highest } else { number }
+    }
+
     /// Waits until there is room for so many bytes, then numbers, encodes and sends a write: all at once, so that the order of numbers is the
     /// order on the wire.
     async fn submit(
@@ -316,7 +335,7 @@ impl Core {
         let (waiter, outcome) = oneshot::channel();
         let mut state = self.lock();
         let first = state.window.next()?;
-        let (persistence_id, after) = (self.journal.persistence_id(), Some(before(first)));
+        let (persistence_id, after) = (self.journal.persistence_id(), Some(self.highest_at(before(first))));
         let (body, lasts) = encode(first, &Heading { persistence_id, writer: &self.writer, epoch: self.epoch, after })?;
         let mut entry = Entry::new(first, lasts, body.clone(), deadline, waiter);
         entry.permit = Some(permit);

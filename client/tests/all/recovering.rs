@@ -39,6 +39,21 @@ async fn an_actor_recovers_in_one_call_through_breaks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn what_is_written_behind_a_snapshot_above_the_journal_is_in_the_next_recovery() {
+    for resumes in [false, true] {
+        let journal = written(&MemoryCairn::new().client(), "account", 1).await.journal().clone();
+        journal.save_snapshot(NewSnapshot { sequence_number: SequenceNumber(7), ..NewSnapshot::default() }).await.unwrap();
+        let mut writer = journal.recover().start().await.unwrap().writer.unwrap();
+        assert_eq!(if resumes { writer.resume().await.unwrap() } else { writer.submitted() }, SequenceNumber(1));
+        let (first, second) = (writer.submit("8").await.unwrap(), writer.submit("9").await.unwrap());
+        assert_eq!((first.await.unwrap().previous.0, second.await.unwrap().previous.0), (1, 8));
+        assert_eq!(writer.resume().await.unwrap(), SequenceNumber(9));
+        writer.append("10").await.unwrap();
+        assert_eq!(numbers(&journal.recover().start().await.unwrap().events.collect_all().await.unwrap()), [8, 9, 10]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_recovery_whose_claim_was_made_is_never_said_to_be_not_applied() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap();
