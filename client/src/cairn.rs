@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::attempt::Failed;
 use crate::cluster::Cluster;
-use crate::connector::{Connector, connect_tcp};
+use crate::connector::Connector;
 use crate::error::Error;
 use crate::follow::FollowShardRequest;
 use crate::journal::Journal;
@@ -202,6 +202,9 @@ impl Cairn {
     }
 
     /// Waits for the turn of a snapshot that travels in chunks, behind others to its shard alone: that may have no leader.
+    ///
+    /// A third of its time is kept for the upload. Under overload each turn would else go to a save that is about to be given up, and
+    /// their first chunks would keep all of the shard's places for minutes, from other clients too.
     pub(crate) async fn upload_turn(
         &self,
         persistence_id: &PersistenceId,
@@ -212,7 +215,8 @@ impl Cairn {
             let mut uploads = self.inner.uploads.lock().unwrap_or_else(PoisonError::into_inner);
             uploads.entry(shard).or_insert_with(|| Arc::new(Semaphore::new(UPLOADS_MAX))).clone()
         };
-        match tokio::time::timeout_at(deadline, turns.acquire_owned()).await {
+        let patience = deadline.saturating_duration_since(Instant::now()) / 3 * 2;
+        match tokio::time::timeout(patience, turns.acquire_owned()).await {
             Ok(turn) => Ok(turn.expect("never closed")),
             Err(_) => Err(Error::Unavailable { message: "other large snapshots were on their way all the time".to_owned() }),
         }
@@ -275,7 +279,7 @@ impl Default for Builder {
     fn default() -> Self {
         Self {
             endpoints: Vec::new(),
-            connector: Arc::new(connect_tcp),
+            connector: Arc::new(cairn_api::connect_tcp),
             deadline: DEADLINE_DEFAULT,
             attempt_timeout: ATTEMPT_TIMEOUT_DEFAULT,
             in_flight_bytes_max: IN_FLIGHT_BYTES_MAX_DEFAULT,

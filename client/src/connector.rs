@@ -3,24 +3,18 @@
 
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_api::CLUSTER_ID_METADATA;
-use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, lookup_host};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
-
-use crate::limits::CONNECT_STAGGER;
 
 /// Anything that reads and writes.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -68,42 +62,6 @@ impl Interceptor for OfCluster {
     }
 }
 
-/// TCP without Nagle's delay: small requests leave at once. Of a name with several addresses the first that answers is taken.
-pub async fn connect_tcp(address: String) -> io::Result<TcpStream> {
-    let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
-    let stream = first_connected(addresses, TcpStream::connect).await?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
-}
-
-/// Tries addresses in their order, the next one when those before it have failed or said nothing for a while: one that is silent does
-/// not keep the others from being reached.
-async fn first_connected<Connected, Stream>(
-    addresses: Vec<SocketAddr>,
-    connect: impl Fn(SocketAddr) -> Connected,
-) -> io::Result<Stream>
-where
-    Connected: Future<Output = io::Result<Stream>>,
-{
-    let mut left = addresses.into_iter();
-    let mut tries = FuturesUnordered::new();
-    let mut error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    loop {
-        let next = left.next();
-        let is_last = next.is_none();
-        tries.extend(next.map(&connect));
-        tokio::select! {
-            biased;
-            tried = tries.next() => match tried {
-                Some(Ok(stream)) => return Ok(stream),
-                Some(Err(failed)) => error = failed,
-                None => return Err(error),
-            },
-            () = tokio::time::sleep(CONNECT_STAGGER), if !is_last => {}
-        }
-    }
-}
-
 /// No connection was made, so that nothing was sent: found again in the sources of an error to tell it from a lost answer.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot connect to {address}: {error}")]
@@ -127,41 +85,4 @@ pub(crate) async fn connect(
 /// Whether an error says that no connection was made.
 pub(crate) fn is_not_connected(error: &(dyn std::error::Error + 'static)) -> bool {
     std::iter::successors(Some(error), |error| error.source()).any(|error| error.is::<NotConnected>())
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::time::Instant;
-
-    use super::*;
-
-    /// The port says what becomes of it: 1 is silent, 2 refuses, others answer.
-    async fn connected(address: SocketAddr) -> io::Result<u16> {
-        match address.port() {
-            1 => std::future::pending().await,
-            2 => Err(io::ErrorKind::ConnectionRefused.into()),
-            port => Ok(port),
-        }
-    }
-
-    async fn first(ports: &[u16]) -> (io::Result<u16>, Duration) {
-        let begun = Instant::now();
-        let addresses = ports.iter().map(|port| SocketAddr::from(([127, 0, 0, 1], *port))).collect();
-        (first_connected(addresses, connected).await, begun.elapsed())
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_silent_address_holds_up_the_next_one_for_a_moment_and_one_that_refuses_does_not() {
-        let cases: [(&[u16], u32); 4] = [(&[3, 4], 0), (&[2, 2, 3], 0), (&[1, 3], 1), (&[1, 2, 1, 3], 2)];
-        for (ports, staggers) in cases {
-            let (connected, time) = first(ports).await;
-            assert_eq!((connected.unwrap(), time), (3, CONNECT_STAGGER * staggers), "{ports:?}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn where_no_address_answers_the_last_refusal_is_told() {
-        assert_eq!(first(&[2, 2]).await.0.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
-        assert_eq!(first(&[]).await.0.unwrap_err().kind(), io::ErrorKind::NotFound);
-    }
 }

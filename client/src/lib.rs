@@ -41,13 +41,14 @@ mod write;
 mod writer;
 
 pub use cairn::{Builder, Cairn};
+pub use cairn_api::connect_tcp;
 pub use cairn_api::{Freshness, HighestReply, Listing, SnapshotInfo, v1};
 pub use cairn_machine::{
     Beginning, Criteria, DeleteReply, Event, Invalid, NodeId, Payload, PersistenceId, Position, Refusal, SaveNumber, SaveReply,
     SequenceNumber, ShardId, Slice, StoredEvent, Timestamp, TooMany, WriteOutcome, WriteReply, WriterEpoch, WriterId,
 };
 pub use cluster::Cluster;
-pub use connector::{Connecting, Connector, Io, connect_tcp};
+pub use connector::{Connecting, Connector, Io};
 pub use error::Error;
 pub use follow::{Follow, FollowShard, FollowShardRequest, InShard, ShardEvent};
 pub use journal::{Deletion, Journal};

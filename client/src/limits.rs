@@ -48,8 +48,6 @@ pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const STATUS_GRACE: Duration = Duration::from_millis(50);
 /// How long making a connection may take.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Of a name with several addresses the next one is tried after the one before has said nothing for so long.
-pub(crate) const CONNECT_STAGGER: Duration = Duration::from_millis(250);
 /// HTTP/2 keep-alive: how often an unanswering peer is asked, and how long it may take.
 pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// See [`KEEP_ALIVE_INTERVAL`].

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use async_trait::async_trait;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 mod duplex;
 mod guard;
@@ -111,9 +111,7 @@ impl Network for TcpNetwork {
     }
 
     async fn connect(&self, address: &str) -> io::Result<Io> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        Ok(Io::new(stream))
+        cairn_api::connect_tcp(address.to_owned()).await.map(Io::new)
     }
 }
 

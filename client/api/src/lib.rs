@@ -23,6 +23,7 @@ mod shard_response;
 mod short_answer;
 pub mod snapshot;
 mod stored_event;
+mod tcp;
 mod whole_write;
 pub mod write;
 
@@ -31,6 +32,7 @@ pub use failure::code_of;
 pub use journal::{Follow, FollowShard, Freshness, HighestReply, List, Listing, ReadHighest, Recover, Replay};
 pub use short_answer::{SHORT_ANSWER_BYTES_MAX, TooLong};
 pub use snapshot::{ListSnapshots, LoadSnapshot, SnapshotInfo, SnapshotList};
+pub use tcp::connect_tcp;
 
 /// The generated wire types and services of package `cairn.v1`.
 #[allow(missing_docs, clippy::all, unused_qualifications, rustdoc::all)]

@@ -1,0 +1,88 @@
+//! How a node is reached over TCP, by clients and by its peers alike.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::net::{TcpStream, lookup_host};
+
+/// Of a name with several addresses the next one is tried after the one before has said nothing for so long (RFC 8305).
+const CONNECT_STAGGER: Duration = Duration::from_millis(250);
+
+/// TCP without Nagle's delay: small requests leave at once. Of a name with several addresses the first that answers is taken.
+///
+/// # Errors
+/// If the name has no address, or the last refusal where none answers.
+pub async fn connect_tcp(address: String) -> io::Result<TcpStream> {
+    let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
+    let stream = first_connected(addresses, TcpStream::connect).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Tries addresses in their order, the next one when those before it have failed or said nothing for a while: one that is silent does
+/// not keep the others from being reached.
+async fn first_connected<Connected, Stream>(
+    addresses: Vec<SocketAddr>,
+    connect: impl Fn(SocketAddr) -> Connected,
+) -> io::Result<Stream>
+where
+    Connected: Future<Output = io::Result<Stream>>,
+{
+    let mut left = addresses.into_iter();
+    let mut tries = FuturesUnordered::new();
+    let mut error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    loop {
+        let next = left.next();
+        let is_last = next.is_none();
+        tries.extend(next.map(&connect));
+        tokio::select! {
+            biased;
+            tried = tries.next() => match tried {
+                Some(Ok(stream)) => return Ok(stream),
+                Some(Err(failed)) => error = failed,
+                None => return Err(error),
+            },
+            () = tokio::time::sleep(CONNECT_STAGGER), if !is_last => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    /// The port says what becomes of it: 1 is silent, 2 refuses, others answer.
+    async fn connected(address: SocketAddr) -> io::Result<u16> {
+        match address.port() {
+            1 => std::future::pending().await,
+            2 => Err(io::ErrorKind::ConnectionRefused.into()),
+            port => Ok(port),
+        }
+    }
+
+    async fn first(ports: &[u16]) -> (io::Result<u16>, Duration) {
+        let begun = Instant::now();
+        let addresses = ports.iter().map(|port| SocketAddr::from(([127, 0, 0, 1], *port))).collect();
+        (first_connected(addresses, connected).await, begun.elapsed())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_address_holds_up_the_next_one_for_a_moment_and_one_that_refuses_does_not() {
+        let cases: [(&[u16], u32); 4] = [(&[3, 4], 0), (&[2, 2, 3], 0), (&[1, 3], 1), (&[1, 2, 1, 3], 2)];
+        for (ports, staggers) in cases {
+            let (connected, time) = first(ports).await;
+            assert_eq!((connected.unwrap(), time), (3, CONNECT_STAGGER * staggers), "{ports:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn where_no_address_answers_the_last_refusal_is_told() {
+        assert_eq!(first(&[2, 2]).await.0.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        assert_eq!(first(&[]).await.0.unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+}
