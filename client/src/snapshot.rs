@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::v1::pipeline_response::response;
-use cairn_api::{SnapshotInfo, v1};
-use cairn_machine::limits::{SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
+use cairn_api::{HighestReply, SnapshotInfo, v1};
+use cairn_machine::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use cairn_machine::{
-    Criteria, DeleteSnapshot, DeleteSnapshots, Invalid, Payload, SaveId, SaveNumber, SaveReply, SaveSnapshot, SequenceNumber,
-    SnapshotChunk, SnapshotData,
+    Command, Criteria, DeleteSnapshot, DeleteSnapshots, Payload, Refusal, SaveId, SaveNumber, SaveReply, SaveSnapshot,
+    SequenceNumber, SnapshotChunk, SnapshotData,
 };
 use prost::Message;
 use tokio::task::JoinSet;
@@ -65,7 +65,7 @@ pub struct Transfer {
 
 impl Journal {
     /// Saves a snapshot, replacing one at the same number: whole or not at all. One above 512 KiB travels in chunks; of these a client sends
-    /// four at a time to a shard, and the others wait for their turn.
+    /// four at a time to a shard, and the others wait for their turn, for two thirds of their time at most.
     ///
     /// A client saves those of one journal one after the other, in the order of the calls: of several at one number the last one stays. One
     /// that was dropped, or whose outcome is [`Error::Unknown`], may still come behind those after it.
@@ -74,41 +74,56 @@ impl Journal {
     /// See [`Error`].
     pub async fn save_snapshot(&self, snapshot: NewSnapshot) -> Result<SaveReply, Error> {
         let deadline = self.deadline();
-        check_number(snapshot.sequence_number)?;
-        // Before the first chunk travels.
-        let bytes_total = snapshot.payload.bytes.len() as u64;
-        if bytes_total > SNAPSHOT_BYTES_MAX {
-            return Err(Invalid::TooLarge { what: "bytes of a snapshot", found: bytes_total, limit: SNAPSHOT_BYTES_MAX }.into());
-        }
+        let bytes = snapshot.payload.bytes.clone();
+        let save = self.checked_save(snapshot)?;
         let place = self.client().save_turns().place(self.persistence_id());
         // In a task of its own, which ends when the call is dropped: one that is kept and not polled would hold up those behind it.
         let mut saving = JoinSet::new();
-        saving.spawn(self.clone().save_in_turn(place, snapshot, deadline));
+        saving.spawn(self.clone().save_in_turn(place, save, bytes, deadline));
         let saved = saving.join_next().await.expect("there is one task");
         saved.unwrap_or_else(|ended| Err(Error::Unknown { message: ended.to_string() }))
     }
 
-    async fn save_in_turn(self, mut place: Place, snapshot: NewSnapshot, deadline: Instant) -> Result<SaveReply, Error> {
-        place.turn(deadline).await?;
+    /// The command that makes a snapshot visible, held against every limit before the first chunk travels.
+    fn checked_save(&self, snapshot: NewSnapshot) -> Result<SaveSnapshot, Error> {
         let NewSnapshot { sequence_number, payload, metadata, timestamp } = snapshot;
+        check_number(sequence_number)?;
         let bytes = payload.bytes;
-        let is_large = bytes.len() > SNAPSHOT_CHUNK_BYTES_MAX;
-        let _turn = if is_large { Some(self.client().upload_turn(self.persistence_id(), deadline).await?) } else { None };
-        let saves_read = self.saves(deadline).await?;
         let (writer, epoch) = self.identity();
-        let mut save = SaveSnapshot {
+        let save = SaveSnapshot {
             persistence_id: self.persistence_id().clone(),
             sequence_number,
             timestamp,
             // The same in every try: tells a try from a second save.
             save_id: SaveId(self.client().router().random_uuid()),
-            saves_read,
+            // Read when it is its turn.
+            saves_read: SaveNumber(0),
             payload: Payload { bytes: Bytes::new(), ..payload },
-            data: if is_large { uploaded(&bytes) } else { SnapshotData::Inline(bytes.clone()) },
+            data: if bytes.len() > SNAPSHOT_CHUNK_BYTES_MAX { uploaded(&bytes) } else { SnapshotData::Inline(bytes) },
             metadata,
             writer,
             epoch,
         };
+        Command::SaveSnapshot(Box::new(save.clone())).check()?;
+        Ok(save)
+    }
+
+    async fn save_in_turn(
+        self,
+        mut place: Place,
+        mut save: SaveSnapshot,
+        bytes: Bytes,
+        deadline: Instant,
+    ) -> Result<SaveReply, Error> {
+        place.turn(deadline).await?;
+        let is_large = matches!(save.data, SnapshotData::Uploaded { .. });
+        let _turn = if is_large { Some(self.client().upload_turn(self.persistence_id(), deadline).await?) } else { None };
+        let HighestReply { highest, epoch, writer, saves, .. } = self.read_at_the_leader(deadline).await?;
+        // Chunks say nothing of their sender: all of them would be stored, and keep one of the shard's places for minutes.
+        if is_large && save.epoch.is_some_and(|own| own < epoch) {
+            return Err(Refusal::Fenced { epoch, writer, highest }.into());
+        }
+        save.saves_read = saves;
         let (mut chunks_there, mut uploads, mut may_be_saved) = (0, 0, false);
         loop {
             if is_large {
@@ -187,8 +202,8 @@ impl Journal {
         self.client().router().call(&self.read_target(), Effect::Read, deadline, attempt).await
     }
 
-    /// Deletes the snapshot at a number, if its timestamp is this one; none = any. A snapshot that is saved while the call runs
-    /// stays. Returns how many were deleted by the last try.
+    /// Deletes the snapshot at a number, if its timestamp is this one; none = any. It first reads how many saves there were: what
+    /// is saved after that stays, however often the deletion is tried. Returns how many were deleted by the last try.
     ///
     /// # Errors
     /// See [`Error`].
@@ -221,8 +236,8 @@ impl Journal {
         self.client().router().call(&self.target(), Effect::Command, deadline, attempt).await
     }
 
-    /// Deletes the snapshots within the bounds. Those saved while the call runs stay. Returns how many were deleted by the last
-    /// try.
+    /// Deletes the snapshots within the bounds. It first reads how many saves there were: what is saved after that stays, however often the
+    /// deletion is tried. Returns how many were deleted by the last try.
     ///
     /// # Errors
     /// See [`Error`].

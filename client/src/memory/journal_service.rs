@@ -231,7 +231,7 @@ impl JournalService {
         request: v1::ReplayRequest,
     ) -> Result<impl Iterator<Item = Result<v1::ReplayResponse, Status>> + use<>, Failure> {
         let replay = Replay::try_from(request)?;
-        self.world.check_freshness(replay.freshness)?;
+        self.world.check_freshness_of(&replay.persistence_id, replay.freshness)?;
         let mut messages = Replaying::new(self.world.clone(), replay);
         Ok(std::iter::from_fn(move || messages.next_message()))
     }
@@ -312,7 +312,7 @@ impl JournalService {
 
     fn read_highest(&self, request: v1::HighestRequest) -> Result<v1::HighestResponse, Failure> {
         let read = ReadHighest::try_from(request)?;
-        self.world.check_freshness(read.freshness)?;
+        self.world.check_freshness_of(&read.persistence_id, read.freshness)?;
         Ok(highest_of(&self.world, &read.persistence_id).into())
     }
 

@@ -37,7 +37,7 @@ impl Snapshots for SnapshotService {
 
     async fn load(&self, request: Request<v1::LoadRequest>) -> Result<Response<Self::LoadStream>, Status> {
         let load = LoadSnapshot::try_from(request.into_inner()).map_err(Failure::from)?;
-        self.world.check_freshness(load.freshness)?;
+        self.world.check_freshness_of(&load.persistence_id, load.freshness)?;
         let found = self.world.look(&load.persistence_id, |store| {
             let record = store.latest_snapshot(&load.persistence_id, &load.criteria)?;
             Some((record.clone(), store.snapshot_bytes(record)?))
@@ -53,7 +53,7 @@ impl Snapshots for SnapshotService {
 
     async fn list(&self, request: Request<v1::ListSnapshotsRequest>) -> Result<Response<v1::ListSnapshotsResponse>, Status> {
         let list = ListSnapshots::try_from(request.into_inner()).map_err(Failure::from)?;
-        self.world.check_freshness(list.freshness)?;
+        self.world.check_freshness_of(&list.persistence_id, list.freshness)?;
         let mut listed = SnapshotList::default();
         self.world.look(&list.persistence_id, |store| {
             let snapshots = store.snapshots_of(&list.persistence_id);

@@ -223,6 +223,16 @@ impl World {
         }
     }
 
+    /// The same for a read of one journal, which may also ask for events that it does not have.
+    pub(super) fn check_freshness_of(&self, persistence_id: &PersistenceId, freshness: Freshness) -> Result<(), Failure> {
+        match freshness {
+            Freshness::AtLeast(number) if self.look(persistence_id, |store| store.highest(persistence_id).0 < number) => {
+                Err(Failure::new(Reason::Behind, format!("the journal has not reached number {number}")))
+            }
+            _ => self.check_freshness(freshness),
+        }
+    }
+
     /// Looks at the shard of a journal.
     pub(super) fn look<T>(&self, persistence_id: &PersistenceId, look: impl FnOnce(&MemoryStore) -> T) -> T {
         let state = self.lock();

@@ -1,12 +1,13 @@
 //! Snapshots through failures, against the real rules in memory.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cairn_api::v1::Failure;
 use cairn_client::memory::{Fault, MemoryCairn};
-use cairn_client::{Cairn, Criteria, Error, Journal, NewSnapshot, Payload, SequenceNumber};
+use cairn_client::{Cairn, Criteria, Error, Freshness, Journal, NewSnapshot, Payload, SequenceNumber};
 use cairn_machine::{Command, Slice};
 
 use crate::common::retried_after_a_foreign_one;
@@ -55,9 +56,59 @@ async fn what_no_server_takes_is_refused_before_anything_is_sent() {
     assert!(matches!(error, Error::Invalid { .. }), "{error}");
     let error = journal.delete_snapshots(Criteria { sequence_number_min: above, ..Criteria::LATEST }).await.unwrap_err();
     assert!(matches!(error, Error::Invalid { .. }), "{error}");
+    let metadata = Some(Payload { bytes: vec![0; 64 * 1024 + 1].into(), ..Payload::default() });
+    let error = journal.save_snapshot(NewSnapshot { metadata, ..snapshot(1, pattern(600_000)) }).await.unwrap_err();
+    assert!(matches!(&error, Error::Invalid { message } if message.contains("metadata")), "{error}");
     let too_large = vec![0; 256 * 1024 * 1024 + 1];
     let error = journal.save_snapshot(snapshot(1, too_large)).await.unwrap_err();
     assert!(matches!(&error, Error::Invalid { message } if message.contains("268435457")), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_superseded_writer_uploads_nothing() {
+    let cluster = MemoryCairn::new();
+    let journal = cluster.client().journal("account").unwrap();
+    let (old, _new) = (journal.claim().await.unwrap(), journal.claim().await.unwrap());
+    cluster.inject(|command| panic!("sent: {command:?}"));
+    let error = old.journal().save_snapshot(snapshot(1, pattern(600_000))).await.unwrap_err();
+    assert!(matches!(error, Error::Fenced { .. }), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_large_snapshots_than_a_client_gets_through_leave_the_shard_its_places() {
+    let cluster = MemoryCairn::new();
+    let uploading = Arc::new(Mutex::new(BTreeSet::new()));
+    let (counted, mut delayed) = (uploading.clone(), BTreeSet::new());
+    cluster.inject(move |command| {
+        match command {
+            Command::SnapshotChunk(chunk) if chunk.index == 0 => _ = counted.lock().unwrap().insert(chunk.save_id),
+            Command::SnapshotChunk(chunk) if delayed.insert(chunk.save_id) => {
+                return Fault::Refuse(Box::new(Failure::overloaded("a slow link", Duration::from_secs(1))));
+            }
+            Command::SaveSnapshot(save) => _ = counted.lock().unwrap().remove(&save.save_id),
+            _ => {}
+        }
+        Fault::None
+    });
+    let large = snapshot(1, vec![1; 600_000]);
+    let journals = journals_in(&cluster.client(), 0, 300).await;
+    let saving = (0..).zip(&journals).map(async |(turn, journal)| {
+        tokio::time::sleep(turn * Duration::from_millis(100)).await;
+        journal.save_snapshot(large.clone()).await
+    });
+    let outcomes = futures::future::join_all(saving).await;
+    assert!(outcomes.iter().any(Result::is_ok) && outcomes.iter().any(Result::is_err), "it is too much, and some get through");
+    assert_eq!(uploading.lock().unwrap().len(), 0, "uploads that were begun and left");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_asks_for_events_which_are_not_there_waits_in_vain_as_at_a_node() {
+    let journal = MemoryCairn::new().client().journal("view").unwrap();
+    journal.save_snapshot(snapshot(100, pattern(3))).await.unwrap();
+    let at_least = |number| journal.clone().with_freshness(Freshness::AtLeast(number));
+    assert!(at_least(0).load_snapshot(Criteria::LATEST).await.unwrap().is_some());
+    let error = at_least(100).load_snapshot(Criteria::LATEST).await.unwrap_err();
+    assert!(matches!(error, Error::Unavailable { .. }), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
