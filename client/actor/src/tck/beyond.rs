@@ -66,7 +66,7 @@ pub(super) async fn what_was_stored_and_what_was_deleted_outlive_a_restart(exami
     let (kept, emptied) = (examined.five_events().await?, examined.journal("emptied"));
     emptied.store_five().await?;
     emptied.delete_to(NO_BOUND, Deletion::Permanent).await?;
-    kept.save(NewSnapshot { sequence_number: SequenceNumber(3), payload: text_payload("s-3"), ..NewSnapshot::default() }).await?;
+    kept.save(snapshot_at(3)).await?;
     let snapshot = kept.load(Criteria::LATEST).await?;
     examined.subject.restart().await;
     kept.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await?;
@@ -112,25 +112,44 @@ pub(super) async fn a_taken_number_is_refused_to_another_writer_and_what_is_stor
     let sample = examined.five_events().await?;
     let other = sample.by(sample.store, "writer-2");
     for taken in [event(5, "other"), first_event(3)] {
-        let reply = other.write(&other.request(vec![vec![taken]])).await?;
-        holds(matches!(reply.outcomes[..], [WriteOutcome::Refused(_)]), || format!("a taken number was given: {reply:?}"))?;
+        is_refused(&other, other.request(vec![vec![taken]])).await?;
         sample.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await?;
     }
     Ok(())
 }
 
+pub(super) async fn the_number_of_an_event_that_was_removed_is_not_given_again(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    sample.delete_to(3, Deletion::Permanent).await?;
+    let other = sample.by(sample.store, "writer-2");
+    is_refused(&other, other.request(vec![vec![event(2, "other")]])).await?;
+    sample.replays(1, 3, NO_BOUND, &[]).await
+}
+
+pub(super) async fn a_write_that_expects_another_highest_number_is_refused(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    for after in [4, 6] {
+        is_refused(&sample, Write { after: Some(SequenceNumber(after)), ..sample.request(vec![vec![event(7, "b-7")]]) }).await?;
+    }
+    sample.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await
+}
+
+/// Of a request with one atomic write.
+async fn is_refused(sample: &Sample<'_>, request: Write) -> Verdict {
+    let reply = sample.write(&request).await?;
+    holds(matches!(reply.outcomes[..], [WriteOutcome::Refused(_)]), || format!("it was not refused: {reply:?}"))
+}
+
 pub(super) async fn an_atomic_write_with_a_taken_number_stores_none_of_its_events(examined: &Examined<'_>) -> Verdict {
     let sample = examined.five_events().await?;
     let other = sample.by(sample.store, "writer-2");
-    let reply = other.write(&other.request(vec![vec![event(5, "other"), event(6, "other")]])).await?;
-    holds(matches!(reply.outcomes[..], [WriteOutcome::Refused(_)]), || format!("a taken number was given: {reply:?}"))?;
+    is_refused(&other, other.request(vec![vec![event(5, "other"), event(6, "other")]])).await?;
     sample.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await
 }
 
 pub(super) async fn a_taken_number_is_refused_to_its_own_writer_if_the_event_is_another(examined: &Examined<'_>) -> Verdict {
     let sample = examined.five_events().await?;
-    let reply = sample.write(&sample.request(vec![vec![event(3, "another")]])).await?;
-    holds(matches!(reply.outcomes[..], [WriteOutcome::Refused(_)]), || format!("a taken number was given: {reply:?}"))?;
+    is_refused(&sample, sample.request(vec![vec![event(3, "another")]])).await?;
     sample.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await
 }
 
@@ -235,17 +254,50 @@ pub(super) async fn deletions_and_saves_of_a_superseded_writer_are_fenced(examin
     let first = examined.five_events().await?;
     let first_claim = first.claim().await?;
     first.by(examined.subject.second_store(), "writer-2").claim().await?;
-    let (store, persistence_id) = (first.store, &first.persistence_id);
-    let fenced = |what: &str, outcome: Result<(), Error>| {
-        holds(matches!(outcome, Err(Error::Fenced { .. })), || format!("{what} of a superseded writer: {outcome:?}"))
-    };
-    let delete = || store.delete_to(persistence_id, SequenceNumber(3), Deletion::Permanent, Some(&first_claim));
-    fenced("a deletion", settled(delete).await)?;
-    let snapshot = NewSnapshot { sequence_number: SequenceNumber(5), payload: text_payload("s-5"), ..NewSnapshot::default() };
-    let save = || store.save(persistence_id, snapshot.clone(), Some(&first_claim));
-    fenced("a save", settled(save).await.map(drop))?;
+    first.save(snapshot_at(4)).await?;
+    let before = first.load(Criteria::LATEST).await?;
+    for (what, outcome) in maintain(&first, &first_claim).await {
+        holds(matches!(outcome, Err(Error::Fenced { .. })), || format!("{what} of a superseded writer: {outcome:?}"))?;
+    }
     first.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await?;
-    same("the snapshot", &first.load(Criteria::LATEST).await?, &None)
+    same("the snapshot", &first.load(Criteria::LATEST).await?, &before)
+}
+
+pub(super) async fn deletions_and_saves_in_the_name_of_the_last_claim_are_carried_out(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    let claim = sample.claim().await?;
+    sample.save(snapshot_at(3)).await?;
+    sample.save(snapshot_at(4)).await?;
+    for (what, outcome) in maintain(&sample, &claim).await {
+        holds(outcome.is_ok(), || format!("{what} of the writer that has the journal: {outcome:?}"))?;
+    }
+    sample.replays(4, NO_BOUND, NO_BOUND, &[4, 5]).await?;
+    sample.replays(1, 3, NO_BOUND, &[]).await?;
+    let newest_up_to = async |number| {
+        let loaded = sample.load(Criteria { sequence_number_max: SequenceNumber(number), ..Criteria::LATEST }).await?;
+        Ok::<_, Violation>(loaded.map(|snapshot| snapshot.info.sequence_number.0))
+    };
+    same("the newest snapshots up to 4 and up to 5", &[newest_up_to(4).await?, newest_up_to(5).await?], &[None, Some(5)])
+}
+
+fn snapshot_at(number: u64) -> NewSnapshot {
+    NewSnapshot {
+        sequence_number: SequenceNumber(number),
+        payload: text_payload(format!("s-{number}")),
+        ..NewSnapshot::default()
+    }
+}
+
+/// All that an actor does beside writing, in the name of its claim: a save at 5, and deletions of the snapshots below it and of three events.
+async fn maintain(sample: &Sample<'_>, claim: &Claim) -> [(&'static str, Result<(), Error>); 4] {
+    let (store, name, claim) = (sample.store, &sample.persistence_id, Some(claim));
+    let up_to_4 = Criteria { sequence_number_max: SequenceNumber(4), ..Criteria::LATEST };
+    [
+        ("a save", settled(|| store.save(name, snapshot_at(5), claim)).await.map(drop)),
+        ("the deletion of a snapshot", settled(|| store.delete(name, SequenceNumber(4), None, claim)).await),
+        ("a deletion of snapshots", settled(|| store.delete_matching(name, up_to_4, claim)).await),
+        ("a deletion of events", settled(|| store.delete_to(name, SequenceNumber(3), Deletion::Permanent, claim)).await),
+    ]
 }
 
 pub(super) async fn reads_fence_nobody(examined: &Examined<'_>) -> Verdict {
@@ -466,10 +518,10 @@ pub(super) async fn the_count_of_a_replay_counts_events_and_not_numbers(examined
 pub(super) async fn a_failed_save_leaves_the_snapshot_that_was_there(examined: &Examined<'_>) -> Verdict {
     let sample = examined.five_events().await?;
     let payload = examined.unstorable()?;
-    let good = NewSnapshot { sequence_number: SequenceNumber(5), payload: text_payload("good"), ..NewSnapshot::default() };
-    sample.save(good).await?;
+    sample.save(snapshot_at(5)).await?;
     let before = sample.load(Criteria::LATEST).await?;
-    let bad = NewSnapshot { sequence_number: SequenceNumber(5), metadata: Some(payload), ..NewSnapshot::default() };
+    // In both places: a store may take more in a snapshot than in an event, and may keep no metadata.
+    let bad = NewSnapshot { payload: payload.clone(), metadata: Some(payload), ..snapshot_at(5) };
     let refused = settled(|| sample.store.save(&sample.persistence_id, bad.clone(), None)).await;
     holds(refused.is_err(), || "it was saved".to_owned())?;
     same("the snapshot", &sample.load(Criteria::LATEST).await?, &before)

@@ -185,6 +185,8 @@ macro_rules! store_tests {
             beyond the_number_of_a_last_event_that_was_rejected_is_used_again_after_a_restart_of_the_actor [];
             beyond what_cannot_be_stored_is_known_before_an_actor_numbers_it [Rejection];
             beyond a_taken_number_is_refused_to_another_writer_and_what_is_stored_stays [Duplicates];
+            beyond the_number_of_an_event_that_was_removed_is_not_given_again [Duplicates];
+            beyond a_write_that_expects_another_highest_number_is_refused [Duplicates];
             beyond an_atomic_write_with_a_taken_number_stores_none_of_its_events [AtomicWrites, Duplicates];
             beyond a_taken_number_is_refused_to_its_own_writer_if_the_event_is_another [Duplicates];
             beyond the_same_write_again_is_stored_once_and_gets_the_first_answer [Duplicates];
@@ -193,6 +195,7 @@ macro_rules! store_tests {
             beyond a_claim_in_an_empty_journal_fences_too [Claims];
             beyond a_claim_that_is_to_follow_another_fences_nobody_who_came_between [Claims];
             beyond deletions_and_saves_of_a_superseded_writer_are_fenced [Claims, Snapshots];
+            beyond deletions_and_saves_in_the_name_of_the_last_claim_are_carried_out [Claims, Snapshots];
             beyond reads_fence_nobody [Claims];
             beyond a_write_that_nobody_waits_for_any_more_is_there_after_the_next_claim_or_never [Claims];
             beyond no_reader_sees_a_write_without_the_one_before_it [];
@@ -219,6 +222,7 @@ macro_rules! store_tests {
             snapshots one_snapshot_is_deleted_by_its_number_and_its_exact_time [ManySnapshots];
             snapshots a_deletion_at_another_time_succeeds_and_deletes_nothing [ManySnapshots];
             snapshots all_snapshots_within_the_bounds_are_deleted [ManySnapshots];
+            snapshots a_deletion_up_to_a_number_alone_keeps_the_snapshots_above_it [ManySnapshots];
             snapshots snapshots_outside_the_bounds_are_kept [ManySnapshots];
             snapshots a_save_replaces_the_one_at_the_same_number [ManySnapshots];
             snapshots a_large_snapshot_is_saved_whole [];
@@ -255,7 +259,7 @@ macro_rules! store_tests {
             performance an_actor_recovers_in_time [Performance, Actors, AtomicWrites];
             performance two_actors_recover_together_in_time [Performance, Actors, AtomicWrites];
             performance four_actors_recover_together_in_time [Performance, Actors, AtomicWrites];
-            performance a_deleted_prefix_does_not_slow_a_replay_down [Performance, AtomicWrites];
+            performance a_deleted_prefix_does_not_slow_a_replay_down [Performance, AtomicWrites, DeletedPrefix];
         }
     };
     ($(#[$attribute:meta])+ $subject:expr) => {

@@ -257,8 +257,11 @@ pub(super) async fn a_replay_that_is_followed_shows_what_is_there_and_then_what_
 
 pub(super) async fn names_and_payloads_of_every_kind_are_taken(examined: &Examined<'_>) -> Verdict {
     let prefix = examined.subject.prefix();
-    let names =
-        ["with blanks ", "a|b|c", "100%25", "-", "Zürich|ñ", "привет", "emoji-😀", "日本", &"long-".repeat(60), "a/b\\c'\"\n"];
+    let long = "long-".repeat(60);
+    let odd = ["with blanks ", "a|b|c", "100%25", "Zürich|ñ", &long, "-", "привет", "emoji-😀", "日本", "a/b\\c'\"\n"];
+    // What a store that trims, folds, unescapes, normalises or cuts names would take for one of those (contract 1.3).
+    let twins = ["with blanks", "A|B|C", "100%", "Zu\u{308}rich|n\u{303}", &format!("{long}er")];
+    let names = [&odd[..], &twins].concat();
     let samples: Vec<_> = names.iter().map(|name| examined.journal_named(format!("{prefix}{name}"))).collect();
     for (index, sample) in samples.iter().enumerate() {
         sample.store_each([event(1, format!("in {index}")), event(2, "")]).await?;

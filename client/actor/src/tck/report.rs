@@ -1,6 +1,7 @@
 //! What the kit found.
 
 use std::fmt;
+use std::io::Write as _;
 use std::time::Duration;
 
 use super::subject::Capability;
@@ -62,7 +63,8 @@ impl CaseReport {
     pub fn assert_passed(&self) {
         assert!(!matches!(self.outcome, Outcome::Failed(_)), "{self}");
         if matches!(self.outcome, Outcome::Skipped(_)) {
-            println!("{self}");
+            // What `println!` prints the test harness keeps to itself where a test passes.
+            writeln!(std::io::stdout(), "{self}").expect("standard output takes a line");
         }
     }
 }

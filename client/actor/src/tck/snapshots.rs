@@ -149,6 +149,13 @@ pub(super) async fn all_snapshots_within_the_bounds_are_deleted(examined: &Exami
     delete_matching(&sample, criteria).await
 }
 
+pub(super) async fn a_deletion_up_to_a_number_alone_keeps_the_snapshots_above_it(examined: &Examined<'_>) -> Verdict {
+    let (sample, saved) = five_snapshots(examined).await?;
+    delete_matching(&sample, up_to(13)).await?;
+    loads(&sample, up_to(13), None).await?;
+    loads(&sample, up_to(14), Some(&saved[3])).await
+}
+
 pub(super) async fn snapshots_outside_the_bounds_are_kept(examined: &Examined<'_>) -> Verdict {
     let (sample, saved) = five_snapshots(examined).await?;
     delete_matching(&sample, up_to_time(14, saved[3].timestamp - 1)).await?;

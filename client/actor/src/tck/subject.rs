@@ -35,7 +35,7 @@ pub enum Capability {
     ///
     /// Akka: `supportsReplayWindowSpanningDeletedPrefix`.
     DeletedPrefix,
-    /// Refuses a number that is taken, and takes the same write of the same writer again as the one that it is.
+    /// Refuses a number that is taken or was, and a write that expects another highest one; takes the same write of the same writer again as the one that it is.
     Duplicates,
     /// A claim fences the writers before it.
     Claims,

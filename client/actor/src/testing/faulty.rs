@@ -79,7 +79,8 @@ pub enum Fault {
     DelayAnswer(Duration),
     /// Its events end with this error after so many; calls without events are carried out.
     BreakEvents(usize, Error),
-    /// Nothing is stored, and each atomic write is refused so; calls other than writes are carried out. Akka: `Reject`
+    /// Nothing is stored, and each atomic write is refused so; calls other than writes are carried out. To an actor that is a failure:
+    /// [`FaultyStore::reject_next`] lets it go on.
     Refuse(Refusal),
 }
 
@@ -89,6 +90,7 @@ type Rule = Box<dyn FnMut(Call, &PersistenceId) -> Fault + Send>;
 #[derive(Default)]
 struct Faults {
     next: BTreeMap<Call, VecDeque<Fault>>,
+    rejections: VecDeque<String>,
     rule: Option<Rule>,
     calls: BTreeMap<Call, u64>,
 }
@@ -113,11 +115,19 @@ impl<S> FaultyStore<S> {
 
     /// Makes the next call of a kind go wrong; asked several times, the ones after it too, in this order.
     ///
-    /// Akka: `PersistenceTestKit.failNextPersisted`, `failNextRead`, `failNextDelete`, `rejectNextPersisted`, `rejectNextRead`,
+    /// Akka: `PersistenceTestKit.failNextPersisted`, `failNextRead`, `failNextDelete`, `rejectNextRead`,
     /// `rejectNextDelete`; `SnapshotTestKit`. For several at once `failNextNPersisted`, `failNextNReads`, `failNextNDeletes`,
-    /// `rejectNextNPersisted`, `rejectNextNReads`, `rejectNextNDeletes`.
+    /// `rejectNextNReads`, `rejectNextNDeletes`.
     pub fn next(&self, call: Call, fault: Fault) {
         self.lock().next.entry(call).or_default().push_back(fault);
+    }
+
+    /// Does not [admit](JournalStore::admit) the next atomic write of an actor, for this reason: the actor hears of it, and goes on. Asked several
+    /// times, the ones after it too.
+    ///
+    /// Akka: `PersistenceTestKit.rejectNextPersisted`, `rejectNextNPersisted`; `Reject`.
+    pub fn reject_next(&self, reason: impl Into<String>) {
+        self.lock().rejections.push_back(reason.into());
     }
 
     /// Asks `choose` about each call that [`FaultyStore::next`] says nothing about.
@@ -133,6 +143,7 @@ impl<S> FaultyStore<S> {
     pub fn heal(&self) {
         let mut faults = self.lock();
         faults.next.clear();
+        faults.rejections.clear();
         faults.rule = None;
     }
 
@@ -237,7 +248,8 @@ impl<S: JournalStore> JournalStore for FaultyStore<S> {
     }
 
     fn admit(&self, events: &[Event]) -> Result<(), String> {
-        self.inner.admit(events)
+        let rejection = self.lock().rejections.pop_front();
+        rejection.map_or_else(|| self.inner.admit(events), Err)
     }
 
     fn write<'a>(&'a self, write: &'a cairn_client::Write) -> Answer<'a, WriteReply> {

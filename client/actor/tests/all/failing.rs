@@ -109,6 +109,18 @@ async fn event_that_its_store_does_not_admit_is_rejected_however_the_store_is_wr
 }
 
 #[tokio::test(start_paused = true)]
+async fn event_that_is_rejected_on_request_lets_the_actor_go_on() {
+    let world = World::new();
+    let store = FaultyStore::new(world.store.clone());
+    store.reject_next("on purpose");
+    let actor = system(store, 1).spawn(&world.kind(), "actor").unwrap();
+    assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
+    persist(&actor, "b").await.unwrap();
+    assert_eq!(world.notes.all()[1..], ["rejected a"]);
+    assert_eq!(world.store.writes().concat().concat(), [1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn snapshot_whose_store_never_answers_does_not_hold_up_a_stop_for_ever() {
     let world = World::new();
     let silent = FaultyStore::new(world.store.clone());

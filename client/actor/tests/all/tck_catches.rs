@@ -11,8 +11,8 @@ use cairn_actor::store::{Answer, Claim, Events, JournalStore, RecoverRequest, Re
 use cairn_actor::tck::{self, Capability, Effort, Hook, Outcome, Subject};
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{
-    Cairn, Criteria, Deletion, Error, NewSnapshot, Payload, PersistenceId, Position, SequenceNumber, Snapshot, Timestamp, Write,
-    WriteOutcome, WriteReply, WriterEpoch,
+    Cairn, Criteria, Deletion, Error, NewSnapshot, Payload, PersistenceId, Position, Refusal, SequenceNumber, Snapshot,
+    Timestamp, Write, WriteOutcome, WriteReply, WriterEpoch,
 };
 use futures::{FutureExt, StreamExt, TryStreamExt};
 
@@ -82,6 +82,18 @@ enum Bug {
     StoresWhatWasGivenUp,
     /// A replay reads the events that were deleted logically, to leave them out.
     ReadsWhatIsDeleted,
+    /// What a write expects is not looked at.
+    IgnoresAfter,
+    /// What is refused as its number was removed is answered as stored.
+    GivesRemovedNumbers,
+    /// Anybody may delete snapshots.
+    DeletesSnapshotsUnfenced,
+    /// Nobody with a claim may delete events.
+    FencesEveryDeletion,
+    /// A deletion of snapshots heeds their times, and not their numbers.
+    DeletesAtAnyNumber,
+    /// Blanks at the end of a name do not count.
+    TrimsNames,
     /// It is none: it keeps no snapshots, and says so.
     KeepsNoSnapshots,
     /// It is none: atomic writes of several events are refused, and the store says that it cannot do them.
@@ -111,6 +123,12 @@ impl Buggy {
             is_disturbed: Arc::default(),
             under_way: Arc::default(),
         }
+    }
+
+    /// Under which name a journal is kept.
+    fn name(&self, given: &PersistenceId) -> PersistenceId {
+        let name = if self.bug == Bug::TrimsNames { given.as_str().trim_end() } else { given.as_str() };
+        PersistenceId::new(name).expect("a name")
     }
 }
 
@@ -183,6 +201,7 @@ fn read_whole(events: Events, lost: usize) -> Events {
 
 impl JournalStore for Buggy {
     fn recover(&self, request: RecoverRequest) -> Answer<'_, Recovered> {
+        let request = RecoverRequest { persistence_id: self.name(&request.persistence_id), ..request };
         if self.bug == Bug::RecoversLess {
             let recovering = self.inner.recover(request);
             return Box::pin(async move {
@@ -223,9 +242,10 @@ impl JournalStore for Buggy {
         if self.bug == Bug::ClaimsNothing {
             write.epoch = None;
         }
-        if self.bug == Bug::Overtakes {
+        if matches!(self.bug, Bug::Overtakes | Bug::IgnoresAfter) {
             write.after = None;
         }
+        write.persistence_id = self.name(&write.persistence_id);
         Box::pin(async move {
             if self.bug == Bug::Overtakes && is_first_of_two {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -256,7 +276,8 @@ impl JournalStore for Buggy {
             if let (Bug::RefusesTheWholeCall, Some(refused)) = (self.bug, refused.cloned()) {
                 reply.outcomes.fill(refused);
             }
-            if self.bug == Bug::HidesConflicts {
+            let is_removed = reply.outcomes == [WriteOutcome::Refused(Refusal::Forgotten)];
+            if self.bug == Bug::HidesConflicts || (self.bug == Bug::GivesRemovedNumbers && is_removed) {
                 let (previous, position, timestamp) = (reply.highest, Position(1), Timestamp(1));
                 reply.outcomes.fill(WriteOutcome::Stored { previous, position, timestamp });
             }
@@ -275,7 +296,7 @@ impl JournalStore for Buggy {
             let all = self.inner.journal_of(persistence_id.clone()).replay(from..=to).include_deleted().start();
             return all.try_filter(|stored| std::future::ready(!stored.deleted)).boxed();
         }
-        let events = self.inner.replay(persistence_id, from..=to, max);
+        let events = self.inner.replay(&self.name(persistence_id), from..=to, max);
         match self.bug {
             Bug::EndsEarly => read_whole(events, 1),
             Bug::ReadsAhead => read_whole(events, 0),
@@ -290,7 +311,7 @@ impl JournalStore for Buggy {
 
     fn highest(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber> {
         if self.bug != Bug::HighestOfWhatIsLeft {
-            return self.inner.highest(persistence_id);
+            return self.inner.highest(&self.name(persistence_id));
         }
         let mut events = self.inner.replay(persistence_id, 1..=SequenceNumber::MAX.0, u64::MAX);
         Box::pin(async move {
@@ -306,6 +327,10 @@ impl JournalStore for Buggy {
         match self.bug {
             Bug::RefusesLargeDeletions if to > SequenceNumber(5) => {
                 Box::pin(async { Err(Error::NotFound { message: "there is no such event".to_owned() }) })
+            }
+            Bug::FencesEveryDeletion => {
+                let stale = claim.map(|claim| Claim { epoch: WriterEpoch(claim.epoch.0 - 1), ..claim.clone() });
+                self.inner.delete_to(name, to, deletion, stale.as_ref())
             }
             Bug::DeletesLess => self.inner.delete_to(name, SequenceNumber(to.0 - 1), deletion, claim),
             _ => self.inner.delete_to(name, to, deletion, claim),
@@ -377,8 +402,12 @@ impl SnapshotStore for Buggy {
     }
 
     fn delete_matching(&self, name: &PersistenceId, criteria: Criteria, claim: Option<&Claim>) -> Answer<'_, ()> {
-        let criteria = if self.bug == Bug::DeletesAllSnapshots { Criteria::LATEST } else { criteria };
-        self.inner.delete_matching(name, criteria, claim)
+        let criteria = match self.bug {
+            Bug::DeletesAllSnapshots => Criteria::LATEST,
+            Bug::DeletesAtAnyNumber => Criteria { sequence_number_max: SequenceNumber::MAX, ..criteria },
+            _ => criteria,
+        };
+        self.inner.delete_matching(name, criteria, claim.filter(|_| self.bug != Bug::DeletesSnapshotsUnfenced))
     }
 }
 
@@ -422,6 +451,12 @@ async fn each_bug_breaks_the_claim_that_it_must() {
         (Bug::ReadsWhatIsDeleted, "a_deleted_prefix_does_not_slow_a_replay_down"),
         (Bug::KeepsTheFirstSave, "an_actor_with_events_that_saves_back_to_back_comes_back_from_its_last_snapshot"),
         (Bug::DeletesAllSnapshots, "all_snapshots_within_the_bounds_are_deleted"),
+        (Bug::IgnoresAfter, "a_write_that_expects_another_highest_number_is_refused"),
+        (Bug::GivesRemovedNumbers, "the_number_of_an_event_that_was_removed_is_not_given_again"),
+        (Bug::DeletesSnapshotsUnfenced, "deletions_and_saves_of_a_superseded_writer_are_fenced"),
+        (Bug::FencesEveryDeletion, "deletions_and_saves_in_the_name_of_the_last_claim_are_carried_out"),
+        (Bug::DeletesAtAnyNumber, "a_deletion_up_to_a_number_alone_keeps_the_snapshots_above_it"),
+        (Bug::TrimsNames, "names_and_payloads_of_every_kind_are_taken"),
     ];
     for (bug, claim) in bugs {
         let store = Buggy::new(bug);
