@@ -6,6 +6,7 @@
 //! A store that is away says nothing about a snapshot: the search fails, and is worth another try. A store that has one and cannot read
 //! it says that the snapshot is lost, at least there: all events are as good as it was.
 
+use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,13 +25,13 @@ const TRIED_MAX: u32 = 3;
 pub(crate) struct Found<S> {
     /// The snapshot's number and state.
     pub(crate) taken: Option<(SequenceNumber, S)>,
-    /// The newest one, if it cannot be used: then the events that it stood for must be there.
-    pub(crate) unusable: Option<Unusable>,
+    /// Those above it.
+    pub(crate) unusable: Unusables,
 }
 
 impl<S> Default for Found<S> {
     fn default() -> Self {
-        Self { taken: None, unusable: None }
+        Self { taken: None, unusable: Unusables::default() }
     }
 }
 
@@ -43,10 +44,24 @@ pub(crate) enum Unusable {
     Damaged(Error),
 }
 
-impl Unusable {
-    /// Whether it may stand for events: one of nothing replaces none.
-    pub(crate) fn is_of_events(&self) -> bool {
-        !matches!(self, Self::Refused { number: SequenceNumber(0), .. })
+/// Snapshots that cannot be used, the newest first: the events that they stand for must be there.
+#[derive(Default)]
+pub(crate) struct Unusables(Vec<Unusable>);
+
+impl Unusables {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// One that holds what a state would lack, where no events have these numbers. Before the first event that is replayed deletions have
+    /// taken them. Between events a writer may have left them out, but not the number of a snapshot.
+    pub(crate) fn needed_for(&self, missing: impl RangeBounds<u64>, is_before_first: bool) -> Option<Unusable> {
+        let is_needed = |unusable: &&Unusable| match unusable {
+            // One of nothing stands for no events.
+            Unusable::Refused { number, .. } => number.0 > 0 && (is_before_first || missing.contains(&number.0)),
+            Unusable::Damaged(_) => is_before_first,
+        };
+        self.0.iter().find(is_needed).cloned()
     }
 }
 
@@ -122,7 +137,7 @@ impl<S: 'static> Search<'_, S> {
         accepts: impl Fn(&S, SequenceNumber) -> bool,
     ) -> Result<Found<S>, SearchFailure> {
         let (persistence_id, snapshots) = (self.journal, self.snapshots);
-        let mut unusable = None;
+        let mut unusable = Unusables::default();
         let mut next = newest;
         for tried in 1.. {
             let snapshot = match next {
@@ -130,7 +145,7 @@ impl<S: 'static> Search<'_, S> {
                 Newest::Damaged(error) => {
                     // Those before it cannot be asked for, as nobody knows its number.
                     tracing::warn!(%persistence_id, %snapshots, %error, "a snapshot is damaged: all events are replayed");
-                    unusable.get_or_insert(Unusable::Damaged(error));
+                    unusable.0.push(Unusable::Damaged(error));
                     break;
                 }
                 Newest::None => break,
@@ -141,7 +156,7 @@ impl<S: 'static> Search<'_, S> {
                 Err(reason) => reason,
             };
             tracing::warn!(%persistence_id, %snapshots, %number, reason, "a snapshot cannot be used: more events are replayed");
-            unusable.get_or_insert(Unusable::Refused { number, reason });
+            unusable.0.push(Unusable::Refused { number, reason });
             if number.0 == 0 || tried == TRIED_MAX && self.has_first_event().await? {
                 break;
             }

@@ -6,11 +6,12 @@
 //!   actor ends.
 //! - A number that the claim does not know of ends the recovery, and the actor: another incarnation writes.
 //! - A snapshot that cannot be used is never the reason for a state with a hole: more events are replayed instead, from an older
-//!   snapshot or from the first, and if the first of these are gone, the recovery fails.
+//!   snapshot or from the first, and if the first of these are gone, or the one at its own number, the recovery fails.
 //! - Where numbers have no events, and no snapshot stands for them, the state is made of the others, with a warning: an actor may delete
 //!   what its state does without, and a foreign writer may leave numbers out.
 //! - A state that bounds have kept from the present one is known as such, for as long as the incarnation lasts.
 
+use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::context::Context;
 use crate::format::FormatError;
 use crate::kind::{ActorKind, History};
 use crate::mailbox::Mailbox;
-use crate::newest_snapshot::{Found, Newest, Search, SearchFailure, TimeLimit, Unusable};
+use crate::newest_snapshot::{Found, Newest, Search, SearchFailure, TimeLimit, Unusable, Unusables};
 use crate::store::{Claim, Events, RecoverRequest, Recovered, Store, is_outage, is_superseded};
 use crate::system::ActorSystem;
 
@@ -136,7 +137,7 @@ pub enum RecoveryFailure {
         highest: SequenceNumber,
     },
     /// The snapshot cannot be used, and not all events before it are there any more.
-    #[error("the snapshot at {snapshot} cannot be used, and the events before it are deleted: {reason}")]
+    #[error("the snapshot at {snapshot} cannot be used, and events that it stands for are gone: {reason}")]
     SnapshotNeeded {
         /// The number of the snapshot.
         snapshot: SequenceNumber,
@@ -231,7 +232,7 @@ pub(crate) async fn recover<B: Behavior>(
         count: 0,
         gaps: 0,
         lacks_first: false,
-        needed: None,
+        unusable: Unusables::default(),
     };
     let mut state = None;
     if let (Some(criteria), Some(codec)) = (criteria, &settings.snapshots) {
@@ -249,11 +250,11 @@ pub(crate) async fn recover<B: Behavior>(
             context.last_sequence_number = number;
             context.last_snapshot_number = number;
         }
-        if unusable.is_some() && !is_replayed_from_first {
+        if !unusable.is_empty() && !is_replayed_from_first {
             let more = system.store().replay(&persistence_id, replay.last.0 + 1..=recovery.to.0, max);
             events = settings.filtering.filtered(&persistence_id, more);
         }
-        replay.needed = unusable.filter(Unusable::is_of_events);
+        replay.unusable = unusable;
     }
     let mut state = state.unwrap_or_else(|| behavior.empty_state());
     if recovery.replays() {
@@ -307,8 +308,8 @@ struct Replay<'a, B: Behavior> {
     gaps: u32,
     /// Whether one of them is before all events, as deletions leave one.
     lacks_first: bool,
-    /// The newest snapshot, if it cannot be used: then the events must be there from the first, or from the one taken.
-    needed: Option<Unusable>,
+    /// The snapshots in whose place events are replayed.
+    unusable: Unusables,
 }
 
 impl<B: Behavior> Replay<'_, B> {
@@ -343,23 +344,20 @@ impl<B: Behavior> Replay<'_, B> {
             return Err(RecoveryFailure::Order { number, last: self.last, highest: self.highest });
         }
         if number.0 > self.last.0 + 1 {
-            // Deletions leave a gap before all events. One between them was left by a writer, or by an export that a deletion overtook.
-            if self.count == 0 {
-                self.snapshot_needed()?;
-            }
+            self.check_missing(self.last.0 + 1..number.0)?;
             self.note_gap(SequenceNumber(number.0 - 1));
         }
         Ok(())
     }
 
-    /// A replay in the place of a snapshot has given at least one event, unless it was not to give any.
+    /// A replay in the place of a snapshot has given at least one event, and has come to its number, unless it was not to.
     fn check_end(&mut self, recovery: Recovery) -> Result<(), RecoveryFailure> {
         if !self.kind.shared().history.is_kept() && self.last < self.highest {
             return Err(RecoveryFailure::Format { number: self.highest, error: FormatError::of_emptied_journal() });
         }
-        if self.count == 0 && recovery.replays() {
-            self.snapshot_needed()?;
-            if self.last < self.highest && !recovery.is_short_of(self.highest) {
+        if recovery.replays() && self.count < recovery.max {
+            self.check_missing(self.last.0 + 1..)?;
+            if self.count == 0 && self.last < self.highest && !recovery.is_short_of(self.highest) {
                 self.note_gap(self.highest);
             }
         }
@@ -376,8 +374,9 @@ impl<B: Behavior> Replay<'_, B> {
         }
     }
 
-    fn snapshot_needed(&self) -> Result<(), RecoveryFailure> {
-        self.needed.clone().map_or(Ok(()), |needed| Err(needed.into()))
+    /// Fails if a snapshot that cannot be used stands for these numbers, which no events have.
+    fn check_missing(&self, numbers: impl RangeBounds<u64>) -> Result<(), RecoveryFailure> {
+        self.unusable.needed_for(numbers, self.count == 0).map_or(Ok(()), |needed| Err(needed.into()))
     }
 
     fn apply(

@@ -185,7 +185,7 @@ pub enum UpdateFailure {
     #[error("the journal ended the stream of events")]
     Ended,
     /// The snapshot cannot be used, and not all events before it are there any more.
-    #[error("the snapshot at {snapshot} cannot be used, and the events before it are deleted: {reason}")]
+    #[error("the snapshot at {snapshot} cannot be used, and events that it stands for are gone: {reason}")]
     SnapshotNeeded {
         /// The number of the snapshot.
         snapshot: SequenceNumber,

@@ -5,6 +5,7 @@
 //! - While an update is under way that is awaited, no message is handled.
 //! - Events, messages and the timer take turns: none keeps another waiting for ever.
 
+use std::ops::RangeBounds;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::format::FormatError;
 use crate::kind::Failures;
 use crate::mailbox::{Asked, Taken};
 use crate::maintenance::{Maintenance, Origin, Stores};
-use crate::newest_snapshot::{Found, Search, TimeLimit, Unusable};
+use crate::newest_snapshot::{Found, Search, TimeLimit, Unusables};
 use crate::signal::{Signal, SnapshotError};
 use crate::stash::Stash;
 use crate::store::Store;
@@ -51,8 +52,9 @@ pub(super) struct Cell<V: View> {
     not_pushed: Option<UpdateFailure>,
     /// To be done after the one that is under way.
     next_update: Option<(Update, Waiting)>,
-    /// The newest snapshot, if it cannot be used: then the events must be there from the first, or from the one taken.
-    needed: Option<Unusable>,
+    /// The snapshots in whose place events are replayed.
+    unusable: Unusables,
+    has_applied: bool,
     timer: Option<Pin<Box<Sleep>>>,
     stash: Stash<Letter<V::Message>>,
     maintenance: Maintenance<V::State>,
@@ -112,20 +114,32 @@ impl<V: View> Cell<V> {
                 *recovered = Some(Instant::now());
                 cell.run().await
             }
-            Err(failure) if failure.is_outage() => Ending::Unreached(failure.to_string()),
-            Err(failure) => Ending::Failed(failure.to_string()),
+            Err(ending) => ending,
+        }
+    }
+
+    /// Tells a view that it has not come as far as its first update. Of what it asks for then, only a stop can be carried out.
+    fn fail_to_start(view: &mut V, view_ref: &ViewRef<V::Message>, failure: &UpdateFailure) -> Ending {
+        let mut context = ViewContext::new(view_ref.clone());
+        view.update_failed(failure, &mut context);
+        if context.steps.iter().any(|step| matches!(step, Step::Stop)) {
+            Ending::Stopped
+        } else if failure.is_outage() {
+            Ending::Unreached(failure.to_string())
+        } else {
+            Ending::Failed(failure.to_string())
         }
     }
 
     /// Takes the newest snapshot that can be used, as soon as one more may recover, and begins the first update.
-    async fn start(system: &ActorSystem, kind: &ViewKind<V>, view_ref: &ViewRef<V::Message>) -> Result<Box<Self>, UpdateFailure> {
+    async fn start(system: &ActorSystem, kind: &ViewKind<V>, view_ref: &ViewRef<V::Message>) -> Result<Box<Self>, Ending> {
         let permit = system.recovery_permit().await;
         let ids = view_ref.ids();
         let mut view = kind.make(ids);
         let kind = kind.shared().clone();
         let stores = Stores { store: system.store().clone(), persistence_id: ids.view_id.clone(), claim: None };
         let found = Self::find_snapshot(&mut view, &kind, system.store(), ids).await;
-        let found = found.inspect_err(|failure| view.update_failed(failure, &mut ViewContext::new(view_ref.clone())))?;
+        let found = found.map_err(|failure| Self::fail_to_start(&mut view, view_ref, &failure))?;
         let mut cell = Box::new(Self {
             state: view.empty_state(),
             view,
@@ -134,7 +148,8 @@ impl<V: View> Cell<V> {
             feed: Feed::Idle,
             not_pushed: None,
             next_update: None,
-            needed: None,
+            unusable: Unusables::default(),
+            has_applied: false,
             timer: None,
             stash: Stash::new(view_ref.mailbox().clone()),
             maintenance: Maintenance::new(),
@@ -179,7 +194,7 @@ impl<V: View> Cell<V> {
             self.context.last_sequence_number = number;
             self.context.last_snapshot_number = number;
         }
-        self.needed = found.unusable.filter(Unusable::is_of_events);
+        self.unusable = found.unusable;
     }
 
     async fn run(mut self: Box<Self>) -> Ending {
@@ -269,7 +284,7 @@ impl<V: View> Cell<V> {
             return self.on_failed(UpdateFailure::Order { number, last });
         }
         if number.0 > last.0 + 1 {
-            if self.is_snapshot_needed() {
+            if self.is_snapshot_needed(last.0 + 1..number.0) {
                 return;
             }
             self.warn_of_gap(last.0 + 1, number.0 - 1);
@@ -278,7 +293,7 @@ impl<V: View> Cell<V> {
             Ok(events) => events,
             Err(error) => return self.on_failed(UpdateFailure::Format { number, error }),
         };
-        self.needed = None;
+        self.has_applied = true;
         if matches!(self.feed, Feed::Follow(_)) {
             self.not_pushed = None;
         }
@@ -309,7 +324,7 @@ impl<V: View> Cell<V> {
 
     fn on_over(&mut self) {
         let Feed::Update(running) = &self.feed else { return };
-        if running.update.max > 0 && self.is_snapshot_needed() {
+        if running.update.max > 0 && !self.has_applied && self.is_snapshot_needed(..) {
             return;
         }
         let last = self.context.last_sequence_number;
@@ -320,12 +335,15 @@ impl<V: View> Cell<V> {
         self.begin_next_update();
     }
 
-    /// A state without the events before a snapshot that cannot be used would have a hole: ends the incarnation.
-    fn is_snapshot_needed(&mut self) -> bool {
-        let Some(needed) = self.needed.take() else { return false };
+    /// Ends the incarnation if a snapshot that cannot be used stands for these numbers, which no events have: the state would have a hole.
+    fn is_snapshot_needed(&mut self, missing: impl RangeBounds<u64>) -> bool {
+        let Some(needed) = self.unusable.needed_for(missing, !self.has_applied) else { return false };
         let failure = UpdateFailure::from(needed);
         self.ending = Some(Ending::Failed(failure.to_string()));
         self.on_failed(failure);
+        if self.is_stopping {
+            self.ending = Some(Ending::Stopped);
+        }
         true
     }
 

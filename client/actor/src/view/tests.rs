@@ -32,6 +32,8 @@ use troubled::{Trouble, Troubled, away};
 
 const JOURNAL: &str = "account-1";
 const VIEW: &str = "view-of-account-1";
+/// A probe stops at a failure that says so.
+const ENOUGH: &str = "enough of it";
 
 fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -105,8 +107,11 @@ impl View for Probe {
         self.accepts_snapshots
     }
 
-    fn update_failed(&mut self, failure: &UpdateFailure, _: &mut ViewContext<Message>) {
+    fn update_failed(&mut self, failure: &UpdateFailure, context: &mut ViewContext<Message>) {
         self.tell(format!("failed: {failure}"));
+        if failure.to_string().contains(ENOUGH) {
+            context.stop();
+        }
     }
 
     fn on_signal(&mut self, signal: Signal<Vec<String>>, _: &mut Vec<String>, context: &mut ViewContext<Message>) {

@@ -246,6 +246,22 @@ async fn criteria_choose_the_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn snapshot_above_the_journal_that_does_not_read_is_not_replaced_by_the_events_around_it() {
+    for has_later_events in [false, true] {
+        let world = World::with(&["a"]).await;
+        world.snapshot(7, "saved", "text").await;
+        if has_later_events {
+            let actor = system(world.store.clone(), 99).spawn(&scripted(&Notes::default()), "actor").unwrap();
+            persist(&actor, "b").await.unwrap();
+            world.snapshot(8, "saved", "another").await;
+        }
+        world.snapshot(7, "saved", "another").await;
+        let reason = world.failure(&world.kind()).await;
+        assert!(reason.starts_with("the snapshot at 7 cannot be used"), "{reason}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn snapshot_above_the_journal_is_where_numbers_go_on() {
     let world = World::with(&["a"]).await;
     world.snapshot(7, "saved", "text").await;

@@ -166,7 +166,7 @@ async fn an_older_snapshot_does_not_make_up_for_events_that_are_gone() {
     let view = world.view(None);
     for _ in 0..4 {
         let seen = world.next().await;
-        assert!(seen.starts_with("failed: the snapshot at 2 cannot be used, and the events before it are deleted"), "{seen}");
+        assert!(seen.starts_with("failed: the snapshot at 2 cannot be used, and events that it stands for are gone"), "{seen}");
     }
     assert!(matches!(view.stopped().await, StopReason::Failed(_)));
 }
@@ -195,7 +195,10 @@ async fn a_state_never_has_a_hole_where_a_snapshot_does_not_read() {
         let view = world.view(None);
         for _ in 0..4 {
             let seen = world.next().await;
-            assert!(seen.starts_with("failed: the snapshot at 2 cannot be used, and the events before it are deleted"), "{seen}");
+            assert!(
+                seen.starts_with("failed: the snapshot at 2 cannot be used, and events that it stands for are gone"),
+                "{seen}"
+            );
         }
         assert!(matches!(view.stopped().await, StopReason::Failed(_)));
         world.expect_nothing(seconds(60)).await;
@@ -218,6 +221,25 @@ async fn a_view_that_cannot_load_its_snapshot_starts_again() {
     world.view(None);
     world.expect(&[&format!("failed: {}", away()), "a-1 at start"]).await;
     assert!(start.elapsed() >= seconds(1), "after its back-off");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_view_that_stops_as_it_cannot_load_its_snapshot_does_not_start_again() {
+    let world = World::new(&["a"]).await;
+    world.store.fail_load(Error::Unavailable { message: super::ENOUGH.to_owned() });
+    assert_eq!(timeout(seconds(3600), world.view(None).stopped()).await, Ok(StopReason::Done));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_that_overtakes_the_events_in_the_place_of_a_snapshot_leaves_no_hole() {
+    let mut world = World::new(&["a", "b", "c"]).await;
+    save_unreadable(&world, 2).await;
+    world.store.next([super::Trouble::BreakAfter(1)]);
+    world.view(AutoUpdate::every(seconds(3)));
+    world.expect(&["a-1 at start", &format!("failed: {}", away())]).await;
+    world.actor.journal().delete_to(SequenceNumber(2), Deletion::Permanent).await.unwrap();
+    let seen = world.next().await;
+    assert!(seen.starts_with("failed: the snapshot at 2 cannot be used"), "{seen}");
 }
 
 #[tokio::test(start_paused = true)]
