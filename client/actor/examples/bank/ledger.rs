@@ -20,10 +20,11 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Reads every account's journal from its first event on.
+    /// Reads every account's journal from its first event on. Payments to and from further accounts, of an earlier run, are left out.
     pub async fn read(cairn: &Cairn, accounts: u64) -> Result<Self, Error> {
         let mut ledger = Self::default();
-        for account in (1..=accounts).map(account_name) {
+        let accounts: BTreeSet<_> = (1..=accounts).map(account_name).collect();
+        for account in &accounts {
             let (mut state, mut sent) = (State::default(), 0);
             for stored in cairn.journal(account.clone())?.replay(..).start().collect_all().await? {
                 let event: Event =
@@ -33,12 +34,14 @@ impl Ledger {
                 match event {
                     Event::Sent { name, to, amount } => {
                         sent += 1;
-                        ledger.sent.insert((account.clone(), to, sent), (name, amount));
+                        if accounts.contains(&to) {
+                            ledger.sent.insert((account.clone(), to, sent), (name, amount));
+                        }
                     }
-                    Event::Received { from, id, amount } => {
+                    Event::Received { from, id, amount } if accounts.contains(&from) => {
                         ledger.received.entry((from, account.clone(), id.0)).or_default().push(amount);
                     }
-                    Event::Confirmed { .. } => {}
+                    Event::Received { .. } | Event::Confirmed { .. } => {}
                 }
             }
         }
