@@ -15,6 +15,9 @@
 //! Invariants
 //! - An append takes the place that it names or none: every write expects the journal's highest number to be the one before it, so
 //!   that of two incarnations of an actor one is told of the conflict.
+//! - tellus takes an append that fails for one that is not stored, where its outcome may be unknown. So a read waits for every write that
+//!   the leader has taken in (decision 57). One that is still on the network may come later: then the next append is a conflict.
+//! - Events that somebody has deleted are an error to who reads them, and not the end of the journal.
 //! - tellus counts from 0 and Cairn from 1: the sequence number of an append is the number of events before it, which is Cairn's
 //!   highest number; a snapshot stands at the number of events that it covers.
 //! - What is stored says by itself what it is: serializer id, and the manifest `name#version`.
@@ -135,12 +138,16 @@ impl EventStore for CairnStore {
     async fn read(&self, id: &TellusId, from_seq_no: SeqNo, limit: NonZeroUsize) -> Result<Vec<StoredEvent>, StoreError> {
         let journal = self.journal(id)?;
         let Some(first) = from_seq_no.as_u64().checked_add(1) else { return Ok(Vec::new()) };
+        journal.highest().await?;
         let mut replayed = journal.replay(first..).max(limit.get() as u64).start();
         let mut events = Vec::new();
         while let Some(stored) = replayed.next().await? {
             events.push(read_event(journal.persistence_id(), stored.event)?);
         }
-        Ok(events)
+        match replayed.end().filter(|end| end.deleted_to.0 >= first) {
+            Some(end) => Err(Error::Gone { message: format!("{id}: its first {} events are deleted", end.deleted_to) }.into()),
+            None => Ok(events),
+        }
     }
 }
 

@@ -4,13 +4,14 @@
 mod common;
 
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 use cairn_client::memory::{Fault, MemoryCairn};
-use cairn_client::{Cairn, Criteria};
+use cairn_client::{Cairn, Criteria, Deletion, Error, SequenceNumber};
 use cairn_machine::Command;
 use cairn_node::Node;
 use cairn_tellus::{CairnStore, StoreError};
-use common::{Cluster, client_address, client_of};
+use common::{Cluster, Disk, client_address, client_of, eventually};
 use tellus::persistence_tests::{event_store_contract, snapshot_store_contract, snapshot_with_event_tail};
 use tellus::{AppendError, EncodedEvent, EncodedSnapshot, EventStore, PersistenceId, SchemaVersion, SeqNo, SnapshotStore};
 
@@ -82,6 +83,42 @@ async fn an_append_whose_answers_are_lost_is_stored_once_and_succeeds() {
     let read = store.read(&id(), SeqNo::ZERO, NonZeroUsize::new(9).expect("is not zero")).await.expect("is read");
     let read: Vec<_> = read.into_iter().map(|stored| (stored.seq_no, stored.event)).collect();
     assert_eq!(read, [(SeqNo::ZERO, event("on")), (SeqNo::new(1), event("off"))]);
+}
+
+#[tokio::test]
+async fn a_read_behind_an_append_that_was_given_up_in_the_log_has_its_event() {
+    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let leader = cluster.leader(0).await;
+    let store = CairnStore::new(client_of(cluster.node(leader)).await);
+    store.append(&id(), SeqNo::ZERO, vec![event("on")]).await.expect("is stored");
+    // The other two confirm reads, and commit nothing while the leader's disk hangs.
+    cluster.kill((1..=3).find(|id| *id != leader).expect("three nodes"));
+    let Disk::Memory { fs, .. } = &cluster.members[&leader].disk else { unreachable!("they are in memory") };
+    let (id, last) = (id(), || cluster.node(leader).status()[0].last);
+    let before = last();
+    fs.hold_syncs(true);
+    tokio::select! {
+        answer = store.append(&id, SeqNo::new(1), vec![event("off")]) => panic!("{answer:?}"),
+        () = eventually("it is in the log", async || (last() > before).then_some(())) => {}
+    }
+    let release = async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        fs.hold_syncs(false);
+    };
+    let (read, ()) = tokio::join!(store.read(&id, SeqNo::ZERO, NonZeroUsize::MAX), release);
+    assert_eq!(read.expect("is read").len(), 2);
+}
+
+#[tokio::test]
+async fn deleted_events_are_not_taken_for_the_end_of_a_journal() {
+    let cairn = MemoryCairn::new().client();
+    let store = CairnStore::with_seed(cairn.clone(), 1);
+    store.append(&id(), SeqNo::ZERO, vec![event("on"), event("off")]).await.expect("is stored");
+    let journal = cairn.journal(id().to_string()).expect("a name");
+    journal.delete_to(SequenceNumber(2), Deletion::Logical).await.expect("are deleted");
+    let read = store.read(&id(), SeqNo::new(1), NonZeroUsize::MIN).await;
+    assert!(matches!(read, Err(StoreError::Cairn(Error::Gone { .. }))), "{read:?}");
+    assert!(store.read(&id(), SeqNo::new(2), NonZeroUsize::MIN).await.expect("nothing is missing there").is_empty());
 }
 
 #[tokio::test]
