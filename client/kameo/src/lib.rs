@@ -11,7 +11,8 @@
 //!   behaviour end first: the next incarnation would take the journal from it, and what it was still to persist would be lost. One that is
 //!   killed has no time for that.
 //! - A behaviour that fails, in its recovery too, drops the commands that it was handed and has not handled, and whoever asked is told so: they
-//!   have left kameo's mailbox, which outlives a restart. What must not be lost is asked, and not told.
+//!   have left kameo's mailbox, which outlives a restart. What must not be lost is sent as an [`Ask`]: the answer to a [`Tell`] only says that
+//!   it was handed on. They are handed on during a recovery too: a stop that stayed behind them would end the next incarnation.
 //! - Nothing is restarted twice: the behaviour's own supervision is off.
 //!
 //! # Supervise with `RestartPolicy::Transient`
