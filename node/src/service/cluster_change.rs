@@ -97,9 +97,10 @@ impl Changes {
     /// Takes a waiting node in.
     pub(crate) async fn add(&self, peer_address: String) -> Result<ChangeResponse, Failure> {
         self.in_turn(move |core| async move {
-            let node = waiting_node(&core, &peer_address, None).await?;
+            let hello = hello_at(&core, &peer_address).await?;
+            let node = waiting_node(&core, &core.shards, &peer_address, hello, None).await?;
             let mut steps = Steps::begin();
-            follow_every_shard(&core, &node, &mut steps).await?;
+            follow_every_shard(&core.shards, &node, &mut steps).await?;
             for shard in &core.shards {
                 steps.make(|| shard.group.promote([node.node_id])).await?;
                 steps.did(format!("{node} votes in shard {}", shard.id));
@@ -112,7 +113,7 @@ impl Changes {
     /// Takes a node out.
     pub(crate) async fn remove(&self, node_id: NodeId) -> Result<ChangeResponse, Failure> {
         self.in_turn(move |core| async move {
-            see_members(&core).await?;
+            see_members(&core, &core.shards).await?;
             if core.shards.iter().all(|shard| shard.group.status().members.get(node_id).is_none()) {
                 let text = format!("node {node_id} is not a member: nothing to do");
                 return Ok(ChangeResponse { steps: vec![text] });
@@ -134,14 +135,16 @@ impl Changes {
     /// Puts a waiting node into the place of another.
     pub(crate) async fn replace(&self, old: NodeId, peer_address: String) -> Result<ChangeResponse, Failure> {
         self.in_turn(move |core| async move {
-            let node = waiting_node(&core, &peer_address, Some(old)).await?;
+            let hello = hello_at(&core, &peer_address).await?;
             let mut steps = Steps::begin();
+            let shards = shards_left(&core, old, &hello.node, &mut steps).await;
+            let node = waiting_node(&core, &shards, &peer_address, hello, Some(old)).await?;
             // Else nothing is left to be done, or the leaders say what is wrong.
-            if core.shards.iter().any(|shard| shard.group.status().members.get(old).is_some()) {
-                follow_every_shard(&core, &node, &mut steps).await?;
+            if shards.iter().any(|shard| shard.group.status().members.get(old).is_some()) {
+                follow_every_shard(&shards, &node, &mut steps).await?;
             }
             let_silence_show(&core).await;
-            for shard in &core.shards {
+            for shard in &shards {
                 let members = shard.group.status().members;
                 let votes = members.is_voter(old) || members.is_voter(node.node_id);
                 steps.make(|| shard.group.replace(old, node.clone())).await?;
@@ -207,9 +210,25 @@ impl Changes {
     }
 }
 
-/// The node at an address, if it may be taken in, or is being taken in already; perhaps in the place of another.
-async fn waiting_node(core: &Core, peer_address: &str, replaced: Option<NodeId>) -> Result<NodeInfo, Failure> {
-    let hello = answer(|| core.peers.hello(peer_address, &[])).await.map_err(|status| match status.code() {
+/// The shards in which a replacement may still be to be made. Where this node itself has been replaced nobody answers it any more, and of a
+/// cluster of one there is no other node to go on with the rest.
+async fn shards_left(core: &Core, old: NodeId, new: &NodeInfo, steps: &mut Steps) -> Vec<Shard> {
+    let mut left = Vec::new();
+    for shard in &core.shards {
+        let members = shard.group.status().members;
+        let has_made_way = old == core.own.node_id && members.get(old).is_none() && members.get(new.node_id) == Some(new);
+        if has_made_way && (shard.group.was_removed() || shard.group.ask_whether_removed().await) {
+            steps.did(format!("{new} has the place of node {old} in shard {} already", shard.id));
+        } else {
+            left.push(shard.clone());
+        }
+    }
+    left
+}
+
+/// What the node at an address says of itself.
+async fn hello_at(core: &Core, peer_address: &str) -> Result<Hello, Failure> {
+    answer(|| core.peers.hello(peer_address, &[])).await.map_err(|status| match status.code() {
         tonic::Code::PermissionDenied => unsafe_change(format!("the node at {peer_address}: {}", status.message())),
         tonic::Code::Unimplemented => {
             let message = format!("peer_address: {peer_address} does not speak to peers; is it a node's client port?");
@@ -217,10 +236,21 @@ async fn waiting_node(core: &Core, peer_address: &str, replaced: Option<NodeId>)
         }
         tonic::Code::InvalidArgument => Failure::new(Reason::Invalid, format!("peer_address: {}", status.message())),
         _ => Failure::new(Reason::Unavailable, format!("the node at {peer_address} does not answer: {}", status.message())),
-    })?;
-    see_members(core).await?;
+    })
+}
+
+/// The node at an address, if it may be taken into these shards, or is being taken in already; perhaps in the place of another.
+async fn waiting_node(
+    core: &Core,
+    shards: &[Shard],
+    peer_address: &str,
+    hello: Hello,
+    replaced: Option<NodeId>,
+) -> Result<NodeInfo, Failure> {
+    see_members(core, shards).await?;
     check_waiting(core, peer_address, &hello)?;
     check_reaches_members(core, &hello.node, replaced)?;
+    check_is_reached(core, &hello.node, replaced)?;
     check_client_address(core, &hello.node, replaced)?;
     let advertised = answer(|| core.peers.check_advertised(&hello.node, peer_address)).await;
     advertised.map_err(|status| unsafe_change(format!("the node at {peer_address}: {}", status.message())))?;
@@ -246,8 +276,8 @@ where
 }
 
 /// What this node has applied may be old: who was added a moment ago must be seen. One that votes already would be told to clear its data.
-async fn see_members(core: &Core) -> Result<(), Failure> {
-    for shard in &core.shards {
+async fn see_members(core: &Core, shards: &[Shard]) -> Result<(), Failure> {
+    for shard in shards {
         shard.barrier(Instant::now() + core.settings.request_deadline()).await?;
     }
     Ok(())
@@ -298,6 +328,17 @@ fn check_reaches_members(core: &Core, node: &NodeInfo, replaced: Option<NodeId>)
     }
 }
 
+/// Members elsewhere would look for a node on loopback on their own machines, for good, though the one that is asked reaches it.
+fn check_is_reached(core: &Core, node: &NodeInfo, replaced: Option<NodeId>) -> Result<(), Failure> {
+    let is_elsewhere = |member: &&NodeInfo| Some(member.node_id) != replaced && !is_loopback(&member.peer_address);
+    match core.statuses().iter().flat_map(|status| status.members.all()).find(is_elsewhere) {
+        Some(member) if is_loopback(&node.peer_address) => {
+            Err(unsafe_change(format!("{node} is on loopback, and {member} is not: let it listen where other machines reach it")))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// An address is for good, and clients that are sent to one of two nodes there never reach the other. One that takes over all addresses of a
 /// lost node has them alone.
 fn check_client_address(core: &Core, node: &NodeInfo, replaced: Option<NodeId>) -> Result<(), Failure> {
@@ -315,13 +356,13 @@ fn check_client_address(core: &Core, node: &NodeInfo, replaced: Option<NodeId>) 
 }
 
 /// Has a node follow every shard, and waits until it has nearly everything.
-async fn follow_every_shard(core: &Core, node: &NodeInfo, steps: &mut Steps) -> Result<(), Failure> {
-    for shard in &core.shards {
+async fn follow_every_shard(shards: &[Shard], node: &NodeInfo, steps: &mut Steps) -> Result<(), Failure> {
+    for shard in shards {
         let is_member = shard.group.status().members.get(node.node_id).is_some();
         steps.wait_for(|| shard.group.add_learner(node.clone())).await?;
         steps.is_begun |= !is_member;
     }
-    for shard in &core.shards {
+    for shard in shards {
         steps.wait_for(|| shard.group.confirm_caught_up(node.node_id)).await?;
     }
     steps.did(format!("{node} follows every shard"));

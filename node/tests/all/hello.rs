@@ -315,6 +315,40 @@ async fn a_node_elsewhere_does_not_join_a_member_on_loopback_and_may_take_its_pl
     eventually("node 2 leads", async || (cluster.node(2).leads().len() == 1).then_some(())).await;
 }
 
+/// They would look for it on their own machines.
+#[tokio::test]
+async fn a_node_on_loopback_does_not_join_members_elsewhere() {
+    let mut cluster = Cluster::of_founders(1, 1).await;
+    let mut settings = joining_settings(2, 1);
+    let peer_address = "127.0.0.1:7202".to_owned();
+    settings.listen.peer.clone_from(&peer_address);
+    cluster.enlist(settings, Disk::memory());
+    cluster.start(2).await;
+    let refused = cluster.admin(1).add(v1::AddRequest { peer_address }).await.expect_err("it is on loopback");
+    assert!(refused.message().contains("is on loopback"), "{refused}");
+}
+
+#[tokio::test]
+async fn the_replacement_of_an_only_member_that_broke_off_between_two_shards_goes_on() {
+    const MANY: u16 = 16;
+    let mut cluster = Cluster::of_founders(1, MANY).await;
+    cluster.enlist(joining_settings(2, MANY), Disk::memory());
+    cluster.start(2).await;
+    let request = || v1::ReplaceRequest { node_id: 1, peer_address: peer_address(2) };
+    let mut admin = cluster.admin(1);
+    tokio::spawn(async move { admin.replace(request()).await });
+    let has_left_one = async {
+        while cluster.node(1).status()[1].members.get(NodeId(1)).is_some() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(common::WAIT_MAX, has_left_one).await.expect("it begins");
+    cluster.kill(1);
+    cluster.start(1).await;
+    eventually("it is through", async || cluster.admin(1).replace(request()).await.ok()).await;
+    eventually("node 2 leads all", async || (cluster.node(2).leads().len() == usize::from(MANY)).then_some(())).await;
+}
+
 /// A cluster of one that advertises another address since its second start, and node 2, which waits to join it.
 async fn moved(advertise: impl FnOnce(&mut AdvertiseSettings)) -> Cluster {
     let mut cluster = Cluster::of_founders(1, 1).await;
