@@ -36,6 +36,7 @@ mod sealed_text;
 mod server;
 mod service;
 mod settings;
+mod sync_meter;
 
 pub use admission::InFlight;
 pub use cairn_raft::{GroupMembers, GroupStatus, NodeInfo, Pace, Replication, Role, Voted};

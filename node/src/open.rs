@@ -9,7 +9,7 @@ use cairn_api::v1::Failure;
 use cairn_machine::{Batch, NodeId, Reply, ShardId};
 use cairn_raft::{Founders, Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, PeerService, Peers, Timing};
 use cairn_storage::blocking::BlockingExt;
-use cairn_storage::log::{Log, LogObserver, LogSettings, ShardLog};
+use cairn_storage::log::{Log, LogSettings, ShardLog};
 use cairn_storage::{Engine, Tables, TablesSettings};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -33,6 +33,7 @@ use crate::proposer::{Proposer, ProposerSettings, Target};
 use crate::recovery::Recovery;
 use crate::server;
 use crate::settings::Settings;
+use crate::sync_meter::SyncMeter;
 
 /// What is needed to open a node.
 pub(crate) struct Opening<'a> {
@@ -56,7 +57,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: Std
         cache_bytes_max: settings.storage.log_cache_bytes_max,
         shards_max: settings.cluster.shards,
         salt: random.next_u64(),
-        observer: Arc::new(SyncMeter(opening.metrics.clone())),
+        observer: Arc::new(SyncMeter::new(opening.metrics.clone(), Duration::from_millis(settings.raft.election_timeout_ms_min))),
         read_fs: Some(Arc::clone(&parts.fs)),
         dir_lock: begun.lock.get().cloned(),
         ..LogSettings::default()
@@ -244,15 +245,6 @@ impl Target for GroupTarget {
 
     fn check_term(&self, term: u64) -> Result<(), Failure> {
         if term == self.0.term() { Ok(()) } else { Err(failure::not_leader(self.0.leader())) }
-    }
-}
-
-struct SyncMeter(Metrics);
-
-impl LogObserver for SyncMeter {
-    fn synced(&self, took: Duration, bytes: usize, _records: usize) {
-        self.0.sync_duration.observe(took.as_secs_f64());
-        self.0.sync_bytes.inc_by(bytes as u64);
     }
 }
 
