@@ -35,14 +35,17 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 const FRAME_BYTES: u32 = 64 * 1024;
 /// Calls and pipelines of one connection at the same time, beside follows and replays.
 const CALLS_PER_CONNECTION_MAX: usize = 1024;
-/// Streams that a client has reset and that are not cleared away yet; beyond it the connection is closed (rapid reset).
+/// Streams that are reset here for what a client has sent; beyond it the connection is closed.
 const RESET_STREAMS_MAX: usize = 64;
+/// A connection that takes nothing is kept for so long, or for as long as one that does not answer its pings.
+const STALL_MIN: Duration = Duration::from_secs(60);
 
 /// How a port of this node is guarded.
 pub(crate) fn guard_settings(limits: &LimitSettings, cut: &CancellationToken) -> GuardSettings {
     GuardSettings {
         connections_max: limits.connections_max,
         handshake_deadline: Duration::from_millis(limits.handshake_deadline_ms),
+        stall_max: STALL_MIN.max(Duration::from_millis(limits.keepalive_interval_ms.saturating_add(limits.keepalive_timeout_ms))),
         cut: cut.clone(),
     }
 }
@@ -65,7 +68,8 @@ pub(crate) fn spawn(port: Guard, core: Arc<Core>, readiness: watch::Receiver<Vec
         .http2_max_header_list_size(Some(limits.header_bytes_max))
         .http2_keepalive_interval(Some(Duration::from_millis(limits.keepalive_interval_ms)))
         .http2_keepalive_timeout(Some(Duration::from_millis(limits.keepalive_timeout_ms)))
-        .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS_MAX))
+        // Beyond it the connection is closed (rapid reset). After a pause of this node all its calls may have been given up.
+        .http2_max_pending_accept_reset_streams(Some(CALLS_PER_CONNECTION_MAX))
         .http2_max_local_error_reset_streams(Some(RESET_STREAMS_MAX))
         .initial_stream_window_size(Some(STREAM_WINDOW_BYTES))
         .initial_connection_window_size(Some(CONNECTION_WINDOW_BYTES))

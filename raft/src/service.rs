@@ -73,6 +73,8 @@ impl PeerService {
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
         Server::builder()
             .max_concurrent_streams(Some(PEER_STREAMS_MAX))
+            // After a pause of this node all calls of a peer may have been given up: that is no flood.
+            .http2_max_pending_accept_reset_streams(Some(PEER_STREAMS_MAX as usize))
             .http2_max_header_list_size(Some(PEER_HEADERS_BYTES_MAX))
             .initial_stream_window_size(Some(PEER_STREAM_WINDOW_BYTES))
             .initial_connection_window_size(Some(PEER_CONNECTION_WINDOW_BYTES))

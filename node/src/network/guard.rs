@@ -4,7 +4,8 @@
 //! Invariants
 //! - Where every place is taken, the connection that has said nothing for longest makes room for a new one: whoever only connects holds no
 //!   place for long. Behind a secret nobody says anything who does not know it.
-//! - A connection that has greeted keeps its place until it ends.
+//! - A connection that has greeted keeps its place until it ends, or has taken nothing for long: a server that gives up a frozen client
+//!   waits without end until its last words are written.
 
 use std::collections::VecDeque;
 use std::io;
@@ -35,6 +36,8 @@ pub(crate) struct GuardSettings {
     pub connections_max: usize,
     /// How long a connection may take to bring its first bytes.
     pub handshake_deadline: Duration,
+    /// How long a connection may take nothing of what is written to it.
+    pub stall_max: Duration,
     /// Cuts every connection, whatever is still going on in it: the last step of a stop.
     pub cut: CancellationToken,
 }
@@ -110,7 +113,7 @@ impl Guard {
         }
         let silent = Arc::new(Silent { place: Mutex::new(Some(place)), cut: self.settings.cut.child_token() });
         self.silent.push_back(Arc::downgrade(&silent));
-        Guarded::new(io, silent, self.settings.handshake_deadline)
+        Guarded::new(io, silent, &self.settings)
     }
 
     /// All connections, for a gRPC server.
@@ -133,6 +136,9 @@ pub(crate) struct Guarded {
     _place: Option<OwnedSemaphorePermit>,
     handshake: Option<Handshake>,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
+    stall_max: Duration,
+    /// While a write waits: when it has waited for too long.
+    stalled: Option<Pin<Box<Sleep>>>,
 }
 
 struct Handshake {
@@ -142,10 +148,21 @@ struct Handshake {
 }
 
 impl Guarded {
-    fn new(io: Io, silent: Arc<Silent>, handshake_deadline: Duration) -> Self {
-        let deadline = Box::pin(tokio::time::sleep_until(Instant::now() + handshake_deadline));
+    fn new(io: Io, silent: Arc<Silent>, settings: &GuardSettings) -> Self {
+        let deadline = Box::pin(tokio::time::sleep_until(Instant::now() + settings.handshake_deadline));
         let cut = Box::pin(silent.cut.clone().cancelled_owned());
-        Self { io, _place: None, handshake: Some(Handshake { bytes_missing: PREFACE_BYTES, deadline, silent }), cut }
+        let handshake = Some(Handshake { bytes_missing: PREFACE_BYTES, deadline, silent });
+        Self { io, _place: None, handshake, cut, stall_max: settings.stall_max, stalled: None }
+    }
+
+    /// The same as [`Self::unless_over`] for a write, which does not wait for ever either.
+    fn unless_stalled<T>(&mut self, poll: Poll<io::Result<T>>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
+        if poll.is_ready() {
+            self.stalled = None;
+        } else if self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.stall_max))).as_mut().poll(cx).is_ready() {
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the connection takes nothing")));
+        }
+        self.unless_over(poll, cx)
     }
 
     /// What has not happened yet never does in a connection that is over.
@@ -196,7 +213,7 @@ impl AsyncRead for Guarded {
 impl AsyncWrite for Guarded {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.io).poll_write(cx, bytes);
-        self.unless_over(written, cx)
+        self.unless_stalled(written, cx)
     }
 
     fn poll_write_vectored(
@@ -205,7 +222,7 @@ impl AsyncWrite for Guarded {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.io).poll_write_vectored(cx, slices);
-        self.unless_over(written, cx)
+        self.unless_stalled(written, cx)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -214,12 +231,12 @@ impl AsyncWrite for Guarded {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.io).poll_flush(cx);
-        self.unless_over(flushed, cx)
+        self.unless_stalled(flushed, cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let shut = Pin::new(&mut self.io).poll_shutdown(cx);
-        self.unless_over(shut, cx)
+        self.unless_stalled(shut, cx)
     }
 }
 
@@ -230,6 +247,8 @@ mod tests {
     use super::*;
     use crate::network::{DuplexNetwork, Network, Secured};
 
+    const STALL_MAX: Duration = Duration::from_secs(30);
+
     async fn guarded(connections_max: usize, deadline_ms: u64) -> (DuplexNetwork, Guard) {
         let network = DuplexNetwork::new();
         let guard = guarded_on(&network, connections_max, deadline_ms).await;
@@ -239,7 +258,7 @@ mod tests {
     async fn guarded_on(network: &dyn Network, connections_max: usize, deadline_ms: u64) -> Guard {
         let listener = network.listen("a:1").await.expect("listens");
         let handshake_deadline = Duration::from_millis(deadline_ms);
-        let settings = GuardSettings { connections_max, handshake_deadline, cut: CancellationToken::new() };
+        let settings = GuardSettings { connections_max, handshake_deadline, stall_max: STALL_MAX, cut: CancellationToken::new() };
         Guard::new(listener, settings)
     }
 
@@ -282,6 +301,22 @@ mod tests {
         let (_near, mut far) = greeted(&network, &mut guard).await;
         let silence = tokio::time::timeout(Duration::from_secs(60), far.read_u8()).await;
         assert!(silence.is_err(), "it is still open");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_is_kept_while_it_takes_a_little_and_given_up_when_it_takes_nothing() {
+        let (network, mut guard) = guarded(1, 100).await;
+        let (mut near, mut far) = greeted(&network, &mut guard).await;
+        let (begun, much) = (Instant::now(), vec![0; 64 << 20]);
+        let takes_thrice = async {
+            for _ in 0..3 {
+                tokio::time::sleep(STALL_MAX * 2 / 3).await;
+                near.read_exact(&mut [0; 1024]).await.expect("reads");
+            }
+        };
+        let (written, ()) = tokio::join!(tokio::time::timeout(10 * STALL_MAX, far.write_all(&much)), takes_thrice);
+        assert_eq!(written.expect("it ends").expect_err("it is given up").kind(), io::ErrorKind::TimedOut);
+        assert_eq!(begun.elapsed(), 3 * STALL_MAX);
     }
 
     #[tokio::test]

@@ -213,13 +213,33 @@ async fn headers_above_the_limit_are_refused() {
 async fn a_flood_of_resets_closes_the_connection() {
     let cluster = node().await;
     for port in PORTS {
-        let resets = |index| {
-            let stream = index * 2 + 1;
-            [frame(1, 4, stream, &header_block(port.method())), frame(3, 0, stream, &8u32.to_be_bytes())].concat()
-        };
-        assert!(is_cut_off(&cluster, port, preface(), 50_000, resets).await, "{port:?}");
+        assert!(is_cut_off(&cluster, port, preface(), 50_000, |index| given_up_call(port, index)).await, "{port:?}");
     }
     assert_serves(&cluster, 1).await;
+}
+
+/// The frames of a call that is begun, and reset.
+fn given_up_call(port: Port, index: u32) -> Vec<u8> {
+    let stream = index * 2 + 1;
+    [frame(1, 4, stream, &header_block(port.method())), frame(3, 0, stream, &8u32.to_be_bytes())].concat()
+}
+
+#[tokio::test]
+async fn calls_that_were_given_up_while_the_node_stood_still_do_not_close_the_connection() {
+    const CALLS: u32 = 200;
+    const LAST: u32 = 2 * CALLS + 1;
+    let cluster = node().await;
+    for port in PORTS {
+        let mut io = connect(&cluster, port).await;
+        let given_up = (0..CALLS).flat_map(|index| given_up_call(port, index)).collect();
+        io.write_all(&[preface(), given_up, frame(1, 5, LAST, &header_block(port.method()))].concat()).await.expect("is sent");
+        let mut head = [0; 9];
+        while head[5..] != LAST.to_be_bytes() {
+            io.read_exact(&mut head).await.expect("the last call is answered");
+            let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+            io.read_exact(&mut vec![0; length as usize]).await.expect("a whole frame");
+        }
+    }
 }
 
 #[tokio::test]
