@@ -260,8 +260,8 @@ pub struct SnapshotList {
 }
 
 impl SnapshotList {
-    /// A page ends with the snapshot with which it reaches so many bytes: one more still fits a message.
-    const PAGE_BYTES_TARGET: usize = MESSAGE_BYTES_MAX / 2;
+    /// A page ends with the snapshot with which it reaches so many bytes: it stays within the 4 MiB that gRPC takes by default.
+    const PAGE_BYTES_TARGET: usize = MESSAGE_BYTES_MAX / 4;
 
     /// Adds the next snapshot, and says whether there is room for another one.
     ///

@@ -16,8 +16,8 @@ use super::{answered, command, deadline, follow, pipeline, recover, replay};
 use crate::core::Core;
 use crate::failure::{self, unexpected};
 
-/// A page of a listing ends with the journal with which it reaches so many bytes: one more still fits a message.
-const PAGE_BYTES_TARGET: usize = MESSAGE_BYTES_MAX / 2;
+/// A page of a listing ends with the journal with which it reaches so many bytes: it stays within the 4 MiB that gRPC takes by default.
+const PAGE_BYTES_TARGET: usize = MESSAGE_BYTES_MAX / 4;
 
 /// For a page of a listing each shard is asked for twice its share and so many journals more: names that follow each other may lie in one.
 const SHARD_JOURNALS_SPARE: usize = 32;

@@ -409,6 +409,8 @@ async fn snapshots_with_much_metadata_are_all_listed_in_pages_and_refused_to_who
         ..v1::ListSnapshotsRequest::default()
     };
     assert_eq!(reason(cluster.snapshots(1).list(list(i64::MAX)).await), Reason::TooLarge);
+    let page = cluster.snapshots(1).list(v1::ListSnapshotsRequest { in_pages: true, ..list(i64::MAX) }).await;
+    assert!(page.expect("fits what gRPC takes by default").into_inner().more);
     let mut snapshots = cluster.snapshots(1).max_decoding_message_size(cairn_api::MESSAGE_BYTES_MAX);
     let fits = snapshots.list(list(100)).await.expect("fits").into_inner();
     assert_eq!((fits.snapshots.len(), fits.more), (100, false));
