@@ -26,13 +26,19 @@ pub(crate) fn main() {
     for seed in SEEDS {
         let acknowledged = Acknowledged::default();
         let mut simulation = Simulation::new(seed).swarm();
-        for number in 1..TELLERS {
-            let acknowledged = acknowledged.clone();
-            simulation = simulation.client(move |cluster| teller(cluster, number, acknowledged));
+        let (done, mut tellers_done) = tokio::sync::watch::channel(0);
+        for number in 1..=TELLERS {
+            let (acknowledged, done) = (acknowledged.clone(), done.clone());
+            simulation = simulation.client(move |cluster| async move {
+                teller(cluster, number, acknowledged).await?;
+                done.send_modify(|count| *count += 1);
+                Ok(())
+            });
         }
-        let (last, all) = (acknowledged.clone(), acknowledged.clone());
+        let all = acknowledged.clone();
         let report = simulation.run(move |cluster| async move {
-            teller(cluster.clone(), TELLERS, last).await?;
+            // What is acknowledged after the audit has begun nobody would look for.
+            tellers_done.wait_for(|count| *count == TELLERS).await?;
             cluster.heal().await;
             audit(&cluster.client(), &all).await
         });

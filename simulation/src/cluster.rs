@@ -22,6 +22,8 @@ use crate::plan::Plan;
 const DEADLINE: Duration = Duration::from_secs(30);
 /// How long a try may take.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a machine goes on before it loses its files: an older copy of them is older by that.
+const BEFORE_LOSS: Duration = Duration::from_secs(1);
 /// Longer than any world.
 const FOR_EVER: Duration = Duration::from_secs(100_000);
 
@@ -128,11 +130,11 @@ impl Cluster {
     /// Begins any fault now, and says which machine it hit.
     ///
     /// # Panics
-    /// If there is nothing that it could hit, as for a node that there is none of, one that is to be killed and is down, or one that is
+    /// If there is nothing that it could hit, as for a node that there is none of, one that is to be killed and is down, a link from a node to itself, or one that is
     /// taken in where [none stands by](crate::Simulation::spares); or if it is about who is in the cluster, or about lost files, and one
     /// before it is not over.
     pub async fn begin(&self, fault: Fault) -> NodeId {
-        self.begin_for(fault, FOR_EVER).await
+        self.begin_for(fault, if matches!(fault, Fault::Loss { .. }) { BEFORE_LOSS } else { FOR_EVER }).await
     }
 
     /// As [`Cluster::begin`], for a time.

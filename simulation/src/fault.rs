@@ -191,7 +191,8 @@ pub enum Fault {
     },
     /// Every node stops in order and starts again, one after the other.
     RollingRestart,
-    /// A machine goes down and comes back with other files.
+    /// A machine goes down and comes back with other files. It goes down when the fault's time is over, and loses them some seconds later, once
+    /// the others hold what it held: a script that heals or ends before that fails.
     Loss {
         /// Which.
         who: Who,

@@ -32,6 +32,7 @@ mod machine;
 mod network;
 mod outside;
 mod pace;
+mod panics;
 mod plan;
 mod properties;
 mod replicas;

@@ -25,7 +25,8 @@ const TIME_MAX: Duration = Duration::from_secs(300);
 /// must show the same journals.
 ///
 /// The same seed and the same program give the same run, to the letter, if nothing else in the process uses tokio meanwhile, as tests
-/// beside it may: give simulated tests a file of their own under `tests`.
+/// beside it may: give simulated tests a file of their own under `tests`. Draw from [`Cluster::dice`]: threads of your own escape the seed,
+/// and so does what asks the kernel for randomness past the C library, as `rand` 0.8 and `getrandom` 0.2 do.
 pub struct Simulation {
     seed: u64,
     nodes: u64,
@@ -128,6 +129,14 @@ impl Simulation {
         self
     }
 
+    /// Lets a panic pass that somebody catches, as the supervisor of an actor does: for tests of supervision. Else it fails the run, as it may be
+    /// an assertion of yours.
+    #[must_use]
+    pub fn tolerating_panics(mut self) -> Self {
+        self.guests.tolerates_panics = true;
+        self
+    }
+
     /// How much is written down; [`Detail::TracePrinted`] prints every message.
     #[must_use]
     pub fn detail(mut self, detail: Detail) -> Self {
@@ -149,7 +158,7 @@ impl Simulation {
     /// Runs the world with this last closure, and says what it came to.
     ///
     /// # Panics
-    /// If a closure panics, ends with an error or does not end; if the cluster breaks a promise; if this program cannot run worlds
+    /// If a closure panics, ends with an error or does not end; if anything else panics, an actor too; if the cluster breaks a promise; if this program cannot run worlds
     /// that repeat. The text has the seed, what happened last, and how to run it again.
     pub fn run<Run, Running>(self, run: Run) -> Report
     where

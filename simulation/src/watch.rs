@@ -185,14 +185,15 @@ impl Watch {
         known.durable.extend(held.durable);
     }
 
-    /// Takes in what every running node says at one moment, and whether nobody is changing who they are.
-    pub(crate) fn look(&self, seen: &[Seen], is_settled: bool) {
+    /// Takes in what every running node says at one moment, and whether nobody is changing who they are; no message of a client
+    /// holds more than so many commands.
+    pub(crate) fn look(&self, seen: &[Seen], is_settled: bool, message_commands_max: usize) {
         self.check(|known| {
             if is_settled {
                 known.note_voters(seen);
             }
             for of_node in seen {
-                if l3_bounded_queues::look(of_node)? {
+                if l3_bounded_queues::look(of_node, message_commands_max)? {
                     known.mark("places all taken");
                 }
                 for status in &of_node.shards {

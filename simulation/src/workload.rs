@@ -25,6 +25,8 @@ use crate::stamp::Stamp;
 
 pub use recorder::Recorder;
 
+/// What one message of a client holds at most: four sessions with twelve writes each.
+pub(crate) const MESSAGE_COMMANDS_MAX: usize = 48;
 /// How likely an event is to be a large one: some in each world.
 const LARGE_CHANCE: f64 = 0.001;
 /// Padding of a large event, in bytes: most of these do not fit a frame, and are looked over by the codec before they are read.

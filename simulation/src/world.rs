@@ -25,6 +25,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_machine::ShardId;
+use cairn_machine::limits::PIPELINE_MESSAGE_REQUESTS_MAX;
 use cairn_node::{FounderSettings, GroupStatus, InFlight, Role, Settings};
 use tokio::sync::oneshot;
 use turmoil::Sim;
@@ -38,6 +39,7 @@ use crate::fjall::FjallFiles;
 use crate::history::{History, Operation};
 use crate::links::Links;
 use crate::machine::{Machine, Tables, client_address, peer_address};
+use crate::panics;
 use crate::plan::Plan;
 use crate::replicas;
 use crate::site::Site;
@@ -113,6 +115,7 @@ pub fn run(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
 /// As [`run`], with guests in place of the workload if there are any.
 pub(crate) fn run_with(plan: Plan, detail: Detail, guests: GuestList) -> Result<Report, NotDeterministic> {
     entropy::check()?;
+    panics::keep();
     // One world at a time in a process: see `entropy::align_task_ids`.
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let seed = plan.seed;
@@ -133,7 +136,7 @@ fn run_here(plan: Plan, detail: Detail, mut guests: GuestList) -> Report {
         let outcome = catch_unwind(AssertUnwindSafe(|| world.go()));
         let violation = match outcome {
             Ok(outcome) => outcome.err(),
-            Err(panic) => Some(world.violation("panic", panic_text(&*panic))),
+            Err(panic) => Some(world.violation("panic", panics::take_first().unwrap_or_else(|| panic_text(&*panic)))),
         };
         let report = world.report(violation);
         // What a world that broke in the middle leaves cannot always be dropped.
@@ -317,7 +320,9 @@ impl World {
         if self.now() >= self.look_at {
             self.look_at = self.now() + LOOK_INTERVAL;
             let seen: Vec<Seen> = self.machines.iter().filter_map(Machine::seen).collect();
-            self.watch.look(&seen, self.roster.is_settled());
+            let message_commands_max =
+                if self.guests.are_here() { PIPELINE_MESSAGE_REQUESTS_MAX } else { workload::MESSAGE_COMMANDS_MAX };
+            self.watch.look(&seen, self.roster.is_settled(), message_commands_max);
         }
         match self.watch.take_broken() {
             Some((property, what)) => Err(self.violation(property, what)),

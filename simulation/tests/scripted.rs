@@ -267,7 +267,7 @@ fn said_after_loss_of(seed: u64, loss: Loss) -> Report {
     Simulation::new(seed).spares(1).time_max(Duration::from_secs(60)).run(move |cluster| async move {
         let mut account = cluster.client().journal("account-1")?.claim().await?;
         account.append("before").await?;
-        cluster.begin_for(Fault::Loss { who: Who::Follower(0), loss }, Duration::from_secs(1)).await;
+        cluster.begin(Fault::Loss { who: Who::Follower(0), loss }).await;
         // It is lost some two seconds from now, and nobody loses anything any more once all is healed.
         for number in 0..60 {
             account.append(format!("event {number}")).await?;
@@ -527,6 +527,46 @@ fn a_swarm_in_which_little_went_wrong_before_the_closure_ended_proves_little_and
         })
     });
     assert!(text.contains("H1") && text.contains("before 4 kinds of faults had struck"), "{text}");
+}
+
+#[test]
+fn a_loss_for_which_nobody_waited_and_a_link_that_is_none_fail_the_test() {
+    let text_of = |fault| {
+        panic_of(|| {
+            Simulation::new(1).spares(1).run(move |cluster| async move {
+                cluster.begin(fault).await;
+                Ok(())
+            })
+        })
+    };
+    let text = text_of(Fault::Loss { who: Who::Follower(0), loss: Loss::Wiped });
+    assert!(text.contains("was to lose its files (Wiped)"), "{text}");
+    let text = text_of(Fault::Partition { who: Who::Node(1), cut: Cut::Link(1) });
+    assert!(text.contains("nothing that it could hit"), "{text}");
+}
+
+#[test]
+fn a_panic_fails_the_test_with_its_words_also_where_it_is_caught_unless_that_is_tolerated() {
+    let catches = async |_| {
+        catch_unwind(|| panic!("in a handler")).expect_err("is caught");
+        Ok(())
+    };
+    let text = panic_of(|| Simulation::new(1).run(catches));
+    assert!(text.contains("in a handler") && text.contains(file!()), "{text}");
+    Simulation::new(1).tolerating_panics().run(catches);
+    let text = panic_of(|| Simulation::new(1).run(async |_| Ok(tokio::spawn(async { panic!("in a task") }).await?)));
+    assert!(text.contains("panicked at") && text.contains("in a task"), "{text}");
+}
+
+#[test]
+fn a_message_with_more_writes_than_a_node_has_places_breaks_no_promise() {
+    Simulation::new(1).places(1).run(|cluster| async move {
+        let cairn = cluster.client();
+        cluster.slow_disk(Who::Leader(0), Duration::from_millis(100)).await;
+        let claims = (0..100).map(async |number| cairn.journal(format!("account-{number}"))?.claim().await);
+        futures::future::try_join_all(claims).await?;
+        Ok(())
+    });
 }
 
 /// All of them, one after the other, take longer than one may.

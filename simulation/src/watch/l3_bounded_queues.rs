@@ -7,14 +7,10 @@
 
 use super::{Broken, Seen, broken};
 
-/// What one message of a client holds at most here: four sessions with twelve writes each. A node lets one message in, however much it
-/// holds, when nothing else is there.
-const MESSAGE_COMMANDS_MAX: usize = 48;
-
-/// Whether anything has come to its bound.
-pub(super) fn look(seen: &Seen) -> Result<bool, Broken> {
+/// Whether anything has come to its bound. A node lets one message in, however much it holds, when nothing else is there.
+pub(super) fn look(seen: &Seen, message_commands_max: usize) -> Result<bool, Broken> {
     let (in_flight, limits) = (seen.in_flight, &seen.limits);
-    let commands_max = limits.in_flight_commands_max.max(MESSAGE_COMMANDS_MAX);
+    let commands_max = limits.in_flight_commands_max.max(message_commands_max);
     for (what, is, most) in [
         ("commands", in_flight.commands, commands_max),
         ("bytes of commands", in_flight.command_bytes, limits.in_flight_bytes_max),
@@ -41,7 +37,7 @@ mod tests {
     fn more_than_the_settings_allow_breaks_it() {
         let holds = |in_flight| {
             let limits = LimitSettings { in_flight_commands_max: 50, replays_max: 4, ..LimitSettings::default() };
-            look(&Seen { node: 1, life: 1, in_flight, limits, shards: Vec::new() }).ok()
+            look(&Seen { node: 1, life: 1, in_flight, limits, shards: Vec::new() }, 48).ok()
         };
         assert_eq!(holds(InFlight { commands: 49, replays: 3, ..InFlight::default() }), Some(false));
         assert_eq!(holds(InFlight { replays: 4, ..InFlight::default() }), Some(true));

@@ -120,7 +120,10 @@ impl World {
             Fault::DamagedLog { .. } => self.can_damage_log(&machine),
             Fault::ClientCutOff { client } => (1..=self.plan.load.clients).contains(&client),
             Fault::Partition { cut: Cut::Link(other), .. } | Fault::Flap { cut: Cut::Link(other), .. } => {
-                self.present().contains(&other)
+                other != machine.id() && self.present().contains(&other)
+            }
+            Fault::Partition { cut: Cut::Bridge, .. } | Fault::Flap { cut: Cut::Bridge, .. } if self.guests.are_here() => {
+                self.present().len() > 2
             }
             // What is drawn may come to nothing now and then; a guest is told.
             _ if fault.is_moment() && self.guests.are_here() => machine.node().is_some(),

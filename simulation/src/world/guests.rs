@@ -11,6 +11,7 @@ use turmoil::Sim;
 
 use crate::cluster::{Asked, Cluster, Request, Requests};
 use crate::fault::Scheduled;
+use crate::panics;
 use crate::plan::{FAULTS_FROM, KINDS_MIN, Plan};
 
 use super::{Violation, World, client_host};
@@ -29,6 +30,8 @@ pub(crate) struct GuestList {
     pub time_max: Duration,
     /// Every planned fault was written by their owner, and must find what it is to hit.
     pub is_scripted: bool,
+    /// A panic that somebody catches does not fail the world.
+    pub tolerates_panics: bool,
     /// What the targets of their own log lines begin with.
     pub lines_of: Vec<String>,
 }
@@ -39,6 +42,7 @@ pub(super) struct Guests {
     count: usize,
     time_max: Duration,
     is_scripted: bool,
+    tolerates_panics: bool,
     requests: Requests,
     /// Why a guest failed.
     failed: Rc<RefCell<Option<String>>>,
@@ -46,8 +50,9 @@ pub(super) struct Guests {
 
 impl Guests {
     pub(super) fn start(sim: &mut Sim<'_>, plan: &Plan, list: GuestList, ended: &Rc<Cell<u16>>) -> Self {
-        let this = Self { count: list.guests.len(), time_max: list.time_max, is_scripted: list.is_scripted, ..Self::default() };
-        for (number, guest) in (1..).zip(list.guests) {
+        let GuestList { guests, time_max, is_scripted, tolerates_panics, .. } = list;
+        let this = Self { count: guests.len(), time_max, is_scripted, tolerates_panics, ..Self::default() };
+        for (number, guest) in (1..).zip(guests) {
             let cluster = Cluster::new(plan, number, this.requests.clone());
             let (failed, ended) = (this.failed.clone(), ended.clone());
             sim.client(client_host(number), async move {
@@ -77,8 +82,13 @@ impl Guests {
 impl World {
     /// A planned fault did not begin. A test that goes on without it proves nothing.
     pub(super) fn miss(&self, Scheduled { at, fault, .. }: &Scheduled, why: &str) {
+        self.fail_script(format!("{fault:?}, planned for {at:?}, {why}"));
+    }
+
+    /// What a script has asked for did not happen.
+    pub(super) fn fail_script(&self, why: String) {
         if self.guests.is_scripted {
-            self.guests.failed.borrow_mut().get_or_insert(format!("{fault:?}, planned for {at:?}, {why}"));
+            self.guests.failed.borrow_mut().get_or_insert(why);
         }
     }
 
@@ -113,6 +123,9 @@ impl World {
     pub(super) fn serve_guests(&mut self) -> Result<(), Violation> {
         if let Some(why) = self.guests.failed.borrow_mut().take() {
             return Err(self.violation("the workload", why));
+        }
+        if let Some(panic) = panics::take_first().filter(|_| self.guests.are_here() && !self.guests.tolerates_panics) {
+            return Err(self.violation("panic", format!("{panic}; it was caught, which `tolerating_panics` allows")));
         }
         let asked: Vec<Asked> = self.guests.requests.lock().drain(..).collect();
         for Asked { request, answer } in asked {

@@ -122,13 +122,11 @@ impl World {
 
     /// No loss begins any more: what is not lost yet comes back unharmed, or goes on as if nothing had been planned.
     pub(super) fn stop_losing(&mut self) {
-        match self.losing {
-            Some(Losing { stage: Stage::Before(_), .. }) => self.losing = None,
-            Some(Losing { stage: Stage::Waits { .. }, victim, .. }) => {
-                self.losing = None;
-                self.bring_up(victim);
-            }
-            _ => {}
+        let is_not_lost = |losing: &mut Losing| matches!(losing.stage, Stage::Before(_) | Stage::Waits { .. });
+        let Some(Losing { loss, victim, stage, .. }) = self.losing.take_if(is_not_lost) else { return };
+        self.fail_script(format!("node {victim} was to lose its files ({loss:?}), and all was healed before"));
+        if matches!(stage, Stage::Waits { .. }) {
+            self.bring_up(victim);
         }
     }
 
@@ -168,6 +166,7 @@ impl World {
                     return Ok(true);
                 }
                 self.note(format!("{} comes back unharmed", machine.host()));
+                self.fail_script(format!("node {} was to lose its files, and the others did not hold all of it", losing.victim));
                 self.bring_up(losing.victim);
                 Ok(false)
             }
@@ -257,6 +256,8 @@ impl World {
         self.bring_up(losing.victim);
         if what.is_some() {
             self.struck(Fault::kind_of_loss(losing.loss));
+        } else {
+            self.fail_script(format!("node {} had no file that it could lose so: {:?}", losing.victim, losing.loss));
         }
         let remembering = if losing.loss == Loss::Old { self.remembering(losing) } else { Vec::new() };
         losing.stage = Stage::Watched { since: self.now(), remembering, held_by_others };
