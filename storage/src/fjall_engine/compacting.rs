@@ -2,6 +2,7 @@
 //!
 //! A first pass over the sorted runs drops what was removed, and so tells which values are left without a key. Files that hold nothing else go
 //! at its end. Those that are stale enough are [emptied](super::moving) in further passes, as many in each as there is room for.
+//! So are small ones, when they are many: each flush that a deletion brings about leaves one, and fjall takes longer to open and to ingest with each.
 //!
 //! fjall keeps the files that a merge has replaced as long as a view is open or a read is under way, of whichever table, and then until it
 //! is told to look again.
@@ -20,7 +21,7 @@ use fjall::{AbstractTree, Error, LsmError};
 
 use super::merging::{is_left_to_us, levels_of};
 use super::moving::{self, Files};
-use super::room::{Estimate, StaleFile, stale_files};
+use super::room::{Estimate, StaleFile, small_files, stale_files};
 use super::{FjallTable, NO_KEY};
 use crate::engine::{Compaction, EngineError, Table};
 use crate::fs;
@@ -29,6 +30,10 @@ use crate::fs;
 const MOVED_FOR_RUNS: u64 = 4;
 /// Values without a key are worth another pass, which writes all sorted runs anew, if they take this part of those.
 const KEYLESS_PART_OF_RUNS: u64 = 16;
+/// A file of values is small if less than this part of a whole one lives in it.
+const SMALL_PART: u64 = 64;
+/// So many small files are worth a pass that joins them.
+const SMALL_FILES_MAX: usize = 256;
 /// How long reads are waited for that have begun before a table was moved on, in milliseconds. Each look is one run more.
 const READS_PAUSES_MS: [u64; 5] = [0, 10, 50, 250, 1_000];
 
@@ -60,7 +65,11 @@ fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Com
     let mut stale = stale_files(&table.keyspace)?;
     stale.retain(|file| file.is_stale_by(table.settings.staleness));
     let stale_bytes: u64 = stale.iter().map(|file| file.stale_bytes).sum();
-    if stale_bytes * KEYLESS_PART_OF_RUNS <= table.compacted_bytes() {
+    let small = small_files(&table.keyspace, table.settings.value_file_bytes / SMALL_PART)?;
+    if small.len() >= SMALL_FILES_MAX {
+        let chosen: Files = stale.iter().map(|file| file.number).collect();
+        stale.extend(small.into_iter().filter(|file| !chosen.contains(&file.number)));
+    } else if stale_bytes * KEYLESS_PART_OF_RUNS <= table.compacted_bytes() {
         return Ok(Compaction::Done);
     }
     empty(table, &stale, is_wanted)

@@ -95,7 +95,7 @@ fn fits(need_bytes: u64, left_bytes_min: u64, free_bytes: u64) -> bool {
     free_bytes >= need_bytes.saturating_add((need_bytes / FREE_PART).max(left_bytes_min))
 }
 
-/// A file of values of which some have lost their keys.
+/// A file of values, and how many of them have lost their keys.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StaleFile {
     pub number: u64,
@@ -113,7 +113,16 @@ impl StaleFile {
 
 /// All of them, with estimates of their bytes.
 pub(super) fn stale_files(table: &Keyspace) -> io::Result<Vec<StaleFile>> {
-    let files = files_of_values(table)?.into_iter().filter(|(_, values)| values.live_rows < values.rows);
+    measured(table, |values| values.live_rows < values.rows)
+}
+
+/// The files of values in which less than so many bytes live, stale or not.
+pub(super) fn small_files(table: &Keyspace, bytes: u64) -> io::Result<Vec<StaleFile>> {
+    measured(table, |values| values.live_bytes < bytes)
+}
+
+fn measured(table: &Keyspace, is_wanted: impl Fn(&Values) -> bool) -> io::Result<Vec<StaleFile>> {
+    let files = files_of_values(table)?.into_iter().filter(|(_, values)| is_wanted(values));
     let measured = files.map(|(number, values)| {
         let live_bytes = values.live_bytes + values.live_rows * BESIDE_A_VALUE_BYTES;
         let stale_bytes = bytes_of(table, number)?.saturating_sub(live_bytes);

@@ -28,6 +28,25 @@ fn fjall_is_an_engine_when_it_compacts_level_by_level() {
 }
 
 #[test]
+fn a_compaction_joins_small_files_of_values_when_they_are_many() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let open = || FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
+    let row = |number: u32| (compacting::tests::key(number), Bytes::from(number.to_be_bytes().repeat(256)));
+    let engine = open();
+    let (table, keyspace) =
+        (engine.open("t").expect("opens"), engine.database.keyspace("t", || engine.options()).expect("opens"));
+    for (numbers, files) in [(0..200, 200), (200..300, 1)] {
+        for (key, value) in numbers.map(row) {
+            table.ingest(&mut std::iter::once((key, Some(value)))).expect("ingests");
+        }
+        assert_eq!((table.compact(&|| true).expect("compacts"), keyspace.blob_file_count()), (Compaction::Done, files));
+    }
+    drop((table, keyspace, engine));
+    let rows = open().open("t").and_then(|table| table.scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX)));
+    assert_eq!(rows.expect("reads"), (0..300).map(row).collect::<Vec<_>>());
+}
+
+#[test]
 fn a_small_value_keeps_nothing_of_its_block() {
     let dir = tempfile::tempdir().expect("a directory");
     let table = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens").open("t").expect("opens");
