@@ -30,6 +30,7 @@ use write_back::WriteBack;
 mod compacting;
 mod contents;
 mod counting;
+mod dropping;
 mod levels;
 mod merging;
 mod moving;
@@ -285,7 +286,10 @@ impl Engine for FjallEngine {
         }
         let keyspace = self.database.keyspace(name, || self.options()).map_err(self.shared.failed("open a table"))?;
         self.merger.forget(&keyspace);
-        self.database.delete_keyspace(keyspace).map_err(self.shared.failed("drop a table"))
+        self.database.delete_keyspace(keyspace.clone()).map_err(self.shared.failed("drop a table"))?;
+        dropping::mark(&keyspace);
+        dropping::close_files(&keyspace);
+        Ok(())
     }
 
     fn disk_bytes(&self) -> Result<u64, EngineError> {
@@ -322,6 +326,12 @@ impl FjallTable {
 
     fn values_dir(&self) -> PathBuf {
         self.keyspace.path().join(VALUES_DIR)
+    }
+}
+
+impl Drop for FjallTable {
+    fn drop(&mut self) {
+        dropping::close_files(&self.keyspace);
     }
 }
 
@@ -418,6 +428,12 @@ struct FjallView {
     shared: Arc<Shared>,
     /// Dropped after the snapshot.
     _viewed: Arc<()>,
+}
+
+impl Drop for FjallView {
+    fn drop(&mut self) {
+        dropping::close_files(&self.keyspace);
+    }
 }
 
 impl TableView for FjallView {

@@ -24,6 +24,7 @@ use std::time::Duration;
 use fjall::{AbstractTree, Database, Keyspace};
 use lsm_tree::compaction::{CompactionStrategy, Leveled, PullDown};
 
+use super::dropping::close_files;
 use super::levels::{FILE_BYTES, LEVELS, Levels, Merge};
 use super::moving::{self, Files};
 use super::room::Room;
@@ -238,7 +239,7 @@ impl Queue {
         let served = catch_unwind(AssertUnwindSafe(|| {
             while let Some((table, lent)) = self.next() {
                 match merge_once(database, &self.room, &table, lent)? {
-                    _ if !database.keyspace_exists(table.name()) => {}
+                    _ if !database.keyspace_exists(table.name()) => close_files(&table),
                     Merged::One => self.look_at(&table),
                     Merged::NoRoom => self.lock().postponed.push(table),
                     Merged::NoneDue => {}

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
 use super::contents::{Contents, Fields};
+use super::dropping::unmake_if_marked;
 use super::{RUNS_DIR, TABLES_DIR, VALUES_DIR};
 
 /// What fjall's file `version` begins with, in the format that is known here. Others are for fjall to refuse.
@@ -105,6 +106,7 @@ fn has_journal(dir: &Path) -> io::Result<bool> {
 
 fn check_table(table: &Path, as_a_whole: bool) -> Result<(), Obstacle> {
     let file = table.join("current");
+    unmake_if_marked(table, &file)?;
     // A table that was being made or dropped has none, and fjall removes what there is of it.
     let Some(current) = read(&file)? else { return Ok(()) };
     let parts: Result<[u8; CURRENT_BYTES], _> = current.try_into();
