@@ -52,6 +52,9 @@ type Snapshot = openraft::alias::SnapshotOf<Types, CheckpointHandle>;
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(10);
 /// The same for one that cannot take a checkpoint just now, as while another one comes in.
 pub(crate) const NOT_NOW_PAUSE: Duration = Duration::from_secs(1);
+/// So many checkpoints may break off before the reason is taken to last; then the pauses double, up to this.
+const TRANSFERS_WITHOUT_PAUSE: u32 = 16;
+const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// Makes the clients of one shard, and is what they share.
 #[derive(Clone)]
@@ -70,7 +73,7 @@ pub(crate) struct PeerNetworks {
 
 impl PeerNetworks {
     fn client(&self, node: &NodeInfo, beats: bool) -> PeerNetwork {
-        PeerNetwork { shared: self.clone(), node: node.clone(), beats }
+        PeerNetwork { shared: self.clone(), node: node.clone(), beats, transfers_failed: 0 }
     }
 }
 
@@ -92,6 +95,8 @@ pub(crate) struct PeerNetwork {
     node: NodeInfo,
     /// Whether appends are heartbeats, which share a stream with those of the other shards.
     beats: bool,
+    /// Checkpoints that began to travel and did not arrive. openraft tries one with the same client until it has.
+    transfers_failed: u32,
 }
 
 impl PeerNetwork {
@@ -346,6 +351,7 @@ impl NetSnapshot<Types> for PeerNetwork {
         }
         let message = |stream| self.request(stream);
         let last = snapshot.meta.last_log_id;
+        let failed_before = self.transfers_failed;
         let transfer = async {
             let (receivers, node_id) = (&self.shared.receivers, self.node.node_id.0);
             let sending = receivers.send(node_id, last.map_or(0, |last| last.index + 1));
@@ -356,27 +362,41 @@ impl NetSnapshot<Types> for PeerNetwork {
             drop(sending);
             if let Err(status) = &sent {
                 link.note(status);
-                // Each try costs a flush here, and room does not come by itself.
-                match status.code() {
-                    Code::ResourceExhausted => tokio::time::sleep(NO_ROOM_PAUSE).await,
-                    NOT_NOW => tokio::time::sleep(NOT_NOW_PAUSE).await,
-                    _ => {}
+                let pause = pause_after(status, failed_before);
+                if pause > NO_ROOM_PAUSE {
+                    tracing::warn!(shard = %self.shared.shard, node_id, ?pause, %status, "checkpoints break off again and again");
                 }
+                tokio::time::sleep(pause).await;
             }
             sent
         };
-        tokio::select! {
+        let sent = tokio::select! {
             biased;
-            closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = transfer => {
-                let ballot = sent.and_then(|ballot| check_answered(&ballot, &vote).map(|()| ballot));
-                let ballot = ballot.map_err(|status| StreamingError::Unreachable(Unreachable::from_string(describe(&status))))?;
-                if let Some(last) = last.filter(|_| ballot == vote) {
-                    self.shared.acknowledged.note(self.party(), vote, last);
-                }
-                Ok(SnapshotResponse::new(ballot))
-            }
+            closed = cancel => return Err(StreamingError::Closed(closed)),
+            sent = transfer => sent,
+        };
+        self.transfers_failed += u32::from(sent.as_ref().is_err_and(|status| asked_pause(status).is_none()));
+        let ballot = sent.and_then(|ballot| check_answered(&ballot, &vote).map(|()| ballot));
+        let ballot = ballot.map_err(|status| StreamingError::Unreachable(Unreachable::from_string(describe(&status))))?;
+        if let Some(last) = last.filter(|_| ballot == vote) {
+            self.shared.acknowledged.note(self.party(), vote, last);
         }
+        Ok(SnapshotResponse::new(ballot))
+    }
+}
+
+/// How long the next checkpoint waits. Each try costs a flush here, and a table at the follower, of which fjall keeps traces until it starts again.
+fn pause_after(status: &Status, failed_before: u32) -> Duration {
+    let doubled = |times| NOT_NOW_PAUSE.saturating_mul(2_u32.saturating_pow(times)).min(TRANSFER_PAUSE_MAX);
+    asked_pause(status).or(failed_before.checked_sub(TRANSFERS_WITHOUT_PAUSE).map(doubled)).unwrap_or_default()
+}
+
+/// That for a follower which has declined a checkpoint.
+fn asked_pause(status: &Status) -> Option<Duration> {
+    match status.code() {
+        Code::ResourceExhausted => Some(NO_ROOM_PAUSE),
+        NOT_NOW => Some(NOT_NOW_PAUSE),
+        _ => None,
     }
 }
 
@@ -430,6 +450,13 @@ fn describe(status: &Status) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn checkpoints_that_break_off_again_and_again_are_sent_more_and_more_seldom() {
+        let seconds = |status: Status| [0, 15, 16, 17, 24, 25, u32::MAX].map(|failed| pause_after(&status, failed).as_secs());
+        assert_eq!(seconds(Status::internal("it broke off")), [0, 0, 1, 2, 256, 300, 300]);
+        assert_eq!(seconds(Status::resource_exhausted("no room")), [10; 7]);
+    }
 
     #[test]
     fn a_term_that_leaps_in_an_answer_is_no_answer() {
