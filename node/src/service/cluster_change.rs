@@ -177,7 +177,7 @@ impl Changes {
                 match transfer(&core, shard, to, &mut steps).await {
                     Ok(()) => steps.is_begun = true,
                     // To be asked again would hand back what has moved.
-                    Err(failure) if to.is_none() && steps.is_begun => {
+                    Err(failure) if to.is_none() && steps.is_begun && failure.reason() != Reason::Unknown => {
                         steps.did(format!("shard {} was not handed over: {}", shard.id, failure.message));
                     }
                     Err(failure) => return Err(steps.broken_off(failure)),
@@ -392,19 +392,17 @@ async fn transfer(core: &Core, shard: &Shard, to: Option<NodeId>, steps: &mut St
     };
     let mut last = unsafe_change(format!("shard {} has no other voter", shard.id));
     for candidate in candidates {
-        match shard.group.transfer_leader(candidate).await {
-            Ok(()) => {
-                steps.did(format!("shard {} is led by node {candidate}", shard.id));
+        let outcome = shard.group.transfer_leader(candidate).await;
+        // Any other one will do, also one that was elected instead.
+        let elected = shard.group.leader().map(|now| now.node_id).filter(|now| to.is_none() && *now != leader.node_id);
+        match outcome.map(|()| candidate).or_else(|error| elected.ok_or(error)) {
+            Ok(successor) => {
+                steps.did(format!("shard {} is led by node {successor}", shard.id));
                 return Ok(());
             }
             // Whoever was asked may be about to lead.
             Err(error @ MembersError::Unknown { .. }) => return Err(failure::of_members(error)),
             Err(error) => last = failure::of_members(error),
-        }
-        // Any other one will do, also one that was elected instead.
-        if let Some(elected) = shard.group.leader().filter(|elected| to.is_none() && elected.node_id != leader.node_id) {
-            steps.did(format!("shard {} is led by node {}", shard.id, elected.node_id));
-            return Ok(());
         }
     }
     Err(last)

@@ -277,12 +277,14 @@ impl Group {
         self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|_| MembersError::Stopped)?;
         let mut leadership = self.watch();
         let taken = leadership.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader.node_id != me));
-        match tokio::time::timeout(deadline, taken).await {
-            Ok(Ok(now)) if now.leader.as_ref().is_some_and(|leader| leader.node_id == to) => Ok(()),
-            Ok(Ok(_)) => Err(MembersError::Busy { reason: format!("another node than {to} was elected") }),
-            Ok(Err(_)) => Err(MembersError::Stopped),
-            Err(_) => Err(MembersError::Busy { reason: format!("node {to} did not take over in time") }),
-        }
+        let reason = match tokio::time::timeout(deadline, taken).await {
+            Ok(Ok(now)) if now.leader.as_ref().is_some_and(|leader| leader.node_id == to) => return Ok(()),
+            Ok(Ok(_)) => format!("another node than {to} was elected"),
+            Ok(Err(_)) => "the node is stopping".to_owned(),
+            Err(_) => format!("node {to} did not take over in time"),
+        };
+        // This node has given up its term for good: it is not true that nothing happened.
+        Err(MembersError::Unknown { reason })
     }
 
     /// Whether a voter is one whatever becomes of a change that is on its way. Nobody else may be handed leadership: a leader that is left alone, and

@@ -296,6 +296,20 @@ async fn leadership_is_not_sent_to_a_node_that_does_not_answer() {
     assert_eq!((group.status().term, group.is_leader()), (term, true), "it still leads");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_hand_over_that_has_begun_is_not_said_to_have_changed_nothing() {
+    let world = World::born_here(3, 4).await;
+    world.write("a", 1).await;
+    let leader = world.leader().await;
+    let [to, other] = [1, 2].map(|next| &world.nodes[(leader + next) % 3].info);
+    let group = world.nodes[leader].group();
+    until("it has caught up", || group.status().replication.get(&to.node_id).filter(|it| it.lag_entries == 0).copied()).await;
+    world.network.isolate(&to.peer_address);
+    world.network.isolate(&other.peer_address);
+    let outcome = group.transfer_leader(to.node_id).await;
+    assert!(matches!(outcome, Err(MembersError::Unknown { .. })), "{outcome:?}");
+}
+
 #[tokio::test]
 async fn a_change_that_was_left_half_done_is_brought_to_its_end() {
     let mut world = World::born_calm(3).await;
