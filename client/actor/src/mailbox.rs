@@ -60,10 +60,10 @@ struct State<C> {
     has_recovered: bool,
 }
 
-struct Queued<C> {
-    command: C,
+pub(crate) struct Queued<C> {
+    pub(crate) command: C,
     /// Whether it is for the present run alone.
-    is_piped: bool,
+    pub(crate) is_piped: bool,
 }
 
 /// Counts how often an actor has stopped itself or was given up. Restarts and passivations are within one run.
@@ -237,18 +237,18 @@ impl<C> Mailbox<C> {
     }
 
     /// The next command, or what is asked for when there is none.
-    pub(crate) fn poll_take(&self, cx: &mut Context<'_>) -> Poll<Taken<C>> {
+    pub(crate) fn poll_take(&self, cx: &mut Context<'_>) -> Poll<Taken<Queued<C>>> {
         let mut state = self.lock();
         if let Some(command) = state.returned.pop_front() {
-            return Poll::Ready(Taken::Command(command));
+            return Poll::Ready(Taken::Command(Queued { command, is_piped: false }));
         }
-        if let Some(Queued { command, .. }) = state.queue.pop_front() {
+        if let Some(queued) = state.queue.pop_front() {
             if state.queue.is_empty() && state.queue.capacity() > QUEUE_KEPT {
                 state.queue = VecDeque::new();
             }
             drop(state);
             self.room.add_permits(1);
-            return Poll::Ready(Taken::Command(command));
+            return Poll::Ready(Taken::Command(queued));
         }
         // Also where something is asked for: whoever is busy comes back, and is woken by a command before that.
         if !state.task.as_ref().is_some_and(|task| task.will_wake(cx.waker())) {
@@ -444,7 +444,7 @@ mod tests {
 
     fn take(mailbox: &Mailbox<&'static str>) -> Option<&'static str> {
         match mailbox.poll_take(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(Taken::Command(command)) => Some(command),
+            Poll::Ready(Taken::Command(queued)) => Some(queued.command),
             Poll::Ready(Taken::Asked(_)) | Poll::Pending => None,
         }
     }

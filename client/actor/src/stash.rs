@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use crate::mailbox::{Mailbox, Taken};
+use crate::mailbox::{Mailbox, Queued, Taken};
 
 /// The place of a command among those that came to an incarnation, from 1.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,11 +79,15 @@ impl<C> Stashed<C> {
 pub(crate) struct Stash<C> {
     stashed: Stashed<C>,
     mailbox: Arc<Mailbox<C>>,
+    /// How many of the commands that have come the actor had piped to itself, and has not put aside.
+    piped: u64,
+    /// Whether the one that is handled is among them.
+    handles_piped: bool,
 }
 
 impl<C> Stash<C> {
     pub(crate) fn new(mailbox: Arc<Mailbox<C>>) -> Self {
-        Self { stashed: Stashed::new(), mailbox }
+        Self { stashed: Stashed::new(), mailbox, piped: 0, handles_piped: false }
     }
 
     /// Puts a command aside, or gives it back if as many are there as have room.
@@ -91,6 +95,7 @@ impl<C> Stash<C> {
         if self.stashed.aside_count() >= room {
             return Err(command);
         }
+        self.piped -= u64::from(std::mem::take(&mut self.handles_piped));
         self.stashed.put_aside(command);
         Ok(())
     }
@@ -109,9 +114,9 @@ impl<C> Stash<C> {
         self.stashed.front.is_empty() && self.stashed.aside.is_empty()
     }
 
-    /// Whether the incarnation is through with any command: if not, all that came goes to the next one.
+    /// Whether the incarnation is through with any command but what it has piped to itself: if not, all that came goes to the next one.
     pub(crate) fn has_finished_any(&self) -> bool {
-        self.stashed.newest.0 > (self.stashed.front.len() + self.stashed.aside.len()) as u64
+        self.stashed.newest.0 - self.piped > (self.stashed.front.len() + self.stashed.aside.len()) as u64
     }
 
     /// Gives memory back that is kept for commands that may come.
@@ -130,13 +135,18 @@ impl<C> Stash<C> {
     /// The next command, or what is asked for when there is none.
     pub(crate) fn poll_take(&mut self, cx: &mut Context<'_>) -> Poll<Taken<C>> {
         if let Some(command) = self.stashed.take() {
+            self.handles_piped = false;
             return Poll::Ready(Taken::Command(command));
         }
-        let taken = ready!(self.mailbox.poll_take(cx));
-        if matches!(taken, Taken::Command(_)) {
-            self.stashed.note_new();
-        }
-        Poll::Ready(taken)
+        Poll::Ready(match ready!(self.mailbox.poll_take(cx)) {
+            Taken::Command(Queued { command, is_piped }) => {
+                self.stashed.note_new();
+                self.piped += u64::from(is_piped);
+                self.handles_piped = is_piped;
+                Taken::Command(command)
+            }
+            Taken::Asked(asked) => Taken::Asked(asked),
+        })
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Handlers run in the order in which they would run in an actor whose writes all succeed at once: an asynchronous persist is applied before
 //! the next command, so what commands do beside pending events takes a test with an actor. Messages of an
-//! [outbox](crate::behavior::Behavior::outbox) go out as they would there, once: no time passes, so that none is overdue.
+//! [outbox](crate::behavior::Behavior::outbox) go out as they would there, once: no time passes, so that none is overdue. What the
+//! behavior tells itself comes before the next command.
 //!
 //! ```
 //! use cairn_actor::testing::given::given;
@@ -34,6 +35,7 @@
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::task::{Poll, Waker};
 
 use cairn_client::{Event, PersistenceId, Position, SequenceNumber, StoredEvent, Timestamp, WriterId};
 use futures::FutureExt;
@@ -47,11 +49,13 @@ use crate::cell::encoding::{Encoded, encode};
 use crate::context::Context;
 use crate::effect::{Defer, Effect, Few, Handler, Maintain, Persist, Step};
 use crate::format::EventFormat;
-use crate::mailbox::{Mailbox, MailboxBound};
+use crate::mailbox::{Mailbox, MailboxBound, Taken};
 use crate::stash::Stashed;
 
 /// Commands that the actor may send itself in a test.
 const BOUND: MailboxBound = MailboxBound::waiting(1024);
+/// Commands that one step of a test may come to.
+const HANDLED_MAX: u32 = 1_000_000;
 
 /// An actor that has recovered from nothing so far.
 ///
@@ -62,10 +66,12 @@ const BOUND: MailboxBound = MailboxBound::waiting(1024);
 pub fn given<B: Behavior>(behavior: B) -> Scenario<B> {
     let persistence_id = PersistenceId::new("given").expect("a legal name");
     let state = behavior.empty_state();
+    let mailbox = Arc::new(Mailbox::active(persistence_id, BOUND));
     Scenario {
         state,
         behavior,
-        context: Context::without_runtime(Arc::new(Mailbox::active(persistence_id, BOUND))),
+        context: Context::without_runtime(mailbox.clone()),
+        mailbox,
         format: None,
         registered: VecDeque::new(),
         is_draining: false,
@@ -85,6 +91,7 @@ pub struct Scenario<B: Behavior> {
     behavior: B,
     state: B::State,
     context: Context<B>,
+    mailbox: Arc<Mailbox<B::Command>>,
     format: Option<Box<dyn EventFormat<B::Event>>>,
     registered: VecDeque<Registered<B>>,
     is_draining: bool,
@@ -303,14 +310,24 @@ impl<B: Behavior> Scenario<B> {
         self.carry_out(effect);
     }
 
-    /// Handles commands, and before each of them what was brought back.
+    /// Handles commands, and before each of them what was brought back, and what the behavior has told itself.
     fn handle(&mut self, commands: impl IntoIterator<Item = B::Command>) {
-        let mut commands = commands.into_iter();
+        let (mut commands, mut handled) = (commands.into_iter(), 0);
         while self.end.is_none()
-            && let Some(command) = self.stashed.take().or_else(|| commands.next().inspect(|_| self.stashed.note_new()))
+            && let Some(command) =
+                self.stashed.take().or_else(|| self.told().or_else(|| commands.next()).inspect(|_| self.stashed.note_new()))
         {
+            handled += 1;
+            assert!(handled <= HANDLED_MAX, "the behavior sends itself commands without end: that takes a test with an actor");
             let effect = self.behavior.handle(&self.state, command, &mut self.context);
             self.carry_out(effect);
+        }
+    }
+
+    fn told(&self) -> Option<B::Command> {
+        match self.mailbox.poll_take(&mut std::task::Context::from_waker(Waker::noop())) {
+            Poll::Ready(Taken::Command(queued)) => Some(queued.command),
+            Poll::Ready(Taken::Asked(_)) | Poll::Pending => None,
         }
     }
 
@@ -338,7 +355,7 @@ impl<B: Behavior> Scenario<B> {
             Step::Stash(command) => self.stashed.put_aside(command),
             Step::Unstash(count) => self.stashed.bring_back(count),
             Step::Maintain(maintain) => self.maintained.push(maintain),
-            Step::Stop => self.register(Registered::Stop),
+            Step::Stop => self.registered.push_back(Registered::Stop),
             Step::Fail(reason) => self.finish(End::Failed(reason)),
         }
     }
@@ -396,14 +413,28 @@ impl<B: Behavior> Scenario<B> {
         if std::mem::replace(&mut self.is_draining, true) {
             return;
         }
+        // How many of those in front went in one write with what runs now.
+        let mut written: usize = 0;
         while self.end.is_none()
             && let Some(registered) = self.registered.pop_front()
         {
+            written = match (written.checked_sub(1), &registered) {
+                (None, Registered::Persist(_, counts)) if counts.iter().any(|count| *count > 0) => {
+                    self.registered.iter().take_while(|next| !matches!(next, Registered::Stop)).count()
+                }
+                (left, _) => left.unwrap_or(0),
+            };
             match registered {
                 Registered::Persist(persist, counts) => self.persist(persist, counts),
                 Registered::Rejected(events, error) => self.reject(events, error),
                 Registered::Defer(then) => then.into_iter().for_each(|handler| self.run(handler)),
                 Registered::Stop => self.finish(End::Stopped),
+            }
+        }
+        // They are stored, though a handler before them has failed.
+        for registered in self.registered.drain(..written) {
+            if let Registered::Persist(Persist { events, .. }, _) = registered {
+                self.persisted.extend((!events.is_empty()).then(|| events.into_vec()));
             }
         }
         self.is_draining = false;

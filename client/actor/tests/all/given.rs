@@ -50,6 +50,28 @@ fn everything(notes: &Notes) -> Effect<Scripted> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn what_went_in_one_write_with_an_event_whose_handler_fails_is_persisted_as_in_an_actor() {
+    let effect = || {
+        let fails = |_: &Vec<String>, _: &mut Context<Scripted>| Effect::persist(event("c")).and(Effect::fail("on purpose"));
+        Effect::persist(event("a")).then(fails).and(Effect::persist(event("b")))
+    };
+    let actor = system(MemoryCairn::new().client(), 1).spawn(&scripted(&Notes::default()), "actor").unwrap();
+    actor.tell(run(move |_, _| effect())).await.unwrap();
+    let stored = state(&actor).await.unwrap();
+    assert_eq!(stored, ["a", "b"]);
+    drop(scenario(&Notes::default()).when(run(move |_, _| effect())).then_events(&stored));
+}
+
+#[test]
+fn what_a_behavior_tells_itself_is_handled() {
+    let tells_itself = run(|_, context| {
+        context.myself().try_tell(run(|_, _| Effect::persist(event("b")))).unwrap();
+        Effect::persist(event("a"))
+    });
+    drop(scenario(&Notes::default()).when(tells_itself).then_events(&[event("a"), event("b")]));
+}
+
+#[tokio::test(start_paused = true)]
 async fn same_order_as_in_an_actor() {
     let (alone, within) = (Notes::default(), Notes::default());
     let effect = everything(&alone);
