@@ -195,6 +195,10 @@ impl<B: Behavior> Cell<B> {
 
     async fn handle_all(&mut self) -> Ending {
         loop {
+            // Only here, when whole effects are carried out: what they have asked of the stores behind a stop is waited for, too.
+            if matches!(self.pending.front(), Front::Stop) && self.maintenance.lets_stop() {
+                self.end(Ending::Done);
+            }
             if let Some(ending) = self.ending.take() {
                 return ending;
             }
@@ -411,12 +415,8 @@ impl<B: Behavior> Cell<B> {
         if std::mem::replace(&mut self.is_draining, true) {
             return;
         }
-        while self.ending.is_none() {
-            match self.pending.front() {
-                Front::Ready => self.complete_front(),
-                Front::Stop if self.maintenance.lets_stop() => self.end(Ending::Done),
-                Front::Stop | Front::Empty | Front::Waits | Front::InFlight | Front::Saving => break,
-            }
+        while self.ending.is_none() && matches!(self.pending.front(), Front::Ready) {
+            self.complete_front();
         }
         self.is_draining = false;
     }

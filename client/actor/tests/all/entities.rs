@@ -55,6 +55,24 @@ async fn entity_starts_with_its_first_command_and_only_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_command_that_is_put_aside_until_a_piped_stop_does_not_start_an_entity_for_ever() {
+    fn waits() -> Tell {
+        run(|_, context| {
+            context.pipe_to_self(async {
+                seconds(1).await;
+                run(|_, _| Effect::stop())
+            });
+            Effect::stash(waits())
+        })
+    }
+    let world = World::new();
+    let entity = world.entities(None).get("actor").unwrap();
+    entity.tell(waits()).await.unwrap();
+    seconds(60).await;
+    assert_eq!(world.recoveries(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn idle_entity_rests_and_the_next_command_starts_it_again() {
     let world = World::new();
     let entities = world.entities(Some(Duration::from_secs(10)));

@@ -433,6 +433,15 @@ async fn result_that_is_piped_to_an_actor_waits_for_room_also_where_others_are_r
 }
 
 #[tokio::test(start_paused = true)]
+async fn what_is_asked_of_a_store_behind_a_stop_is_done_though_nothing_is_pending() {
+    let world = World::new();
+    let actor = world.spawn();
+    make(&actor, |_, _| Effect::stop().and(Effect::save_snapshot())).await;
+    assert_eq!(actor.stopped().await, StopReason::Done);
+    assert!(world.noted().iter().any(|note| note.starts_with("SnapshotSaved")), "{:?}", world.noted());
+}
+
+#[tokio::test(start_paused = true)]
 async fn stop_comes_after_what_was_registered_before_it() {
     let world = World::new();
     let actor = world.spawn();
