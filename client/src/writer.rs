@@ -112,11 +112,17 @@ impl JournalWriter {
         self.core.epoch
     }
 
-    /// The number of the last event that was submitted: the journal's highest once all writes in flight are stored. The next event
-    /// gets the number after it, unless the writer was [recovered](crate::Recovered) from a snapshot above it.
+    /// The number of the last event that was submitted: the journal's highest once all writes in flight are stored.
     #[must_use]
     pub fn submitted(&self) -> SequenceNumber {
         self.core.highest_at(self.core.lock().window.submitted())
+    }
+
+    /// The number that the next event gets: the one after [`submitted`](Self::submitted), unless the writer was [recovered](crate::Recovered)
+    /// from a snapshot above that.
+    #[must_use]
+    pub fn next_sequence_number(&self) -> SequenceNumber {
+        SequenceNumber(self.core.lock().window.submitted().0 + 1)
     }
 
     /// Stores one event and waits until it is synced on a quorum.

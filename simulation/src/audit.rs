@@ -82,7 +82,7 @@ async fn write(cairn: &Cairn, recorder: &Recorder, persistence_id: &PersistenceI
     let Ok(mut writer) = claimed else { return };
     let operation = u32::try_from(id.0).expect("fewer operations than that");
     for index in 0..count {
-        let number = writer.submitted().0 + 1;
+        let number = writer.next_sequence_number().0;
         let index = u16::try_from(index).expect("few in an operation");
         let stamp = Stamp { client: AUDITOR, operation, index, padding: 0, fold: None };
         let id = recorder.begin_write(&writer, vec![vec![(number, stamp)]]);

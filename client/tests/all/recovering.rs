@@ -45,6 +45,7 @@ async fn what_is_written_behind_a_snapshot_above_the_journal_is_in_the_next_reco
         journal.save_snapshot(NewSnapshot { sequence_number: SequenceNumber(7), ..NewSnapshot::default() }).await.unwrap();
         let mut writer = journal.recover().start().await.unwrap().writer.unwrap();
         assert_eq!(if resumes { writer.resume().await.unwrap() } else { writer.submitted() }, SequenceNumber(1));
+        assert_eq!(writer.next_sequence_number(), SequenceNumber(8));
         let (first, second) = (writer.submit("8").await.unwrap(), writer.submit("9").await.unwrap());
         assert_eq!((first.await.unwrap().previous.0, second.await.unwrap().previous.0), (1, 8));
         assert_eq!(writer.resume().await.unwrap(), SequenceNumber(9));

@@ -186,7 +186,7 @@ async fn burst(session: &mut Session, owner: &mut Owner) -> bool {
 /// Several atomic writes in one request.
 async fn several(session: &mut Session, owner: &mut Owner) -> bool {
     let Owner { writer, state } = owner;
-    let mut next = writer.submitted().0 + 1;
+    let mut next = writer.next_sequence_number().0;
     let operation = session.next_operation();
     let mut index = 0;
     let (mut requests, mut records) = (Vec::new(), Vec::new());
@@ -215,7 +215,7 @@ async fn several(session: &mut Session, owner: &mut Owner) -> bool {
 /// The next events of a writer, with their record.
 fn make(session: &mut Session, writer: &JournalWriter, count: usize) -> (Vec<NewEvent>, Vec<Numbered>) {
     let operation = session.next_operation();
-    let first = writer.submitted().0 + 1;
+    let first = writer.next_sequence_number().0;
     (0..count)
         .map(|index| {
             let stamp = session.stamp(operation, index);
