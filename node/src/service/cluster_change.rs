@@ -249,9 +249,10 @@ async fn waiting_node(
 ) -> Result<NodeInfo, Failure> {
     see_members(core, shards).await?;
     check_waiting(core, peer_address, &hello)?;
-    check_reaches_members(core, &hello.node, replaced)?;
-    check_is_reached(core, &hello.node, replaced)?;
-    check_client_address(core, &hello.node, replaced)?;
+    let staying = staying_members(core, replaced);
+    check_reaches_members(&core.own, &hello.node, &staying)?;
+    check_is_reached(&hello.node, &staying)?;
+    check_client_address(&hello.node, &staying)?;
     let advertised = answer(|| core.peers.check_advertised(&hello.node, peer_address)).await;
     advertised.map_err(|status| unsafe_change(format!("the node at {peer_address}: {}", status.message())))?;
     Ok(hello.node)
@@ -311,16 +312,20 @@ fn check_waiting(core: &Core, peer_address: &str, hello: &Hello) -> Result<(), F
     Ok(())
 }
 
+/// The members of all shards, without the one whose place is to be taken.
+fn staying_members(core: &Core, replaced: Option<NodeId>) -> Vec<NodeInfo> {
+    let statuses = core.statuses();
+    statuses.iter().flat_map(|status| status.members.all()).filter(|member| Some(member.node_id) != replaced).cloned().collect()
+}
+
 /// Who founded a cluster of one had to be reached by nobody: on loopback a node elsewhere would look for it on its own machine, and since it
 /// has moved, where it was.
-fn check_reaches_members(core: &Core, node: &NodeInfo, replaced: Option<NodeId>) -> Result<(), Failure> {
+fn check_reaches_members(own: &NodeInfo, node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
     let is_elsewhere = |member: &NodeInfo| {
-        let has_moved = member.node_id == core.own.node_id && member.peer_address != core.own.peer_address;
+        let has_moved = member.node_id == own.node_id && member.peer_address != own.peer_address;
         has_moved || is_loopback(&member.peer_address) && !is_loopback(&node.peer_address)
     };
-    let statuses = core.statuses();
-    let mut others = statuses.iter().flat_map(|status| status.members.all()).filter(|member| Some(member.node_id) != replaced);
-    match others.find(|member| is_elsewhere(member)) {
+    match staying.iter().find(|member| is_elsewhere(member)) {
         Some(member) => Err(unsafe_change(format!(
             "{node} does not reach {member}, whose address there is for good: replace that one first, by a node that others reach"
         ))),
@@ -329,9 +334,8 @@ fn check_reaches_members(core: &Core, node: &NodeInfo, replaced: Option<NodeId>)
 }
 
 /// Members elsewhere would look for a node on loopback on their own machines, for good, though the one that is asked reaches it.
-fn check_is_reached(core: &Core, node: &NodeInfo, replaced: Option<NodeId>) -> Result<(), Failure> {
-    let is_elsewhere = |member: &&NodeInfo| Some(member.node_id) != replaced && !is_loopback(&member.peer_address);
-    match core.statuses().iter().flat_map(|status| status.members.all()).find(is_elsewhere) {
+fn check_is_reached(node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
+    match staying.iter().find(|member| !is_loopback(&member.peer_address)) {
         Some(member) if is_loopback(&node.peer_address) => {
             Err(unsafe_change(format!("{node} is on loopback, and {member} is not: let it listen where other machines reach it")))
         }
@@ -341,13 +345,9 @@ fn check_is_reached(core: &Core, node: &NodeInfo, replaced: Option<NodeId>) -> R
 
 /// An address is for good, and clients that are sent to one of two nodes there never reach the other. One that takes over all addresses of a
 /// lost node has them alone.
-fn check_client_address(core: &Core, node: &NodeInfo, replaced: Option<NodeId>) -> Result<(), Failure> {
-    let is_there = |member: &&NodeInfo| {
-        Some(member.node_id) != replaced
-            && member.client_address == node.client_address
-            && member.peer_address != node.peer_address
-    };
-    match core.statuses().iter().flat_map(|status| status.members.all()).find(is_there) {
+fn check_client_address(node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
+    let is_there = |member: &&NodeInfo| member.client_address == node.client_address && member.peer_address != node.peer_address;
+    match staying.iter().find(is_there) {
         Some(member) => {
             Err(unsafe_change(format!("{node} tells clients {}, which is the address of {member}", node.client_address)))
         }
