@@ -134,7 +134,7 @@ async fn follow(cairn: &Cairn, recorder: &Recorder, shard: u16) {
         }
     }
     let to = stream.followed_to().0;
-    recorder.end(id, Ok(Answer::Followed { events, to }));
+    recorder.end(id, Ok(Answer::Followed { events, to, is_complete: true }));
 }
 
 /// Every journal of a shard, in the order in which they began.
@@ -143,5 +143,5 @@ async fn follow_beginnings(cairn: &Cairn, recorder: &Recorder, shard: u16) {
     let mut stream = cairn.follow_beginnings(ShardId(shard), Position(0)).current().start();
     let journals: Result<Vec<_>, _> = (&mut stream).map_ok(recorder::begun).try_collect().await;
     let to = stream.followed_to().0;
-    recorder.end(id, journals.map(|journals| Answer::Begun { journals, to }));
+    recorder.end(id, journals.map(|journals| Answer::Begun { journals, to, is_complete: true }));
 }

@@ -59,6 +59,8 @@ macro_rules! bugs {
 
 bugs! {
     StaleEpochAccepted "stale-epoch-accepted" "A writer that a newer one has superseded still writes.",
+    StaleDeletionDone "stale-deletion-done" "A writer that a newer one has superseded still deletes events.",
+    StaleSaveDone "stale-save-done" "A writer that a newer one has superseded still saves snapshots.",
     FormerWriterAccepted "former-writer-accepted" "A superseded writer that says no epoch takes the journal over again.",
     TakeoverKeepsEpoch "takeover-keeps-epoch" "Whoever takes a journal over by a write does not fence its owner.",
     AfterIgnored "after-ignored" "A write is stored whatever the highest number is that it expects.",

@@ -16,6 +16,9 @@ mod snapshots;
 
 pub(crate) use snapshots::{Snapshots, UNTOLD};
 
+/// What an atomic write is told of which nobody knows any more whether it was stored.
+pub(crate) const FORGOTTEN: &str = "Forgotten";
+
 /// One atomic write as one operation tried it.
 #[derive(Clone, Debug)]
 pub(crate) struct Attempt<'a> {
@@ -54,6 +57,14 @@ impl Attempt<'_> {
 
     pub(crate) fn last(&self) -> u64 {
         self.events[self.events.len() - 1].0
+    }
+
+    /// That of its first event, if it was acknowledged.
+    pub(crate) fn position(&self) -> Option<u64> {
+        match self.fate {
+            Fate::Stored { position, .. } => Some(position),
+            Fate::Not(_) | Fate::Unknown => None,
+        }
     }
 
     /// Whether its events may be there.
@@ -99,6 +110,11 @@ pub(crate) struct Seen {
     pub is_exact: bool,
 }
 
+/// What a number that only rises had reached before a moment, at least.
+pub(crate) fn reached_before(seen: &[Seen], moment: Duration) -> u64 {
+    seen.iter().filter(|seen| seen.ended < moment).map(|seen| seen.at_least).max().unwrap_or(0)
+}
+
 /// A deletion of events.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deleted {
@@ -107,6 +123,8 @@ pub(crate) struct Deleted {
     pub ended: Option<Duration>,
     pub to: u64,
     pub permanent: bool,
+    /// The epoch that it carries.
+    pub epoch: Option<u64>,
     /// The watermark that it was told; none if its outcome is unknown.
     pub told: Option<u64>,
     /// The greatest number that it may have removed.
@@ -124,19 +142,21 @@ pub(crate) struct Claim<'a> {
     pub writer: Option<&'a str>,
     /// Whether it is the head of a recovery.
     pub recovers: bool,
+    /// The epoch that it is to follow; none: any.
+    pub former: Option<u64>,
     /// What it was told; none if it was told no epoch.
     pub epoch: Option<u64>,
 }
 
 impl<'a> Claim<'a> {
-    fn of(id: usize, operation: &Operation, writer: Option<&'a str>, recovers: bool) -> Self {
+    fn of(id: usize, operation: &Operation, writer: Option<&'a str>, recovers: bool, former: Option<u64>) -> Self {
         let (epoch, ended) = match &operation.outcome {
             Outcome::Ok(Answer::Claimed { epoch, .. }) => (Some(*epoch), operation.ended),
             // It may have had the journal for a moment, until another one took it.
             Outcome::NotApplied(_) => (None, operation.ended),
             _ => (None, None),
         };
-        Self { operation: id, began: operation.began, ended, writer, recovers, epoch }
+        Self { operation: id, began: operation.began, ended, writer, recovers, former, epoch }
     }
 }
 
@@ -194,11 +214,14 @@ pub(crate) enum Followable<'a> {
 #[derive(Clone, Debug)]
 pub(crate) struct Followed<'a> {
     pub operation: usize,
+    pub began: Duration,
     pub ended: Duration,
     pub what: Followable<'a>,
     pub events: &'a [(String, ReadEvent)],
     /// How far it had come when it ended: what to resume after.
     pub to: u64,
+    /// Whether it was to end with what is there, and did.
+    pub is_complete: bool,
 }
 
 /// The whole history, in order.
@@ -228,7 +251,7 @@ impl<'a> Evidence<'a> {
         let persistence_id = operation.persistence_id.as_str();
         match &operation.call {
             Call::Write { .. } => self.take_write(id, operation),
-            Call::DeleteTo { to, permanent, .. } => {
+            Call::DeleteTo { to, permanent, epoch } => {
                 let told = match &operation.outcome {
                     Outcome::Ok(Answer::Deleted { to }) => Some(*to),
                     Outcome::NotApplied(_) => return,
@@ -240,6 +263,7 @@ impl<'a> Evidence<'a> {
                     ended: operation.ended,
                     to: *to,
                     permanent: *permanent,
+                    epoch: *epoch,
                     told,
                     reach: *to,
                 };
@@ -255,8 +279,8 @@ impl<'a> Evidence<'a> {
             | Call::DeleteSnapshots { .. } => {
                 self.journals.entry(persistence_id).or_default().snapshots.take(id, operation);
             }
-            Call::Claim { writer, recovers, .. } => {
-                let claim = Claim::of(id, operation, writer.as_deref(), *recovers);
+            Call::Claim { writer, recovers, former } => {
+                let claim = Claim::of(id, operation, writer.as_deref(), *recovers, *former);
                 self.journals.entry(persistence_id).or_default().claims.push(claim);
             }
             Call::Highest { .. }
@@ -267,6 +291,15 @@ impl<'a> Evidence<'a> {
         }
         let (Outcome::Ok(answer), Some(ended)) = (&operation.outcome, operation.ended) else { return };
         let seen = |at_least, is_exact| Seen { operation: id, began: operation.began, ended, at_least, is_exact };
+        let followed = |what, events, to: &u64, is_complete: &bool| Followed {
+            operation: id,
+            began: operation.began,
+            ended,
+            what,
+            events,
+            to: *to,
+            is_complete: *is_complete,
+        };
         match (&operation.call, answer) {
             (Call::Claim { .. }, Answer::Claimed { epoch, highest }) => {
                 let journal = self.journals.entry(persistence_id).or_default();
@@ -309,13 +342,11 @@ impl<'a> Evidence<'a> {
                     end,
                 });
             }
-            (Call::FollowShard { shard, after, filter }, Answer::Followed { events, to }) => {
-                let what = Followable::Shard(*shard, *after, filter);
-                self.take_followed(Followed { operation: id, ended, what, events, to: *to });
+            (Call::FollowShard { shard, after, filter }, Answer::Followed { events, to, is_complete }) => {
+                self.take_followed(followed(Followable::Shard(*shard, *after, filter), events, to, is_complete));
             }
-            (Call::Follow { from }, Answer::Followed { events, to }) => {
-                let what = Followable::Journal(persistence_id, *from);
-                self.take_followed(Followed { operation: id, ended, what, events, to: *to });
+            (Call::Follow { from }, Answer::Followed { events, to, is_complete }) => {
+                self.take_followed(followed(Followable::Journal(persistence_id, *from), events, to, is_complete));
             }
             _ => {}
         }
@@ -338,7 +369,7 @@ impl<'a> Evidence<'a> {
                         Fate::Stored { previous: *previous, position: *position, timestamp: *timestamp }
                     }
                     // What can no longer be known is no refusal.
-                    Written::Refused(why) if why.contains("Forgotten") => Fate::Unknown,
+                    Written::Refused(why) if why.contains(FORGOTTEN) => Fate::Unknown,
                     Written::Refused(why) => Fate::Not(why),
                 },
                 Outcome::NotApplied(why) => Fate::Not(why),

@@ -256,6 +256,8 @@ pub enum Answer {
         events: Vec<(String, ReadEvent)>,
         /// The position, or the number in a journal, up to which the stream said that it had come.
         to: u64,
+        /// Whether it ended by itself, as one does that is asked for what is there now.
+        is_complete: bool,
     },
     /// The journals that were said to begin.
     Begun {
@@ -263,6 +265,8 @@ pub enum Answer {
         journals: Vec<(String, u64)>,
         /// The position up to which the stream said that it had come.
         to: u64,
+        /// Whether it ended by itself, as one does that is asked for what is there now.
+        is_complete: bool,
     },
 }
 

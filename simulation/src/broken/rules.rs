@@ -7,8 +7,8 @@ mod writes;
 use std::sync::Arc;
 
 use cairn_machine::{
-    Command, Decision, Head, JournalId, PersistenceId, SaveId, SequenceNumber, ShardState, SnapshotRecord, StoredWrite,
-    Timestamp, View,
+    Command, Decision, DeleteTo, Head, JournalId, PersistenceId, SaveId, SaveSnapshot, SequenceNumber, ShardState,
+    SnapshotRecord, StoredWrite, Timestamp, View, WriterId,
 };
 use cairn_node::Clock;
 use cairn_storage::TablesError;
@@ -38,6 +38,14 @@ impl Rules for BrokenRules {
         let decided = self.real.decide(view, command, moment)?;
         match (self.bug, command) {
             (Bug::StaleEpochAccepted, Command::Write(write)) => writes::accept_stale(view, write, moment, decided),
+            (Bug::StaleDeletionDone, Command::DeleteTo(delete)) => {
+                let of_nobody = DeleteTo { writer: WriterId::default(), epoch: None, ..delete.clone() };
+                self.real.decide(view, &Command::DeleteTo(of_nobody), moment)
+            }
+            (Bug::StaleSaveDone, Command::SaveSnapshot(save)) => {
+                let of_nobody = SaveSnapshot { writer: WriterId::default(), epoch: None, ..(**save).clone() };
+                self.real.decide(view, &Command::SaveSnapshot(Box::new(of_nobody)), moment)
+            }
             (Bug::FormerWriterAccepted, Command::Write(write)) => writes::accept_former(view, write, moment),
             (Bug::TakeoverKeepsEpoch, Command::Write(write)) => writes::keep_owner(view, write, decided),
             (Bug::OwnerRefused, Command::Write(write)) => writes::refuse_owner(view, write, decided),

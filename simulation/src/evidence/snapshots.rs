@@ -24,6 +24,8 @@ pub(crate) struct Save {
     /// Which save of the journal it is, as the caller was told.
     pub save_number: Option<u64>,
     pub stamp: Stamp,
+    /// The epoch that it carries.
+    pub epoch: Option<u64>,
 }
 
 impl Save {
@@ -75,13 +77,13 @@ impl<'a> Snapshots<'a> {
             return;
         }
         match &operation.call {
-            Call::SaveSnapshot { number, timestamp, stamp, .. } => {
+            Call::SaveSnapshot { number, timestamp, stamp, epoch } => {
                 let (told, save_number) = match operation.outcome {
                     Outcome::Ok(Answer::Saved { timestamp, save_number }) => (Some(timestamp), Some(save_number)),
                     _ => (None, None),
                 };
-                let (number, given, stamp) = (*number, *timestamp, *stamp);
-                self.saves.push(Save { operation: id, began, ended, number, given, told, save_number, stamp });
+                let (number, given, stamp, epoch) = (*number, *timestamp, *stamp, *epoch);
+                self.saves.push(Save { operation: id, began, ended, number, given, told, save_number, stamp, epoch });
             }
             Call::DeleteSnapshot { number, timestamp } => {
                 let timestamps = if *timestamp == 0 { (i64::MIN, i64::MAX) } else { (*timestamp, *timestamp) };

@@ -1,9 +1,12 @@
 //! Follows: a follower sees every event that it asked for once, in order, up to where it says that it has come, and no other.
 //!
 //! Contract 4.2, the live queries of one journal, and of a shard by its positions: all of it, or the events with a tag, or those of some
-//! slices; and of persistence ids, each once.
+//! slices; and of persistence ids, each once. One that asks for what is there now ends behind all that was acknowledged before it began, and
+//! shows nothing that was deleted by then.
 
-use crate::evidence::{Evidence, Fate, Followable, Followed, slice_of};
+use std::time::Duration;
+
+use crate::evidence::{Attempt, Evidence, Fate, Followable, Followed, Journal, reached_before, slice_of};
 use crate::history::{Answer, Call, Filter, Outcome};
 use crate::stamp::Stamp;
 
@@ -21,9 +24,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     }
     for (id, operation) in evidence.operations.iter().enumerate() {
         if let Call::FollowBeginnings { shard, after } = operation.call
-            && let Outcome::Ok(Answer::Begun { journals, to }) = &operation.outcome
+            && let Outcome::Ok(Answer::Begun { journals, to, is_complete }) = &operation.outcome
         {
             check_beginnings(evidence, (shard, after), journals, *to)
+                .and_then(|()| if *is_complete { check_end(evidence, shard, operation.began, *to) } else { Ok(()) })
                 .map_err(|what| format!("follow {id} of the journals that begin in shard {shard} after {after} {what}"))?;
         }
     }
@@ -42,22 +46,54 @@ fn check_beginnings(
     if let Some((foreign, _)) = journals.iter().find(|(id, _)| evidence.shard_of(id) != shard) {
         return Err(format!("shows {foreign:?}, which lives elsewhere"));
     }
+    let may_have_begun = |journal: &Journal<'_>| journal.attempts.iter().any(Attempt::may_be_stored);
+    if let Some((invented, _)) = journals.iter().find(|(id, _)| !evidence.journals.get(id.as_str()).is_some_and(may_have_begun)) {
+        return Err(format!("shows {invented:?}, where nothing was stored"));
+    }
     for (persistence_id, journal) in evidence.journals.iter().filter(|(id, _)| evidence.shard_of(id) == shard) {
         let named: Vec<u64> = journals.iter().filter(|(id, _)| id == persistence_id).map(|(_, position)| *position).collect();
         let began = journal.attempts.iter().find_map(|attempt| match attempt.fate {
             Fate::Stored { previous: 0, position, .. } => Some(position),
             _ => None,
         });
-        let is_right = match began {
-            Some(began) => named.iter().copied().eq(Some(began).filter(|began| (after + 1..=to).contains(began))),
-            // Nobody was told where its first event is.
-            None => named.len() <= 1,
+        let is_right = match (began, named.as_slice()) {
+            (Some(began), _) => named.iter().copied().eq(Some(began).filter(|began| (after + 1..=to).contains(began))),
+            // Nobody was told where its first event is: no later than any other.
+            (None, []) => after > 0 || least_position(journal).is_none_or(|least| least > to),
+            (None, [named]) => least_position(journal).is_none_or(|least| *named <= least),
+            (None, _) => false,
         };
         if !is_right {
             return Err(format!("is at {to}, and shows {persistence_id:?} at {named:?}, which began at {began:?}"));
         }
     }
     Ok(())
+}
+
+/// Of the events that were acknowledged or read.
+fn least_position(journal: &Journal<'_>) -> Option<u64> {
+    let acknowledged = journal.attempts.iter().filter_map(Attempt::position);
+    acknowledged.chain(journal.known.values().map(|(_, event)| event.position)).min()
+}
+
+/// Of a follower of what was there when it began.
+fn check_end(evidence: &Evidence<'_>, shard: u16, began: Duration, to: u64) -> Result<(), String> {
+    let journals = evidence.journals.iter().filter(|(id, _)| evidence.shard_of(id) == shard);
+    let mut before =
+        journals.flat_map(|(_, journal)| &journal.attempts).filter(|attempt| attempt.ended.is_some_and(|ended| ended < began));
+    match before.find(|attempt| attempt.position().is_some_and(|first| first + attempt.events.len() as u64 > to + 1)) {
+        Some(missed) => Err(format!("ends at {to}, before what operation {} was told: {:?}", missed.operation, missed.fate)),
+        None => Ok(()),
+    }
+}
+
+/// Of such a follower.
+fn check_nothing_deleted(evidence: &Evidence<'_>, followed: &Followed<'_>) -> Result<(), String> {
+    let deleted_to = |persistence_id: &str| reached_before(&evidence.journals[persistence_id].watermark_seen, followed.began);
+    match followed.events.iter().find(|(persistence_id, event)| event.number <= deleted_to(persistence_id)) {
+        Some((persistence_id, event)) => Err(format!("shows event {} of {persistence_id:?}, which was deleted", event.number)),
+        None => Ok(()),
+    }
 }
 
 fn check_journal(evidence: &Evidence<'_>, followed: &Followed<'_>, persistence_id: &str, from: u64) -> Result<(), String> {
@@ -97,6 +133,10 @@ fn check_shard(
             return Err(format!("is at {to} and has skipped position {position}: event {number} of {persistence_id:?}"));
         }
     }
+    if followed.is_complete {
+        check_end(evidence, shard, followed.began, to)?;
+        check_nothing_deleted(evidence, followed)?;
+    }
     Ok(())
 }
 
@@ -127,32 +167,69 @@ mod tests {
 
     /// The same of a follower who asked so, where these three are stored, each at the position of its number.
     fn may_see(call: Call, stored: [Stamp; 3], shown: &[u64], to: u64) -> bool {
+        may_be_told(writes(stored), call, Answer::Followed { events: read(stored, shown), to, is_complete: false })
+    }
+
+    fn read(stored: [Stamp; 3], shown: &[u64]) -> Vec<(String, ReadEvent)> {
         let event = |number: &u64| {
             let (number, writer, timestamp, deleted) = (*number, "writer".to_owned(), 0, false);
             let stamp = stored[usize::try_from(number - 1).expect("is small")];
             let read = ReadEvent { number, stamp, position: number, write_first: number, writer, timestamp, deleted };
             ("account-1".to_owned(), read)
         };
-        may_be_told(call, stored, Answer::Followed { events: shown.iter().map(event).collect(), to })
+        shown.iter().map(event).collect()
     }
 
-    fn may_be_told(call: Call, stored: [Stamp; 3], answer: Answer) -> bool {
+    fn writes(stored: [Stamp; 3]) -> Vec<Operation> {
         let write = |(number, stamp): (u64, Stamp)| {
             let atomic_writes = vec![vec![(number, stamp)]];
             let call = Call::Write { writer: "writer".to_owned(), epoch: None, after: None, atomic_writes };
             let stored = Written::Stored { previous: number - 1, position: number, timestamp: 0 };
             Operation::of_test((number, number + 1), call, Some(Answer::Written(vec![stored])))
         };
-        let mut operations: Vec<_> = (1..).zip(stored).map(write).collect();
-        operations.push(Operation::of_test((5, 6), call, Some(answer)));
-        check(&Evidence::new(&operations, 1)).is_ok()
+        (1..).zip(stored).map(write).collect()
+    }
+
+    fn may_be_told(mut before: Vec<Operation>, call: Call, answer: Answer) -> bool {
+        before.push(Operation::of_test((7, 8), call, Some(answer)));
+        check(&Evidence::new(&before, 1)).is_ok()
+    }
+
+    fn begun(persistence_id: &str, positions: &[u64], to: u64) -> Answer {
+        let journals = positions.iter().map(|position| (persistence_id.to_owned(), *position)).collect();
+        Answer::Begun { journals, to, is_complete: false }
+    }
+
+    #[test]
+    fn a_follower_of_what_is_there_ends_behind_all_that_was_acknowledged_and_shows_nothing_deleted() {
+        let sees = |deleted_to, shown: &[u64], to| {
+            let deletion = Call::DeleteTo { to: deleted_to, permanent: false, epoch: None };
+            let deletion = Operation::of_test((5, 6), deletion, Some(Answer::Deleted { to: deleted_to }));
+            let call = Call::FollowShard { shard: 0, after: 0, filter: Filter::default() };
+            let answer = Answer::Followed { events: read([STAMP; 3], shown), to, is_complete: true };
+            may_be_told([writes([STAMP; 3]), vec![deletion]].concat(), call, answer)
+        };
+        assert!(sees(0, &[1, 2, 3], 3) && sees(1, &[2, 3], 3));
+        assert!(!sees(0, &[1, 2], 2) && !sees(0, &[], 0), "it ends early");
+        assert!(!sees(1, &[1, 2, 3], 3), "the first one is deleted");
+        let early = Answer::Begun { journals: Vec::new(), to: 0, is_complete: true };
+        assert!(!may_be_told(writes([STAMP; 3]), Call::FollowBeginnings { shard: 0, after: 0 }, early));
+    }
+
+    #[test]
+    fn a_journal_whose_first_answer_was_lost_begins_no_later_than_its_other_events_and_none_is_invented() {
+        let mut before = writes([STAMP; 3]);
+        before[0].outcome = Outcome::Unknown("no answer".to_owned());
+        let holds = |answer| may_be_told(before.clone(), Call::FollowBeginnings { shard: 0, after: 0 }, answer);
+        assert!(holds(begun("account-1", &[1], 3)) && holds(begun("account-1", &[], 1)));
+        assert!(!holds(begun("account-1", &[], 2)) && !holds(begun("account-1", &[3], 3)));
+        assert!(!holds(begun("never written", &[1], 1)));
     }
 
     #[test]
     fn a_follower_of_beginnings_is_told_of_a_journal_once_where_its_first_event_is() {
         let holds = |after, positions: &[u64], to| {
-            let journals = positions.iter().map(|position| ("account-1".to_owned(), *position)).collect();
-            may_be_told(Call::FollowBeginnings { shard: 0, after }, [STAMP; 3], Answer::Begun { journals, to })
+            may_be_told(writes([STAMP; 3]), Call::FollowBeginnings { shard: 0, after }, begun("account-1", positions, to))
         };
         assert!(holds(0, &[1], 3) && holds(0, &[], 0) && holds(1, &[], 3));
         assert!(!holds(0, &[], 3), "it is left out");

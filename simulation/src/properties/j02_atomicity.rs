@@ -2,27 +2,22 @@
 //!
 //! Contract 1.4, rule 1. A deletion may end within an atomic write, and so may the bounds of a replay; what is left is all there.
 
-use crate::evidence::{Evidence, by_stamp};
+use crate::evidence::{Attempt, Evidence, by_stamp};
+use crate::history::ReadEvent;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
         let attempts = by_stamp(journal);
+        // That every other read shows the same is J3.
+        for (operation, event) in journal.known.values() {
+            is_as_written(event, attempts.get(&event.stamp).map_or(&[], Vec::as_slice))
+                .map_err(|what| format!("{persistence_id:?}: operation {operation} read {event:?}, {what}"))?;
+        }
         for replay in &journal.replays {
             let Some(covers_to) = replay.covers_to() else { continue };
             let found = |number| replay.events.binary_search_by_key(&number, |event| event.number).is_ok();
             for event in replay.events {
-                let Some(attempt) = attempts.get(&event.stamp).and_then(|attempts| attempts.first()) else {
-                    return Err(format!("{persistence_id:?}: replay {} shows {event:?}, which nobody wrote", replay.operation));
-                };
-                if event.write_first != attempt.first() {
-                    return Err(format!(
-                        "{persistence_id:?}: replay {} says that event {} belongs to the atomic write at {}, but it was written at {}",
-                        replay.operation,
-                        event.number,
-                        event.write_first,
-                        attempt.first()
-                    ));
-                }
+                let Some(attempt) = attempts.get(&event.stamp).and_then(|attempts| attempts.first()) else { continue };
                 // Deletions take prefixes: what follows an event that is there is there too.
                 let missing =
                     attempt.events.iter().find(|(number, _)| *number > event.number && *number <= covers_to && !found(*number));
@@ -47,4 +42,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Whether an event names the atomic write and the writer that it was sent with; all `attempts` are of one write.
+fn is_as_written(event: &ReadEvent, attempts: &[&Attempt<'_>]) -> Result<(), String> {
+    match attempts.first() {
+        None => Err("which nobody wrote".to_owned()),
+        Some(sent) if (event.write_first, event.writer.as_str()) == (sent.first(), sent.writer) => Ok(()),
+        Some(sent) => Err(format!("but {:?} wrote it in the atomic write at {}", sent.writer, sent.first())),
+    }
 }

@@ -1,6 +1,6 @@
 //! J5: the highest sequence number never decreases: across leaders, deletions, restarts, checkpoints and purges.
 //!
-//! Contract 1.2, rule 3. The same holds for the delete watermark.
+//! Contract 1.2, rule 3. The same holds for the delete watermark, the writer's epoch and the count of saves.
 
 use std::time::Duration;
 
@@ -8,8 +8,15 @@ use crate::evidence::{Evidence, Seen};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
-        never_decreases(&journal.highest_seen).map_err(|what| format!("{persistence_id:?}: the highest number: {what}"))?;
-        never_decreases(&journal.watermark_seen).map_err(|what| format!("{persistence_id:?}: the delete watermark: {what}"))?;
+        let rising = [
+            ("the highest number", &journal.highest_seen),
+            ("the delete watermark", &journal.watermark_seen),
+            ("the epoch", &journal.epochs_seen),
+            ("the count of saves", &journal.snapshots.saves_seen),
+        ];
+        for (name, seen) in rising {
+            never_decreases(seen).map_err(|what| format!("{persistence_id:?}: {name}: {what}"))?;
+        }
     }
     Ok(())
 }

@@ -32,8 +32,8 @@ fn one_state(journal: &Journal<'_>, stored: &std::collections::BTreeSet<u64>, re
     }
     for number in stored.range(from..=to) {
         let is_there = replay.events.binary_search_by_key(number, |event| event.number).is_ok();
-        let is_watermark_known = replay.end.is_some() && !replay.include_deleted;
-        let may_be_gone = !is_watermark_known && journal.may_be_deleted(*number, replay.ended, replay.include_deleted);
+        let is_above_watermark = replay.end.is_some() && *number > deleted_to;
+        let may_be_gone = !is_above_watermark && journal.may_be_deleted(*number, replay.ended, replay.include_deleted);
         if !is_there && !may_be_gone {
             return Err(format!("ends at {highest}, deleted to {deleted_to}, and does not show event {number}, which is stored"));
         }

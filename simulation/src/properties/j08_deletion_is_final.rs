@@ -3,7 +3,7 @@
 //!
 //! Contract 1.8, rules 1, 2, 4 and 8. That the watermark itself never goes back is part of J5.
 
-use crate::evidence::Evidence;
+use crate::evidence::{Evidence, reached_before};
 use crate::history::{Answer, Outcome};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
@@ -40,9 +40,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
             let over = journal.deletions.iter().find(|deletion| {
                 let is_before = deletion.ended.is_some_and(|ended| ended < replay.began);
                 // What it was told may be the watermark of another deletion. What was there when it was asked for is gone for certain.
-                let there =
-                    journal.highest_seen.iter().filter(|seen| seen.ended < deletion.began).map(|seen| seen.at_least).max();
-                let removed = deletion.told.map(|told| told.min(deletion.to).min(there.unwrap_or(0)));
+                let there = reached_before(&journal.highest_seen, deletion.began);
+                let removed = deletion.told.map(|told| told.min(deletion.to).min(there));
                 deletion.permanent && is_before && removed >= Some(first.number)
             });
             if let Some(deletion) = over {

@@ -4,7 +4,9 @@
 //! Contract 1.7: a superseded writer is fenced, also where its number would be free. A claim supersedes, and so does the first write of a
 //! writer that has not claimed: it takes the journal over. Such a write says no epoch, but what was stored and told before and after it
 //! says between which two its epoch lies. Where none is left between them, somebody wrote who had lost the journal. Without an epoch a
-//! writer is known by its name, and a journal remembers a bounded number of names.
+//! writer is known by its name, and a journal remembers a bounded number of names. For what is no write see [`superseded`].
+
+mod superseded;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +18,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
         Owners::new(journal)
             .and_then(|owners| every_write_has_an_epoch(&stored(evidence, journal), &Told::new(journal, owners)))
+            .and_then(|()| superseded::check(journal))
             .map_err(|what| format!("{persistence_id:?}: {what}"))?;
     }
     Ok(())
@@ -165,7 +168,7 @@ fn greatest_epochs(stored: &[Stored<'_>], told: &Told<'_>) -> Vec<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Answer, Call, Fresh, Operation, Written};
+    use crate::history::{Answer, Bounds, Call, Fresh, Operation, ReadSnapshot, Written};
     use crate::stamp::Stamp;
 
     /// A write that is stored; it takes a second.
@@ -230,6 +233,47 @@ mod tests {
         let claim = Operation::of_test((0, 1), call, Some(Answer::Claimed { epoch: 1, highest: 0 }));
         assert!(holds(&[claim.clone(), write(2, "drawn", Some(1), 1), read(4, 1)]));
         assert!(!holds(&[claim, write(2, "stranger", None, 1), read(4, 1)]), "a takeover raises the epoch");
+    }
+
+    /// The first owner has lost the journal to the second one; then these.
+    fn holds_after_a_second_claim(later: &[Operation]) -> bool {
+        holds(&[&[claim(0, "first", 1), claim(3, "second", 2)], later].concat())
+    }
+
+    #[test]
+    fn a_superseded_owner_moves_no_watermark() {
+        let deletion = |at, epoch| {
+            let call = Call::DeleteTo { to: 1, permanent: true, epoch: Some(epoch) };
+            Operation::of_test((at, at + 1), call, Some(Answer::Deleted { to: 1 }))
+        };
+        assert!(holds_after_a_second_claim(&[deletion(3, 1)]), "it may have come before the claim");
+        assert!(holds_after_a_second_claim(&[deletion(5, 2), deletion(7, 1)]), "it had nothing left to do");
+        assert!(!holds_after_a_second_claim(&[deletion(7, 1)]));
+    }
+
+    #[test]
+    fn a_superseded_owner_saves_no_snapshot() {
+        let stamp = Stamp { client: 1, operation: 1, index: 0, padding: 0, fold: None };
+        let save = |epoch, answer| {
+            Operation::of_test((5, 6), Call::SaveSnapshot { number: 1, timestamp: None, stamp, epoch: Some(epoch) }, answer)
+        };
+        let saved = || Some(Answer::Saved { timestamp: 1, save_number: 1 });
+        let found = Answer::Loaded(Some(ReadSnapshot { number: 1, timestamp: 1, stamp }));
+        let load = Operation::of_test((7, 8), Call::LoadSnapshot(Bounds { numbers: (0, 9), timestamps: (0, 9) }), Some(found));
+        assert!(holds_after_a_second_claim(&[save(2, saved())]) && holds_after_a_second_claim(&[save(1, None)]));
+        assert!(!holds_after_a_second_claim(&[save(1, saved())]));
+        assert!(!holds_after_a_second_claim(&[save(1, None), load]));
+    }
+
+    #[test]
+    fn a_superseded_owner_does_not_take_the_journal_back_by_following_its_own_epoch() {
+        let follows = |former| {
+            let call = Call::Claim { writer: None, recovers: false, former: Some(former) };
+            Operation::of_test((5, 6), call, Some(Answer::Claimed { epoch: 3, highest: 0 }))
+        };
+        assert!(holds_after_a_second_claim(&[follows(2)]));
+        assert!(!holds_after_a_second_claim(&[follows(1)]));
+        assert!(holds(&[claim(0, "first", 1), follows(1)]), "the answer to its first try was lost");
     }
 
     #[test]

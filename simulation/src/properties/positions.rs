@@ -1,8 +1,8 @@
-//! Positions: each position of a shard holds one event for ever.
+//! Positions: each position of a shard holds one event for ever, and none is left out.
 //!
 //! Contract 4.2, the guarantee for streams: an index without gaps, given by consensus. What its followers see is the property of that name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::evidence::{Evidence, Fate};
 use crate::stamp::Stamp;
@@ -11,7 +11,23 @@ use crate::stamp::Stamp;
 pub(super) type Known<'a> = BTreeMap<u64, (&'a str, u64, Stamp)>;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
-    known(evidence).map(drop)
+    for (shard, known) in known(evidence)? {
+        let Some(last) = known.keys().next_back() else { continue };
+        let (unknown, untold) = (last.saturating_sub(known.len() as u64), untold(evidence, shard, &known));
+        if known.contains_key(&0) || unknown > untold {
+            return Err(format!("shard {shard} has come to position {last} with {} events, and {untold} in doubt", known.len()));
+        }
+    }
+    Ok(())
+}
+
+/// How many events may be stored in a shard besides the known ones.
+fn untold(evidence: &Evidence<'_>, shard: u16, known: &Known<'_>) -> u64 {
+    let known: BTreeSet<Stamp> = known.values().map(|(.., stamp)| *stamp).collect();
+    let journals = evidence.journals.iter().filter(|(persistence_id, _)| evidence.shard_of(persistence_id) == shard);
+    let in_doubt = journals.flat_map(|(_, journal)| &journal.attempts).filter(|attempt| attempt.fate == Fate::Unknown);
+    let stamps: BTreeSet<Stamp> = in_doubt.flat_map(|attempt| attempt.events).map(|(_, stamp)| *stamp).collect();
+    stamps.difference(&known).count() as u64
 }
 
 /// Every event that was read or acknowledged, by shard and position.

@@ -4,13 +4,15 @@
 //! Epochs and highest numbers only rise: what a later reading has not come to was not reached before it either, whatever became of all that
 //! was sent meanwhile, once, twice or late. A claim is such a reading, too: it found the epoch before its own.
 //!
+//! And nobody is told that its write is forgotten unless a permanent deletion may have taken it.
+//!
 //! Conflicts of those who expect no number are judged by J13.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::j13_independent_entries::CONFLICT;
-use crate::evidence::{Attempt, Evidence, Fate, Journal, Seen};
+use crate::evidence::{Attempt, Evidence, FORGOTTEN, Fate, Journal, Seen};
 use crate::history::{Call, Operation, Outcome};
 
 /// How refusals begin that are about writers.
@@ -24,9 +26,16 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     };
     for (persistence_id, known) in &known {
         for attempt in &known.journal.attempts {
-            let (Fate::Not(why), Some(ended)) = (attempt.fate, attempt.ended) else { continue };
-            if !known.may_refuse_write(attempt, why, ended) {
-                return wrong(persistence_id, attempt.operation, why);
+            let Some(ended) = attempt.ended else { continue };
+            let is_answered = matches!(evidence.operations[attempt.operation].outcome, Outcome::Ok(_));
+            match attempt.fate {
+                Fate::Not(why) if !known.may_refuse_write(attempt, why, ended) => {
+                    return wrong(persistence_id, attempt.operation, why);
+                }
+                Fate::Unknown if is_answered && !known.journal.may_be_deleted(attempt.first(), ended, true) => {
+                    return wrong(persistence_id, attempt.operation, FORGOTTEN);
+                }
+                Fate::Not(_) | Fate::Unknown | Fate::Stored { .. } => {}
             }
         }
     }
@@ -128,7 +137,7 @@ mod tests {
     use cairn_machine::{SequenceNumber, WriterEpoch, WriterId};
 
     use super::*;
-    use crate::history::{Answer, Fresh};
+    use crate::history::{Answer, Fresh, Written};
     use crate::stamp::Stamp;
     use crate::workload::recorder::outcome_of;
 
@@ -204,6 +213,20 @@ mod tests {
         };
         assert!(then(1));
         assert!(!then(0));
+    }
+
+    #[test]
+    fn a_write_is_forgotten_only_behind_a_permanent_deletion() {
+        let after = |permanent| {
+            let deletion = Call::DeleteTo { to: 1, permanent, epoch: None };
+            let forgotten = Answer::Written(vec![Written::Refused(FORGOTTEN.to_owned())]);
+            holds(&[
+                Operation::of_test((0, 1), deletion, Some(Answer::Deleted { to: 1 })),
+                Operation::of_test((2, 3), write("writer", None), Some(forgotten)),
+            ])
+        };
+        assert!(after(true));
+        assert!(!after(false));
     }
 
     #[test]

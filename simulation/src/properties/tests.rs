@@ -5,8 +5,9 @@ use std::time::Duration;
 use cairn_machine::ShardId;
 
 use super::{
-    j01_durability, j02_atomicity, j03_order, j07_one_state, j10_applied_once, j12_unknown_is_superseded, j14_edges,
-    s1_greatest_within_bounds, s4_whole_or_not, s5_deletions_keep_apart, s6_timestamps,
+    j01_durability, j02_atomicity, j03_order, j05_highest_never_decreases, j07_one_state, j10_applied_once,
+    j12_unknown_is_superseded, j14_edges, positions, s1_greatest_within_bounds, s4_whole_or_not, s5_deletions_keep_apart,
+    s6_timestamps,
 };
 use crate::audit::{self, AUDITOR};
 use crate::evidence::Evidence;
@@ -118,6 +119,52 @@ fn a_stored_event_that_a_replay_leaves_out_breaks_j7_also_if_it_breaks_off() {
     assert!(shows(1, &[(1, 1)], None));
     assert!(!shows(1, &[(1, 1)], Some((2, 0))));
     assert!(shows(1, &[(2, 2)], Some((2, 1))));
+}
+
+#[test]
+fn a_deletion_in_doubt_excuses_nothing_above_the_watermark_that_a_replay_of_deleted_events_tells() {
+    let lacks_its_event = |deleted_to| {
+        let in_doubt = Operation::of_test((2, 3), Call::DeleteTo { to: 9, permanent: true, epoch: None }, None);
+        let mut replay = replay((4, 5), 1, &[], Some((1, deleted_to)));
+        if let Call::Replay { include_deleted, .. } = &mut replay.call {
+            *include_deleted = true;
+        }
+        holds(j07_one_state::check, &[write((0, 1), &[(1, 1)], stored(0)), in_doubt, replay])
+    };
+    assert!(lacks_its_event(1));
+    assert!(!lacks_its_event(0));
+}
+
+#[test]
+fn an_event_in_the_name_of_another_writer_breaks_j2() {
+    let sent_by = |name: &str| {
+        let mut write = write((0, 1), &[(1, 1)], stored(0));
+        if let Call::Write { writer, .. } = &mut write.call {
+            name.clone_into(writer);
+        }
+        holds(j02_atomicity::check, &[write, replay((2, 3), 1, &[(1, 1)], Some((1, 0)))])
+    };
+    assert!(sent_by("writer"));
+    assert!(!sent_by("another"));
+}
+
+#[test]
+fn an_epoch_or_a_count_of_saves_that_goes_back_breaks_j5() {
+    let read = |at, epoch, saves| {
+        let answer = Answer::Highest { highest: 0, deleted_to: 0, epoch, saves };
+        Operation::of_test((at, at + 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
+    };
+    let then = |epoch, saves| holds(j05_highest_never_decreases::check, &[read(0, 2, 2), read(2, epoch, saves)]);
+    assert!(then(2, 2));
+    assert!(!then(1, 2) && !then(2, 1));
+}
+
+#[test]
+fn a_position_that_no_event_can_have_breaks_positions() {
+    let second = || write((2, 3), &[(2, 2)], stored(1));
+    let in_doubt = Operation { outcome: Outcome::Unknown("no answer".to_owned()), ..write((0, 1), &[(1, 1)], stored(0)) };
+    assert!(holds(positions::check, &[in_doubt, second()]));
+    assert!(!holds(positions::check, &[second()]));
 }
 
 #[test]

@@ -94,7 +94,8 @@ pub(super) async fn collect(
     Some((events, replay.end()?))
 }
 
-/// Follows a journal, a shard, some of a shard or the journals that begin there, from its beginning or from anywhere, for a while.
+/// Follows a journal, a shard, some of a shard or the journals that begin there, from its beginning or from anywhere, for a while or to where
+/// the shard is now.
 pub(super) async fn follow(session: &mut Session) {
     let bug = session.bug;
     if session.dice.chance(0.3) {
@@ -105,18 +106,20 @@ pub(super) async fn follow(session: &mut Session) {
         let next = async || Ok(stream.next().await?.map(|stored| (persistence_id.clone(), stored)));
         let seen = look_on(session, next, shown(bug)).await;
         let to = stream.followed_to().0;
-        end_follow(session, id, seen.map(|events| Answer::Followed { events, to }));
+        end_follow(session, id, seen.map(|(events, is_complete)| Answer::Followed { events, to, is_complete }));
         return;
     }
     let shard = u16::try_from(session.dice.number(0, u64::from(session.shards) - 1)).expect("is small");
     let after = if session.dice.chance(0.5) { 0 } else { session.dice.number(0, 200) };
-    // Decided aside, as the filter is.
+    // Both decided aside, as the filter is.
+    let is_current = session.dice.aside("current").chance(0.3);
     if session.dice.aside("beginnings").chance(0.2) {
         let id = session.recorder.begin("", Call::FollowBeginnings { shard, after });
-        let mut stream = session.cairn.follow_beginnings(ShardId(shard), Position(after)).start();
+        let request = session.cairn.follow_beginnings(ShardId(shard), Position(after));
+        let mut stream = if is_current { request.current() } else { request }.start();
         let seen = look_on(session, async || stream.next().await, |beginning| Ok(Some(recorder::begun(beginning)))).await;
         let to = stream.followed_to().0;
-        end_follow(session, id, seen.map(|journals| Answer::Begun { journals, to }));
+        end_follow(session, id, seen.map(|(journals, is_complete)| Answer::Begun { journals, to, is_complete }));
         return;
     }
     let filter = filter(session);
@@ -128,11 +131,11 @@ pub(super) async fn follow(session: &mut Session) {
     if let Some((first, last)) = filter.slices {
         request = request.slices(first, last);
     }
-    let mut stream = request.start();
+    let mut stream = if is_current { request.current() } else { request }.start();
     let next = async || Ok(stream.next().await?.map(|event| (event.persistence_id, event.stored)));
     let seen = look_on(session, next, shown(bug)).await;
     let to = stream.followed_to().0;
-    end_follow(session, id, seen.map(|events| Answer::Followed { events, to }));
+    end_follow(session, id, seen.map(|(events, is_complete)| Answer::Followed { events, to, is_complete }));
 }
 
 /// Which events of a shard to follow.
@@ -165,7 +168,7 @@ fn shown(bug: Option<Bug>) -> impl Fn((PersistenceId, StoredEvent)) -> Result<Op
     }
 }
 
-/// Reads what a follower is shown, now and then slowly, until it has seen enough or nothing comes.
+/// Reads what a follower is shown, now and then slowly, until it has seen enough or nothing comes; and says whether the stream has ended.
 ///
 /// # Errors
 /// What cannot be right.
@@ -173,7 +176,7 @@ async fn look_on<T, U>(
     session: &mut Session,
     mut next: impl AsyncFnMut() -> Result<Option<T>, Error>,
     read: impl Fn(T) -> Result<Option<U>, String>,
-) -> Result<Vec<U>, String> {
+) -> Result<(Vec<U>, bool), String> {
     let mut seen = Vec::new();
     let count_max = session.dice.count(1, 300);
     let is_slow = session.dice.chance(0.2);
@@ -187,8 +190,9 @@ async fn look_on<T, U>(
                 Outcome::Wrong(wrong) => return Err(wrong),
                 _ => break,
             },
-            Ok(Ok(None)) | Err(_) => break,
+            Ok(Ok(None)) => return Ok((seen, true)),
+            Err(_) => break,
         }
     }
-    Ok(seen)
+    Ok((seen, false))
 }
