@@ -28,7 +28,7 @@ pub(super) async fn copy_forward(shared: &Shared, shard: ShardId) -> Result<u64,
         let (plan, places, next) = {
             let state = shared.lock();
             state.check()?;
-            plan_step(&state, shard, at..end, target)
+            plan_step(&state, shard, at..end, target, shared.settings.payload_bytes_max())
         };
         at = next;
         let entries = read::fetch(shared, shard, plan).await?;
@@ -37,12 +37,19 @@ pub(super) async fn copy_forward(shared: &Shared, shard: ShardId) -> Result<u64,
     Ok(copied)
 }
 
-/// Picks the next entries that lie before segment `target`, and says where to go on.
-fn plan_step(state: &State, shard: ShardId, range: std::ops::Range<u64>, target: u32) -> (Vec<Planned>, Vec<Place>, u64) {
+/// Picks the next entries that lie before segment `target`, and says where to go on. One that was written when entries could be longer
+/// stays where it is.
+fn plan_step(
+    state: &State,
+    shard: ShardId,
+    range: std::ops::Range<u64>,
+    target: u32,
+    payload_bytes_max: usize,
+) -> (Vec<Planned>, Vec<Place>, u64) {
     let (mut plan, mut places, mut bytes) = (Vec::new(), Vec::new(), 0);
     for indexed in state.shards[&shard].index.iter(range.clone()) {
         let place = indexed.place;
-        if !place.is_stored() || place.segment >= target {
+        if !place.is_stored() || place.segment >= target || indexed.payload_bytes() > payload_bytes_max {
             continue;
         }
         if plan.len() == STEP_ENTRIES_MAX || (!plan.is_empty() && bytes + place.bytes as usize > STEP_BYTES_MAX) {

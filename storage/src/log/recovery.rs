@@ -375,27 +375,41 @@ impl Scan<'_> {
         let read = files.reading.read_at(0, files.bytes as usize).await;
         let bytes = read.map_err(|error| LogError::io("read", &files.path, error))?;
         let stale = matches!(look(&bytes, number, None, 0), Found::Stale);
-        let torn = if stale { None } else { self.cut(&files, &bytes, 0).await? };
+        let torn = if stale { None } else { self.cut_opening(&files, &bytes).await? };
         if files.bytes != self.settings.segment_bytes {
             self.fs.remove(&files.path).await.map_err(|error| LogError::io("remove", &files.path, error))?;
             return Ok((None, torn));
         }
-        self.sync(&files).await?;
+        if stale {
+            self.sync(&files).await?;
+        }
         Ok((Some(Spare { number, files, recycled: stale }), torn))
     }
 
     /// Zeroes everything from `offset` on that is not zero.
     async fn cut(&self, files: &SegmentFiles, bytes: &Bytes, offset: usize) -> Result<Option<TornTail>, LogError> {
         let Some(last) = last_nonzero(&bytes[offset..]) else { return Ok(None) };
-        let cut = files.writing.write_at(offset as u64, Bytes::from(vec![0; last + 1])).await;
+        self.zero(files, offset, last + 1).await?;
+        Ok(Some(self.torn_tail(files, offset, last + 1)))
+    }
+
+    /// The same of a whole segment. The header goes last, as it tells payloads behind it from frames; and also where it reads as zeros,
+    /// which may be those of a sync that failed.
+    async fn cut_opening(&self, files: &SegmentFiles, bytes: &Bytes) -> Result<Option<TornTail>, LogError> {
+        self.cut(files, bytes, HEADER_BYTES).await?;
+        self.zero(files, 0, HEADER_BYTES).await?;
+        Ok(last_nonzero(bytes).map(|last| self.torn_tail(files, 0, last + 1)))
+    }
+
+    async fn zero(&self, files: &SegmentFiles, offset: usize, bytes: usize) -> Result<(), LogError> {
+        let cut = files.writing.write_at(offset as u64, Bytes::from(vec![0; bytes])).await;
         cut.map_err(|error| LogError::io("cut", &files.path, error))?;
-        self.sync(files).await?;
-        Ok(Some(TornTail {
-            segment: files.path.clone(),
-            offset: offset as u64,
-            bytes_cut: last as u64 + 1,
-            batch: self.next_batch.unwrap_or(1),
-        }))
+        self.sync(files).await
+    }
+
+    fn torn_tail(&self, files: &SegmentFiles, offset: usize, bytes_cut: usize) -> TornTail {
+        let (offset, bytes_cut) = (offset as u64, bytes_cut as u64);
+        TornTail { segment: files.path.clone(), offset, bytes_cut, batch: self.next_batch.unwrap_or(1) }
     }
 
     /// The last frame, and the zeros that mark the end behind it.

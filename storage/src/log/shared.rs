@@ -66,6 +66,8 @@ pub(super) struct State {
     /// How many operations were ever queued, and how many of them are durable.
     pub submitted: u64,
     pub completed: u64,
+    /// How many had been queued with the newest truncation or purge.
+    removal_submitted: u64,
     pub shards: BTreeMap<ShardId, ShardState>,
     /// Every segment that may hold live entries, the current one included.
     pub segments: BTreeMap<u32, Segment>,
@@ -228,6 +230,7 @@ impl State {
             queue: Vec::new(),
             submitted: 0,
             completed: 0,
+            removal_submitted: 0,
             shards,
             segments,
             current,
@@ -256,8 +259,13 @@ impl State {
         self.shards.get_mut(&shard).expect("a handle registered its shard")
     }
 
+    /// Queues an operation that has taken effect in memory.
     pub fn submit(&mut self, operation: Operation) {
         self.submitted += 1;
+        if matches!(operation, Operation::Truncate { .. } | Operation::Purge { .. }) {
+            self.removal_submitted = self.submitted;
+            self.mark_empty_segments();
+        }
         self.queue.push(operation);
     }
 
@@ -267,24 +275,25 @@ impl State {
     }
 
     /// Finds the segments that nothing needs any more, oldest first, and hands them to the preparer. Says whether there are any.
-    ///
-    /// A truncation or purge takes effect in memory before it is on disk, so an empty segment goes only when everything that
-    /// had been submitted by the time it was found empty is durable: a crash in between still finds its entries.
     pub fn free_segments(&mut self) -> bool {
-        let oldest_live = self.shards.values().filter_map(|shard| shard.index.oldest_segment()).min().unwrap_or(u32::MAX);
+        self.mark_empty_segments();
         let mut any = false;
-        while let Some(mut oldest) = self.segments.first_entry() {
-            let number = *oldest.key();
-            if number >= oldest_live.min(self.current) {
-                break;
-            }
-            if *oldest.get_mut().free_at.get_or_insert(self.submitted) > self.completed {
-                break;
-            }
-            self.freed.push_back((number, oldest.remove().files));
+        while let Some(oldest) = self.segments.first_entry()
+            && oldest.get().free_at.is_some_and(|free_at| free_at <= self.completed)
+        {
+            self.freed.push_back((*oldest.key(), oldest.remove().files));
             any = true;
         }
         any
+    }
+
+    /// A truncation or purge takes effect in memory before it is on disk, so a segment that it empties goes only when it is durable: a crash
+    /// in between still finds the entries. It waits for nothing that was queued later, which may be waiting for its room.
+    fn mark_empty_segments(&mut self) {
+        let oldest_live = self.shards.values().filter_map(|shard| shard.index.oldest_segment()).min().unwrap_or(u32::MAX);
+        for (_, empty) in self.segments.range_mut(..oldest_live.min(self.current)) {
+            empty.free_at.get_or_insert(self.removal_submitted);
+        }
     }
 
     /// Brings the cached payloads under `bytes_max`, where they are on disk. Each shard keeps an equal share, and what others

@@ -313,6 +313,7 @@ impl WritingLoop {
         // The zeros tell recovery that nothing was written behind, also where the file was used before.
         // They go on to the end of a page: one that is written in part is first read from the disk, if it has left the page cache.
         let begin = segment.offset as usize;
+        assert!(begin + frame_bytes <= segment.files.bytes as usize, "a frame fits its segment");
         let end = (begin + frame_bytes + HEADER_BYTES).next_multiple_of(SEGMENT_ALIGNMENT as usize);
         self.buffer.resize(end.min(segment.files.bytes as usize) - begin, 0);
         let written = segment.files.writing.write_at(u64::from(segment.offset), self.buffer.split().freeze()).await;

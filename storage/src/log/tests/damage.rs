@@ -333,23 +333,56 @@ async fn a_payload_that_looks_like_a_frame_is_not_taken_for_one() {
     assert_eq!(content(&log, A).await.expect("read").entries, entries(1, 0..1, 10));
 }
 
-#[tokio::test]
-async fn a_payload_that_looks_like_a_frame_is_not_taken_for_one_in_a_spare_that_was_used_before() {
+/// A log of one entry, whose spare begins with what `first` makes of the log's opening, and holds a payload that looks like a frame.
+async fn with_a_spare_that_was_used(first: fn(FrameHeader) -> FrameHeader) -> MemoryFs {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     append(&running.log.shard(A), entries(1, 0..1, 10)).await.expect("append");
-    let spare = "0000000002.segment";
-    while !fs.list(Path::new(DIR)).await.expect("lists").iter().any(|name| name == spare) {
-        tokio::task::yield_now().await;
-    }
+    until("the next segment is ready", || running.log.shared.lock().spare.is_some()).await;
     running.kill().await;
-    let earlier = FrameHeader::decode(&file_bytes(&fs, "0000000001.segment").await).expect("an opening");
+    let (spare, earlier) = ("0000000002.segment", file_bytes(&fs, "0000000001.segment").await);
+    let earlier = FrameHeader::decode(&earlier).expect("an opening");
     let forged = FrameHeader { segment: 2, offset: 1024, batch: 99, generation: 7, ..earlier };
     overwrite(&fs, spare, 1024, &forged.encode()).await;
-    let torn_opening = FrameHeader { segment: 2, batch: 3, ..earlier };
-    for first in [earlier, torn_opening] {
-        let fs = fs.duplicate();
-        overwrite(&fs, spare, 0, &first.encode()).await;
+    overwrite(&fs, spare, 0, &first(earlier).encode()).await;
+    fs.crash(|| true);
+    fs
+}
+
+fn torn_opening(earlier: FrameHeader) -> FrameHeader {
+    FrameHeader { segment: 2, batch: 3, ..earlier }
+}
+
+#[tokio::test]
+async fn a_payload_that_looks_like_a_frame_is_not_taken_for_one_in_a_spare_that_was_used_before() {
+    for first in [std::convert::identity, torn_opening] {
+        assert_eq!(reopened(&with_a_spare_that_was_used(first).await).await[0].entries, entries(1, 0..1, 10));
+    }
+}
+
+#[tokio::test]
+async fn a_torn_opening_whose_cut_met_a_failed_sync_is_cut_by_the_next_start() {
+    let fs = with_a_spare_that_was_used(torn_opening).await;
+    overwrite(&fs, "0000000002.segment", 1024, &[0; HEADER_BYTES]).await;
+    fs.crash(|| true);
+    // That of `LAST` comes first.
+    fs.fail_sync_after(1);
+    assert!(open(&fs, small()).await.is_err());
+    let running = start(&fs, small()).await;
+    append(&running.log.shard(A), entries(1, 1..2, 10)).await.expect("append");
+    running.kill().await;
+    fs.crash(|| false);
+    assert_eq!(reopened(&fs).await[0].entries, entries(1, 0..2, 10));
+}
+
+#[tokio::test]
+async fn a_power_cut_while_a_torn_opening_is_cut_leaves_no_payload_that_is_taken_for_a_frame() {
+    for (syncs, kept) in (1..3).flat_map(|syncs| (0..16).map(move |kept| (syncs, kept))) {
+        let fs = with_a_spare_that_was_used(torn_opening).await;
+        fs.fail_sync_after(syncs);
+        assert!(open(&fs, small()).await.is_err());
+        let mut asked = 0..;
+        fs.crash(|| asked.next() == Some(kept));
         assert_eq!(reopened(&fs).await[0].entries, entries(1, 0..1, 10));
     }
 }

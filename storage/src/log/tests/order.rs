@@ -292,6 +292,27 @@ async fn a_full_disk_halts_the_log_and_room_lets_it_go_on() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn what_a_purge_frees_on_a_full_disk_takes_the_append_that_was_queued_behind_it() {
+    let fs = MemoryFs::new();
+    let running = start(&fs, small()).await;
+    let a = running.log.shard(A);
+    append(&a, entries(1, 0..3, 3000)).await.expect("append");
+    until("the next segment is ready", || running.log.shared.lock().spare.is_some()).await;
+    fs.limit_growth(Some(0));
+    append(&a, entries(1, 3..4, 3000)).await.expect("append");
+    until("the disk is full", || running.log.shared.lock().disk_full).await;
+    fs.hold_syncs(true);
+    let first = a.purge(id(1, 2));
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    let behind = async {
+        let second = a.purge(id(1, 3));
+        fs.hold_syncs(false);
+        second.await
+    };
+    tokio::try_join!(biased; append(&a, entries(1, 4..5, 3000)), behind, first).expect("all go on");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_disk_that_had_no_room_for_a_whole_segment_is_left_as_it_is() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;

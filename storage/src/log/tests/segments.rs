@@ -266,6 +266,21 @@ async fn another_segment_size_takes_effect_with_the_next_segment() {
 }
 
 #[tokio::test]
+async fn an_entry_that_fits_no_segment_of_today_is_not_copied_forward() {
+    let fs = MemoryFs::new();
+    let running = start(&fs, LogSettings { segment_bytes: 16384, ..small() }).await;
+    for shard in [B, A] {
+        append(&running.log.shard(shard), entries(1, 0..1, 10_000)).await.expect("append");
+    }
+    running.shut_down().await;
+    let running = start(&fs, small()).await;
+    assert_eq!(running.log.copy_forward(B).await.expect("copy"), 0);
+    running.shut_down().await;
+    let (log, _writer, _) = open(&fs, small()).await.expect("open");
+    assert_eq!(content(&log, B).await.expect("read").entries, entries(1, 0..1, 10_000));
+}
+
+#[tokio::test]
 async fn a_frame_is_written_to_the_end_of_its_page_and_no_further() {
     let (fs, name) = (MemoryFs::new(), "0000000001.segment");
     let running = start(&fs, LogSettings { segment_bytes: 16384, ..small() }).await;
