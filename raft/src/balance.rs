@@ -9,6 +9,7 @@
 //!   other shards to open, while its disk hangs, or while it stops.
 //! - Nor to one that takes longer than a heartbeat to answer while others do not: it could keep no lease.
 //! - Nor soon again to one that did not take over, as where its syncs are too slow for an election: each try is an outage of the shard.
+//!   Nor to one from which the shard has soon come back, as where its links come and go.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -24,6 +25,9 @@ use crate::identity::NodeInfo;
 
 /// The pause after a hand-over that has failed doubles so often at most.
 const PAUSE_DOUBLINGS_MAX: u32 = 9;
+
+/// A hand-over has failed after all if the shard is back within so many intervals: a minute by default.
+const AWAY_INTERVALS_MIN: u32 = 30;
 
 /// How leaders are spread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,20 +57,39 @@ pub fn preferred_leader(shard: ShardId, voters: &[NodeId]) -> Option<NodeId> {
 
 /// The nodes that did not take over: how often in a row, and until when they are left alone.
 #[derive(Default)]
-struct Failures(BTreeMap<NodeId, (u32, Instant)>);
+struct Failures {
+    of_nodes: BTreeMap<NodeId, (u32, Instant)>,
+    /// Shards that were handed over lately: to whom, and when.
+    on_trial: BTreeMap<ShardId, (NodeId, Instant)>,
+}
 
 impl Failures {
     fn note(&mut self, successor: NodeId, interval: Duration, now: Instant) {
-        let times = self.0.get(&successor).map_or(1, |(times, _)| (times + 1).min(PAUSE_DOUBLINGS_MAX));
-        self.0.insert(successor, (times, now + interval * 2_u32.pow(times)));
+        let times = self.of_nodes.get(&successor).map_or(1, |(times, _)| (times + 1).min(PAUSE_DOUBLINGS_MAX));
+        self.of_nodes.insert(successor, (times, now + interval * 2_u32.pow(times)));
     }
 
-    fn forget(&mut self, successor: NodeId) {
-        self.0.remove(&successor);
+    fn handed_over(&mut self, shard: ShardId, successor: NodeId, now: Instant) {
+        self.on_trial.insert(shard, (successor, now));
+    }
+
+    /// Judges hand-overs by whether their shards are back here, or have stayed away. Shards that come back together are one failure.
+    fn look(&mut self, leads: impl Fn(ShardId) -> bool, interval: Duration, now: Instant) {
+        for (shard, (successor, since)) in std::mem::take(&mut self.on_trial) {
+            if leads(shard) {
+                if !self.is_left_alone(successor, now) {
+                    self.note(successor, interval, now);
+                }
+            } else if now - since < interval * AWAY_INTERVALS_MIN {
+                self.on_trial.insert(shard, (successor, since));
+            } else {
+                self.of_nodes.remove(&successor);
+            }
+        }
     }
 
     fn is_left_alone(&self, successor: NodeId, now: Instant) -> bool {
-        self.0.get(&successor).is_some_and(|(_, until)| now < *until)
+        self.of_nodes.get(&successor).is_some_and(|(_, until)| now < *until)
     }
 }
 
@@ -80,7 +103,9 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
         tokio::time::sleep(settings.interval + jitter).await;
         let now = Instant::now();
         let all = groups.all();
-        led_since.retain(|shard, _| all.iter().any(|group| group.shard() == *shard && group.is_leader()));
+        let leads = |shard| all.iter().any(|group| group.shard() == shard && group.is_leader());
+        led_since.retain(|shard, _| leads(*shard));
+        failures.look(leads, settings.interval, now);
         let ripe = all.into_iter().filter(Group::is_leader).filter_map(|group| {
             let since = *led_since.entry(group.shard()).or_insert(now);
             let successor = successor(&group, me, settings).filter(|node| !failures.is_left_alone(node.node_id, now))?;
@@ -90,7 +115,7 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
         match group.transfer_leader(successor).await {
             Ok(()) => {
                 tracing::info!(shard = %group.shard(), %successor, "handed leadership to the preferred node");
-                failures.forget(successor);
+                failures.handed_over(group.shard(), successor, Instant::now());
             }
             Err(error) => {
                 tracing::info!(shard = %group.shard(), %successor, %error, "leadership was not handed over");
@@ -159,5 +184,23 @@ mod tests {
             }
         }
         assert_eq!(tried_at, [0, 4, 12, 28, 60, 124, 252, 508, 1_020, 2_044, 3_068]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_loses_what_it_is_handed_is_tried_more_and_more_seldom_until_it_keeps_it() {
+        let (mut failures, interval, mut now) = (Failures::default(), BalanceSettings::default().interval, Instant::now());
+        let mut pause_after = |away_looks| {
+            failures.handed_over(ShardId(0), NodeId(1), now);
+            for look in 1..=away_looks + 1 {
+                now += interval;
+                failures.look(|_| look > away_looks, interval, now);
+            }
+            let back = now;
+            while failures.is_left_alone(NodeId(1), now) {
+                now += interval;
+            }
+            (now - back).as_secs()
+        };
+        assert_eq!([2, 2, 2, AWAY_INTERVALS_MIN, 2].map(&mut pause_after), [4, 8, 16, 0, 4]);
     }
 }

@@ -5,6 +5,7 @@
 //! - What may have happened is never told as failed.
 //! - After [`Group::failed`] tells a fatal error nothing works any more: the node exits and is started again.
 
+mod handed_over;
 mod hung_disk;
 mod hung_up;
 mod lost_quorum;
@@ -60,6 +61,9 @@ pub(crate) use members::{put_members_error, take_change};
 
 /// Between two tries to hand leadership over.
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(20);
+
+/// Many more than come at one time to a follower that trails.
+pub(crate) const UNAPPLIED_ENTRIES_MAX: u64 = 256;
 
 pub(crate) type RaftGroup = Raft<Types, StateMachine>;
 
@@ -323,6 +327,12 @@ impl Group {
     #[must_use]
     pub fn is_disk_hung(&self) -> bool {
         self.inner.is_disk_hung.load(Ordering::Relaxed)
+    }
+
+    /// Whether so much is committed and not applied here that callers would wait for it, if this node led.
+    pub(crate) fn applies_behind(&self) -> bool {
+        let committed = self.inner.raft.metrics().borrow_watched().local_committed.map_or(0, |id| id.index);
+        committed > self.inner.tables.applied().map_or(0, |id| id.index) + UNAPPLIED_ENTRIES_MAX
     }
 
     /// Whether a follower is being sent a checkpoint.

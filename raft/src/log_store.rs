@@ -49,7 +49,7 @@ impl LogStore {
         Self { log, meter, trailing, reads: Reads::default() }
     }
 
-    /// What is read of it, and of its clones.
+    /// What is read of it and of its clones; and votes, truncations and purges, which the core waits for as for a read.
     pub fn reads(&self) -> Reads {
         self.reads.clone()
     }
@@ -152,6 +152,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Ballot) -> Result<(), io::Error> {
+        let _under_way = self.reads.begin();
         self.log.save_vote(encode_ballot(vote)).await.map_err(failed)
     }
 
@@ -188,11 +189,13 @@ impl RaftLogStorage<Types> for LogStore {
     async fn truncate_after(&mut self, last_log_id: Option<RaftLogId>) -> Result<(), io::Error> {
         let last_kept = last_log_id.map(|id| id.index);
         self.meter.truncated(last_kept);
+        let _under_way = self.reads.begin();
         self.log.truncate_after(last_kept).await.map_err(failed)
     }
 
     async fn purge(&mut self, log_id: RaftLogId) -> Result<(), io::Error> {
         self.meter.purged(log_id.index);
+        let _under_way = self.reads.begin();
         self.log.purge(entry_id(&log_id)).await.map_err(failed)
     }
 }

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_machine::ShardId;
+use cairn_machine::{NodeId, ShardId};
 use futures::{Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{
@@ -22,6 +22,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, OptionalSend};
+use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
 use crate::acknowledged::Acknowledged;
@@ -69,11 +70,13 @@ pub(crate) struct PeerNetworks {
     pub trailing_beats: Arc<TrailingBeats>,
     pub silence: Arc<Silence>,
     pub log_floor: Arc<LogFloor>,
+    /// Hears of followers that answer a heartbeat after one that they did not.
+    pub returned: mpsc::Sender<NodeId>,
 }
 
 impl PeerNetworks {
     fn client(&self, node: &NodeInfo, beats: bool) -> PeerNetwork {
-        PeerNetwork { shared: self.clone(), node: node.clone(), beats, transfers_failed: 0 }
+        PeerNetwork { shared: self.clone(), node: node.clone(), beats, is_unanswered: false, transfers_failed: 0 }
     }
 }
 
@@ -95,6 +98,8 @@ pub(crate) struct PeerNetwork {
     node: NodeInfo,
     /// Whether appends are heartbeats, which share a stream with those of the other shards.
     beats: bool,
+    /// Whether the last heartbeat has failed, or was given up.
+    is_unanswered: bool,
     /// Checkpoints that began to travel and did not arrive. openraft tries one with the same client until it has.
     transfers_failed: u32,
 }
@@ -130,6 +135,23 @@ impl PeerNetwork {
     }
 
     /// openraft gives it up when the next one is due.
+    async fn beat(&mut self, request: AppendEntriesRequest<Types>) -> Appended {
+        let was_unanswered = std::mem::replace(&mut self.is_unanswered, true);
+        self.check_may_speak(&request.vote)?;
+        let (trailing, to) = (&self.shared.trailing_beats, self.node.node_id);
+        // One that has waited, in a pause or behind another one, says nothing of when the next ones are due.
+        if !trailing.trails(to) && !was_unanswered {
+            runtime::heartbeat_sent();
+        }
+        let answer = trailing.send(to, self.send_beat(request)).await?;
+        self.is_unanswered = false;
+        if was_unanswered {
+            // Where nobody listens its entries wait for their back-off.
+            let _ = self.shared.returned.try_send(to);
+        }
+        Ok(answer)
+    }
+
     async fn send_beat(&self, request: AppendEntriesRequest<Types>) -> Appended {
         // It may have paused.
         self.check_may_speak(&request.vote)?;
@@ -207,16 +229,12 @@ impl NetStreamAppend<Types> for PeerNetwork {
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, Appended>);
             };
-            self.check_may_speak(&first.vote)?;
             if self.beats {
-                let (trailing, to) = (&self.shared.trailing_beats, self.node.node_id);
-                if !trailing.trails(to) {
-                    runtime::heartbeat_sent();
-                }
-                let answer = trailing.send(to, self.send_beat(first)).await?;
+                let answer = self.beat(first).await?;
                 let stream = futures::stream::once(async move { Ok(answer) });
                 return Ok(Box::pin(stream) as BoxStream<'s, Appended>);
             }
+            self.check_may_speak(&first.vote)?;
             let session = self.open_append(first, input).await.map_err(|status| unreachable(&status))?;
             let stream = futures::stream::unfold(Some(session), |session| async move {
                 let mut session = session?;
@@ -363,7 +381,7 @@ impl NetSnapshot<Types> for PeerNetwork {
             if let Err(status) = &sent {
                 link.note(status);
                 let pause = pause_after(status, failed_before);
-                if pause > NO_ROOM_PAUSE {
+                if asked_pause(status).is_none() && !pause.is_zero() {
                     tracing::warn!(shard = %self.shared.shard, node_id, ?pause, %status, "checkpoints break off again and again");
                 }
                 tokio::time::sleep(pause).await;

@@ -76,7 +76,7 @@ pub struct Hello {
     pub shards: u16,
     /// The founders it knows, as in [`crate::Founders`].
     pub founders: Vec<String>,
-    /// Whether it serves its clients: not while it has shards to open yet, while its disk hangs, or while it stops.
+    /// Whether it serves its clients: not while it has shards to open yet or much of its log to apply, while its disk hangs, or while it stops.
     pub serves: bool,
     /// Whether it has found its disk nearly full; it looks for the first time when it begins to serve.
     pub disk_nearly_full: bool,

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod given_up;
+mod handed_over;
 mod held_by_all;
 mod held_tables;
 mod hung_up;
@@ -12,6 +13,7 @@ mod network;
 mod no_room;
 mod old_copy;
 pub(crate) mod pace;
+mod returning;
 mod settling;
 mod silence;
 mod slow_links;

@@ -60,7 +60,8 @@ pub(super) struct DiskProgress {
     /// Up to which entry.
     syncs: Work,
     /// A leader that has just begun may have nothing to sync, and must read first what the others lack: until its first entry is committed
-    /// nobody is served a read, and whoever begins with one writes nothing either.
+    /// nobody is served a read, and whoever begins with one writes nothing either. Votes, truncations and purges count here too: nothing
+    /// is appended while the core waits for one.
     log_reads: Work,
     /// Up to which entry.
     applies: Work,

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_machine::NodeId;
+use futures::FutureExt;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, PreconditionFailed, RaftError};
@@ -18,6 +19,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::Group;
+use super::handed_over::step_down_unless_succeeded;
 use crate::error::MembersError;
 use crate::identity::NodeInfo;
 use crate::limits::MEMBERS_CHANGE_MAX;
@@ -274,7 +276,10 @@ impl Group {
         }
         // No writes are taken until the successor has the whole log.
         self.inner.trailing.hurry();
+        let term = self.inner.raft.metrics().borrow_watched().current_term;
         self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|_| MembersError::Stopped)?;
+        let step_down = step_down_unless_succeeded(self.inner.raft.clone(), term, to, self.take_over_max());
+        self.life().spawn(self.inner.stop.clone().run_until_cancelled_owned(step_down).map(drop));
         let mut leadership = self.watch();
         let taken = leadership.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader.node_id != me));
         let reason = match tokio::time::timeout(deadline, taken).await {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
+use cairn_machine::NodeId;
 use cairn_storage::Tables;
 use cairn_storage::log::ShardLog;
 use futures::future::BoxFuture;
@@ -41,6 +42,9 @@ const CORE_QUEUE_MAX: u64 = 8192;
 /// takes to see that it is silent (see [`pulse`]), some 700 of them; all else is bounded by what the core has begun. Room is taken as
 /// it is used.
 const NOTICES_MAX: u64 = 1 << 20;
+
+/// Followers that are back, and of which the core has not heard yet.
+const RETURNS_WAITING_MAX: usize = 16;
 
 /// What a shard's group works with.
 pub struct GroupParts {
@@ -89,6 +93,7 @@ impl Group {
         let trailing_beats = Arc::new(TrailingBeats::new(settings.trailing_max / 2));
         let silence = Arc::<Silence>::default();
         let log_floor = Arc::<LogFloor>::default();
+        let (returned, returns) = mpsc::channel(RETURNS_WAITING_MAX);
         let networks = PeerNetworks {
             peers: peers.clone(),
             shard,
@@ -100,6 +105,7 @@ impl Group {
             trailing_beats: trailing_beats.clone(),
             silence: silence.clone(),
             log_floor: log_floor.clone(),
+            returned,
         };
         let store = LogStore::new(log.clone(), meter.clone(), trailing.clone());
         let log_reads = store.reads();
@@ -147,6 +153,7 @@ impl Group {
         life.spawn(read::serve(Arc::downgrade(&inner), Behind::TakenIn, settling));
         life.spawn(upkeep::run(Arc::downgrade(&inner)));
         life.spawn(follow(inner.raft.clone(), inner.stop.clone(), leadership_sender));
+        life.spawn(end_backoffs(inner.raft.clone(), inner.stop.clone(), returns));
         life.spawn(tell_voters(inner.leadership.clone(), trailing_beats));
         life.spawn(hung_up::take_turns(inner.raft.clone(), inner.peers.clone(), inner.settings.clone(), inner.turn.subscribe()));
         let (raft, peers, timing) = (inner.raft.clone(), inner.peers.clone(), inner.settings.timing);
@@ -188,6 +195,15 @@ fn leadership(raft: &RaftGroup) -> Leadership {
         // Whoever was removed keeps the last vote, which was for itself.
         is_leader: metrics.state == ServerState::Leader,
         members: status::members(members),
+    }
+}
+
+/// Has entries sent at once to followers that are back: a write may be waiting for one of them.
+async fn end_backoffs(raft: RaftGroup, stop: CancellationToken, mut returns: mpsc::Receiver<NodeId>) {
+    while let Some(Some(NodeId(follower))) = stop.run_until_cancelled(returns.recv()).await {
+        if raft.trigger().reset_backoff([follower]).await.is_err() {
+            return;
+        }
     }
 }
 

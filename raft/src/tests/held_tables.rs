@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use cairn_machine::{NodeId, PersistenceId};
 use cairn_storage::blocking::{Blocking, Job};
+use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::silence::until;
 use super::world::{World, assert_stored, write};
+use crate::group::UNAPPLIED_ENTRIES_MAX;
 use crate::{BalanceSettings, Group, balance_leaders};
 
 /// Runs the tables' work in place, unless it is held.
@@ -123,6 +125,22 @@ async fn a_shard_waits_elsewhere_while_the_tables_of_its_preferred_leader_hang()
     assert_eq!(second.group().status().term, term);
     preferred.held_tables.hold(false);
     until("node 1 leads, which shard 0 prefers", || preferred.group().is_leader()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_much_of_its_log_to_apply_does_not_say_that_it_serves() {
+    let world = World::born_here(3, 1).await;
+    let leader = world.leader().await;
+    let follower = &world.nodes[(leader + 1) % 3];
+    follower.held_tables.hold(true);
+    let writes = (0..=UNAPPLIED_ENTRIES_MAX).map(|number| write(&format!("new-{number}"), 1));
+    for stored in join_all(writes.map(|batch| world.nodes[leader].group().propose(batch))).await {
+        assert_stored(&stored.expect("two of three apply"));
+    }
+    until("it says so", || !follower.groups().hello().serves).await;
+    assert!(!follower.group().is_disk_hung(), "it might be slow, for all that it knows");
+    follower.held_tables.hold(false);
+    until("it has caught up", || follower.groups().hello().serves).await;
 }
 
 /// The next leader would need this disk for each entry.

@@ -232,6 +232,7 @@ impl Node {
             trailing_beats: Arc::default(),
             silence: Arc::default(),
             log_floor: Arc::default(),
+            returned: tokio::sync::mpsc::channel(1).0,
         };
         networks.new_client(other.node_id.0, other).await
     }
