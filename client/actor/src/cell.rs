@@ -270,7 +270,7 @@ impl<B: Behavior> Cell<B> {
         if self.pending.keeps_commands_back() || self.pending.len() >= PENDING_MAX {
             return Poll::Pending;
         }
-        match self.stash.poll_take(cx) {
+        match self.stash.poll_take_beside(&mut self.context.timers, cx) {
             Poll::Ready(Taken::Command(command)) => Poll::Ready(Input::Command(command)),
             Poll::Ready(Taken::Asked(asked)) if self.can_obey(asked) => Poll::Ready(Input::Asked(asked)),
             Poll::Ready(Taken::Asked(_)) | Poll::Pending => self.poll_idle(cx),

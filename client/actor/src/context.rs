@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use cairn_client::{PersistenceId, SequenceNumber};
 use futures::future::BoxFuture;
@@ -9,6 +10,7 @@ use futures::future::BoxFuture;
 use crate::actor_ref::ActorRef;
 use crate::behavior::Behavior;
 use crate::mailbox::Mailbox;
+use crate::timers::Timers;
 
 /// Futures that were piped, and that nobody runs yet.
 type Piped<C> = Mutex<Vec<BoxFuture<'static, C>>>;
@@ -20,6 +22,7 @@ pub struct Context<B: Behavior> {
     mailbox: Arc<Mailbox<B::Command>>,
     /// Where futures are kept that are not to be run; none in an actor, which has a runtime.
     piped: Option<Box<Piped<B::Command>>>,
+    pub(crate) timers: Timers<B::Command>,
     pub(crate) is_recovering: bool,
     pub(crate) pending_events: usize,
     pub(crate) last_sequence_number: SequenceNumber,
@@ -31,6 +34,7 @@ impl<B: Behavior> Context<B> {
         Self {
             mailbox,
             piped: None,
+            timers: Timers::new(),
             is_recovering: true,
             pending_events: 0,
             last_sequence_number: SequenceNumber(0),
@@ -112,8 +116,34 @@ impl<B: Behavior> Context<B> {
         self.mailbox.set_owes(owes);
     }
 
+    /// Sends the actor a command after a while, once, in the place of the timer that has this key. For one that repeats, the handler of the
+    /// command starts it again.
+    ///
+    /// Timers end with their incarnation, also where it rests, and keep none from resting: an actor that needs one after a restart starts it
+    /// in [`recovery_completed`](Behavior::recovery_completed). What must come also to an entity that rests is [piped](Self::pipe_to_self).
+    ///
+    /// Akka: `Timers`, `IWithTimers`, `AbstractPersistentActorWithTimers`, `startSingleTimer`
+    pub fn start_timer(&mut self, key: impl Into<String>, delay: Duration, command: B::Command) {
+        self.timers.start(key.into(), delay, command);
+    }
+
+    /// Ends a timer: its command does not come, even if it is due already. Says whether there was one.
+    ///
+    /// Akka: `TimerScheduler.cancel`
+    pub fn cancel_timer(&mut self, key: &str) -> bool {
+        self.timers.cancel(key).is_some()
+    }
+
+    /// Whether the command of a timer with this key is still to come.
+    ///
+    /// Akka: `isTimerActive`
+    #[must_use]
+    pub fn is_timer_active(&self, key: &str) -> bool {
+        self.timers.is_active(key)
+    }
+
     /// Runs a future beside the actor, and sends the actor what it ends with, as soon as there is room, also where the kind refuses
-    /// others; nothing if the actor has stopped by then, was superseded, or was given up: so no timer takes a journal back. It does
+    /// others; nothing if the actor has stopped by then, was superseded, or was given up: so nothing that sleeps takes a journal back. It does
     /// outlive a restart after a failure, and wakes an entity that was passivated, unless another incarnation has claimed its journal since.
     /// Once the actor has stashed it, it is a command as any other: it outlives a stop, and the entity that it wakes claims its journal from anybody.
     ///

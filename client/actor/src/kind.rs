@@ -26,7 +26,7 @@ pub(crate) const IDLE_DEFAULT: Duration = Duration::from_secs(30);
 const WRITE_TIME_DEFAULT: Duration = Duration::from_secs(120);
 
 /// The name of events that were given none. Persisted.
-const EVENT_NAME: &str = "event";
+pub(crate) const EVENT_NAME: &str = "event";
 /// The name of states that were given none. Persisted.
 pub(crate) const STATE_NAME: &str = "state";
 
@@ -237,10 +237,11 @@ impl<B: Behavior> ActorKind<B> {
         B::Event: Serialize + DeserializeOwned,
         B::State: Serialize + DeserializeOwned,
     {
-        Self::new(make, Format::new(Cbor::named(EVENT_NAME))).snapshots(Cbor::named(STATE_NAME))
+        Self::new(make, Format::cbor()).snapshots(Cbor::named(STATE_NAME))
     }
 
-    /// How states become snapshots. Without it no snapshot is saved or read.
+    /// How states become snapshots. Without it no snapshot is saved or read, and an actor whose first events were deleted behind one does not
+    /// [recover](crate::recovery::RecoveryFailure::SnapshotNeeded).
     ///
     /// Akka: `snapshotAdapter`, `SnapshotAdapter`
     #[must_use]

@@ -41,6 +41,7 @@ mod supervisor;
 pub mod system;
 pub mod tck;
 pub mod testing;
+mod timers;
 pub mod view;
 mod writing;
 

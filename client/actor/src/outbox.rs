@@ -9,6 +9,8 @@
 //! - Nothing is sent before the event that it belongs to is stored, nor during recovery.
 //! - A message that cannot be sent now, as the receiver has no room, say, is one that was lost: it is sent again.
 
+use std::cell::Cell;
+
 use cairn_client::PersistenceId;
 use tokio::time::Instant;
 
@@ -27,6 +29,9 @@ pub trait Redelivery<C> {
 
     /// Sends again what is overdue. Gives the commands that the actor shall handle.
     fn tick(&mut self, now: Instant) -> Vec<C>;
+
+    /// Whether a message was delivered since the deliveries were last put into a snapshot, or taken from one: none is saved then.
+    fn has_delivered_since_snapshot(&self) -> bool;
 }
 
 /// The deliveries of an actor with commands `C`, to destinations `D`, of messages `M`.
@@ -38,6 +43,8 @@ pub struct Outbox<C, D, M> {
     send: Sender<D, M>,
     on_warning: Option<Tell<C, D, M>>,
     on_given_up: Option<Tell<C, D, M>>,
+    /// In a cell: the hook that takes snapshots changes nothing else of its actor.
+    has_delivered_since_snapshot: Cell<bool>,
 }
 
 impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
@@ -47,7 +54,14 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
         settings: DeliverySettings,
         send: impl FnMut(UnconfirmedDelivery<D, M>) + Send + 'static,
     ) -> Self {
-        Self { persistence_id, delivery: Delivery::new(settings), send: Box::new(send), on_warning: None, on_given_up: None }
+        Self {
+            persistence_id,
+            delivery: Delivery::new(settings),
+            send: Box::new(send),
+            on_warning: None,
+            on_given_up: None,
+            has_delivered_since_snapshot: Cell::new(false),
+        }
     }
 
     /// Makes a command of messages that were sent too often in vain; else there is a line in the log.
@@ -77,6 +91,7 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
         if let Some(delivery) = self.delivery.deliver(destination, message, Instant::now())? {
             (self.send)(delivery);
         }
+        self.has_delivered_since_snapshot.set(true);
         Ok(())
     }
 
@@ -109,11 +124,13 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
         self.delivery.has_room(messages)
     }
 
-    /// All that is to be known of the deliveries, for a snapshot of the actor.
+    /// All that is to be known of the deliveries, for a snapshot of the actor: [none is saved](crate::signal::SnapshotError::LacksDeliveries) unless this
+    /// was asked since the last message was delivered.
     ///
     /// Akka: `getDeliverySnapshot`, `GetDeliverySnapshot`
     #[must_use]
     pub fn snapshot(&self) -> DeliverySnapshot<D, M> {
+        self.has_delivered_since_snapshot.set(false);
         self.delivery.snapshot()
     }
 
@@ -121,6 +138,7 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
     ///
     /// Akka: `setDeliverySnapshot`, `SetDeliverySnapshot`
     pub fn restore(&mut self, snapshot: DeliverySnapshot<D, M>) {
+        self.has_delivered_since_snapshot.set(false);
         self.delivery.restore(snapshot, Instant::now());
     }
 
@@ -167,6 +185,10 @@ impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
     fn tick(&mut self, now: Instant) -> Vec<C> {
         let tick = self.delivery.tick(now);
         self.carry_out(tick)
+    }
+
+    fn has_delivered_since_snapshot(&self) -> bool {
+        self.has_delivered_since_snapshot.get()
     }
 }
 

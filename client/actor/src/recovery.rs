@@ -26,6 +26,7 @@ use crate::format::FormatError;
 use crate::kind::{ActorKind, History};
 use crate::mailbox::Mailbox;
 use crate::newest_snapshot::{Found, Newest, Search, SearchFailure, TimeLimit, Unusable, Unusables};
+use crate::signal::SnapshotError;
 use crate::store::{Claim, Events, RecoverRequest, Recovered, Store, is_outage, is_superseded};
 use crate::system::ActorSystem;
 
@@ -206,8 +207,9 @@ pub(crate) async fn recover<B: Behavior>(
     let idle = settings.recovery_idle;
     let max = recovery.max.min(SequenceNumber::MAX.0);
     let persistence_id = context.persistence_id().clone();
-    let criteria = recovery.criteria.filter(|_| settings.snapshots.is_some());
-    let criteria = criteria.map(|bounds| Criteria { sequence_number_max: bounds.sequence_number_max.min(recovery.to), ..bounds });
+    let within = |bounds: Criteria| Criteria { sequence_number_max: bounds.sequence_number_max.min(recovery.to), ..bounds };
+    let asked = recovery.criteria.map(within);
+    let criteria = asked.filter(|_| settings.snapshots.is_some());
     let (writer, former_epoch) = mailbox.claimant(|| system.new_writer());
     let request = RecoverRequest {
         persistence_id: persistence_id.clone(),
@@ -239,10 +241,10 @@ pub(crate) async fn recover<B: Behavior>(
         let (journal, snapshots) = (&persistence_id, &persistence_id);
         let search = Search { store: system.store(), journal, snapshots, criteria, time_limit, codec: &**codec };
         // A behavior can be sent to another thread and not shared with one: hence borrowed alone.
-        let asked = &mut *behavior;
+        let judge = &mut *behavior;
         let is_replayed_from_first = damage.is_some();
         let newest = damage.map_or_else(|| snapshot.into(), Newest::Damaged);
-        let Found { taken, unusable } = search.run(newest, move |state, number| asked.accepts_snapshot(state, number)).await?;
+        let Found { taken, unusable } = search.run(newest, move |state, number| judge.accepts_snapshot(state, number)).await?;
         if let Some((number, mut usable)) = taken {
             behavior.after_snapshot(&mut usable);
             state = Some(usable);
@@ -261,6 +263,9 @@ pub(crate) async fn recover<B: Behavior>(
         replay.run(&mut events, idle, &mut state, behavior, context).await?;
     }
     replay.check_end(recovery)?;
+    if let Some(asked) = asked.filter(|_| replay.lacks_first && settings.snapshots.is_none()) {
+        check_no_snapshot(system.store(), &persistence_id, asked, idle).await?;
+    }
     context.last_sequence_number = replay.last.max(highest);
     // A snapshot that was not asked for may be all that is left of events that were deleted.
     let may_lack_snapshot = replay.lacks_first && recovery.criteria != Some(Criteria::LATEST);
@@ -285,6 +290,20 @@ async fn start(
             Ok((try_once(request).await?, Some(damage)))
         }
         (outcome, _) => Ok((outcome?, None)),
+    }
+}
+
+/// Of a kind that reads no snapshots, whose first events are gone: they may have been deleted behind one.
+async fn check_no_snapshot(
+    store: &Arc<dyn Store>,
+    persistence_id: &PersistenceId,
+    criteria: Criteria,
+    idle: Duration,
+) -> Result<(), RecoveryFailure> {
+    let loaded = TimeLimit::of(idle).keep(store.load(persistence_id, criteria)).await.map_err(RecoveryFailure::TimedOut)??;
+    match loaded.map(|snapshot| snapshot.info.sequence_number).filter(|number| number.0 > 0) {
+        Some(snapshot) => Err(RecoveryFailure::SnapshotNeeded { snapshot, reason: SnapshotError::NoFormat.to_string() }),
+        None => Ok(()),
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use cairn_client::{Error, PersistenceId};
 
-use crate::actor_ref::ActorRef;
+use crate::actor_ref::{ActorRef, StopReason};
 use crate::behavior::Behavior;
 use crate::mailbox::{Asked, Mailbox, Starter};
 use crate::supervisor::Supervisor;
@@ -35,6 +35,8 @@ struct Mailboxes<C> {
     by_id: HashMap<PersistenceId, Weak<Mailbox<C>>>,
     /// How many names there may be before the next look.
     look_at: usize,
+    /// Whether all were asked to stop: no other one starts then.
+    are_stopped: bool,
 }
 
 impl<B: Behavior> Clone for Entities<B> {
@@ -45,12 +47,13 @@ impl<B: Behavior> Clone for Entities<B> {
 
 impl<B: Behavior> Entities<B> {
     pub(crate) fn new(supervisor: Supervisor<B>) -> Self {
-        let mailboxes = Mutex::new(Mailboxes { by_id: HashMap::new(), look_at: LOOK_FROM });
+        let mailboxes = Mutex::new(Mailboxes { by_id: HashMap::new(), look_at: LOOK_FROM, are_stopped: false });
         let starter = Arc::new(supervisor.clone());
         Self { shared: Arc::new(Shared { supervisor, starter, mailboxes }) }
     }
 
-    /// A reference to an actor, which starts with the first command.
+    /// A reference to an actor, which starts with the first command. The persistence id is the whole name of its journal, whatever its kind:
+    /// `cart|42` beside `user|42`.
     ///
     /// Akka: `entityRefFor`
     ///
@@ -71,6 +74,9 @@ impl<B: Behavior> Entities<B> {
         }
         let bound = self.shared.supervisor.kind().shared().mailbox;
         let mailbox = Arc::new(Mailbox::resting(persistence_id.clone(), bound, self.shared.starter.clone()));
+        if mailboxes.are_stopped {
+            mailbox.stop(StopReason::Done);
+        }
         mailboxes.by_id.insert(persistence_id.clone(), Arc::downgrade(&mailbox));
         mailboxes.forget_the_unused();
         ActorRef::new(mailbox)
@@ -85,6 +91,27 @@ impl<B: Behavior> Entities<B> {
         drop(mailboxes);
         if let Some(mailbox) = mailbox {
             mailbox.ask(Asked::Rest);
+        }
+    }
+
+    /// [Stops](ActorRef::stop) all of these actors for good, and waits until each has handled what it was sent before: for a process that is
+    /// about to end. From now on every reference, old or new, refuses commands. Messages that are not confirmed go out with their actor's next
+    /// recovery.
+    ///
+    /// While the store is away that takes as long as its retries and restarts do: whoever cannot wait sets itself a time.
+    ///
+    /// Akka: `GracefulShutdown` of a shard region
+    pub async fn stop_all(&self) {
+        let mut living: Vec<_> = {
+            let mut mailboxes = self.shared.mailboxes.lock().unwrap_or_else(PoisonError::into_inner);
+            mailboxes.are_stopped = true;
+            mailboxes.by_id.values().filter_map(Weak::upgrade).collect()
+        };
+        // So that a simulation repeats.
+        living.sort_unstable_by(|one, other| one.persistence_id().cmp(other.persistence_id()));
+        living.iter().for_each(|mailbox| mailbox.ask(Asked::Stop));
+        for mailbox in living {
+            mailbox.stopped().await;
         }
     }
 }

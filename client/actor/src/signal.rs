@@ -88,6 +88,10 @@ pub enum SnapshotError {
     /// The actor came back within [bounds](crate::recovery::Recovery) that left events out: its state is not the one at its number.
     #[error("the state lacks events that the recovery left out")]
     Partial,
+    /// The actor has delivered messages, and has not [put them into its state](crate::Behavior::before_snapshot). A recovery from such a
+    /// snapshot would send none of them again, and give their ids to others.
+    #[error("the state lacks the deliveries of the outbox: put `Outbox::snapshot` into it in `before_snapshot`")]
+    LacksDeliveries,
     /// The state did not become bytes, or the bytes no state.
     #[error(transparent)]
     Format(#[from] FormatError),

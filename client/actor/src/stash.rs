@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use crate::mailbox::{Mailbox, Queued, Taken};
+use crate::timers::Timers;
 
 /// The place of a command among those that came to an incarnation, from 1.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -134,11 +135,20 @@ impl<C> Stash<C> {
 
     /// The next command, or what is asked for when there is none.
     pub(crate) fn poll_take(&mut self, cx: &mut Context<'_>) -> Poll<Taken<C>> {
+        self.poll_take_beside(&mut Timers::new(), cx)
+    }
+
+    /// The same, where timers bring commands too: behind those that were brought back, as if they were piped.
+    pub(crate) fn poll_take_beside(&mut self, timers: &mut Timers<C>, cx: &mut Context<'_>) -> Poll<Taken<C>> {
         if let Some(command) = self.stashed.take() {
             self.handles_piped = false;
             return Poll::Ready(Taken::Command(command));
         }
-        Poll::Ready(match ready!(self.mailbox.poll_take(cx)) {
+        let taken = match timers.poll(cx) {
+            Poll::Ready(command) => Taken::Command(Queued { command, is_piped: true }),
+            Poll::Pending => ready!(self.mailbox.poll_take(cx)),
+        };
+        Poll::Ready(match taken {
             Taken::Command(Queued { command, is_piped }) => {
                 self.stashed.note_new();
                 self.piped += u64::from(is_piped);

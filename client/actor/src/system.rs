@@ -103,6 +103,9 @@ impl ActorSystem {
 
     /// Actors of a kind that start with the first command and may rest when they have nothing to do.
     ///
+    /// Call it once for a kind, and hand out clones: each call makes actors of its own, and two of one persistence id take the journal from
+    /// each other.
+    ///
     /// Akka: `ClusterSharding.init`
     pub fn entities<B: Behavior>(&self, kind: ActorKind<B>) -> Entities<B> {
         Entities::new(Supervisor::new(self.clone(), kind))

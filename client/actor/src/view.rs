@@ -51,7 +51,8 @@
 //!     account.append(Cbor.encode(&amount)?).await?;
 //! }
 //!
-//! let kind = ViewKind::new(|_| Largest, Format::new(Cbor));
+//! // The format is that of the actor which writes: here as `ActorKind::cbor` has it.
+//! let kind = ViewKind::new(|_| Largest, Format::cbor());
 //! let view = ActorSystem::new(cairn).spawn_view(&kind, "account-1", "largest-of-account-1")?;
 //! view.update(Duration::from_secs(5), Update::AWAITED).await?;
 //! assert_eq!(view.ask(Duration::from_secs(5), |reply_to| reply_to).await?, 9);

@@ -120,6 +120,21 @@ async fn snapshot_that_does_not_read_is_warned_of_once_and_all_events_are_replay
 }
 
 #[tokio::test(start_paused = true)]
+async fn kind_without_snapshots_does_not_come_back_where_events_were_deleted_behind_one() {
+    let world = World::new().await;
+    let notes = world.notes.clone();
+    let kind = ActorKind::new(move |_| Scripted { notes: notes.clone() }, common::Text).supervision(Supervision::STOP);
+    world.save(2, "text").await;
+    assert_eq!(state(&world.spawn(&kind)).await.unwrap(), ["a", "b", "c", "d"]);
+    world.delete_to(2).await;
+    let actor = system(world.store.clone(), 2).spawn(&kind, "actor").unwrap();
+    let failed = actor.recovered().await;
+    assert!(matches!(&failed, Err(StopReason::Failed(why)) if why.starts_with("the snapshot at 2 cannot be used")), "{failed:?}");
+    world.store.delete(&id(), SequenceNumber(2), None, None).await.unwrap();
+    assert_eq!(state(&system(world.store.clone(), 3).spawn(&kind, "actor").unwrap()).await.unwrap(), ["c", "d"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn snapshot_that_reads_is_not_warned_of() {
     let warnings = Warnings::capture();
     let world = World::new().await;

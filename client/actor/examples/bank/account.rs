@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use cairn_actor::adapter::Format;
 use cairn_actor::codec::{Cbor, Versioned};
-use cairn_actor::delivery::{DeliveryId, DeliverySettings, UnconfirmedDelivery};
+use cairn_actor::delivery::{DeliveryId, DeliverySettings, DeliverySnapshot, UnconfirmedDelivery};
 use cairn_actor::outbox::{Outbox, Redelivery};
+use cairn_actor::retention::Retention;
 use cairn_actor::{ActorKind, ActorSystem, Behavior, Context, Effect, Entities, ReplyTo};
 use cairn_client::PersistenceId;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,9 @@ pub const OPENING_BALANCE: u64 = 100;
 
 /// How long a confirmation may take before money is sent again: less than a cluster needs for a new leader, so that one sees it happen.
 const REDELIVER_INTERVAL: Duration = Duration::from_millis(200);
+
+/// So many events lie between two snapshots. All events stay: the ledger is made of them.
+const SNAPSHOT_EVERY: u64 = 10;
 
 /// The accounts as one process has them.
 pub struct Branch {
@@ -52,7 +56,10 @@ impl Branch {
         let shared = Arc::new(Shared::default());
         let made = shared.clone();
         let format = Format::new(Versioned::new("account-event", Cbor));
-        let accounts = system.entities(ActorKind::new(move |id| Account::new(id, made.clone()), format));
+        let kind = ActorKind::new(move |id| Account::new(id, made.clone()), format)
+            .snapshots(Versioned::new("account", Cbor))
+            .retention(Retention::snapshot_every(SNAPSHOT_EVERY, 2));
+        let accounts = system.entities(kind);
         assert!(shared.accounts.set(accounts.clone()).is_ok(), "set once");
         Self { accounts, shared }
     }
@@ -76,7 +83,7 @@ pub struct Account {
 }
 
 /// Money on its way, until it is confirmed.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Credit {
     id: DeliveryId,
     amount: u64,
@@ -122,14 +129,17 @@ pub enum Event {
     Confirmed { id: DeliveryId },
 }
 
+#[derive(Serialize, Deserialize)]
 pub struct State {
     pub balance: u64,
     received: BTreeSet<(String, DeliveryId)>,
+    /// What was on its way at the last snapshot; the outbox has what is now.
+    deliveries: Option<DeliverySnapshot<String, Credit>>,
 }
 
 impl Default for State {
     fn default() -> Self {
-        Self { balance: OPENING_BALANCE, received: BTreeSet::new() }
+        Self { balance: OPENING_BALANCE, received: BTreeSet::new(), deliveries: None }
     }
 }
 
@@ -213,5 +223,15 @@ impl Behavior for Account {
 
     fn outbox(&mut self) -> Option<&mut dyn Redelivery<Command>> {
         Some(&mut self.outbox)
+    }
+
+    fn before_snapshot(&self, state: &mut State) {
+        state.deliveries = Some(self.outbox.snapshot());
+    }
+
+    fn after_snapshot(&mut self, state: &mut State) {
+        if let Some(deliveries) = state.deliveries.take() {
+            self.outbox.restore(deliveries);
+        }
     }
 }

@@ -68,3 +68,21 @@ impl Ledger {
         wrong
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn money_that_is_lost_doubled_changed_or_invented_is_wrong_and_so_is_a_payment_that_is_missing_or_made_twice() {
+        let wrong = |sent: &[&str], received: &[&[u64]]| {
+            let transfer = |number| ("payer".to_owned(), "payee".to_owned(), number);
+            let sent = (1..).zip(sent).map(|(number, name)| (transfer(number), ((*name).to_owned(), 5))).collect();
+            let received = (1..).zip(received).map(|(number, amounts)| (transfer(number), amounts.to_vec())).collect();
+            Ledger { sent, received }.wrong(&["rent".to_owned()].into()).len()
+        };
+        assert_eq!(wrong(&["rent"], &[&[5]]), 0);
+        assert_eq!([wrong(&["rent"], &[]), wrong(&["rent"], &[&[5, 5]]), wrong(&["rent"], &[&[4]])], [1; 3]);
+        assert_eq!([wrong(&["rent"], &[&[5], &[5]]), wrong(&[], &[]), wrong(&["rent", "rent"], &[&[5], &[5]])], [1; 3]);
+    }
+}

@@ -1,9 +1,13 @@
 //! A codec, adapters and a tagger as one format.
 
 use cairn_client::{NewEvent, StoredEvent};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::EventAdapters;
+use crate::codec::{Cbor, Versioned};
 use crate::format::{Codec, EventFormat, FormatError};
+use crate::kind::EVENT_NAME;
 
 /// Gives an event the tags under which it is found by queries. A function from an event to its tags is one.
 ///
@@ -33,6 +37,14 @@ impl<E: 'static, C: Codec<E>> Format<E, E, C> {
     #[must_use]
     pub fn new(codec: C) -> Self {
         Self::with_adapters(codec, EventAdapters::identity())
+    }
+}
+
+impl<E: Serialize + DeserializeOwned + 'static> Format<E, E, Versioned<E, Cbor>> {
+    /// The events of [`ActorKind::cbor`](crate::ActorKind::cbor): for its views, and for whoever [reads](crate::query) them.
+    #[must_use]
+    pub fn cbor() -> Self {
+        Self::new(Cbor::named(EVENT_NAME))
     }
 }
 

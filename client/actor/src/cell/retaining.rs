@@ -62,6 +62,9 @@ impl<B: Behavior> Cell<B> {
             return Err(SnapshotError::Partial);
         }
         self.behavior.before_snapshot(&mut self.state);
+        if self.behavior.outbox().is_some_and(|outbox| outbox.has_delivered_since_snapshot()) {
+            return Err(SnapshotError::LacksDeliveries);
+        }
         let codec = self.kind.shared().snapshots.as_ref().ok_or(SnapshotError::NoFormat)?;
         Ok(codec.encode(&self.state)?)
     }

@@ -188,6 +188,16 @@ impl<B: Behavior> Scenario<B> {
         self
     }
 
+    /// The [timer](Context::start_timer) with this key runs out, and its command comes.
+    ///
+    /// # Panics
+    /// If the actor has no such timer.
+    #[track_caller]
+    pub fn when_timer(mut self, key: &str) -> Self {
+        let Some(command) = self.context.timers.cancel(key) else { panic!("no timer {key:?} is active") };
+        self.when(command)
+    }
+
     /// A command comes that asks for an answer: none if it got none.
     ///
     /// Akka: `runCommand(replyTo => command)`; of its result `reply`, `replyOfType`, `hasNoReply`

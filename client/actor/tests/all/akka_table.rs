@@ -11,10 +11,6 @@ use std::path::{Path, PathBuf};
 const ABSENT: &[(&str, &str)] = &[
     ("ActorBase", "an actor without a journal is none of Cairn's: a task, or one of kameo or ractor"),
     (
-        "AbstractPersistentActorWithTimers Timers IWithTimers",
-        "`Context::pipe_to_self`, with a future that sleeps and gives a command",
-    ),
-    (
         "Become become BecomeStacked",
         "`match` in `Behavior::handle`: on the state, or on a field of the behavior, which a restart forgets",
     ),

@@ -14,7 +14,7 @@ use cairn_actor::format::Refusal;
 use cairn_actor::kind::{ActorKind, Supervision};
 use cairn_actor::outbox::{Outbox, Redelivery};
 use cairn_actor::retention::Retention;
-use cairn_actor::signal::Signal;
+use cairn_actor::signal::{Signal, SnapshotError};
 use cairn_actor::store::Store;
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_client::memory::MemoryCairn;
@@ -29,6 +29,8 @@ use crate::common::{Notes, PATIENCE, system};
 struct Sender {
     outbox: Outbox<Command, (), String>,
     notes: Notes,
+    /// Whether it leaves its deliveries out of its snapshots.
+    is_forgetful: bool,
 }
 
 enum Command {
@@ -39,6 +41,7 @@ enum Command {
     Warned(usize),
     GivenUp(Vec<u64>),
     Save,
+    Forget,
     Crash,
     Rest,
     Do(fn() -> Effect<Sender>),
@@ -89,6 +92,10 @@ impl Behavior for Sender {
             Command::Save => {
                 Effect::save_snapshot().and(Effect::delete_events(context.last_sequence_number(), Deletion::Permanent))
             }
+            Command::Forget => {
+                self.is_forgetful = true;
+                Effect::save_snapshot()
+            }
             Command::Crash => Effect::fail("crash"),
             Command::Rest => Effect::stop(),
             Command::Do(effect) => effect(),
@@ -104,8 +111,10 @@ impl Behavior for Sender {
     }
 
     fn on_signal(&mut self, signal: Signal<State>, _: &State, _: &mut Context<Self>) -> Effect<Self> {
-        if let Signal::Superseded { .. } = signal {
-            self.notes.add("superseded");
+        match signal {
+            Signal::Superseded { .. } => self.notes.add("superseded"),
+            Signal::SnapshotNotSaved { error: SnapshotError::LacksDeliveries, .. } => self.notes.add("not saved"),
+            _ => {}
         }
         Effect::none()
     }
@@ -115,7 +124,7 @@ impl Behavior for Sender {
     }
 
     fn before_snapshot(&self, state: &mut State) {
-        state.deliveries = Some(self.outbox.snapshot());
+        state.deliveries = (!self.is_forgetful).then(|| self.outbox.snapshot());
     }
 
     fn after_snapshot(&mut self, state: &mut State) {
@@ -183,7 +192,7 @@ impl World {
                 let outbox = Outbox::new(persistence_id.clone(), settings, send)
                     .on_warning(|late| Command::Warned(late.len()))
                     .on_given_up(|lost| Command::GivenUp(lost.iter().map(|delivery| delivery.id.0).collect()));
-                Sender { outbox, notes: notes.clone() }
+                Sender { outbox, notes: notes.clone(), is_forgetful: false }
             },
             cairn_actor::adapter::Format::new(Cbor),
         );
@@ -341,7 +350,7 @@ async fn entity_with_messages_that_are_not_confirmed_goes_on_sending() {
             let outbox = Outbox::new(persistence_id.clone(), DeliverySettings::default(), move |_| {
                 counted.fetch_add(1, Ordering::Relaxed);
             });
-            Sender { outbox, notes: notes.clone() }
+            Sender { outbox, notes: notes.clone(), is_forgetful: false }
         },
         cairn_actor::adapter::Format::new(Cbor),
     );
@@ -520,4 +529,15 @@ async fn who_counts_its_pending_events_persists_as_many_messages_as_have_room() 
         seconds(1.0).await;
         assert_eq!((unconfirmed(&actor).await, world.stored().await), (waiting, waiting as u64));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_that_lacks_the_deliveries_is_not_saved_so_that_no_id_is_given_twice() {
+    let world = World::new();
+    let actor = world.spawn(1, UNWARNED);
+    send(&actor, "a").await;
+    actor.tell(Command::Forget).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    send(&world.spawn(2, UNWARNED), "b").await;
+    assert_eq!(world.notes.all(), ["a 1 after 0 s", "not saved", "b 2 after 1 s"]);
 }

@@ -366,3 +366,21 @@ async fn what_an_entity_has_piped_and_waits_when_it_stops_itself_does_not_wake_i
     assert_eq!(world.recoveries(), 1);
     assert_eq!(state(&actor).await.unwrap(), ["last"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn entities_that_are_all_stopped_have_handled_what_they_were_sent_and_no_other_starts() {
+    let world = World::new();
+    let entities = world.entities(None);
+    let resting = entities.get("resting").unwrap();
+    for name in ["one", "other"] {
+        entities.get(name).unwrap().tell(run(|_, _| Effect::persist("told".to_owned()))).await.unwrap();
+    }
+    entities.stop_all().await;
+    assert_eq!(world.recoveries(), 2);
+    for refuses in [resting, entities.get("one").unwrap(), entities.get("new").unwrap()] {
+        assert_eq!(persist(&refuses, "late").await, Err(AskError::Stopped));
+    }
+    for name in ["one", "other"] {
+        assert_eq!(state(&world.entities(None).get(name).unwrap()).await.unwrap(), ["told"]);
+    }
+}

@@ -244,6 +244,18 @@ async fn what_is_piped_comes_also_in_a_test_with_a_runtime() {
 }
 
 #[test]
+fn a_timer_comes_when_the_test_says_so() {
+    let notes = Notes::default();
+    let late = run(note(&notes, "late"));
+    let waiting = scenario(&notes).when(run(move |_, context| {
+        context.start_timer("reminder", PATIENCE, late);
+        Effect::persist(event("a"))
+    }));
+    let _ = waiting.then_events(&[event("a")]).when_timer("reminder");
+    assert_eq!(notes.all()[1..], ["late on [a] at 1"]);
+}
+
+#[test]
 fn events_and_state_come_first_and_then_the_command() {
     let notes = Notes::default();
     let seen = note(&notes, "seen");

@@ -33,3 +33,4 @@ mod saving;
 mod signals;
 mod tck_catches;
 mod tck_cluster;
+mod timers;

@@ -1,0 +1,88 @@
+//! Commands that an incarnation sends itself later.
+
+use std::time::Duration;
+
+use cairn_actor::actor_ref::ActorRef;
+use cairn_actor::effect::Effect;
+use cairn_client::memory::MemoryCairn;
+
+use crate::common::{Notes, Tell, make, run, scripted, state, system};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// It rests after a minute.
+fn entity() -> ActorRef<Tell> {
+    let kind = scripted(&Notes::default()).passivate_after(SECOND * 60);
+    system(MemoryCairn::new().client(), 1).entities(kind).get("actor").unwrap()
+}
+
+fn persists(event: &'static str) -> Tell {
+    run(|_, _| Effect::persist(event.to_owned()))
+}
+
+#[tokio::test(start_paused = true)]
+async fn timers_come_once_in_the_order_in_which_they_are_due_and_a_key_has_one() {
+    let actor = entity();
+    make(&actor, |_, context| {
+        for (key, seconds, event) in [("a", 1, "replaced"), ("b", 2, "first"), ("c", 2, "second"), ("a", 4, "third")] {
+            context.start_timer(key, SECOND * seconds, persists(event));
+        }
+        context.start_timer("never", Duration::MAX, persists("never"));
+        Effect::none()
+    })
+    .await;
+    tokio::time::sleep(SECOND * 3).await;
+    assert_eq!(state(&actor).await.unwrap(), ["first", "second"]);
+    tokio::time::sleep(SECOND * 30).await;
+    assert_eq!(state(&actor).await.unwrap(), ["first", "second", "third"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timer_that_is_cancelled_does_not_come_although_it_was_due() {
+    let actor = entity();
+    make(&actor, |_, context| {
+        let cancels = run(|_, context| {
+            let told = [context.is_timer_active("second"), context.cancel_timer("second"), context.cancel_timer("first")];
+            Effect::persist(format!("{told:?}"))
+        });
+        context.start_timer("first", SECOND, cancels);
+        context.start_timer("second", SECOND, persists("cancelled"));
+        Effect::none()
+    })
+    .await;
+    tokio::time::sleep(SECOND * 30).await;
+    assert_eq!(state(&actor).await.unwrap(), ["[true, true, false]"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timer_ends_with_its_incarnation_however_that_ends() {
+    for end in [Effect::stop(), Effect::fail("on purpose"), Effect::none()] {
+        let actor = entity();
+        make(&actor, |_, context| {
+            context.start_timer("late", SECOND * 100, persists("late"));
+            end
+        })
+        .await;
+        tokio::time::sleep(SECOND * 200).await;
+        assert_eq!(state(&actor).await.unwrap(), [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timer_that_is_due_again_and_again_lets_other_commands_through() {
+    fn ticks(left: u32) -> Tell {
+        run(move |_, context| {
+            if left > 0 {
+                context.start_timer("tick", Duration::ZERO, ticks(left - 1));
+            }
+            Effect::persist("tick".to_owned())
+        })
+    }
+    let actor = entity();
+    for command in [ticks(9), persists("told")] {
+        actor.tell(command).await.unwrap();
+    }
+    tokio::time::sleep(SECOND).await;
+    let events = state(&actor).await.unwrap();
+    assert!(events.len() == 11 && events[..3].contains(&"told".to_owned()), "{events:?}");
+}
