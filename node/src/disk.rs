@@ -166,8 +166,7 @@ impl DiskWatch {
         if nearly_full != nearly_full_before {
             tracing::warn!(nearly_full, free_bytes = space.available, "the disk's state has changed");
         }
-        #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
-        self.metrics.disk_free.set(space.available as f64);
+        self.metrics.disk_free(space.available);
         self.metrics.read_only.set(if state.refuses_writes() { 1.0 } else { 0.0 });
         self.state.send_if_modified(|known| {
             let changed = *known != state;

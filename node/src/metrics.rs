@@ -29,7 +29,8 @@ pub(crate) struct Metrics {
     pub sync_duration: Histogram,
     pub sync_bytes: IntCounter,
     pub recovery_duration: Gauge,
-    pub disk_free: Gauge,
+    /// Without labels: so it is not served before it is known, where 0 would raise an alarm.
+    disk_free: GaugeVec,
     pub read_only: Gauge,
     pub corruption: IntCounter,
 }
@@ -85,7 +86,7 @@ impl Metrics {
                 "cairn_recovery_duration_seconds",
                 "How long the node took from its start until it had opened log and tables.",
             ),
-            disk_free: node.gauge("cairn_disk_free_bytes", "Free bytes where the data is."),
+            disk_free: node.register(GaugeVec::new(Opts::new("cairn_disk_free_bytes", "Free bytes where the data is."), &[])),
             read_only: node.gauge(
                 "cairn_read_only",
                 "1 while the node takes no writes as its disk is nearly full, or too many of a shard's that it leads.",
@@ -104,6 +105,12 @@ impl Metrics {
     pub(crate) fn replication_lag(&self, shard: ShardId, node_id: u64, entries: u64) {
         #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
         self.replication_lag.with_label_values(&[shard.to_string(), node_id.to_string()]).set(entries as f64);
+    }
+
+    /// How much room the disk has.
+    pub(crate) fn disk_free(&self, bytes: u64) {
+        #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
+        self.disk_free.with_label_values::<&str>(&[]).set(bytes as f64);
     }
 
     /// Counts one call of the public API by method and outcome. Both are from fixed sets.
@@ -125,7 +132,7 @@ impl ShardMetrics {
                 "From a command's arrival at its proposer to its answer.",
                 &DURATION_BUCKETS,
             ),
-            append_events: shard.counter("cairn_append_events_total", "Events that were stored."),
+            append_events: shard.counter("cairn_append_events_total", "Events that were stored since the node started."),
             append_failed: shard.counter(
                 "cairn_append_failed_total",
                 "Commands that were proposed and ended without a reply: most of them may be stored all the same.",
@@ -186,6 +193,7 @@ mod tests {
     fn the_page_for_operators_names_every_metric_and_no_other() {
         let metrics = Metrics::new(1);
         metrics.replication_lag(ShardId(0), 2, 0);
+        metrics.disk_free(0);
         metrics.request("Journal/Write", tonic::Code::Ok);
         let families = metrics.registry.gather();
         let served: BTreeSet<_> = families.iter().map(|family| family.name()).collect();

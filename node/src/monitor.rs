@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_machine::{NodeId, ShardId};
+use cairn_machine::{NodeId, Position, ShardId};
 use cairn_raft::{Group, GroupMembers, GroupStatus, NodeInfo};
 use cairn_storage::log::Log;
 use futures::FutureExt;
@@ -130,9 +130,11 @@ pub(crate) fn hear_failure(opening: &Opening<'_>, log: &Log, group: &Group, cond
     });
 }
 
-/// What was seen of a shard's leader.
+/// What was seen of a shard.
 #[derive(Clone, Default)]
 struct Seen {
+    /// The newest one; none before the first look.
+    position: Option<Position>,
     leader: Option<u64>,
     /// Of whom this node said how far they are behind.
     followers: BTreeSet<NodeId>,
@@ -187,6 +189,9 @@ impl Monitor {
         }
         let statuses = self.core.statuses();
         reasons.extend(self.not_serving(&statuses));
+        if self.core.shards.iter().any(|shard| shard.group.is_disk_hung()) {
+            reasons.push(NotReady::DiskHangs);
+        }
         if self.core.disk.borrow().refuses_writes() {
             reasons.push(NotReady::ReadOnly);
         }
@@ -227,8 +232,9 @@ impl Monitor {
         metrics.is_leader.set(if shard.group.is_leader() { 1.0 } else { 0.0 });
         metrics.committed.set(status.committed.unwrap_or(0) as f64);
         metrics.applied.set(status.applied.unwrap_or(0) as f64);
-        // Positions are dense: the newest one is the number of events ever stored.
-        metrics.append_events.inc_by(shard.newest_position().0.saturating_sub(metrics.append_events.get()));
+        // Positions are dense. What was there at the start is not counted: it would look like a burst of writes.
+        let newest = shard.newest_position();
+        metrics.append_events.inc_by(seen.position.replace(newest).map_or(0, |before| newest.0.saturating_sub(before.0)));
         let leader = status.leader.as_ref().map(|leader| leader.node_id.0);
         if leader.is_some() && leader != seen.leader {
             metrics.leader_changes.inc();

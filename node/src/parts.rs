@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_raft::Pace;
 use cairn_storage::blocking::{Blocking, InlineBlocking, ThreadBlocking};
@@ -21,6 +22,9 @@ use crate::settings::{Settings, StorageSettings};
 
 /// Threads that read the tables, and as many in the background: one flushes while one compacts and one moves a checkpoint.
 const BLOCKING_THREADS: usize = 3;
+/// Tables that are held are waited for for a minute.
+const PREDECESSOR_LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const PREDECESSOR_LOOKS_MAX: u32 = 1_200;
 
 /// What a node works with.
 #[derive(Clone)]
@@ -140,6 +144,7 @@ pub struct FjallFactory;
 impl EngineFactory for FjallFactory {
     fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
         let settings = FjallSettings { cache_bytes: settings.table_cache_bytes, ..FjallSettings::default() };
+        wait_for_predecessor(dir);
         let (engine, renewed) = FjallEngine::open_or_renew(dir, settings)?;
         if let Some(renewed) = renewed {
             let (damage, aside) = (renewed.damage, renewed.aside.display());
@@ -149,6 +154,18 @@ impl EngineFactory for FjallFactory {
             tracing::warn!(aside = %aside.display(), "damaged tables take room here: once this node is ready they can be removed");
         }
         Ok(Arc::new(engine))
+    }
+}
+
+/// This node holds the data directory. So whoever holds its tables is a node of this process that has stopped in the middle of a compaction,
+/// and ends with the pass that it is in.
+fn wait_for_predecessor(dir: &Path) {
+    for look in (0..PREDECESSOR_LOOKS_MAX).take_while(|_| FjallEngine::is_held(dir)) {
+        if look == 0 {
+            tracing::info!("the node before this one has work on the tables to finish");
+        }
+        #[expect(clippy::disallowed_methods, reason = "on a thread of the Blocking part, for another one")]
+        std::thread::sleep(PREDECESSOR_LOOK_INTERVAL);
     }
 }
 

@@ -19,6 +19,8 @@ pub(crate) enum NotReady {
     NoLeader(ShardId),
     /// A shard on this node is far behind its leader.
     Lagging(ShardId, u64),
+    /// Its syncs, applies or reads stand still.
+    DiskHangs,
     /// It takes no writes: its disk is nearly full, or too many of a shard's that it leads.
     ReadOnly,
     /// The other members know it by another address, and look for it there.
@@ -43,6 +45,7 @@ impl fmt::Display for NotReady {
             Self::Leaving(shard) => write!(f, "leaving (shard {shard})"),
             Self::NoLeader(shard) => write!(f, "no_leader (shard {shard})"),
             Self::Lagging(shard, entries) => write!(f, "lagging (shard {shard}, {entries} entries)"),
+            Self::DiskHangs => f.write_str("disk_hangs"),
             Self::ReadOnly => f.write_str("read_only (a disk is nearly full)"),
             Self::WrongAddress { set, known } => write!(f, "wrong_address (set to {set}, the members know {known} for good)"),
             Self::Stopping => f.write_str("stopping"),

@@ -53,6 +53,8 @@ const VALUES_DIR: &str = "blobs";
 const RUNS_DIR: &str = "tables";
 /// fjall's name for the folder of all tables.
 const TABLES_DIR: &str = "keyspaces";
+/// fjall's name for the file that it holds while it is open.
+const LOCK_NAME: &str = "lock";
 /// How many damaged databases are kept beside their place. Who finds as many has a disk to look at.
 pub const ASIDE_MAX: usize = 4;
 
@@ -174,6 +176,12 @@ impl FjallEngine {
         let shared = Arc::new(Shared { tables_dir, room, viewed: Arc::default(), compacting: Mutex::new(()), suspicion });
         let merger = Arc::new(merger.map_err(|error| EngineError::Unopenable { place: place(), reason: error.to_string() })?);
         Ok(Self { database, settings, shared, merger, is_renewed: false })
+    }
+
+    /// Whether somebody has the database in a directory open. Blocks.
+    #[must_use]
+    pub fn is_held(dir: &Path) -> bool {
+        File::open(dir.join(LOCK_NAME)).is_ok_and(|lock| matches!(lock.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
     }
 
     /// Asks `free_bytes` how many bytes may still be written beside a path, instead of the operating system.

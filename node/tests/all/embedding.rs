@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use cairn_client::Cairn;
 use cairn_node::{Node, Parts, Settings, StartError};
+use cairn_storage::{FjallEngine, FjallSettings};
 
 use crate::common::{self, Cluster, Disk, client_of, founder_settings, get, http, payloads, strong};
 
@@ -50,6 +52,21 @@ async fn an_embedded_node_on_files_comes_back_with_its_data_and_holds_its_folder
         drop(cairn);
         node.shutdown().await;
     }
+}
+
+#[tokio::test]
+async fn an_embedded_node_waits_for_what_the_one_before_it_still_does_to_the_tables() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let dir = folder.path().join("data");
+    Node::embedded(Some(dir.clone())).await.expect("starts").shutdown().await;
+    let open = || FjallEngine::open(&dir.join("tables"), FjallSettings::default()).ok();
+    let compacting = common::eventually("the tables are free", async || open()).await;
+    let ends = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        drop(compacting);
+    };
+    let (node, ()) = tokio::join!(Node::embedded(Some(dir.clone())), ends);
+    node.expect("starts").shutdown().await;
 }
 
 #[tokio::test]
@@ -250,7 +267,7 @@ async fn a_node_whose_tables_are_damaged_in_the_middle_stops_when_that_is_read_a
             Err(refused) => break refused,
         }
     };
-    let failed = tokio::time::timeout(std::time::Duration::from_secs(10), cluster.node(victim).failed()).await;
+    let failed = tokio::time::timeout(Duration::from_secs(10), cluster.node(victim).failed()).await;
     failed.unwrap_or_else(|_| panic!("it goes on after: {refused}"));
     cluster.kill(victim);
     cluster.start(victim).await;
@@ -368,7 +385,7 @@ async fn a_client_sees_no_error_while_every_node_is_stopped_and_started_in_turn(
         for journal in 0..8 {
             writers.push(cairn.journal(format!("account-{journal}")).expect("a name").claim().await.expect("is claimed"));
         }
-        let (mut number, mut longest) = (0u64, std::time::Duration::ZERO);
+        let (mut number, mut longest) = (0u64, Duration::ZERO);
         while !restarted.get() {
             for writer in &mut writers {
                 let begun = tokio::time::Instant::now();
@@ -389,7 +406,7 @@ async fn a_client_sees_no_error_while_every_node_is_stopped_and_started_in_turn(
     };
     let ((number, longest), ()) = tokio::join!(writes, restarts);
     // A debug build beside other tests: a leader that is killed without a word takes longer than this alone.
-    assert!(longest < std::time::Duration::from_secs(2), "an append took {longest:?}");
+    assert!(longest < Duration::from_secs(2), "an append took {longest:?}");
     for journal in 0..8 {
         let expected: Vec<_> = (0..number).map(|number| number.to_be_bytes().to_vec()).collect();
         assert_eq!(payloads(&cairn, &format!("account-{journal}")).await, expected);

@@ -79,11 +79,37 @@ async fn a_node_that_applies_its_log_again_says_how_far_it_is() {
             (1..100).contains(&percent).then_some(())
         })
         .await;
+        let metrics = http_over(network.connect(&http_address(1)).await.expect("it listens"), &get("/metrics")).await;
+        assert!(!metrics.contains("cairn_disk_free_bytes 0"), "nobody has looked yet: that is no alarm");
         allowed.add_permits(Semaphore::MAX_PERMITS / 2);
     };
     tokio::join!(cluster.start(1), watching);
     cluster.all_ready().await;
     assert!(http(&cluster, 1, &get("/readyz")).await.starts_with("HTTP/1.1 200"));
+}
+
+#[tokio::test]
+async fn events_from_before_a_restart_do_not_count_as_new_writes() {
+    let mut cluster = Cluster::of_founders(1, 1).await;
+    cluster.write("account-1", 1, b"x").await;
+    cluster.node(1).shutdown().await;
+    cluster.kill(1);
+    cluster.start(1).await;
+    cluster.all_ready().await;
+    assert!(http(&cluster, 1, &get("/metrics")).await.contains("cairn_append_events_total{shard=\"0\"} 0\n"));
+}
+
+#[tokio::test]
+async fn a_node_whose_disk_hangs_is_not_ready_until_it_goes_on() {
+    let cluster = Cluster::of_founders(1, 1).await;
+    let Disk::Memory { fs, .. } = cluster.members[&1].disk.clone() else { unreachable!("as it was made") };
+    fs.hold_syncs(true);
+    let watching = async {
+        eventually("it says so", async || reason_behind(&cluster.network, 1, "disk_hangs").await).await;
+        fs.hold_syncs(false);
+    };
+    tokio::join!(cluster.write("account-1", 1, b"x"), watching);
+    cluster.all_ready().await;
 }
 
 #[tokio::test]

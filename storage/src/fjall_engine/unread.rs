@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
 use super::contents::{Contents, Fields};
 use super::dropping::unmake_if_marked;
-use super::{RUNS_DIR, TABLES_DIR, VALUES_DIR};
+use super::{LOCK_NAME, RUNS_DIR, TABLES_DIR, VALUES_DIR};
 
 /// What fjall's file `version` begins with, in the format that is known here. Others are for fjall to refuse.
 const MARKER: [u8; 4] = [b'F', b'J', b'L', 3];
@@ -71,7 +71,7 @@ pub(super) fn find_damage(dir: &Path, as_a_whole: bool) -> Result<(), Obstacle> 
         return Ok(());
     }
     // Held until everything was looked at: another process may be in the middle of a change.
-    let lock = match File::open(dir.join("lock")) {
+    let lock = match File::open(dir.join(LOCK_NAME)) {
         Ok(lock) => Some(lock),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(error.into()),
