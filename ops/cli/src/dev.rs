@@ -69,7 +69,10 @@ pub async fn run(arguments: &DevArguments) -> anyhow::Result<()> {
 /// Tells when the cluster is ready, and then only returns if a node ended by itself. One that was killed is started again: trying
 /// that out is what a local cluster is for.
 async fn stay(cluster: &mut LocalCluster, lasting: bool, dir: &std::path::Path) -> anyhow::Result<()> {
-    let statuses = cluster.ready(READY_DEADLINE).await?;
+    let statuses = cluster.serving(READY_DEADLINE).await?;
+    for status in statuses.iter().filter(|status| !status.not_ready.is_empty()) {
+        line(format_args!("node {} is not ready: {}", status.node_id, status.not_ready.join(", ")))?;
+    }
     greet(cluster, statuses[0].shards, lasting, dir)?;
     loop {
         tokio::time::sleep(LOOK_INTERVAL).await;

@@ -31,6 +31,10 @@ const ASK_INTERVAL: Duration = Duration::from_millis(50);
 /// How many of a node's last log lines are shown when it fails.
 const LOG_LINES_SHOWN: usize = 15;
 
+/// How reasons begin for which a node is not ready.
+const REMOVED: &str = "removed";
+const READ_ONLY: &str = "read_only";
+
 /// A directory for a cluster that ends with its command. `/tmp` is memory on many systems: nothing would be synced there, and every figure
 /// would be wrong. `/var/tmp` is on a disk; `TMPDIR` is somebody's choice.
 ///
@@ -117,10 +121,22 @@ impl LocalCluster {
     /// # Errors
     /// If a node ended, or the deadline did.
     pub async fn ready(&mut self, deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {
+        self.ready_but_for(&[], deadline).await
+    }
+
+    /// The same of those that were not removed, which may be read-only: deleting is the way out of that.
+    ///
+    /// # Errors
+    /// As [`Self::ready`].
+    pub async fn serving(&mut self, deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {
+        self.ready_but_for(&[REMOVED, READ_ONLY], deadline).await
+    }
+
+    async fn ready_but_for(&mut self, tolerated: &[&str], deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {
         let end = Instant::now() + deadline;
         loop {
             let waiting = match self.statuses().await? {
-                Ok(statuses) => match agreement(&statuses) {
+                Ok(statuses) => match agreement(&statuses, tolerated) {
                     Ok(()) => return Ok(statuses),
                     Err(waiting) => waiting,
                 },
@@ -133,7 +149,7 @@ impl LocalCluster {
         }
     }
 
-    /// Starts every node again that was killed by SIGKILL; says which.
+    /// Starts every node again that somebody has killed; says which.
     ///
     /// # Errors
     /// If a process cannot be started.
@@ -236,16 +252,18 @@ impl LocalNode {
     }
 }
 
-/// Whether all nodes are ready and name the same leader of every shard; else what is missing.
-fn agreement(statuses: &[StatusResponse]) -> Result<(), String> {
-    for status in statuses {
-        if !status.not_ready.is_empty() {
-            return Err(format!("node {}: {}", status.node_id, status.not_ready.join(", ")));
-        }
+/// Whether all nodes are ready, but for reasons that begin so, and all members name the same leader of every shard; else what is missing.
+fn agreement(statuses: &[StatusResponse], tolerated: &[&str]) -> Result<(), String> {
+    let is_tolerated = |reason: &String| tolerated.iter().any(|begin| reason.starts_with(begin));
+    if let Some(status) = statuses.iter().find(|status| !status.not_ready.iter().all(is_tolerated)) {
+        return Err(format!("node {}: {}", status.node_id, status.not_ready.join(", ")));
+    }
+    let members: Vec<_> = statuses.iter().filter(|status| !status.not_ready.iter().any(|reason| reason == REMOVED)).collect();
+    for status in &members {
         if status.shard_states.len() != status.shards as usize {
             return Err(format!("node {}: has {} of {} shards", status.node_id, status.shard_states.len(), status.shards));
         }
-        for (shard, first) in status.shard_states.iter().zip(&statuses[0].shard_states) {
+        for (shard, first) in status.shard_states.iter().zip(&members[0].shard_states) {
             if shard.leader == 0 || shard.leader != first.leader {
                 return Err(format!("node {}: shard {} has no settled leader", status.node_id, shard.shard));
             }

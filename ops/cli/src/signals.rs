@@ -12,19 +12,28 @@ use crate::exit::{Exit, Stop};
 /// How long work may take to come to a place where it can be dropped.
 const NOTICE_MAX: Duration = Duration::from_secs(2);
 
-/// Returns when somebody asks the process to stop: Ctrl-C or SIGTERM.
+/// Returns when somebody asks the process to stop: Ctrl-C, SIGTERM, or a terminal that is closed.
 ///
 /// # Errors
 /// If the system does not let us listen.
 pub async fn stop() -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt()).context("listen to SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("listen to SIGTERM")?;
+    let hangup = dies_of_hangup().then(|| signal(SignalKind::hangup())).transpose().context("listen to SIGHUP")?;
     tokio::select! {
         biased;
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}
+        Some(()) = async { hangup?.recv().await } => {}
     }
     Ok(())
+}
+
+/// Not under `nohup`, which listening would undo; nor is it assumed where the system does not say.
+fn dies_of_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    ignored.is_some_and(|ignored| ignored & (1 << (SignalKind::hangup().as_raw_value() - 1)) == 0)
 }
 
 /// Does work until it is done or somebody asks the process to stop. Then the work is dropped where it waits, so that it can clear away

@@ -119,6 +119,8 @@ pub async fn kill_a_leader(
     fill_the_wire(record, &shards).await?;
     // Nothing is awaited from here to the signal, so no answer is taken in between: what is in flight here is in flight there.
     let (in_flight, in_flight_led) = (record.in_flight_everywhere(), record.in_flight(&shards));
+    // Of many shards some get no event at all.
+    let written: Vec<_> = shards.iter().copied().filter(|shard| record.in_flight(&[*shard]) > 0).collect();
     let events_before = record.events();
     cluster.node(node_id)?.kill()?;
     let begun = Instant::now();
@@ -127,7 +129,7 @@ pub async fn kill_a_leader(
         .say(format_args!("killed node {node_id} with SIGKILL: it led {} shard(s), {in_flight} writes in flight", shards.len()));
     record.count_acknowledgements();
     let gone_on =
-        record.until(|record| record.events() - events_before >= EVENTS_WHILE_DEAD_MIN && record.all_acknowledged(&shards));
+        record.until(|record| record.events() - events_before >= EVENTS_WHILE_DEAD_MIN && record.all_acknowledged(&written));
     tokio::time::timeout(TAKE_OVER_DEADLINE, gone_on).await.with_context(|| {
         let events = record.events() - events_before;
         format!(

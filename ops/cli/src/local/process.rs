@@ -2,10 +2,12 @@
 
 use std::fs::OpenOptions;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
@@ -16,6 +18,9 @@ pub const STOP_WITH_PARENT: &str = "--stop-with-parent";
 
 /// How often an ending process is looked at.
 const WAIT_INTERVAL: Duration = Duration::from_millis(10);
+
+/// As it was called when the first node started: once a build has replaced it, the system names a file that is not there.
+static BINARY: LazyLock<std::io::Result<PathBuf>> = LazyLock::new(std::env::current_exe);
 
 /// A running node. Dropping it kills it.
 #[derive(Debug)]
@@ -29,10 +34,10 @@ impl NodeProcess {
     /// # Errors
     /// If the process cannot be started, or its log cannot be written.
     pub fn start(files: &NodeFiles) -> anyhow::Result<Self> {
-        let binary = std::env::current_exe().context("find this binary")?;
+        let binary = BINARY.as_ref().map_err(|error| anyhow!("find this binary: {error}"))?;
         let log = OpenOptions::new().create(true).append(true).open(&files.log);
         let log = log.with_context(|| format!("open the log {}", files.log.display()))?;
-        let mut command = Command::new(&binary);
+        let mut command = Command::new(binary);
         // Variables would change every node in the same way: their settings stand in their files alone.
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(|name| name.starts_with(crate::settings::VARIABLE_PREFIX)) {
@@ -74,12 +79,12 @@ impl NodeProcess {
         self.child.try_wait().context("look at a node's process")
     }
 
-    /// Whether SIGKILL ended it.
+    /// Whether somebody ended it: by SIGKILL, or by a signal on which it stops in good order.
     ///
     /// # Errors
     /// If the system does not say.
     pub fn was_killed(&mut self) -> anyhow::Result<bool> {
-        Ok(self.ended()?.is_some_and(|status| status.signal() == Some(Signal::KILL.as_raw())))
+        Ok(self.ended()?.is_some_and(|status| status.success() || status.signal() == Some(Signal::KILL.as_raw())))
     }
 
     /// Sends it SIGTERM.

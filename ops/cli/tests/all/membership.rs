@@ -113,3 +113,12 @@ fn a_load_is_measured_without_a_node_that_is_down() {
     assert!(ended.err.contains("CPU and memory are without node 3"), "{ended:?}");
     assert!(ended.json()["points"][0]["nodes_cpu_seconds"].as_f64() > Some(0.0));
 }
+
+#[test]
+fn dev_comes_back_with_a_cluster_from_which_a_node_was_removed() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cluster = Cluster::dev(&dir.path().join("cluster"), &["--shards", "1"]);
+    cluster.run(&["cluster", "remove", "3"]).ok();
+    assert_eq!(cluster.stop(), 0);
+    Cluster::dev(&dir.path().join("cluster"), &[]).run(&["journal", "append", "order-1", "one"]).ok();
+}

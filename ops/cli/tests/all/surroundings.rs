@@ -1,9 +1,9 @@
 //! Processes whose output nobody takes, and signals that come at a bad time.
 
-use std::io::Read;
-use std::process::Stdio;
+use std::io::{BufRead, BufReader, Read};
+use std::process::{Command, Stdio};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::support::{Cluster, Process, cairn, send, wait_for};
@@ -38,7 +38,7 @@ fn a_node_that_is_still_starting_ends_in_good_order_on_a_signal() {
     // Whoever reads this waits for ever.
     let version = cluster.dir.join("node-1/tables/version");
     std::fs::remove_file(&version).expect("it was there");
-    assert!(std::process::Command::new("mkfifo").arg(version).status().expect("it runs").success());
+    assert!(Command::new("mkfifo").arg(version).status().expect("it runs").success());
     let log = cluster.dir.join("node-1.log");
     std::fs::remove_file(&log).expect("it was there");
     cluster.start_node(1);
@@ -56,4 +56,35 @@ fn a_command_that_waits_for_its_reader_ends_on_a_signal() {
     let mut export = Process(export.expect("the binary runs"));
     export.0.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it writes");
     assert_eq!(code_after_sigterm(export), Some(130));
+}
+
+/// The only process whose parent this is.
+#[cfg(target_os = "linux")]
+fn child_of(parent: &Process) -> Pid {
+    let line = format!("\nPPid:\t{}\n", parent.0.id());
+    let mut processes = std::fs::read_dir("/proc").expect("it is there").flatten();
+    let child = processes.find(|entry| std::fs::read_to_string(entry.path().join("status")).is_ok_and(|all| all.contains(&line)));
+    child.and_then(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).expect("it has a child")
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn dev_starts_a_node_again_that_was_stopped_after_a_new_build_and_leaves_nothing_when_its_terminal_is_closed() {
+    let [programs, data] = [(); 2].map(|()| tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory"));
+    let binary = programs.path().join("cairn");
+    let build = || std::fs::hard_link(env!("CARGO_BIN_EXE_cairn"), &binary).expect("both are in the target folder");
+    build();
+    // Whoever runs the tests may have chosen to ignore it.
+    let mut dev = Command::new("env");
+    dev.arg("--default-signal=HUP").arg(&binary).args(["dev", "--free-ports", "--nodes", "1"]).env("TMPDIR", data.path());
+    let mut dev = Process(dev.stdout(Stdio::piped()).spawn().expect("the binary runs"));
+    let mut lines = BufReader::new(dev.0.stdout.take().expect("a pipe")).lines().map(|line| line.expect("output is text"));
+    assert!(lines.any(|line| line.contains("Ctrl-C")));
+    std::fs::remove_file(&binary).expect("it was there");
+    build();
+    kill_process(child_of(&dev), Signal::TERM).expect("the node runs");
+    assert_eq!(lines.next().as_deref(), Some("node 1 was killed; it is started again"));
+    send(&dev.0, Signal::HUP);
+    assert_eq!(dev.0.wait().expect("it is our child").code(), Some(0));
+    assert_eq!(std::fs::read_dir(data.path()).expect("it is there").count(), 0);
 }
