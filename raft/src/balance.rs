@@ -5,11 +5,11 @@
 //!
 //! Invariants
 //! - A node that serves hands over at most one shard at a time, with a pause after it.
-//! - Nothing is handed over to a node that is behind, was silent, or does not serve its clients: what it leads may take no writes while it has
+//! - Nothing is handed over to a node that is behind with its log or its tables, was silent, or does not serve its clients: what it leads may take no writes while it has
 //!   other shards to open, while its disk hangs, or while it stops.
 //! - Nor to one that takes longer than a heartbeat to answer while others do not: it could keep no lease.
 //! - Nor soon again to one that did not take over, as where its syncs are too slow for an election: each try is an outage of the shard.
-//!   Nor to one from which the shard has soon come back, as where its links come and go.
+//!   Nor to one that has soon lost it again, as where its links come and go.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -22,11 +22,12 @@ use tokio::time::Instant;
 use crate::group::Group;
 use crate::groups::Groups;
 use crate::identity::NodeInfo;
+use crate::peers::Hello;
 
 /// The pause after a hand-over that has failed doubles so often at most.
 const PAUSE_DOUBLINGS_MAX: u32 = 9;
 
-/// A hand-over has failed after all if the shard is back within so many intervals: a minute by default.
+/// A hand-over has failed after all if the successor loses the shard within so many intervals: a minute by default.
 const AWAY_INTERVALS_MIN: u32 = 30;
 
 /// How leaders are spread.
@@ -73,10 +74,10 @@ impl Failures {
         self.on_trial.insert(shard, (successor, now));
     }
 
-    /// Judges hand-overs by whether their shards are back here, or have stayed away. Shards that come back together are one failure.
-    fn look(&mut self, leads: impl Fn(ShardId) -> bool, interval: Duration, now: Instant) {
+    /// Judges hand-overs by who leads their shards now. Shards that are lost together are one failure.
+    fn look(&mut self, leader: impl Fn(ShardId) -> Option<NodeId>, interval: Duration, now: Instant) {
         for (shard, (successor, since)) in std::mem::take(&mut self.on_trial) {
-            if leads(shard) {
+            if leader(shard).is_some_and(|leader| leader != successor) {
                 if !self.is_left_alone(successor, now) {
                     self.note(successor, interval, now);
                 }
@@ -103,9 +104,9 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
         tokio::time::sleep(settings.interval + jitter).await;
         let now = Instant::now();
         let all = groups.all();
-        let leads = |shard| all.iter().any(|group| group.shard() == shard && group.is_leader());
-        led_since.retain(|shard, _| leads(*shard));
-        failures.look(leads, settings.interval, now);
+        let group_of = |shard| all.iter().find(|group| group.shard() == shard);
+        led_since.retain(|shard, _| group_of(*shard).is_some_and(Group::is_leader));
+        failures.look(|shard| Some(group_of(shard)?.leader()?.node_id), settings.interval, now);
         let ripe = all.into_iter().filter(Group::is_leader).filter_map(|group| {
             let since = *led_since.entry(group.shard()).or_insert(now);
             let successor = successor(&group, me, settings).filter(|node| !failures.is_left_alone(node.node_id, now))?;
@@ -151,7 +152,7 @@ async fn first_served(ripe: Vec<(Group, NodeInfo)>, me: NodeId) -> Option<(Group
     if greeted.is_empty() && peers.greet_near(others(), heartbeat).await.is_empty() {
         greeted = peers.greet(successors()).await;
     }
-    let is_served = |(_, successor): &(Group, NodeInfo)| greeted.get(&successor.node_id).is_some_and(|hello| hello.serves);
+    let is_served = |(_, successor): &(Group, NodeInfo)| greeted.get(&successor.node_id).is_some_and(Hello::is_fit_to_lead);
     ripe.into_iter().find(is_served).map(|(group, successor)| (group, successor.node_id))
 }
 
@@ -193,7 +194,7 @@ mod tests {
             failures.handed_over(ShardId(0), NodeId(1), now);
             for look in 1..=away_looks + 1 {
                 now += interval;
-                failures.look(|_| look > away_looks, interval, now);
+                failures.look(|_| Some(NodeId(if look > away_looks { 3 } else { 1 })), interval, now);
             }
             let back = now;
             while failures.is_left_alone(NodeId(1), now) {

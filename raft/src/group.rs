@@ -43,7 +43,7 @@ use crate::held_by_all::HeldByAll;
 use crate::identity::NodeInfo;
 use crate::intake::{Intake, Intakes};
 use crate::log_store::{LogFloor, LogMeter};
-use crate::peers::Peers;
+use crate::peers::{Hello, Peers};
 use crate::receivers::Receivers;
 use crate::runtime::Life;
 use crate::settings::GroupSettings;
@@ -330,7 +330,8 @@ impl Group {
     }
 
     /// Whether so much is committed and not applied here that callers would wait for it, if this node led.
-    pub(crate) fn applies_behind(&self) -> bool {
+    #[must_use]
+    pub fn applies_behind(&self) -> bool {
         let committed = self.inner.raft.metrics().borrow_watched().local_committed.map_or(0, |id| id.index);
         committed > self.inner.tables.applied().map_or(0, |id| id.index) + UNAPPLIED_ENTRIES_MAX
     }
@@ -415,7 +416,7 @@ impl Group {
         self.inner.leadership.borrow().members.has_voters_besides(self.inner.peers.identity().node_id)
     }
 
-    /// The voter that has most of the log, among those heard of within a lease: one that serves its clients, if there is one.
+    /// The voter that has most of the log, among those heard of within a lease: one that is fit to lead, or serves its clients, if there is one.
     async fn best_successor(&self) -> Option<Successor> {
         let (status, lease) = (self.status(), self.inner.settings.timing.election_max);
         let heard: Vec<_> = self.living_voters(&status).filter(|(node, _)| self.votes_on(node.node_id)).collect();
@@ -423,7 +424,8 @@ impl Group {
         let questions = heard.iter().map(|&(node, _)| tokio::time::timeout(lease, self.inner.peers.greet(vec![node.clone()])));
         let greeted: BTreeMap<_, _> = join_all(questions).await.into_iter().flatten().flatten().collect();
         let serves = |node: &NodeInfo| greeted.get(&node.node_id).is_some_and(|hello| hello.serves);
-        let (best, _) = heard.into_iter().max_by_key(|(node, follower)| (serves(node), follower.matched))?;
+        let is_fit = |node: &NodeInfo| greeted.get(&node.node_id).is_some_and(Hello::is_fit_to_lead);
+        let (best, _) = heard.into_iter().max_by_key(|(node, follower)| (is_fit(node), serves(node), follower.matched))?;
         Some(Successor { node_id: best.node_id, serves: serves(best) })
     }
 

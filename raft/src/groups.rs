@@ -117,8 +117,8 @@ impl Groups {
             born: self.is_born(),
             shards: self.card.shards,
             founders: self.card.founders.lines(),
-            serves: self.serves.load(Ordering::Relaxed)
-                && !self.all().iter().any(|group| group.is_disk_hung() || group.applies_behind()),
+            serves: self.serves.load(Ordering::Relaxed) && !self.all().iter().any(Group::is_disk_hung),
+            applies_behind: self.all().iter().any(Group::applies_behind),
             disk_nearly_full: self.disk_nearly_full.load(Ordering::Relaxed),
         }
     }

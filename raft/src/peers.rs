@@ -76,10 +76,20 @@ pub struct Hello {
     pub shards: u16,
     /// The founders it knows, as in [`crate::Founders`].
     pub founders: Vec<String>,
-    /// Whether it serves its clients: not while it has shards to open yet or much of its log to apply, while its disk hangs, or while it stops.
+    /// Whether it serves its clients: not while it has shards to open yet, while its disk hangs, or while it stops.
     pub serves: bool,
+    /// Whether it has much of its log to apply yet.
+    pub applies_behind: bool,
     /// Whether it has found its disk nearly full; it looks for the first time when it begins to serve.
     pub disk_nearly_full: bool,
+}
+
+impl Hello {
+    /// Whether callers would be served at once, if it were handed a shard.
+    #[must_use]
+    pub fn is_fit_to_lead(&self) -> bool {
+        self.serves && !self.applies_behind
+    }
 }
 
 /// Every peer of this node, by address.
@@ -119,6 +129,7 @@ impl Peers {
             shards: u16::try_from(reply.shards).map_err(|_| Status::invalid_argument("shards out of range"))?,
             founders: reply.founders,
             serves: !reply.not_serving,
+            applies_behind: reply.applies_behind,
             disk_nearly_full: reply.disk_nearly_full,
         })
     }
@@ -287,6 +298,7 @@ pub(crate) fn put_hello(hello: &Hello) -> proto::HelloReply {
         shards: u32::from(hello.shards),
         founders: hello.founders.clone(),
         not_serving: !hello.serves,
+        applies_behind: hello.applies_behind,
         disk_nearly_full: hello.disk_nearly_full,
     }
 }

@@ -281,7 +281,7 @@ impl Group {
         let step_down = step_down_unless_succeeded(self.inner.raft.clone(), term, to, self.take_over_max());
         self.life().spawn(self.inner.stop.clone().run_until_cancelled_owned(step_down).map(drop));
         let mut leadership = self.watch();
-        let taken = leadership.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader.node_id != me));
+        let taken = leadership.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader.node_id != me || now.term > term));
         let reason = match tokio::time::timeout(deadline, taken).await {
             Ok(Ok(now)) if now.leader.as_ref().is_some_and(|leader| leader.node_id == to) => return Ok(()),
             Ok(Ok(_)) => format!("another node than {to} was elected"),

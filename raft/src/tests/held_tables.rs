@@ -128,7 +128,7 @@ async fn a_shard_waits_elsewhere_while_the_tables_of_its_preferred_leader_hang()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_with_much_of_its_log_to_apply_does_not_say_that_it_serves() {
+async fn a_node_with_much_of_its_log_to_apply_serves_and_is_not_fit_to_lead() {
     let world = World::born_here(3, 1).await;
     let leader = world.leader().await;
     let follower = &world.nodes[(leader + 1) % 3];
@@ -137,10 +137,10 @@ async fn a_node_with_much_of_its_log_to_apply_does_not_say_that_it_serves() {
     for stored in join_all(writes.map(|batch| world.nodes[leader].group().propose(batch))).await {
         assert_stored(&stored.expect("two of three apply"));
     }
-    until("it says so", || !follower.groups().hello().serves).await;
-    assert!(!follower.group().is_disk_hung(), "it might be slow, for all that it knows");
+    until("it says so", || !follower.groups().hello().is_fit_to_lead()).await;
+    assert!(follower.groups().hello().serves, "it might be slow, for all that it knows");
     follower.held_tables.hold(false);
-    until("it has caught up", || follower.groups().hello().serves).await;
+    until("it has caught up", || follower.groups().hello().is_fit_to_lead()).await;
 }
 
 /// The next leader would need this disk for each entry.
