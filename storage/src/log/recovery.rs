@@ -393,12 +393,15 @@ impl Scan<'_> {
         Ok(Some(self.torn_tail(files, offset, last + 1)))
     }
 
-    /// The same of a whole segment. The header goes last, as it tells payloads behind it from frames; and also where it reads as zeros,
-    /// which may be those of a sync that failed.
+    /// The same of a whole segment. The header goes last, as it tells payloads behind it from frames. What reads as zeros is written
+    /// too: they may be those of a sync that failed.
     async fn cut_opening(&self, files: &SegmentFiles, bytes: &Bytes) -> Result<Option<TornTail>, LogError> {
-        self.cut(files, bytes, HEADER_BYTES).await?;
+        let torn = last_nonzero(bytes).map(|last| self.torn_tail(files, 0, last + 1));
+        if torn.is_some() {
+            self.zero(files, HEADER_BYTES, bytes.len() - HEADER_BYTES).await?;
+        }
         self.zero(files, 0, HEADER_BYTES).await?;
-        Ok(last_nonzero(bytes).map(|last| self.torn_tail(files, 0, last + 1)))
+        Ok(torn)
     }
 
     async fn zero(&self, files: &SegmentFiles, offset: usize, bytes: usize) -> Result<(), LogError> {

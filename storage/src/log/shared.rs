@@ -288,7 +288,8 @@ impl State {
     }
 
     /// A truncation or purge takes effect in memory before it is on disk, so a segment that it empties goes only when it is durable: a crash
-    /// in between still finds the entries. It waits for nothing that was queued later, which may be waiting for its room.
+    /// in between still finds the entries. It waits for nothing that was queued later, which may be waiting for its room. One that a copy
+    /// empties, or that was the current one, waits for the newest removal: nobody knows which have taken of its entries.
     fn mark_empty_segments(&mut self) {
         let oldest_live = self.shards.values().filter_map(|shard| shard.index.oldest_segment()).min().unwrap_or(u32::MAX);
         for (_, empty) in self.segments.range_mut(..oldest_live.min(self.current)) {
