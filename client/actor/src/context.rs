@@ -119,8 +119,9 @@ impl<B: Behavior> Context<B> {
     /// Sends the actor a command after a while, once, in the place of the timer that has this key. For one that repeats, the handler of the
     /// command starts it again.
     ///
-    /// Timers end with their incarnation, also where it rests, and keep none from resting: an actor that needs one after a restart starts it
-    /// in [`recovery_completed`](Behavior::recovery_completed). What must come also to an entity that rests is [piped](Self::pipe_to_self).
+    /// Timers end with their incarnation, and when it is asked to stop: an actor that needs one after a restart starts it in
+    /// [`recovery_completed`](Behavior::recovery_completed). One that is not due keeps no entity from resting, and ends then; what must come
+    /// all the same is [piped](Self::pipe_to_self). Once it has come its command is one as any other: it ends idleness, and may be stashed.
     ///
     /// Akka: `Timers`, `IWithTimers`, `AbstractPersistentActorWithTimers`, `startSingleTimer`
     pub fn start_timer(&mut self, key: impl Into<String>, delay: Duration, command: B::Command) {

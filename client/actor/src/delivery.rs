@@ -242,6 +242,11 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         was_waiting
     }
 
+    /// Whether any message was ever given an id.
+    pub(crate) fn has_delivered(&self) -> bool {
+        self.last_id > 0
+    }
+
     /// Whether a message waits for confirmation.
     #[must_use]
     pub fn is_waiting(&self, id: DeliveryId) -> bool {

@@ -220,7 +220,8 @@ impl<B: Behavior> Effect<B> {
     }
 
     /// Deletes the events up to a number, inclusive; [`SequenceNumber::MAX`] = all that there are, and none that is persisted later. No
-    /// recovery shows them again; what is deleted [logically](Deletion::Logical) stays on disk, for who asks for it.
+    /// recovery shows them again; what is deleted [logically](Deletion::Logical) stays on disk, for who asks for it. Behind a
+    /// [save](Self::save_snapshot) that has not ended yet, it is [not made](crate::signal::DeleteError::BehindFailedSave) if that fails.
     ///
     /// Akka: `deleteMessages`, `DeleteMessages`
     pub fn delete_events(to: SequenceNumber, deletion: Deletion) -> Self {

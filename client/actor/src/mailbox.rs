@@ -257,6 +257,12 @@ impl<C> Mailbox<C> {
         if state.asked == Asked::Nothing { Poll::Pending } else { Poll::Ready(Taken::Asked(state.asked)) }
     }
 
+    /// How many commands wait; none if no more are taken, as the actor was asked to stop.
+    pub(crate) fn waiting_count(&self) -> Option<usize> {
+        let state = self.lock();
+        (state.asked != Asked::Stop).then(|| state.returned.len() + state.queue.len())
+    }
+
     /// Gives memory back that is kept for commands that may come.
     pub(crate) fn release(&self) {
         let mut state = self.lock();

@@ -4,9 +4,11 @@
 //! - Each request ends, so that whoever is to stop does, also where a store never answers.
 //! - There is a bound on how many wait: one more is refused, without a wait for the others.
 //! - Refusals, and requests that end at once, take turns with all else that comes to the actor: neither keeps the other waiting for ever.
+//! - An actor's deletion of events that waits behind a save is not made if that fails: the events may be all that is left of the state.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -68,12 +70,14 @@ struct Requests<S> {
     held: VecDeque<Signal<S>>,
     /// When the last one ends, as the actor is to stop.
     ends_at: Option<Instant>,
+    /// Tells the deletions that wait now of the next save that fails.
+    has_save_failed: Option<Arc<AtomicBool>>,
 }
 
 impl<S: Send + 'static> Requests<S> {
     fn new() -> Box<Self> {
         let (waiting, refused, held) = Default::default();
-        Box::new(Self { under_way: None, waiting, refused, refusals_due: 0, held, ends_at: None })
+        Box::new(Self { under_way: None, waiting, refused, refusals_due: 0, held, ends_at: None, has_save_failed: None })
     }
 
     fn is_empty(&self) -> bool {
@@ -152,6 +156,11 @@ impl<S: Send + 'static> Maintenance<S> {
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(Origin, Signal<S>)> {
         let Some(requests) = &mut self.0 else { return Poll::Pending };
         let told = requests.poll(cx);
+        if let Poll::Ready((_, Signal::SnapshotNotSaved { .. })) = told
+            && let Some(has_save_failed) = requests.has_save_failed.take()
+        {
+            has_save_failed.store(true, Ordering::Relaxed);
+        }
         if told.is_pending() && requests.is_empty() && requests.ends_at.is_none() {
             self.0 = None;
         }
@@ -250,7 +259,13 @@ impl<S: Send + 'static> Maintenance<S> {
         deletion: Deletion,
     ) {
         let failed = move |error: DeleteError| Signal::EventsNotDeleted { to, error };
+        // The others follow a save of their own that has ended, or need none.
+        let waiting = self.0.as_mut().filter(|_| origin == Origin::Actor);
+        let has_save_failed = waiting.map(|requests| requests.has_save_failed.get_or_insert_default().clone());
         self.push(origin, failed, async move {
+            if has_save_failed.is_some_and(|has_failed| has_failed.load(Ordering::Relaxed)) {
+                return Err(DeleteError::BehindFailedSave);
+            }
             if to > last && to != SequenceNumber::MAX {
                 return Err(DeleteError::Beyond { to, last });
             }

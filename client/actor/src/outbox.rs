@@ -30,8 +30,11 @@ pub trait Redelivery<C> {
     /// Sends again what is overdue. Gives the commands that the actor shall handle.
     fn tick(&mut self, now: Instant) -> Vec<C>;
 
-    /// Whether a message was delivered since the deliveries were last put into a snapshot, or taken from one: none is saved then.
-    fn has_delivered_since_snapshot(&self) -> bool;
+    /// Whether any message was ever given an id: from then on a snapshot of the actor must hold the deliveries.
+    fn has_delivered(&self) -> bool;
+
+    /// Whether the deliveries were put into a snapshot, or taken from one, since this was asked last.
+    fn has_met_snapshot(&mut self) -> bool;
 }
 
 /// The deliveries of an actor with commands `C`, to destinations `D`, of messages `M`.
@@ -44,7 +47,7 @@ pub struct Outbox<C, D, M> {
     on_warning: Option<Tell<C, D, M>>,
     on_given_up: Option<Tell<C, D, M>>,
     /// In a cell: the hook that takes snapshots changes nothing else of its actor.
-    has_delivered_since_snapshot: Cell<bool>,
+    has_met_snapshot: Cell<bool>,
 }
 
 impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
@@ -60,7 +63,7 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
             send: Box::new(send),
             on_warning: None,
             on_given_up: None,
-            has_delivered_since_snapshot: Cell::new(false),
+            has_met_snapshot: Cell::new(false),
         }
     }
 
@@ -91,7 +94,6 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
         if let Some(delivery) = self.delivery.deliver(destination, message, Instant::now())? {
             (self.send)(delivery);
         }
-        self.has_delivered_since_snapshot.set(true);
         Ok(())
     }
 
@@ -124,13 +126,13 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
         self.delivery.has_room(messages)
     }
 
-    /// All that is to be known of the deliveries, for a snapshot of the actor: [none is saved](crate::signal::SnapshotError::LacksDeliveries) unless this
-    /// was asked since the last message was delivered.
+    /// All that is to be known of the deliveries, for a snapshot of the actor: [none is saved](crate::signal::SnapshotError::LacksDeliveries) unless
+    /// [`before_snapshot`](crate::Behavior::before_snapshot) asks for this, be it only to say that the state holds the deliveries anyway.
     ///
     /// Akka: `getDeliverySnapshot`, `GetDeliverySnapshot`
     #[must_use]
     pub fn snapshot(&self) -> DeliverySnapshot<D, M> {
-        self.has_delivered_since_snapshot.set(false);
+        self.has_met_snapshot.set(true);
         self.delivery.snapshot()
     }
 
@@ -138,7 +140,7 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
     ///
     /// Akka: `setDeliverySnapshot`, `SetDeliverySnapshot`
     pub fn restore(&mut self, snapshot: DeliverySnapshot<D, M>) {
-        self.has_delivered_since_snapshot.set(false);
+        self.has_met_snapshot.set(true);
         self.delivery.restore(snapshot, Instant::now());
     }
 
@@ -187,8 +189,12 @@ impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
         self.carry_out(tick)
     }
 
-    fn has_delivered_since_snapshot(&self) -> bool {
-        self.has_delivered_since_snapshot.get()
+    fn has_delivered(&self) -> bool {
+        self.delivery.has_delivered()
+    }
+
+    fn has_met_snapshot(&mut self) -> bool {
+        self.has_met_snapshot.take()
     }
 }
 

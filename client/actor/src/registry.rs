@@ -94,14 +94,16 @@ impl<B: Behavior> Entities<B> {
         }
     }
 
-    /// [Stops](ActorRef::stop) all of these actors for good, and waits until each has handled what it was sent before: for a process that is
-    /// about to end. From now on every reference, old or new, refuses commands. Messages that are not confirmed go out with their actor's next
-    /// recovery.
+    /// [Stops](ActorRef::stop) all of these actors for good, and waits until each is through with its mailbox: for a process that is about
+    /// to end. From now on every reference, old or new, refuses commands, those that actors pipe to themselves too; what they have stashed is
+    /// dropped. Messages that are not confirmed go out with their actor's next recovery.
+    ///
+    /// Gives those that were given up meanwhile, and have dropped what waited, with the reason.
     ///
     /// While the store is away that takes as long as its retries and restarts do: whoever cannot wait sets itself a time.
     ///
     /// Akka: `GracefulShutdown` of a shard region
-    pub async fn stop_all(&self) {
+    pub async fn stop_all(&self) -> Vec<(PersistenceId, StopReason)> {
         let mut living: Vec<_> = {
             let mut mailboxes = self.shared.mailboxes.lock().unwrap_or_else(PoisonError::into_inner);
             mailboxes.are_stopped = true;
@@ -110,9 +112,12 @@ impl<B: Behavior> Entities<B> {
         // So that a simulation repeats.
         living.sort_unstable_by(|one, other| one.persistence_id().cmp(other.persistence_id()));
         living.iter().for_each(|mailbox| mailbox.ask(Asked::Stop));
+        let mut given_up = Vec::new();
         for mailbox in living {
-            mailbox.stopped().await;
+            let reason = Some(mailbox.stopped().await).filter(|reason| *reason != StopReason::Done);
+            given_up.extend(reason.map(|reason| (mailbox.persistence_id().clone(), reason)));
         }
+        given_up
     }
 }
 

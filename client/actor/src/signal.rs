@@ -111,6 +111,9 @@ pub enum DeleteError {
         /// The actor's last number.
         last: SequenceNumber,
     },
+    /// A snapshot that was asked for before it, and whose end was not known yet, was not saved: nothing was asked of the journal.
+    #[error("the snapshot before it was not saved")]
+    BehindFailedSave,
     /// The journal failed.
     #[error(transparent)]
     Store(#[from] Error),

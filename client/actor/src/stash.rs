@@ -144,7 +144,7 @@ impl<C> Stash<C> {
             self.handles_piped = false;
             return Poll::Ready(Taken::Command(command));
         }
-        let taken = match timers.poll(cx) {
+        let taken = match timers.poll(|| self.mailbox.waiting_count(), cx) {
             Poll::Ready(command) => Taken::Command(Queued { command, is_piped: true }),
             Poll::Pending => ready!(self.mailbox.poll_take(cx)),
         };

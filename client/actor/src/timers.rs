@@ -3,7 +3,8 @@
 //!
 //! Invariants
 //! - A key has one timer at most.
-//! - Timers come in the order in which they are due; after each the mailbox has its turn.
+//! - Timers come in the order in which they are due, behind the commands that wait when the actor finds them due, and before later ones.
+//! - None comes to an actor that was asked to stop.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, ready};
@@ -23,8 +24,8 @@ struct Started<C> {
     by_key: BTreeMap<String, Turn>,
     count: u64,
     next: LazyTimer,
-    /// Whether one came at the last look.
-    has_come: bool,
+    /// Those up to this turn were found due, behind so many commands.
+    found: Option<(Turn, usize)>,
 }
 
 impl<C> Timers<C> {
@@ -38,7 +39,7 @@ impl<C> Timers<C> {
         let Some(due) = Instant::now().checked_add(delay) else { return };
         let started = self.0.get_or_insert_with(|| {
             let (by_turn, by_key) = (BTreeMap::new(), BTreeMap::new());
-            Box::new(Started { by_turn, by_key, count: 0, next: LazyTimer::default(), has_come: false })
+            Box::new(Started { by_turn, by_key, count: 0, next: LazyTimer::default(), found: None })
         });
         started.count += 1;
         started.by_key.insert(key.clone(), (due, started.count));
@@ -56,19 +57,21 @@ impl<C> Timers<C> {
         self.0.as_ref().is_some_and(|started| started.by_key.contains_key(key))
     }
 
-    /// The command of the next one that is due.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<C> {
+    /// The command of the next one, if it is its turn; else whoever asks takes a command that waits. `waiting` tells how many do; none if
+    /// the actor was asked to stop.
+    pub(crate) fn poll(&mut self, waiting: impl FnOnce() -> Option<usize>, cx: &mut Context<'_>) -> Poll<C> {
         let Some(started) = &mut self.0 else { return Poll::Pending };
-        let has_come = std::mem::take(&mut started.has_come);
         let Some(first) = started.by_turn.first_entry() else { return Poll::Pending };
         ready!(started.next.poll_until(first.key().0, cx));
-        if has_come {
-            cx.waker().wake_by_ref();
+        let Some(waiting) = waiting() else { return Poll::Pending };
+        let found = started.found.filter(|(last, _)| first.key() <= last);
+        let (_, ahead) = started.found.insert(found.unwrap_or_else(|| ((Instant::now(), started.count), waiting)));
+        if let Some(left) = waiting.min(*ahead).checked_sub(1) {
+            *ahead = left;
             return Poll::Pending;
         }
         let (key, command) = first.remove();
         started.by_key.remove(&key);
-        started.has_come = true;
         Poll::Ready(command)
     }
 }

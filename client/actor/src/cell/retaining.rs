@@ -6,6 +6,7 @@ use super::Cell;
 use crate::behavior::Behavior;
 use crate::effect::Maintain;
 use crate::maintenance::Origin;
+use crate::outbox::Redelivery;
 use crate::retention::{RetentionCycle, RetentionStep, SnapshotDue};
 use crate::signal::{Signal, SnapshotError};
 
@@ -61,8 +62,10 @@ impl<B: Behavior> Cell<B> {
         if self.is_partial {
             return Err(SnapshotError::Partial);
         }
+        // What a handler has asked for says nothing of the state.
+        self.behavior.outbox().map(Redelivery::has_met_snapshot);
         self.behavior.before_snapshot(&mut self.state);
-        if self.behavior.outbox().is_some_and(|outbox| outbox.has_delivered_since_snapshot()) {
+        if self.behavior.outbox().is_some_and(|outbox| !outbox.has_met_snapshot() && outbox.has_delivered()) {
             return Err(SnapshotError::LacksDeliveries);
         }
         let codec = self.kind.shared().snapshots.as_ref().ok_or(SnapshotError::NoFormat)?;

@@ -194,6 +194,7 @@ impl<B: Behavior> Scenario<B> {
     /// If the actor has no such timer.
     #[track_caller]
     pub fn when_timer(mut self, key: &str) -> Self {
+        self.recover();
         let Some(command) = self.context.timers.cancel(key) else { panic!("no timer {key:?} is active") };
         self.when(command)
     }

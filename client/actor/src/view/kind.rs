@@ -35,6 +35,9 @@ pub enum AutoUpdate {
         max: u64,
     },
     /// The journal tells it of events as they are stored, where it can; while it does not, the view looks for them again and again.
+    ///
+    /// Each takes one of a node's places for follows (`limits.follows_max`, 8,192). A view that finds none asks again and again for the
+    /// client's deadline before it looks: with more views than places, raise that bound or let them look [every so often](Self::every).
     Pushed {
         /// How long to wait, after being told has failed, before it looks and asks to be told again.
         retry: Duration,

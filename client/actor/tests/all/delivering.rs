@@ -94,6 +94,7 @@ impl Behavior for Sender {
             }
             Command::Forget => {
                 self.is_forgetful = true;
+                drop(self.outbox.snapshot());
                 Effect::save_snapshot()
             }
             Command::Crash => Effect::fail("crash"),

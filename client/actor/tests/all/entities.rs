@@ -375,7 +375,7 @@ async fn entities_that_are_all_stopped_have_handled_what_they_were_sent_and_no_o
     for name in ["one", "other"] {
         entities.get(name).unwrap().tell(run(|_, _| Effect::persist("told".to_owned()))).await.unwrap();
     }
-    entities.stop_all().await;
+    assert_eq!(entities.stop_all().await, []);
     assert_eq!(world.recoveries(), 2);
     for refuses in [resting, entities.get("one").unwrap(), entities.get("new").unwrap()] {
         assert_eq!(persist(&refuses, "late").await, Err(AskError::Stopped));
@@ -383,4 +383,15 @@ async fn entities_that_are_all_stopped_have_handled_what_they_were_sent_and_no_o
     for name in ["one", "other"] {
         assert_eq!(state(&world.entities(None).get(name).unwrap()).await.unwrap(), ["told"]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_stops_all_entities_hears_of_those_that_drop_their_commands() {
+    let world = World::new();
+    let entities = world.entities(None);
+    let former = entities.get("actor").unwrap();
+    persist(&former, "a").await.unwrap();
+    persist(&system(world.store.clone(), 2).spawn(&scripted(&world.notes), "actor").unwrap(), "b").await.unwrap();
+    former.tell(run(|_, _| Effect::persist("stale".to_owned()))).await.unwrap();
+    assert_eq!(entities.stop_all().await, [(former.persistence_id().clone(), StopReason::Superseded)]);
 }

@@ -248,6 +248,20 @@ async fn events_that_are_deleted_logically_are_hidden_and_stay_for_who_asks_for_
 }
 
 #[tokio::test(start_paused = true)]
+async fn deletion_of_events_behind_a_save_that_fails_is_not_made_and_a_later_one_is() {
+    let world = World::new();
+    let actor = world.spawn();
+    let delete = || Effect::delete_events(SequenceNumber::MAX, Deletion::Permanent);
+    persist(&actor, "?").await.unwrap();
+    for (effect, left) in [(Effect::save_snapshot().and(delete()), 1), (delete(), 0)] {
+        make(&actor, |_, _| effect).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let events = world.cluster.client().journal("actor").unwrap().replay(..).start().collect_all().await.unwrap();
+        assert_eq!(events.len(), left, "{:?}", world.noted());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn deletion_of_all_events_spares_those_that_are_persisted_while_it_waits_for_its_turn() {
     let world = World::new();
     let slow = FaultyStore::new(world.store.clone());

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cairn_actor::actor_ref::ActorRef;
 use cairn_actor::effect::Effect;
+use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_client::memory::MemoryCairn;
 
 use crate::common::{Notes, Tell, make, run, scripted, state, system};
@@ -14,6 +15,13 @@ const SECOND: Duration = Duration::from_secs(1);
 fn entity() -> ActorRef<Tell> {
     let kind = scripted(&Notes::default()).passivate_after(SECOND * 60);
     system(MemoryCairn::new().client(), 1).entities(kind).get("actor").unwrap()
+}
+
+/// Each write takes a second.
+fn on_a_slow_store() -> ActorRef<Tell> {
+    let store = FaultyStore::new(MemoryCairn::new().client());
+    store.inject(|call, _| Fault::Delay(if call == Call::Write { SECOND } else { Duration::ZERO }));
+    system(store, 1).spawn(&scripted(&Notes::default()), "actor").unwrap()
 }
 
 fn persists(event: &'static str) -> Tell {
@@ -85,4 +93,32 @@ async fn a_timer_that_is_due_again_and_again_lets_other_commands_through() {
     tokio::time::sleep(SECOND).await;
     let events = state(&actor).await.unwrap();
     assert!(events.len() == 11 && events[..3].contains(&"told".to_owned()), "{events:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_has_come_in_time_cancels_a_timer_that_ran_out_while_the_actor_was_busy() {
+    let actor = on_a_slow_store();
+    make(&actor, |_, context| {
+        context.start_timer("patience", SECOND / 2, persists("too late"));
+        Effect::persist("asked".to_owned())
+    })
+    .await;
+    actor.tell(run(|_, context| Effect::persist(context.cancel_timer("patience").to_string()))).await.unwrap();
+    tokio::time::sleep(SECOND * 9).await;
+    assert_eq!(state(&actor).await.unwrap(), ["asked", "true"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timer_that_comes_more_often_than_writes_end_keeps_no_actor_from_stopping() {
+    fn tick() -> Tell {
+        run(|_, context| {
+            context.start_timer("tick", SECOND / 4, tick());
+            Effect::persist_async("tick".to_owned())
+        })
+    }
+    let actor = on_a_slow_store();
+    actor.tell(tick()).await.unwrap();
+    tokio::time::sleep(SECOND * 5).await;
+    actor.stop();
+    tokio::time::timeout(SECOND * 5, actor.stopped()).await.expect("it stops");
 }
