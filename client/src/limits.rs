@@ -32,6 +32,8 @@ pub(crate) const RETRY_DELAY_UNSENT_MAX: Duration = Duration::from_millis(40);
 /// A leader that could not be reached, or does not lead, is left alone for so long, unless it says itself that it is there: longer than two
 /// tries of a call lie apart. Else whoever comes again would find it trusted, each time, and never ask who leads by now.
 pub(crate) const LEADER_SUSPECTED: Duration = RETRY_DELAY_MAX.saturating_mul(RETRY_DELAY_ASKED_FACTOR + 1);
+/// Connections that seem to have led to somebody else are made anew no more often.
+pub(crate) const RECONNECT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Rounds of questions who leads begin at least so far apart.
 pub(crate) const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// While nothing fails the nodes are asked so often who the members are: all that are known may be replaced, one after the other.

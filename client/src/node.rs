@@ -15,6 +15,7 @@ use cairn_api::v1::pipeline_response::response;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_api::v1::{Reason, ShortAnswer};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
@@ -31,6 +32,7 @@ use crate::pipeline::{Answer, IsDeposed, Pipeline, RequestKind};
 /// A node's connections.
 pub(crate) struct Node {
     address: String,
+    made: Instant,
     calls: Calls,
     streams: Calls,
     follows: Calls,
@@ -54,6 +56,8 @@ impl Node {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| Error::Invalid { message: format!("address {address:?}: {error}") })?
             .max_frame_size(FRAME_BYTES)
+            // What still comes for streams that their readers have dropped counts, for all of a connection's life.
+            .http2_max_local_error_reset_streams(None)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
         let channel = |stream_window_bytes: u32, connection_window_bytes: u32| {
@@ -69,6 +73,7 @@ impl Node {
         };
         Ok(Arc::new(Self {
             address: address.to_owned(),
+            made: Instant::now(),
             calls: channel(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
             streams: channel(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
             follows: channel(FOLLOW_WINDOW_BYTES, FOLLOWS_CONNECTION_WINDOW_BYTES),
@@ -84,6 +89,10 @@ impl Node {
     /// False once the runtime on which it was made has ended: its connections are never made again.
     pub(crate) fn is_usable(&self) -> bool {
         !self.witness.is_finished()
+    }
+
+    pub(crate) fn age(&self) -> Duration {
+        self.made.elapsed()
     }
 
     pub(crate) fn address(&self) -> &str {

@@ -20,7 +20,10 @@ use crate::attempt::Failed;
 use crate::cairn::deadline_in;
 use crate::connector::Connector;
 use crate::error::Error;
-use crate::limits::{DOUBT_INTERVAL_MIN, MEMBERS_INTERVAL, REFRESH_INTERVAL_MIN, SILENCE_DOUBTED, STATUS_GRACE, STATUS_TIMEOUT};
+use crate::limits::{
+    DOUBT_INTERVAL_MIN, MEMBERS_INTERVAL, RECONNECT_INTERVAL_MIN, REFRESH_INTERVAL_MIN, SILENCE_DOUBTED, STATUS_GRACE,
+    STATUS_TIMEOUT,
+};
 use crate::node::Node;
 use crate::pipeline::IsDeposed;
 use crate::retry::Retry;
@@ -93,6 +96,14 @@ pub(crate) fn final_error(failure: &Failure, may_be_applied: bool) -> Error {
 /// Waits for a try until there is reason to ask whether its node still leads, or until its deadline.
 pub(crate) fn until_doubted<F: Future + Unpin>(deadline: Instant, attempt: &mut F) -> Timeout<&mut F> {
     tokio::time::timeout_at(deadline.min(deadline_in(SILENCE_DOUBTED)), attempt)
+}
+
+/// Whether a name may have led to somebody else: another member answers there, or somebody refuses to, as a node of another cluster does.
+fn is_misled(address: &str, status: &Result<StatusResponse, Failed>) -> bool {
+    match status {
+        Ok(status) => status.nodes.iter().any(|member| member.client_address == address && member.node_id != status.node_id),
+        Err(failed) => matches!(failed, Failed::Answered(_)),
+    }
 }
 
 /// The shard whose leader is asked, if it is one and known.
@@ -400,16 +411,19 @@ impl Router {
 
     /// What one node knows of the cluster, whenever it says so. If it says something else, the failure names its address.
     pub(crate) async fn status_of(self: &Arc<Self>, address: &str) -> Result<StatusResponse, Failed> {
-        match self.node(address)?.cluster().status(StatusRequest {}).await {
-            Ok(status) => Ok(status.into_inner()),
-            Err(status) => Err(match status.into() {
-                // A node gives reasons. A connection that breaks gives none either, but not for long.
-                Failed::Lost(message) => {
-                    Failed::Lost(format!("{address} does not answer as a node does: is it one's port for clients? ({message})"))
-                }
-                failed => failed,
-            }),
+        let node = self.node(address)?;
+        let status = node.cluster().status(StatusRequest {}).await.map(tonic::Response::into_inner).map_err(Failed::from);
+        if is_misled(address, &status) && node.age() >= RECONNECT_INTERVAL_MIN {
+            // Its connections are healthy, so that nothing else would ever look the name up again.
+            self.nodes().retain(|_, kept| !Arc::ptr_eq(kept, &node));
         }
+        status.map_err(|failed| match failed {
+            // A node gives reasons. A connection that breaks gives none either, but not for long.
+            Failed::Lost(message) => {
+                Failed::Lost(format!("{address} does not answer as a node does: is it one's port for clients? ({message})"))
+            }
+            failed => failed,
+        })
     }
 
     /// The shards that the cluster has, once known.

@@ -15,6 +15,7 @@ pub mod event;
 pub mod event_codec;
 pub mod failure;
 pub mod journal;
+mod names;
 mod number;
 mod pipeline;
 mod replay_response;

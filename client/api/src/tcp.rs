@@ -2,21 +2,28 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::net::{TcpStream, lookup_host};
 
+use crate::names::Names;
+
+/// For the whole process, as its resolver is.
+static NAMES: LazyLock<Names> = LazyLock::new(Names::default);
+
 /// Of a name with several addresses the next one is tried after the one before has said nothing for so long (RFC 8305).
 const CONNECT_STAGGER: Duration = Duration::from_millis(250);
 
-/// TCP without Nagle's delay: small requests leave at once. Of a name with several addresses the first that answers is taken.
+/// TCP without Nagle's delay: small requests leave at once. Of a name with several addresses the first that answers is taken. Where the
+/// resolver is slow or fails, what it said of the name last stands in.
 ///
 /// # Errors
 /// If the name has no address, or the last refusal where none answers.
 pub async fn connect_tcp(address: String) -> io::Result<TcpStream> {
-    let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
+    let addresses = NAMES.resolve(address.clone(), async { Ok(lookup_host(address).await?.collect()) }).await?;
     let stream = first_connected(addresses, TcpStream::connect).await?;
     stream.set_nodelay(true)?;
     Ok(stream)

@@ -79,6 +79,20 @@ async fn a_quorum_far_away_is_found_beside_a_near_node_that_knows_no_leader() {
     cairn.journal("a").unwrap().claim().await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_name_that_has_led_to_another_node_for_a_while_is_looked_up_again() {
+    let cluster = MemoryCairn::with_nodes(3);
+    cluster.lead(0);
+    let (nodes, addresses, mended_at) = (cluster.clone(), cluster.addresses(), Instant::now() + Duration::from_secs(3));
+    let connector = move |address: String| {
+        let is_misled = address == addresses[0] && Instant::now() < mended_at;
+        nodes.connect(if is_misled { addresses[1].clone() } else { address })
+    };
+    let cairn = cluster.builder().connector(connector).build().unwrap();
+    cairn.journal("a").unwrap().claim().await.unwrap();
+    assert!(mended_at.elapsed() < Duration::from_secs(3) && Instant::now() >= mended_at, "{:?}", mended_at.elapsed());
+}
+
 #[test]
 fn a_client_outlives_the_runtime_on_which_it_was_first_used() {
     let client = MemoryCairn::new().builder().deadline(Duration::from_secs(5)).build().unwrap();
