@@ -39,7 +39,8 @@ pub struct Told {
 }
 
 impl Outside {
-    /// A workload that is drawn from `seed`, for the nodes at these client addresses, by node id from 1.
+    /// A workload that is drawn from `seed`, for the nodes at these client addresses, by node id from 1. Nobody else may ever have stored an
+    /// event there: every position is accounted for.
     #[must_use]
     pub fn new(seed: u64, addresses: impl IntoIterator<Item = String>, shards: u16) -> Self {
         let addresses: Arc<[String]> = addresses.into_iter().collect();

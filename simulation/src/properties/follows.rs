@@ -4,6 +4,7 @@
 //! slices; and of persistence ids, each once. One that asks for what is there now ends behind all that was acknowledged before it began, and
 //! shows nothing that was deleted by then.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::evidence::{Attempt, Evidence, Fate, Followable, Followed, Journal, reached_before, slice_of};
@@ -90,7 +91,9 @@ fn check_end(evidence: &Evidence<'_>, shard: u16, began: Duration, to: u64) -> R
 /// Of such a follower.
 fn check_nothing_deleted(evidence: &Evidence<'_>, followed: &Followed<'_>) -> Result<(), String> {
     let deleted_to = |persistence_id: &str| reached_before(&evidence.journals[persistence_id].watermark_seen, followed.began);
-    match followed.events.iter().find(|(persistence_id, event)| event.number <= deleted_to(persistence_id)) {
+    let mut shown = BTreeSet::new();
+    let mut first_ones = followed.events.iter().filter(|(persistence_id, _)| shown.insert(persistence_id));
+    match first_ones.find(|(persistence_id, event)| event.number <= deleted_to(persistence_id)) {
         Some((persistence_id, event)) => Err(format!("shows event {} of {persistence_id:?}, which was deleted", event.number)),
         None => Ok(()),
     }
