@@ -17,10 +17,12 @@ use cairn_api::v1::{Failure, Reason};
 use cairn_machine::{NodeId, ShardId};
 use cairn_raft::{Group, Groups, NodeInfo, Peers};
 use cairn_storage::fs::{DiskSpace, Fs};
+use cairn_storage::log::LAST_NAME;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::metrics::Metrics;
+use crate::open::{log_dir, tables_dir};
 use crate::settings::DiskSettings;
 
 /// A follower is given up here after so many times [`Group::silent_max`]: answers wait for disks, and one that is nearly full is slow.
@@ -131,11 +133,20 @@ impl DiskWatch {
 
     /// A disk that does not say is believed to be as it was: the others' disks change all the same.
     async fn space(&self) -> DiskSpace {
-        self.fs.free_bytes(&self.dir).await.unwrap_or_else(|error| {
+        self.least_space().await.unwrap_or_else(|error| {
             tracing::warn!(%error, "look how full the disk is");
             let known = self.state.borrow();
             DiskSpace { total: known.total_bytes.unwrap_or(u64::MAX), available: known.free_bytes.unwrap_or(u64::MAX) }
         })
+    }
+
+    /// Log and tables may be links to disks of their own, or no folders at all, as in memory.
+    async fn least_space(&self) -> std::io::Result<DiskSpace> {
+        let mut least = self.fs.free_bytes(&self.dir).await?;
+        for path in [log_dir(&self.dir).join(LAST_NAME), tables_dir(&self.dir)] {
+            least = self.fs.free_bytes(&path).await.ok().filter(|space| space.available < least.available).unwrap_or(least);
+        }
+        Ok(least)
     }
 
     async fn look(&self, members: &mut Members, full: &watch::Sender<Option<BTreeSet<NodeId>>>) {

@@ -49,7 +49,10 @@ pub enum IdentityError {
         found: String,
     },
     /// The directory is another node's, or another cluster's.
-    #[error("the data directory belongs to {what} {found}, but the settings say {expected}")]
+    #[error(
+        "the data directory belongs to {what} {found}, but the settings say {expected}; if it was made by a first start with wrong \
+         settings, and this node has never been a member, empty it"
+    )]
     Mismatch {
         /// What differs.
         what: &'static str,

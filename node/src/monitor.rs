@@ -11,6 +11,7 @@ use cairn_storage::log::Log;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::{Notify, OnceCell, watch};
+use tokio::time::Instant;
 
 use crate::condemned;
 use crate::core::{Core, Shard};
@@ -28,6 +29,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL_NOT_READY: Duration = Duration::from_millis(100);
 /// How long the answer may take.
 const PROBE_MAX: Duration = Duration::from_millis(1_000);
+/// A node whose disk hangs is ready for so long: behind a slow flush all may stand still for seconds, and none must be taken out of service.
+const HUNG_READY_MAX: Duration = Duration::from_secs(10);
 /// Between two looks whether a node was removed that hears of no leader.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -136,6 +139,7 @@ struct Seen {
     /// The newest one; none before the first look.
     position: Option<Position>,
     leader: Option<u64>,
+    hung_since: Option<Instant>,
     /// Of whom this node said how far they are behind.
     followers: BTreeSet<NodeId>,
 }
@@ -189,7 +193,7 @@ impl Monitor {
         }
         let statuses = self.core.statuses();
         reasons.extend(self.not_serving(&statuses));
-        if self.core.shards.iter().any(|shard| shard.group.is_disk_hung()) {
+        if seen.iter().any(|seen| seen.hung_since.is_some_and(|since| since.elapsed() >= HUNG_READY_MAX)) {
             reasons.push(NotReady::DiskHangs);
         }
         if self.core.disk.borrow().refuses_writes() {
@@ -235,6 +239,7 @@ impl Monitor {
         // Positions are dense. What was there at the start is not counted: it would look like a burst of writes.
         let newest = shard.newest_position();
         metrics.append_events.inc_by(seen.position.replace(newest).map_or(0, |before| newest.0.saturating_sub(before.0)));
+        seen.hung_since = shard.group.is_disk_hung().then(|| seen.hung_since.unwrap_or_else(Instant::now));
         let leader = status.leader.as_ref().map(|leader| leader.node_id.0);
         if leader.is_some() && leader != seen.leader {
             metrics.leader_changes.inc();

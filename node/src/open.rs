@@ -106,9 +106,14 @@ pub(crate) fn log_dir(dir: &Path) -> PathBuf {
     dir.join("log")
 }
 
+/// Where the tables are in a data directory.
+pub(crate) fn tables_dir(dir: &Path) -> PathBuf {
+    dir.join("tables")
+}
+
 async fn open_engine(settings: &Settings, parts: &Parts, dir: &Path) -> Result<Arc<dyn Engine>, StartError> {
     let factory = Arc::clone(&parts.engine);
-    let (dir, settings) = (dir.join("tables"), settings.storage.clone());
+    let (dir, settings) = (tables_dir(dir), settings.storage.clone());
     // The thread on which an engine merges has the priority of the one that opens it.
     Ok(parts.blocking.run_in_background(move || factory.open(&dir, &settings)).await?)
 }

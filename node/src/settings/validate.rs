@@ -12,6 +12,8 @@ use super::Settings;
 
 /// A shorter secret can be guessed.
 const SECRET_CHARACTERS_MIN: usize = 16;
+/// Half as much again as a compaction leaves free.
+const RESERVE_BYTES_MIN: u64 = 96 * 1024 * 1024;
 
 /// One thing that is wrong with the settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +42,29 @@ impl Settings {
         self.validate_limits(&mut problems);
         self.validate_raft(&mut problems);
         self.validate_storage(&mut problems);
+        problems.0
+    }
+
+    /// What is wrong with them on a real disk: what is written after the last write was refused must fit into the reserve, and deletions must
+    /// find the room to give space back. Who keeps no reserve is not asked.
+    #[must_use]
+    pub fn validate_reserve(&self) -> Vec<Problem> {
+        let mut problems = Problems::default();
+        let reserve = self.disk.read_only_below_bytes;
+        if reserve == 0 {
+            return problems.0;
+        }
+        let mark = ("disk.read_only_below_bytes", reserve);
+        problems.unless(
+            reserve >= RESERVE_BYTES_MIN,
+            mark.0,
+            format_args!("must be 0, or at least {RESERVE_BYTES_MIN}, not {reserve}"),
+        );
+        let (segment, memtable) = (u64::from(self.storage.segment_bytes), self.storage.memtable_bytes as u64);
+        problems.together(reserve >= 2 * segment, mark, "at least twice", ("storage.segment_bytes", segment));
+        let shards = self.cluster.shards;
+        let holds_all = reserve >= memtable.saturating_mul(shards.into());
+        problems.together(holds_all, mark, &format!("at least {shards} (shards) times"), ("storage.memtable_bytes", memtable));
         problems.0
     }
 
@@ -77,6 +102,9 @@ impl Settings {
             problems.unless(ids.insert(founder.node_id), &key("node_id"), format_args!("{} is there twice", founder.node_id));
             problems.address(&key("peer_address"), &founder.peer_address);
             problems.address(&key("client_address"), &founder.client_address);
+            let (own, first) = (&founder.peer_address, &cluster.founders[0].peer_address);
+            let reason = format_args!("{own} and {first}: one is on loopback, where nodes on other machines find themselves");
+            problems.unless(is_loopback(own) == is_loopback(first), &key("peer_address"), reason);
         }
         if !cluster.founders.is_empty() {
             problems.unless(
@@ -111,6 +139,14 @@ impl Settings {
             self.advertise.client.is_some() || !is_loopback(client) || is_loopback(peer),
             "advertise.client",
             format_args!("must say where clients reach this node: {client} is this machine alone, and its peers are told {peer}"),
+        );
+        problems.unless(
+            self.advertise.client.is_some() || is_loopback(client) || !is_loopback(&self.listen.client),
+            "listen.client",
+            format_args!(
+                "{} is this machine alone, and clients are told {client}; behind a proxy set advertise.client",
+                self.listen.client
+            ),
         );
         problems.unless(
             self.insecure || !self.cluster.secret.is_empty() || is_loopback(&self.listen.peer),
@@ -277,6 +313,9 @@ mod tests {
         check(|s| s.cluster.join = true, "cluster.founders");
         check(|s| s.cluster.founders[0].peer_address = "nowhere".into(), "cluster.founders[0].peer_address");
         check(|s| s.cluster.founders.push(s.cluster.founders[0].clone()), "cluster.founders[1].node_id");
+        check(|s| s.cluster.founders[0].client_address = "db-1.example:7101".into(), "listen.client");
+        let far = FounderSettings { node_id: 2, peer_address: "db-2:7201".into(), client_address: "db-2:7101".into() };
+        check(|s| s.cluster.founders.push(far), "cluster.founders[1].peer_address");
         check(|s| s.listen.client = "127.0.0.1:99999".into(), "listen.client");
         for address in ["http://db-1:7101", "db 1:7101", "::1:7101", ":7101", "me@db-1:7101"] {
             check(|s| s.advertise.client = Some(address.into()), "advertise.client");
@@ -292,6 +331,22 @@ mod tests {
         check(|s| s.cluster.secret = "guessed soon".into(), "cluster.secret");
         check(|s| s.cluster.secret_accepted = "long enough to be one".into(), "cluster.secret_accepted");
         check(|s| s.limits.connections_max = usize::MAX, "limits.connections_max");
+    }
+
+    #[test]
+    fn a_reserve_holds_two_segments_all_memtables_and_the_room_of_a_compaction_unless_there_is_none() {
+        const MIB: u32 = 1024 * 1024;
+        let besides = |change: fn(&mut Settings)| {
+            let mut settings = good();
+            change(&mut settings);
+            settings.validate_reserve().iter().map(|problem| problem.beside).collect::<Vec<_>>()
+        };
+        assert_eq!(besides(|s| s.cluster.shards = SHARDS_MAX), []);
+        assert_eq!(besides(|s| (s.disk.read_only_below_bytes, s.storage.segment_bytes) = (0, 1024 * MIB)), []);
+        assert_eq!(besides(|s| s.disk.read_only_below_bytes = u64::from(64 * MIB)), [None]);
+        assert_eq!(besides(|s| s.storage.segment_bytes = 512 * MIB), [Some("storage.segment_bytes")]);
+        let many = |s: &mut Settings| (s.cluster.shards, s.storage.memtable_bytes) = (16, 64 * MIB as usize);
+        assert_eq!(besides(many), [Some("storage.memtable_bytes")]);
     }
 
     #[test]

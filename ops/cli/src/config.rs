@@ -60,7 +60,7 @@ impl SettingsArguments {
     /// Everything that is wrong, a line each.
     pub fn load(&self) -> anyhow::Result<Loaded<Settings>> {
         let loaded: Loaded<Settings> = settings::load(&self.sources()?).map_err(|problems| wrong(&problems))?;
-        let found = loaded.settings.validate();
+        let found = [loaded.settings.validate(), loaded.settings.validate_reserve()].concat();
         let mut problems: Vec<_> = found
             .iter()
             .map(|problem| {

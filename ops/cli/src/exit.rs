@@ -24,7 +24,7 @@ pub enum Exit {
     NotFound = 7,
     /// Stored data is damaged or was removed while it was read.
     Damaged = 8,
-    /// Stopped by Ctrl-C or SIGTERM before it was done.
+    /// Stopped by Ctrl-C, SIGTERM or SIGHUP before it was done.
     Interrupted = 130,
 }
 
@@ -42,8 +42,8 @@ Exit codes:
        repeat them with the number that the message names
     7  there is no such snapshot or shard
     8  stored data is damaged, or was removed while it was read
-  130  stopped by Ctrl-C; also by SIGTERM, where work may take long: `demo`, `bench`, `snapshot
-       load`, `journal import`, `export` and `tail`. Other commands end by it as any program does
+  130  stopped by Ctrl-C; also by SIGTERM or SIGHUP, where work may take long: `demo`, `bench`,
+       `snapshot load`, `journal import`, `export` and `tail`. Others end by it as any program does
        (143 in a shell). `node` and `dev` are meant to be stopped by either, and end with 0
 
 A journal that nobody has written to is an empty one, and removing a node that is not there does

@@ -1,16 +1,21 @@
 //! A node's log lines: which, and in which form.
 
-use anyhow::anyhow;
+use anyhow::{anyhow, bail};
 use cairn_node::{LogFormat, TelemetrySettings};
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::ParseError;
+use tracing_subscriber::filter::LevelFilter;
 
 /// Which log lines are written.
 ///
 /// # Errors
 /// What is wrong with `telemetry.filter`.
-pub fn filter(telemetry: &TelemetrySettings) -> Result<EnvFilter, ParseError> {
-    EnvFilter::try_new(&telemetry.filter)
+pub fn filter(telemetry: &TelemetrySettings) -> anyhow::Result<EnvFilter> {
+    // It would be taken for the name of a module, and silence all others.
+    let is_lone_word = |part: &&str| !part.is_empty() && part.chars().all(char::is_alphabetic);
+    if let Some(word) = telemetry.filter.split(',').filter(is_lone_word).find(|word| word.parse::<LevelFilter>().is_err()) {
+        bail!("{word:?} is none of the levels error, warn, info and debug; a module is named with its level: {word}=debug");
+    }
+    Ok(EnvFilter::try_new(&telemetry.filter)?)
 }
 
 /// Writes log lines to standard error from now on.

@@ -247,6 +247,26 @@ fn full_disks_make_the_cluster_read_only_and_it_clears_by_itself() {
     drop(mounts);
 }
 
+#[test]
+fn a_log_on_a_disk_of_its_own_makes_its_node_read_only_when_that_is_nearly_full() {
+    let _turn = take_turns();
+    let folder = Folder::new();
+    let mut cluster = laid_out(&folder.cluster());
+    let small = folder.cluster().join("small");
+    (1..=3).for_each(|node| std::fs::create_dir_all(small.join(format!("node-{node}"))).expect("the folder is ours"));
+    let Some(mounts) = Mounts::over(&small, 128 * MIB) else {
+        return skip(NO_MOUNT);
+    };
+    let log = cluster.dir.join("node-1/log");
+    assert!(Command::new("mv").arg(&log).arg(&mounts.dirs[0]).status().expect("it runs").success());
+    std::os::unix::fs::symlink(mounts.dirs[0].join("log"), log).expect("the folder is ours");
+    (1..=3).for_each(|node| cluster.start_node(node));
+    let says_so = |(node, state): &(u64, String)| *node == 1 && state.starts_with("read_only");
+    wait_for("the node is read-only", || states(&cluster)?.iter().any(says_so).then_some(()));
+    drop(cluster);
+    drop(mounts);
+}
+
 /// Nothing is kept free here, so that somebody else can take the last byte: then the system itself refuses what a node writes.
 #[test]
 fn nodes_end_when_their_disks_are_full_to_the_last_byte_and_go_on_once_there_is_room() {

@@ -21,7 +21,7 @@ use fjall::{AbstractTree, Error, LsmError};
 
 use super::merging::{is_left_to_us, levels_of};
 use super::moving::{self, Files};
-use super::room::{Estimate, StaleFile, small_files, stale_files};
+use super::room::{Estimate, FREE_BYTES_MIN, StaleFile, small_files, stale_files};
 use super::{FjallTable, NO_KEY};
 use crate::engine::{Compaction, EngineError, Table};
 use crate::fs;
@@ -114,7 +114,7 @@ fn pass_within_room(table: &FjallTable, files: &[StaleFile]) -> fjall::Result<Co
         if !room.suffices_with(least_bytes) {
             let need_bytes = room.need_bytes + least_bytes;
             return Ok(ControlFlow::Break(postponed(&format!(
-                "it may write {need_bytes} bytes, and {} are free",
+                "it may write {need_bytes} bytes and leaves {FREE_BYTES_MIN} at least, and {} are free",
                 room.free_bytes
             ))));
         }

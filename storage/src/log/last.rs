@@ -17,8 +17,8 @@ use super::error::LogError;
 use super::frame::VERSION;
 use crate::fs::{File, Fs, OpenMode, write_file_atomically};
 
-/// The file's name.
-pub(super) const LAST_NAME: &str = "LAST";
+/// The name of the one file that every log has in its folder.
+pub const LAST_NAME: &str = "LAST";
 /// What one slot holds at most.
 pub(super) const LAST_SHARDS_MAX: u16 = 1000;
 

@@ -62,6 +62,16 @@ fn every_wrong_value_is_named_at_once() {
 }
 
 #[test]
+fn a_level_that_would_silence_the_log_and_a_reserve_that_holds_no_two_segments_are_refused() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = write(dir.path(), &format!("{GOOD}[storage]\nsegment_bytes = 1073741824\n[telemetry]\nfilter = 'warning'\n"));
+    let ended = run(&["config", "check", "--in-memory", "--config", &file]);
+    for expected in ["at least twice storage.segment_bytes", "\"warning\" is none of the levels"] {
+        assert!(ended.code == 3 && ended.err.contains(expected), "{expected}: {ended:?}");
+    }
+}
+
+#[test]
 fn a_wrong_variable_is_named() {
     let ended: support::Ended =
         cairn().args(["config", "check"]).env("CAIRN_LIMITS__REPLAYS_MAX", "many").output().expect("the binary runs").into();
