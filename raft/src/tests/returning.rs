@@ -46,3 +46,19 @@ async fn a_follower_whose_disk_hangs_does_not_cost_the_leader_its_lease() {
         sleep(Duration::from_millis(1)).await;
     }
 }
+
+/// Nothing is appended while its core waits for the vote, so that no entry waits for a sync.
+#[tokio::test(start_paused = true)]
+async fn a_follower_whose_disk_hangs_in_a_vote_does_not_say_that_it_serves() {
+    let world = World::born_here(3, 1).await;
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    sleep(Duration::from_secs(1)).await;
+    let leader = world.leader().await;
+    let (successor, hung) = (&world.nodes[(leader + 1) % 3], &world.nodes[(leader + 2) % 3]);
+    hung.hold_syncs(true);
+    world.nodes[leader].group().transfer_leader(successor.info.node_id).await.expect("two of three elect it");
+    until("it says so", || !hung.groups().hello().serves).await;
+    hung.hold_syncs(false);
+    until("it serves again", || hung.groups().hello().serves).await;
+}
