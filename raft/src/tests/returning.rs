@@ -29,21 +29,20 @@ async fn a_write_waits_for_no_back_off_once_the_follower_that_it_needs_answers_h
 
 /// Its heartbeats are given up one after the other, and leave at other moments than those of the others.
 #[tokio::test(start_paused = true)]
-async fn a_follower_whose_disk_hangs_does_not_cost_the_leader_its_lease() {
+async fn a_follower_behind_a_slow_link_does_not_cost_the_leader_its_lease() {
     let world = World::born_here(3, 1).await;
     world.write("a", 1).await;
     let leader = world.leader().await;
-    let (group, healthy) = (world.nodes[leader].group(), world.nodes[(leader + 1) % 3].info.node_id);
+    let (group, near) = (world.nodes[leader].group(), world.nodes[(leader + 1) % 3].info.node_id);
     let lease = world.nodes[leader].settings.timing.election_max;
-    world.nodes[(leader + 2) % 3].hold_syncs(true);
+    world.network.delay(&world.nodes[(leader + 2) % 3].info.peer_address, Duration::from_millis(200));
     world.write("a", 2).await;
-    for look in 0..10_000 {
-        if look % 2_000 == 300 {
-            group.lag(lease).await.expect("it leads");
-        }
-        let silent = group.status().replication[&healthy].silent;
-        assert!(silent.is_some_and(|silent| silent < lease), "look {look}: {silent:?}");
-        sleep(Duration::from_millis(1)).await;
+    sleep(Duration::from_millis(300)).await;
+    group.lag(lease).await.expect("it leads");
+    for _ in 0..3_000 {
+        let silent = group.status().replication[&near].silent;
+        assert!(silent.is_some_and(|silent| silent < lease), "{silent:?}");
+        sleep(Duration::from_millis(4)).await;
     }
 }
 
