@@ -221,7 +221,8 @@ impl<B: Behavior> Effect<B> {
 
     /// Deletes the events up to a number, inclusive; [`SequenceNumber::MAX`] = all that there are, and none that is persisted later. No
     /// recovery shows them again; what is deleted [logically](Deletion::Logical) stays on disk, for who asks for it. Behind a
-    /// [save](Self::save_snapshot) that has not ended yet, it is [not made](crate::signal::DeleteError::BehindFailedSave) if that fails.
+    /// [save](Self::save_snapshot) of whose end the actor has not heard, it is [not made](crate::signal::DeleteError::BehindFailedSave) if
+    /// that fails; nor is a deletion of snapshots.
     ///
     /// Akka: `deleteMessages`, `DeleteMessages`
     pub fn delete_events(to: SequenceNumber, deletion: Deletion) -> Self {

@@ -4,7 +4,7 @@
 //! - Each request ends, so that whoever is to stop does, also where a store never answers.
 //! - There is a bound on how many wait: one more is refused, without a wait for the others.
 //! - Refusals, and requests that end at once, take turns with all else that comes to the actor: neither keeps the other waiting for ever.
-//! - An actor's deletion of events that waits behind a save is not made if that fails: the events may be all that is left of the state.
+//! - An actor's deletion is not made where a save fails of which it had not heard: what it deletes may be all that is left of the state.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -202,6 +202,17 @@ impl<S: Send + 'static> Maintenance<S> {
         requests.waiting.push_back((origin, Box::new(answered)));
     }
 
+    /// Gives what says, when a deletion has its turn, whether a save has failed of which the actor has not heard by now. Other deletions than
+    /// its own follow a save that has ended, or need none.
+    fn watch_saves(&mut self, origin: Origin) -> impl FnOnce() -> bool + Send + use<S> {
+        let requests = self.0.as_mut().filter(|_| origin == Origin::Actor);
+        let watched = requests.map(|requests| {
+            let is_held = requests.held.iter().any(|signal| matches!(signal, Signal::SnapshotNotSaved { .. }));
+            (is_held, requests.has_save_failed.get_or_insert_default().clone())
+        });
+        move || watched.is_some_and(|(is_held, has_failed)| is_held || has_failed.load(Ordering::Relaxed))
+    }
+
     /// Saves a snapshot that is bytes already, or tells why it is none.
     pub(crate) fn save(
         &mut self,
@@ -234,7 +245,9 @@ impl<S: Send + 'static> Maintenance<S> {
     /// Deletes one snapshot.
     pub(crate) fn delete_snapshot(&mut self, stores: Stores, number: SequenceNumber) {
         let failed = move |error: Error| Signal::SnapshotNotDeleted { number, error };
+        let has_save_failed = self.watch_saves(Origin::Actor);
         self.push(Origin::Actor, failed, async move {
+            keep_snapshots_if(has_save_failed())?;
             stores.store.delete(&stores.persistence_id, number, None, stores.claim.as_ref()).await?;
             Ok(Signal::SnapshotDeleted { number })
         });
@@ -243,7 +256,9 @@ impl<S: Send + 'static> Maintenance<S> {
     /// Deletes snapshots.
     pub(crate) fn delete_snapshots(&mut self, origin: Origin, stores: Stores, criteria: Criteria) {
         let failed = move |error: Error| Signal::SnapshotsNotDeleted { criteria, error };
+        let has_save_failed = self.watch_saves(origin);
         self.push(origin, failed, async move {
+            keep_snapshots_if(has_save_failed())?;
             stores.store.delete_matching(&stores.persistence_id, criteria, stores.claim.as_ref()).await?;
             Ok(Signal::SnapshotsDeleted { criteria })
         });
@@ -259,11 +274,9 @@ impl<S: Send + 'static> Maintenance<S> {
         deletion: Deletion,
     ) {
         let failed = move |error: DeleteError| Signal::EventsNotDeleted { to, error };
-        // The others follow a save of their own that has ended, or need none.
-        let waiting = self.0.as_mut().filter(|_| origin == Origin::Actor);
-        let has_save_failed = waiting.map(|requests| requests.has_save_failed.get_or_insert_default().clone());
+        let has_save_failed = self.watch_saves(origin);
         self.push(origin, failed, async move {
-            if has_save_failed.is_some_and(|has_failed| has_failed.load(Ordering::Relaxed)) {
+            if has_save_failed() {
                 return Err(DeleteError::BehindFailedSave);
             }
             if to > last && to != SequenceNumber::MAX {
@@ -274,4 +287,8 @@ impl<S: Send + 'static> Maintenance<S> {
             Ok(Signal::EventsDeleted { to })
         });
     }
+}
+
+fn keep_snapshots_if(has_save_failed: bool) -> Result<(), Error> {
+    if has_save_failed { Err(Error::Unavailable { message: DeleteError::BehindFailedSave.to_string() }) } else { Ok(()) }
 }

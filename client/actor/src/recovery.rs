@@ -248,7 +248,7 @@ pub(crate) async fn recover<B: Behavior>(
         if let Some((number, mut usable)) = taken {
             behavior.after_snapshot(&mut usable);
             if behavior.outbox().is_some_and(|outbox| !outbox.has_met_snapshot()) {
-                tracing::warn!(%persistence_id, %number, "`after_snapshot` has restored no deliveries: their ids begin at 1 again");
+                tracing::warn!(%persistence_id, %number, "`after_snapshot` has restored no deliveries: if there were any, they are lost");
             }
             state = Some(usable);
             replay.last = number;

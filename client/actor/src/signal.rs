@@ -111,7 +111,7 @@ pub enum DeleteError {
         /// The actor's last number.
         last: SequenceNumber,
     },
-    /// A snapshot that was asked for before it, and whose end was not known yet, was not saved: nothing was asked of the journal.
+    /// A snapshot was not saved, and the actor had not heard so when it asked for this: nothing was asked of the journal.
     #[error("the snapshot before it was not saved")]
     BehindFailedSave,
     /// The journal failed.

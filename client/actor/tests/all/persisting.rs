@@ -253,12 +253,26 @@ async fn deletion_of_events_behind_a_save_that_fails_is_not_made_and_a_later_one
     let actor = world.spawn();
     let delete = || Effect::delete_events(SequenceNumber::MAX, Deletion::Permanent);
     persist(&actor, "?").await.unwrap();
-    for (effect, left) in [(Effect::save_snapshot().and(delete()), 1), (delete(), 0)] {
+    let unheard = Effect::save_snapshot().and(Effect::persist(event("b")).then(move |_, _| delete()));
+    for (effect, left) in [(Effect::save_snapshot().and(delete()), 1), (unheard, 2), (delete(), 0)] {
         make(&actor, |_, _| effect).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         let events = world.cluster.client().journal("actor").unwrap().replay(..).start().collect_all().await.unwrap();
         assert_eq!(events.len(), left, "{:?}", world.noted());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_snapshots_stay_where_the_save_before_their_deletion_fails() {
+    let world = World::new();
+    let actor = world.spawn();
+    make(&actor, |_, _| Effect::persist(event("a")).then(|_, _| Effect::save_snapshot())).await;
+    persist(&actor, "?").await.unwrap();
+    let deletions = Effect::delete_snapshot(SequenceNumber(1)).and(Effect::delete_snapshots(cairn_client::Criteria::LATEST));
+    make(&actor, |_, _| Effect::save_snapshot().and(deletions).and(Effect::stop())).await;
+    actor.stopped().await;
+    let left = world.cluster.client().journal("actor").unwrap().load_snapshot(cairn_client::Criteria::LATEST).await.unwrap();
+    assert!(left.is_some(), "{:?}", world.noted());
 }
 
 #[tokio::test(start_paused = true)]
