@@ -101,7 +101,11 @@ pub(crate) fn until_doubted<F: Future + Unpin>(deadline: Instant, attempt: &mut 
 /// Whether a name may have led to somebody else: another member answers there, or somebody refuses to, as a node of another cluster does.
 fn is_misled(address: &str, status: &Result<StatusResponse, Failed>) -> bool {
     match status {
-        Ok(status) => status.nodes.iter().any(|member| member.client_address == address && member.node_id != status.node_id),
+        Ok(status) => {
+            // Two, while one replaces the other.
+            let mut there = status.nodes.iter().filter(|member| member.client_address == address).peekable();
+            there.peek().is_some() && there.all(|member| member.node_id != status.node_id)
+        }
         Err(failed) => matches!(failed, Failed::Answered(_)),
     }
 }
@@ -308,6 +312,11 @@ impl Router {
                 (Some(leader), _) if !leader.client_address.is_empty() && leader.client_address != address => {
                     map.hint(shard, &leader.client_address);
                 }
+                // Another one than the leader has answered at its address, perhaps on one connection alone.
+                (Some(leader), Reason::NotLeader) if leader.client_address == address => {
+                    map.suspect(shard, address, Instant::now());
+                    self.reconnect(address);
+                }
                 (_, Reason::NotLeader | Reason::NoLeader | Reason::Unavailable) => map.suspect(shard, address, Instant::now()),
                 _ => {}
             },
@@ -411,11 +420,10 @@ impl Router {
 
     /// What one node knows of the cluster, whenever it says so. If it says something else, the failure names its address.
     pub(crate) async fn status_of(self: &Arc<Self>, address: &str) -> Result<StatusResponse, Failed> {
-        let node = self.node(address)?;
-        let status = node.cluster().status(StatusRequest {}).await.map(tonic::Response::into_inner).map_err(Failed::from);
-        if is_misled(address, &status) && node.age() >= RECONNECT_INTERVAL_MIN {
-            // Its connections are healthy, so that nothing else would ever look the name up again.
-            self.nodes().retain(|_, kept| !Arc::ptr_eq(kept, &node));
+        let status =
+            self.node(address)?.cluster().status(StatusRequest {}).await.map(tonic::Response::into_inner).map_err(Failed::from);
+        if is_misled(address, &status) {
+            self.reconnect(address);
         }
         status.map_err(|failed| match failed {
             // A node gives reasons. A connection that breaks gives none either, but not for long.
@@ -424,6 +432,11 @@ impl Router {
             }
             failed => failed,
         })
+    }
+
+    /// Has a name looked up again by the next call: connections to somebody else are healthy, and would last for ever.
+    fn reconnect(&self, address: &str) {
+        self.nodes().retain(|kept, node| kept != address || node.age() < RECONNECT_INTERVAL_MIN);
     }
 
     /// The shards that the cluster has, once known.

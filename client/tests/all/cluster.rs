@@ -1,6 +1,7 @@
 //! What operators ask of a cluster that answers late, or not at all.
 
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -91,6 +92,20 @@ async fn a_name_that_has_led_to_another_node_for_a_while_is_looked_up_again() {
     let cairn = cluster.builder().connector(connector).build().unwrap();
     cairn.journal("a").unwrap().claim().await.unwrap();
     assert!(mended_at.elapsed() < Duration::from_secs(3) && Instant::now() >= mended_at, "{:?}", mended_at.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn so_is_one_that_has_led_elsewhere_for_the_connection_of_recoveries_alone() {
+    let cluster = MemoryCairn::with_nodes(3);
+    cluster.lead(0);
+    let (nodes, addresses, connects) = (cluster.clone(), cluster.addresses(), AtomicUsize::new(0));
+    let connector = move |address: String| {
+        let is_misled = address == addresses[0] && connects.fetch_add(1, Ordering::Relaxed) == 1;
+        nodes.connect(if is_misled { addresses[1].clone() } else { address })
+    };
+    let (cairn, begun) = (cluster.builder().connector(connector).build().unwrap(), Instant::now());
+    cairn.journal("a").unwrap().recover().start().await.unwrap();
+    assert!(begun.elapsed() >= Duration::from_secs(1), "it was never misled");
 }
 
 #[test]
