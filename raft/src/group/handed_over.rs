@@ -18,12 +18,13 @@ use crate::type_config::Ballot;
 /// No node has this id, and each has a greater one.
 const NOBODY: u64 = 0;
 
-/// Gives a successor so long to end `term`.
-pub(super) async fn step_down_unless_succeeded(raft: RaftGroup, term: u64, successor: NodeId, patience: Duration) {
+/// Gives a successor so long to end the term that this node leads under a ballot.
+pub(super) async fn step_down_unless_succeeded(raft: RaftGroup, led: Ballot, successor: NodeId, patience: Duration) {
     runtime::sleep(patience).await;
-    let state = raft.with_raft_state(|state| (state.vote_ref().leader_id.term, state.log_ids.last().copied())).await;
+    let state = raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied())).await;
     // A core that has stopped leads nobody.
-    let Some((_, last_log_id)) = state.ok().filter(|(now, _)| *now == term) else { return };
+    let Some((_, last_log_id)) = state.ok().filter(|(now, _)| *now == led) else { return };
+    let term = led.leader_id.term;
     tracing::warn!(term, %successor, "nothing is heard of the successor: this leader steps down, and may be elected again");
     drop(raft.vote(VoteRequest { vote: Ballot::new(term + 1, NOBODY), last_log_id, leadership_transfer: true }).await);
 }

@@ -27,7 +27,7 @@ use crate::peers::NOT_NOW;
 use crate::proto;
 use crate::proto::change_members_request::Change as WireChange;
 use crate::status::{self, GroupMembers, GroupStatus, Replication};
-use crate::type_config::{RaftLogId, Types};
+use crate::type_config::{Ballot, RaftLogId, Types};
 use crate::wire::{put_node, take_node};
 
 /// A learner that lacks at most so many entries has caught up.
@@ -278,7 +278,8 @@ impl Group {
         self.inner.trailing.hurry();
         let term = self.inner.raft.metrics().borrow_watched().current_term;
         self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|_| MembersError::Stopped)?;
-        let step_down = step_down_unless_succeeded(self.inner.raft.clone(), term, to, self.take_over_max());
+        let step_down =
+            step_down_unless_succeeded(self.inner.raft.clone(), Ballot::new_committed(term, me.0), to, self.take_over_max());
         self.life().spawn(self.inner.stop.clone().run_until_cancelled_owned(step_down).map(drop));
         let mut leadership = self.watch();
         let taken = leadership.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader.node_id != me || now.term > term));
