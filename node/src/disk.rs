@@ -144,7 +144,11 @@ impl DiskWatch {
     async fn least_space(&self) -> std::io::Result<DiskSpace> {
         let mut least = self.fs.free_bytes(&self.dir).await?;
         for path in [log_dir(&self.dir).join(LAST_NAME), tables_dir(&self.dir)] {
-            least = self.fs.free_bytes(&path).await.ok().filter(|space| space.available < least.available).unwrap_or(least);
+            match self.fs.free_bytes(&path).await {
+                Ok(space) if space.available < least.available => least = space,
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+                Ok(_) | Err(_) => {}
+            }
         }
         Ok(least)
     }
