@@ -276,11 +276,11 @@ impl<S: Send + 'static> Maintenance<S> {
         let failed = move |error: DeleteError| Signal::EventsNotDeleted { to, error };
         let has_save_failed = self.watch_saves(origin);
         self.push(origin, failed, async move {
-            if has_save_failed() {
-                return Err(DeleteError::BehindFailedSave);
-            }
             if to > last && to != SequenceNumber::MAX {
                 return Err(DeleteError::Beyond { to, last });
+            }
+            if has_save_failed() {
+                return Err(DeleteError::BehindFailedSave);
             }
             // What is persisted while this waits for its turn is none of them.
             stores.store.delete_to(&stores.persistence_id, to.min(last), deletion, stores.claim.as_ref()).await?;
