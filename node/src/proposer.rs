@@ -8,6 +8,7 @@
 //! - Commands for one journal are proposed in the order in which they were submitted, and a command is never split.
 //! - A batch has room for small commands and room for large ones, and the first of each goes: neither waits for all of the other.
 //! - Each command is answered exactly once, also if its caller is gone; the answer is awaited for a bounded time.
+//! - What waits too long for a batch is refused while its caller still listens, however slowly batches are answered.
 //! - A batch keeps its place in flight until the target answers, also when nobody waits for it any more: it is still in memory. While such batches
 //!   take all places, what comes is refused at once.
 //! - A command is proposed in the term in which it was taken in, or never, and its intake is kept until the target answers (decision 57).
@@ -25,7 +26,7 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesOrdered, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use crate::admission::Admitted;
@@ -38,6 +39,12 @@ mod tests;
 
 /// A command above this size in bytes is a large one: of these a batch holds a few, or one of any size.
 const LARGE_BYTES: usize = BATCH_BYTES_TARGET / 4;
+
+/// A command that has waited so long for a batch is refused. Our client gives a try 5 s and then sends the same again: behind a longer queue it
+/// would hear no answer at all, and every write would be proposed once for each try.
+const WAITING_MAX: Duration = Duration::from_secs(2);
+/// While no place in flight is free, what waits is looked at so often.
+const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What a proposer proposes to: a shard's Raft group.
 pub(crate) trait Target: Send + Sync + 'static {
@@ -53,7 +60,7 @@ pub(crate) trait Target: Send + Sync + 'static {
 pub(crate) struct ProposerSettings {
     /// Batches that are proposed and not yet answered.
     pub in_flight_max: usize,
-    /// How long a command waits to be proposed, and then for its reply.
+    /// How long a command waits for its reply. To be proposed it waits no longer, nor longer than [`WAITING_MAX`].
     pub deadline: Duration,
 }
 
@@ -297,6 +304,8 @@ impl Gatherer {
         let mut in_flight = FuturesOrdered::new();
         let mut overdue = FuturesUnordered::new();
         let mut open = true;
+        let mut looks = tokio::time::interval(LOOK_INTERVAL);
+        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             while let Ok(submission) = self.submissions.try_recv() {
                 self.waiting.push_back(submission);
@@ -324,14 +333,15 @@ impl Gatherer {
                     None => open = false,
                 },
                 () = self.stop.cancelled(), if !self.submissions.is_closed() => self.submissions.close(),
+                _ = looks.tick(), if !room && !is_stuck => {}
             }
         }
     }
 
     /// What waited too long to be proposed was certainly not applied. Nothing waits for a shard that is stuck: another node may lead it by now.
     fn refuse_stale(&mut self, is_stuck: bool) {
-        let deadline = self.settings.deadline;
-        while self.waiting.front().is_some_and(|submission| is_stuck || submission.arrived.elapsed() >= deadline) {
+        let waiting_max = self.settings.deadline.min(WAITING_MAX);
+        while self.waiting.front().is_some_and(|submission| is_stuck || submission.arrived.elapsed() >= waiting_max) {
             let submission = self.waiting.pop_front().expect("there is a first one");
             self.metrics.overloaded.inc_by(submission.items.len() as u64);
             submission.refuse(match is_stuck {

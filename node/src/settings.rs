@@ -134,8 +134,8 @@ pub struct LimitSettings {
     pub header_bytes_max: u32,
     /// Raft entries of one shard that are proposed and not yet answered. Default: 2.
     pub proposals_in_flight_max: usize,
-    /// How long a read may wait for its freshness, and a command for its answer, in milliseconds. The deadline of a call may
-    /// shorten it. Default: 10000.
+    /// How long a read may wait for its freshness, and a command that was proposed for its answer, in milliseconds. The deadline of a call may
+    /// shorten it. To be proposed a command waits no longer, and 2 s at most. Default: 10000.
     pub request_deadline_ms: u64,
     /// How long a new connection may take to say hello, in milliseconds; on the peer port 2000 at most. Default: 10000.
     pub handshake_deadline_ms: u64,

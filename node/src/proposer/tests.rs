@@ -201,13 +201,28 @@ async fn a_proposal_without_a_reply_is_unknown_and_what_was_never_proposed_is_no
     world.submit(0..1, 10);
     let held = world.target.next().await;
     world.submit(1..2, 10);
-    let first = world.answers.recv().await.expect("is answered");
     let second = world.answers.recv().await.expect("is answered");
+    let first = world.answers.recv().await.expect("is answered");
     assert_eq!(first.tickets, [Ticket::of_one_outcome(0)]);
     assert_eq!(first.outcome.expect_err("has no reply").reason(), Reason::Unknown);
     assert_eq!(second.tickets, [Ticket::of_one_outcome(1)]);
     assert!(second.outcome.expect_err("was not proposed").reason().is_not_applied());
     drop(held);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_waits_behind_a_slow_batch_is_refused_before_a_client_gives_its_try_up() {
+    let mut world = world(1);
+    world.submit(0..1, 10);
+    let _held = world.target.next().await;
+    tokio::time::sleep(Duration::from_millis(1_100)).await;
+    let submitted = Instant::now();
+    world.submit(1..2, 10);
+    let refused = world.answers.recv().await.expect("is answered");
+    assert_eq!(refused.tickets, [Ticket::of_one_outcome(1)]);
+    assert_eq!(refused.outcome.expect_err("was not proposed").reason(), Reason::Overloaded);
+    assert!((WAITING_MAX..Duration::from_millis(2_500)).contains(&submitted.elapsed()), "{:?}", submitted.elapsed());
+    assert_eq!(world.admission.commands(), 1);
 }
 
 #[tokio::test(start_paused = true)]
