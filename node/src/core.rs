@@ -146,10 +146,10 @@ impl Core {
         if shard.group.is_leader() {
             return Ok(());
         }
-        if self.stopping.is_cancelled() && shard.group.leader().is_none_or(|leader| leader.node_id == self.identity.node_id) {
-            return Err(Failure::new(Reason::Unavailable, "the node is stopping"));
-        }
-        Err(failure::not_leader(shard.group.leader()))
+        Err(match shard.group.leader_elsewhere() {
+            None if self.stopping.is_cancelled() => Failure::new(Reason::Unavailable, "the node is stopping"),
+            leader => failure::not_leader(leader),
+        })
     }
 
     /// Whether a command may be proposed: it is within its limits, and the disk and the shard have room for it. Deletions and claims need

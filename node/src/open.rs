@@ -249,7 +249,7 @@ impl Target for GroupTarget {
     }
 
     fn check_term(&self, term: u64) -> Result<(), Failure> {
-        if term == self.0.term() { Ok(()) } else { Err(failure::not_leader(self.0.leader())) }
+        if term == self.0.term() { Ok(()) } else { Err(failure::not_leader(self.0.leader_elsewhere())) }
     }
 }
 

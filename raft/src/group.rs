@@ -156,7 +156,7 @@ impl Group {
     ///
     /// The future gives what [`Self::propose`] does. Dropping it does not take the proposal back.
     pub fn propose_start(&self, batch: Batch) -> impl Future<Output = Result<Vec<Reply>, ProposeError>> + Send + use<> {
-        let handed_over = self.hand_over_batch(&batch);
+        let (handed_over, own) = (self.hand_over_batch(&batch), self.inner.peers.identity().node_id);
         async move {
             let (answered, _room) = handed_over?;
             match answered.await {
@@ -165,7 +165,7 @@ impl Group {
                     Ok(replies)
                 }
                 Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
-                    Err(ProposeError::NotLeader { leader: forward.leader_node })
+                    Err(ProposeError::NotLeader { leader: unless_own(forward.leader_node, own) })
                 }
                 // Cut from this log by another leader, or the core went away: it may be on a quorum, or come there yet.
                 Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
@@ -190,6 +190,12 @@ impl Group {
     #[must_use]
     pub fn leader(&self) -> Option<NodeInfo> {
         self.inner.leadership.borrow().leader.clone()
+    }
+
+    /// Who leads, if that is known to be another node: whom to name to a caller that is not served here.
+    #[must_use]
+    pub fn leader_elsewhere(&self) -> Option<NodeInfo> {
+        self.inner.leader_elsewhere()
     }
 
     /// Whether this node leads.
@@ -435,6 +441,17 @@ impl Group {
         let others = status.members.voters.iter().filter_map(|voter| Some((voter, status.replication.get(&voter.node_id)?)));
         others.filter(move |(_, follower)| follower.silent.is_some_and(|silent| silent < lease))
     }
+}
+
+impl Inner {
+    fn leader_elsewhere(&self) -> Option<NodeInfo> {
+        unless_own(self.leadership.borrow().leader.clone(), self.peers.identity().node_id)
+    }
+}
+
+/// A client that is sent to the address that it has called believes that its name has led to another node, and connects anew.
+fn unless_own(leader: Option<NodeInfo>, own: NodeId) -> Option<NodeInfo> {
+    leader.filter(|leader| leader.node_id != own)
 }
 
 /// Who could lead next.

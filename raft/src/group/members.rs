@@ -128,7 +128,7 @@ impl Group {
         if self.is_leader() {
             return self.change_here(change).await;
         }
-        let Some(leader) = self.leader() else { return Err(MembersError::NotLeader { leader: None }) };
+        let Some(leader) = self.leader_elsewhere() else { return Err(MembersError::NotLeader { leader: None }) };
         let message = put_change(self.shard(), change);
         self.inner.peers.change_members(&leader, message, MEMBERS_CHANGE_MAX).await.map_err(|status| match status.code() {
             Code::FailedPrecondition => refused(status.message()),
@@ -153,7 +153,7 @@ impl Group {
 
     pub(crate) async fn make_change(&self, change: Change) -> Result<(), MembersError> {
         if !self.is_leader() {
-            return Err(MembersError::NotLeader { leader: self.leader() });
+            return Err(MembersError::NotLeader { leader: self.leader_elsewhere() });
         }
         match change {
             Change::AddLearner(node) => self.add_learner_here(node).await,

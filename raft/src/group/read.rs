@@ -105,7 +105,7 @@ impl Group {
     /// The read index of this node as the leader, for a follower that asks.
     pub(crate) async fn leader_read_index(&self, behind: Behind) -> Result<u64, ReadError> {
         if !self.is_leader() {
-            return Err(ReadError::NoLeader { leader: self.leader() });
+            return Err(ReadError::NoLeader { leader: self.leader_elsewhere() });
         }
         let index = self.read_index(behind, Instant::now() + behind.question_max()).await;
         // The follower waits until it has applied that.
@@ -174,7 +174,7 @@ async fn settle(inner: &Inner) -> Result<(), ReadError> {
     tokio::select! {
         biased;
         settled = timeout(SETTLING_MAX, inner.intakes.settled()) => settled.map_err(|_| ReadError::NoLeader { leader: None }),
-        _ = leadership.changed() => Err(ReadError::NoLeader { leader: inner.leadership.borrow().leader.clone() }),
+        _ = leadership.changed() => Err(ReadError::NoLeader { leader: inner.leader_elsewhere() }),
     }
 }
 
@@ -193,6 +193,6 @@ async fn ask_leader(inner: &Inner, leader: Option<NodeInfo>, behind: Behind) -> 
     };
     reply.map_err(|status| {
         tracing::debug!(shard = %inner.settings.shard, %leader, %status, "the leader gave no read index");
-        ReadError::NoLeader { leader: inner.leadership.borrow().leader.clone() }
+        ReadError::NoLeader { leader: inner.leader_elsewhere() }
     })
 }

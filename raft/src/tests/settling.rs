@@ -111,3 +111,13 @@ async fn a_leader_whose_first_entry_is_not_committed_settles_nothing() {
     };
     assert_eq!(tokio::join!(is_committed(Behind::Acknowledged), is_committed(Behind::TakenIn)), (false, true));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_cannot_serve_a_caller_does_not_name_itself() {
+    let world = World::born_here(3, 1).await;
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    let leader = world.leader().await;
+    assert_eq!(world.nodes[leader].group().leader_elsewhere(), None);
+    assert_eq!(world.nodes[(leader + 1) % 3].group().leader_elsewhere().as_ref(), Some(&world.nodes[leader].info));
+}
