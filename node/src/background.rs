@@ -31,7 +31,6 @@ const PINS_INTERVAL: Duration = Duration::from_secs(2);
 /// What all this works on, and whom it tells.
 pub(crate) struct Background<'a> {
     pub core: &'a Arc<Core>,
-    pub groups: &'a Arc<Groups>,
     pub parts: &'a Parts,
     pub dir: &'a Path,
     pub readiness: watch::Sender<Vec<NotReady>>,
@@ -46,8 +45,8 @@ impl Background<'_> {
     }
 
     fn tasks(self) -> Vec<BoxFuture<'static, ()>> {
-        let Self { core, groups, parts, dir, failed, .. } = self;
-        let (settings, own, fs) = (&core.settings, core.identity.node_id, &parts.fs);
+        let Self { core, parts, dir, failed, .. } = self;
+        let (settings, groups, own, fs) = (&core.settings, &core.groups, core.identity.node_id, &parts.fs);
         let disk_watch = DiskWatch {
             settings: settings.disk.clone(),
             fs: Arc::clone(fs),
@@ -63,7 +62,7 @@ impl Background<'_> {
             tasks.push(spread_leaders(Arc::clone(groups), core.disk.clone()).boxed());
         }
         tasks.extend([
-            form(Arc::clone(core), Arc::clone(groups), failed.clone()).boxed(),
+            form(Arc::clone(core), failed.clone()).boxed(),
             known_peers::keep(Arc::clone(fs), dir.to_owned(), own, groups.all()).boxed(),
         ]);
         tasks.extend(Monitor::new(Arc::clone(core), self.readiness, failed.subscribe()).tasks());
@@ -84,10 +83,10 @@ fn segments_max(settings: &Settings) -> u32 {
 }
 
 /// Forms the cluster, if that is this node's to do.
-async fn form(core: Arc<Core>, groups: Arc<Groups>, failed: watch::Sender<Option<Failed>>) {
+async fn form(core: Arc<Core>, failed: watch::Sender<Option<Failed>>) {
     // Where a node is only tried out it need not wait: it keeps nothing, or is reached from its own machine alone.
     let may_be_known = core.settings.data_dir.is_some() && !is_loopback(&core.settings.listen.peer);
-    if let Err(error) = cairn_raft::form(&groups, &core.peers, may_be_known).await {
+    if let Err(error) = cairn_raft::form(&core.groups, &core.peers, may_be_known).await {
         Failed::Birth(error).tell(&failed);
     }
 }

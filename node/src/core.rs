@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_api::v1::{Failure, Reason};
 use cairn_api::{Freshness, ReadHighest};
 use cairn_machine::{Command, Head, PersistenceId, Position, Refusal, Reply, SequenceNumber, ShardId, Slice, TooMany};
-use cairn_raft::{Group, GroupStatus, Identity, NodeInfo, Peers};
+use cairn_raft::{Group, GroupStatus, Groups, Identity, NodeInfo, Peers};
 use cairn_storage::Tables;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -38,6 +38,7 @@ pub(crate) struct Core {
     /// What the node says of itself: where it is now.
     pub own: NodeInfo,
     pub peers: Arc<Peers>,
+    pub groups: Arc<Groups>,
     pub shards: Vec<Shard>,
     pub admission: Arc<Admission>,
     pub pipelined: Arc<Pipelined>,

@@ -299,6 +299,7 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
         follows: Places::new(settings.limits.follows_max),
         identity,
         own: groups.card().node.clone(),
+        groups: Arc::clone(&groups),
         peers: Arc::clone(&peers),
         metrics: metrics.clone(),
         disk,
@@ -312,7 +313,6 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
     });
     let background = Background {
         core: &core,
-        groups: &groups,
         parts: &parts,
         dir: &dir,
         readiness: readiness_sender,

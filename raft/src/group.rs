@@ -337,7 +337,7 @@ impl Group {
 
     /// Whether so much is committed and not applied here that callers would wait for it, if this node led.
     #[must_use]
-    pub fn applies_behind(&self) -> bool {
+    pub(crate) fn applies_behind(&self) -> bool {
         let committed = self.inner.raft.metrics().borrow_watched().local_committed.map_or(0, |id| id.index);
         committed > self.inner.tables.applied().map_or(0, |id| id.index) + UNAPPLIED_ENTRIES_MAX
     }
@@ -422,7 +422,8 @@ impl Group {
         self.inner.leadership.borrow().members.has_voters_besides(self.inner.peers.identity().node_id)
     }
 
-    /// The voter that has most of the log, among those heard of within a lease: one that is fit to lead, or serves its clients, if there is one.
+    /// The voter that has most of the log, among those heard of within a lease. Before that counts, in this order, whether it serves its
+    /// clients, has enough of the log to be handed the shard, and is fit to lead.
     async fn best_successor(&self) -> Option<Successor> {
         let (status, lease) = (self.status(), self.inner.settings.timing.election_max);
         let heard: Vec<_> = self.living_voters(&status).filter(|(node, _)| self.votes_on(node.node_id)).collect();
@@ -431,7 +432,8 @@ impl Group {
         let greeted: BTreeMap<_, _> = join_all(questions).await.into_iter().flatten().flatten().collect();
         let serves = |node: &NodeInfo| greeted.get(&node.node_id).is_some_and(|hello| hello.serves);
         let is_fit = |node: &NodeInfo| greeted.get(&node.node_id).is_some_and(Hello::is_fit_to_lead);
-        let (best, _) = heard.into_iter().max_by_key(|(node, follower)| (is_fit(node), serves(node), follower.matched))?;
+        let rank = |node: &NodeInfo| (serves(node), self.check_caught_up(node.node_id).is_ok(), is_fit(node));
+        let (best, _) = heard.into_iter().max_by_key(|(node, follower)| (rank(node), follower.matched))?;
         Some(Successor { node_id: best.node_id, serves: serves(best) })
     }
 

@@ -110,7 +110,9 @@ impl Groups {
         self.disk_nearly_full.store(nearly_full, Ordering::Relaxed);
     }
 
-    pub(crate) fn hello(&self) -> Hello {
+    /// What this node says of itself to its peers.
+    #[must_use]
+    pub fn hello(&self) -> Hello {
         Hello {
             cluster_id: self.card.cluster_id,
             node: self.card.node.clone(),

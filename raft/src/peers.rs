@@ -88,7 +88,7 @@ impl Hello {
     /// Whether callers would be served at once, if it were handed a shard.
     #[must_use]
     pub fn is_fit_to_lead(&self) -> bool {
-        self.serves && !self.applies_behind
+        self.serves && !self.applies_behind && !self.disk_nearly_full
     }
 }
 

@@ -408,14 +408,14 @@ async fn transfer(core: &Core, shard: &Shard, to: Option<NodeId>, steps: &mut St
     Err(last)
 }
 
-/// Who can lead a shard but its leader: first those that are fit to, as this node is unless its disk hangs or it has much to apply.
+/// Who can lead a shard but its leader: first those that are fit to, then those that serve, then those that answer.
 async fn successors(core: &Core, shard: &Shard, leader: NodeId) -> Vec<NodeId> {
     let own = core.identity.node_id;
     let voters = shard.group.status().members.voters;
     let mut successors: Vec<_> = voters.iter().map(|node| node.node_id).filter(|id| *id != leader).collect();
-    let greeted = core.peers.greet(voters.into_iter().filter(|node| node.node_id != own).collect()).await;
-    let is_unfit = core.shards.iter().any(|shard| shard.group.is_disk_hung() || shard.group.applies_behind());
-    successors.sort_by_key(|id| if *id == own { is_unfit } else { greeted.get(id).is_none_or(|hello| !hello.is_fit_to_lead()) });
+    let mut greeted = core.peers.greet(voters.into_iter().filter(|node| node.node_id != own).collect()).await;
+    greeted.insert(own, core.groups.hello());
+    successors.sort_by_key(|id| std::cmp::Reverse(greeted.get(id).map(|hello| (hello.serves, hello.is_fit_to_lead()))));
     successors
 }
 

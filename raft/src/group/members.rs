@@ -379,7 +379,7 @@ impl Group {
     }
 
     /// Whether a member was heard of lately and has nearly everything. One that was removed meanwhile is not waited for.
-    fn check_caught_up(&self, id: NodeId) -> Result<(), MembersError> {
+    pub(super) fn check_caught_up(&self, id: NodeId) -> Result<(), MembersError> {
         if self.members_now().get(id).is_none() {
             return Err(refused(format!("node {id} is not a member")));
         }
