@@ -6,6 +6,7 @@
 //! Invariants
 //! - A shard is read-only where this node leads it and either this node's disk is nearly full, or fewer than a majority of the
 //!   voters are alive and have room.
+//! - Followers know whose disks are nearly full, too: one that comes to lead takes no write that its predecessor has refused for that.
 //! - Between the two marks nothing changes: no flapping.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,19 +68,20 @@ impl DiskState {
     /// Why a shard that this node leads takes no writes, if it takes none. Where too few disks have room it is for the caller to do something.
     /// Otherwise it should try again for a while: another node is about to lead, or those with room do not all answer and may at any moment.
     pub(crate) fn refusal(&self, group: &Group, own: NodeId) -> Option<Failure> {
-        let Some(since) = self.read_only.get(&group.shard()) else {
-            // It has come to lead since the last look, and has not asked the others for their room yet.
-            return self.nearly_full.then(|| Failure::new(Reason::Overloaded, ANOTHER_IS_TO_LEAD));
-        };
-        let voters = group.status().members.voters;
+        if !self.is_nearly_full_anywhere() {
+            return None;
+        }
+        let voters = group.watch().borrow().members.voters.clone();
         let is_full = |id: &NodeId| if *id == own { self.nearly_full } else { self.others_nearly_full.contains(id) };
         let roomy = voters.iter().filter(|voter| !is_full(&voter.node_id)).count();
-        let passing = if since.elapsed() < HOPE_MAX { Reason::Overloaded } else { Reason::ReadOnly };
+        // None also where it has come to lead since the last look.
+        let since = self.read_only.get(&group.shard());
+        let passing = if since.is_none_or(|since| since.elapsed() < HOPE_MAX) { Reason::Overloaded } else { Reason::ReadOnly };
         let (reason, message) = if roomy * 2 <= voters.len() {
             (Reason::ReadOnly, "the disk is nearly full: deletions and reads still work")
         } else if self.nearly_full {
             (passing, ANOTHER_IS_TO_LEAD)
-        } else if has_roomy_quorum(group, own, &self.others_nearly_full, Duration::MAX) {
+        } else if since.is_none() || has_roomy_quorum(group, own, &self.others_nearly_full, Duration::MAX) {
             return None;
         } else {
             (passing, "a disk is nearly full, and too few of the others answer")
@@ -163,32 +165,42 @@ impl DiskWatch {
         let is_short = space.available < self.settings.writable_above_bytes;
         groups.iter().for_each(|group| group.set_room_short(is_short));
         self.groups.set_disk_nearly_full(nearly_full);
+        // Before the others are asked: one of them may be silent.
+        self.tell(DiskState {
+            is_known: true,
+            free_bytes: (space.available != u64::MAX).then_some(space.available),
+            total_bytes: (space.total != u64::MAX).then_some(space.total),
+            nearly_full,
+            ..self.known()
+        });
+        if nearly_full != nearly_full_before {
+            tracing::warn!(nearly_full, free_bytes = space.available, "the disk's state has changed");
+        }
+        self.metrics.disk_free(space.available);
         let others_nearly_full = members.nearly_full(&self.peers, &groups).await;
         members.note_led(&groups);
         let read_only = groups.iter().filter(|group| group.is_leader());
         let has_room = |group: &Group| has_roomy_quorum(group, self.own, &others_nearly_full, members.led_for(group.shard()));
         let read_only = read_only.filter(|group| nearly_full || !has_room(group)).map(Group::shard);
-        let read_only_before = self.state.borrow().read_only.clone();
-        let since = |shard| read_only_before.get(&shard).copied().unwrap_or_else(Instant::now);
-        let state = DiskState {
-            is_known: true,
-            free_bytes: (space.available != u64::MAX).then_some(space.available),
-            total_bytes: (space.total != u64::MAX).then_some(space.total),
-            nearly_full,
-            read_only: read_only.map(|shard| (shard, since(shard))).collect(),
-            others_nearly_full: others_nearly_full.clone(),
-        };
-        if nearly_full != nearly_full_before {
-            tracing::warn!(nearly_full, free_bytes = space.available, "the disk's state has changed");
-        }
-        self.metrics.disk_free(space.available);
+        let before = self.known();
+        let since = |shard| before.read_only.get(&shard).copied().unwrap_or_else(Instant::now);
+        let read_only = read_only.map(|shard| (shard, since(shard))).collect();
+        let unfit = nearly_full.then(|| &others_nearly_full | &members.not_serving);
+        self.tell(DiskState { read_only, others_nearly_full, ..before });
+        full.send_replace(unfit);
+    }
+
+    fn known(&self) -> DiskState {
+        self.state.borrow().clone()
+    }
+
+    fn tell(&self, state: DiskState) {
         self.metrics.read_only.set(if state.refuses_writes() { 1.0 } else { 0.0 });
         self.state.send_if_modified(|known| {
             let changed = *known != state;
             *known = state;
             changed
         });
-        full.send_replace(nearly_full.then(|| &others_nearly_full | &members.not_serving));
     }
 
     /// Leads nothing here that somebody fit for it could lead.
@@ -242,7 +254,7 @@ fn roomy_successor(group: &Group, own: NodeId, unfit: &BTreeSet<NodeId>) -> Opti
     voters.into_iter().max_by_key(|(_, matched)| *matched).map(|(id, _)| id)
 }
 
-/// What a leader must know of the other members.
+/// What a leader must know of the other members, and whoever may come to lead.
 #[derive(Default)]
 struct Members {
     nearly_full: BTreeSet<NodeId>,
@@ -271,10 +283,6 @@ impl Members {
     /// Asks the members how they are, and gives whose disks are nearly full. One that does not answer, or does not serve, is believed to
     /// have as much room as before.
     async fn nearly_full(&mut self, peers: &Peers, groups: &[Group]) -> BTreeSet<NodeId> {
-        // Only leaders act on it.
-        if !groups.iter().any(Group::is_leader) {
-            return self.nearly_full.clone();
-        }
         let own = peers.identity().node_id;
         let voters = groups.iter().flat_map(|group| group.watch().borrow().members.voters.clone());
         let members: Vec<NodeInfo> = voters.filter(|node| node.node_id != own).collect();

@@ -119,7 +119,8 @@ impl Peers {
     }
 
     async fn ask_who(&self, address: &str, founders: &[String], to: Option<Party>, deadline: Duration) -> Result<Hello, Status> {
-        let link = self.passing_link(address)?;
+        // Who is meant is known, and is asked again and again.
+        let link = if to.is_some() { self.link(address) } else { self.passing_link(address) }?;
         let request = self.request(proto::HelloRequest { founders: founders.to_vec() }, to);
         let reply = link.unary(deadline, |mut client| async move { client.hello(request).await }).await?;
         Ok(Hello {

@@ -348,6 +348,28 @@ async fn a_nearly_full_node_that_comes_to_lead_takes_no_write_before_its_next_lo
 }
 
 #[tokio::test]
+async fn a_roomy_node_that_comes_to_lead_beside_two_full_ones_takes_no_write_before_its_next_look() {
+    let interval = Duration::from_millis(1_000);
+    let cluster = cluster_of_three_with(|settings| settings.disk.check_interval_ms = interval.as_millis() as u64).await;
+    for id in [1, 2, 3] {
+        set_room(&cluster, id, FULL);
+    }
+    for id in [1, 2, 3] {
+        eventually("it has looked", async || cluster.status(id).await.read_only.then_some(())).await;
+    }
+    // Until each has heard of the others.
+    tokio::time::sleep(interval * 2).await;
+    set_room(&cluster, cluster.follower(0).await, ROOMY);
+    let old = cluster.leader(0).await;
+    eventually("the roomy one leads", async || {
+        assert_eq!(write_until_read_only(&cluster, 0).await, 0);
+        (cluster.leader(0).await != old).then_some(())
+    })
+    .await;
+    assert_eq!(write_until_read_only(&cluster, 0).await, 0);
+}
+
+#[tokio::test]
 async fn a_roomy_leader_with_two_full_followers_takes_no_writes_and_is_not_ready_until_it_does() {
     let cluster = cluster_of_three().await;
     let leader = cluster.leader(0).await;
