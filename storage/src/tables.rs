@@ -361,7 +361,7 @@ impl Inner {
     }
 
     /// The failure that stopped the tables, if any.
-    fn check(&self) -> Result<(), TablesError> {
+    pub(crate) fn check(&self) -> Result<(), TablesError> {
         match &*self.failure.borrow() {
             Some(error) => Err(error.clone()),
             None => Ok(()),

@@ -40,11 +40,9 @@ pub(crate) async fn make_good(
         && applied < Some(purged.index)
     {
         tracing::warn!(shard = %settings.shard, ?applied, purged = purged.index, "the tables are lost");
-        fetch_from_any(settings, tables, peers, purged.index).await.map_err(|reason| StartError::TablesLost {
-            shard: settings.shard,
-            applied,
-            purged: purged.index,
-            reason,
+        fetch_from_any(settings, tables, peers, purged.index).await.map_err(|reason| match &*tables.failed().borrow() {
+            Some(failure) => StartError::Broken { shard: settings.shard, reason: failure.to_string() },
+            None => StartError::TablesLost { shard: settings.shard, applied, purged: purged.index, reason },
         })?;
     }
     // Also after a crash between the switch to a checkpoint and the cut.
@@ -65,6 +63,8 @@ async fn fetch_from_any(settings: &GroupSettings, tables: &Tables, peers: &Peers
                     tracing::warn!(%shard, %address, %fetched, "fetched the tables from a peer");
                     return Ok(());
                 }
+                // No other peer can help that.
+                Err(status) if tables.failed().borrow().is_some() => return Err(status.message().to_owned()),
                 Err(status) => {
                     reason = format!("{address}: {}", status.message());
                     tracing::info!(%shard, %address, %status, "a peer gave no checkpoint");

@@ -44,6 +44,18 @@ async fn lost_tables_are_fetched_from_a_peer_and_the_node_serves_again() {
 }
 
 #[tokio::test]
+async fn a_node_whose_own_disk_fails_while_it_fetches_its_tables_says_so() {
+    let mut world = purged(3).await;
+    world.nodes[0].kill();
+    world.nodes[0].lose_tables();
+    // The first one is the pointer to the empty tables.
+    world.nodes[0].disk.crash_after(1);
+    let network = world.network.clone();
+    let refused = world.nodes[0].start(&network).await;
+    assert!(matches!(refused, Err(StartError::Broken { .. })), "{refused:?}");
+}
+
+#[tokio::test]
 async fn a_node_without_its_tables_and_without_a_peer_does_not_open() {
     let mut world = purged(1).await;
     world.nodes[0].kill();

@@ -10,7 +10,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::frame::{FrameKind, Link};
 use super::record::Record;
 use crate::blocking::BlockingExt;
-use crate::engine::{Manner, RunRow, Table};
+use crate::engine::{EngineError, Manner, RunRow, Table};
 use crate::entry::EntryId;
 use crate::keys::chunk;
 use crate::keys::meta::{self, Membership, Meta};
@@ -39,6 +39,16 @@ pub enum CheckpointError {
     /// The tables themselves failed.
     #[error(transparent)]
     Tables(#[from] TablesError),
+}
+
+impl CheckpointError {
+    /// A failure of the engine stops the tables, here as everywhere.
+    fn noted(self, inner: &Inner) -> Self {
+        match self {
+            Self::Tables(error) => Self::Tables(inner.note(error)),
+            refused => refused,
+        }
+    }
 }
 
 impl From<DecodeError> for CheckpointError {
@@ -105,6 +115,8 @@ impl Tables {
         let turn = Arc::clone(&inner.install_turn).try_acquire_owned();
         let turn = Some(turn.map_err(|_| TablesError::TooMany { what: "installations of checkpoints" })?);
         let flush_turn = inner.flush_turn().await;
+        // After a switch that failed the next generation may be the current one.
+        inner.check()?;
         let current = Generation { shard: inner.shard, number: inner.state().generation };
         let generation = Generation { number: current.number + 1, ..current };
         let next = NextGeneration { inner: Arc::clone(&inner), generation, turn };
@@ -115,7 +127,7 @@ impl Tables {
             let table = next.inner.engine.open(&generation.table_name()).map_err(TablesError::from)?;
             Ok::<_, CheckpointError>(Builder::new(next, table))
         });
-        let builder = Some(begun.await?);
+        let builder = Some(begun.await.map_err(|error| error.noted(&inner))?);
         Ok(CheckpointInstall { inner, builder })
     }
 
@@ -159,7 +171,7 @@ impl CheckpointInstall {
             builder.add(&frame)?;
             Ok::<_, CheckpointError>(builder)
         });
-        self.builder = Some(written.await?);
+        self.builder = Some(written.await.map_err(|error| error.noted(&self.inner))?);
         Ok(())
     }
 
@@ -169,7 +181,7 @@ impl CheckpointInstall {
     /// [`CheckpointError::Refused`] if the last frame has not come.
     pub async fn finish(mut self) -> Result<CompleteCheckpoint, CheckpointError> {
         let builder = self.builder.take().ok_or_else(|| refused("the installation has failed before"))?;
-        self.inner.blocking.run_in_background(move || builder.finish()).await
+        self.inner.blocking.run_in_background(move || builder.finish()).await.map_err(|error| error.noted(&self.inner))
     }
 }
 
@@ -334,8 +346,15 @@ impl Builder {
     fn ingest(&mut self) -> Result<(), CheckpointError> {
         check_room(&self.next.inner, std::mem::take(&mut self.rows_bytes) as u64)?;
         let rows = std::mem::take(&mut self.rows);
-        self.table.ingest_in(Manner::Gentle, &mut rows.into_iter()).map_err(TablesError::from)?;
-        Ok(())
+        self.table.ingest_in(Manner::Gentle, &mut rows.into_iter()).map_err(|error| self.not_ingested(error))
+    }
+
+    /// Several checkpoints may each find room, and fill the disk together. That has harmed no generation but theirs.
+    fn not_ingested(&self, error: EngineError) -> CheckpointError {
+        match check_room(&self.next.inner, 0) {
+            Err(no_room @ CheckpointError::NoRoom { .. }) => no_room,
+            _ => TablesError::from(error).into(),
+        }
     }
 
     fn finish(mut self) -> Result<CompleteCheckpoint, CheckpointError> {
@@ -353,7 +372,7 @@ impl Builder {
         }
         // Last: a table without this row is an empty one.
         let mut row = std::iter::once((meta::key(), Some(meta::encode(&meta))));
-        self.table.ingest(&mut row).map_err(TablesError::from)?;
+        self.table.ingest(&mut row).map_err(|error| self.not_ingested(error))?;
         Ok(CompleteCheckpoint { next: self.next, table: self.table, meta })
     }
 }

@@ -10,7 +10,7 @@ use cairn_machine::{AtomicWrite, Command, Event, MemoryStore, Position, Sequence
 
 use super::{Checkpoint, CheckpointCursor, CheckpointError, CompleteCheckpoint, FRAME_BYTES_TARGET};
 use crate::blocking::InlineBlocking;
-use crate::engine::Engine;
+use crate::engine::{Engine, EngineError, Table};
 use crate::entry::EntryId;
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::keys::position;
@@ -214,7 +214,10 @@ async fn a_crash_at_any_ingestion_of_an_installation_leaves_the_old_state_or_the
             Ok(complete) => tables.switch(complete).await.is_ok(),
             Err(_) => false,
         };
+        assert_eq!(tables.failed().borrow().is_none(), is_done, "an engine that fails stops the tables");
         disk.restart();
+        // Which generation is current only the next start knows.
+        assert!(is_done || tables.begin_install(0).await.is_err(), "tables that have stopped drop nothing");
         let tables = open(&engine, &small(4_000), None).await.expect("opens");
         match tables.applied() {
             None => check(&tables, &MemoryStore::new()).await,
@@ -322,6 +325,46 @@ async fn a_checkpoint_is_whole_although_a_deletion_took_writes_that_were_never_f
     let complete = install(&tables, &whole).await.expect("nothing is missing that is not removed");
     tables.switch(complete).await.expect("switches");
     check(&tables, &world.model).await;
+}
+
+/// Its disk has room for so many looks.
+struct FilledUp(MemoryEngine, AtomicU64);
+
+impl Engine for FilledUp {
+    fn tables(&self) -> Result<Vec<String>, EngineError> {
+        self.0.tables()
+    }
+
+    fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
+        Engine::open(&self.0, name)
+    }
+
+    fn drop_table(&self, name: &str) -> Result<(), EngineError> {
+        self.0.drop_table(name)
+    }
+
+    fn disk_bytes(&self) -> Result<u64, EngineError> {
+        self.0.disk_bytes()
+    }
+
+    fn room_bytes(&self) -> Result<u64, EngineError> {
+        let has_room = self.1.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |looks| looks.checked_sub(1)).is_ok();
+        Ok(if has_room { u64::MAX } else { 0 })
+    }
+}
+
+#[tokio::test]
+async fn a_checkpoint_under_which_the_disk_fills_up_is_refused_and_stops_nothing() {
+    let world = furnished(Place::memory(), small(4_000)).await;
+    let whole = frames(&world.tables().checkpoint().await.expect("is made")).await;
+    let disk = MemoryDisk::new();
+    // At the beginning, and before the only run.
+    let engine: Arc<dyn Engine> = Arc::new(FilledUp(MemoryEngine::open(disk.clone()), 2.into()));
+    let tables = open(&engine, &small(4_000), None).await.expect("opens");
+    disk.crash_after(0);
+    let refused = install(&tables, &whole).await.map(drop);
+    assert!(matches!(refused, Err(CheckpointError::NoRoom { .. })), "{refused:?}");
+    assert_eq!(*tables.failed().borrow(), None);
 }
 
 #[tokio::test]
