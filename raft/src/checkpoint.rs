@@ -3,6 +3,7 @@
 //! Invariants
 //! - What is sent is read from the tables when it is sent, with its own applied index: nothing is kept for a follower that may come.
 //! - Half a checkpoint is never installed: the frames go into a new generation of the tables, and one switch makes it current.
+//! - Who answers a checkpoint holds all of it durably: in its tables, or in its log.
 //! - What a follower will lack behind its checkpoint stays in the log: see [`crate::receivers`].
 
 mod recovery;
@@ -164,12 +165,15 @@ pub(crate) async fn receive(
     let installed = take_frames(group.tables(), &head, parts).await?;
     let meta = meta_of(&installed, &head)?;
     let snapshot = Snapshot { meta, snapshot: CheckpointHandle::Received(Box::new(installed)) };
-    let install = group.life().scope(group.raft().install_full_snapshot(ballot, snapshot));
-    match tokio::time::timeout(CHECKPOINT_FINISH_MAX, install).await {
-        Ok(Ok(response)) => Ok(response.vote),
-        Ok(Err(fatal)) => Err(Status::new(NOT_NOW, fatal.to_string())),
-        Err(_) => Err(Status::deadline_exceeded("the checkpoint was not installed in time")),
-    }
+    let install = async {
+        let response = group.life().scope(group.raft().install_full_snapshot(ballot, snapshot)).await;
+        let response = response.map_err(|fatal| Status::new(NOT_NOW, fatal.to_string()))?;
+        // openraft drops a checkpoint whose entries it has taken already, and answers at once: they may not be synced yet.
+        group.log().synced().await.map_err(|error| Status::new(NOT_NOW, error.to_string()))?;
+        Ok(response.vote)
+    };
+    let installed = tokio::time::timeout(CHECKPOINT_FINISH_MAX, install).await;
+    installed.map_err(|_| Status::deadline_exceeded("the checkpoint was not installed in time"))?
 }
 
 /// The first part of every checkpoint.

@@ -389,6 +389,11 @@ impl Group {
         }
     }
 
+    /// This member's log.
+    pub(crate) fn log(&self) -> &ShardLog {
+        &self.inner.log
+    }
+
     /// How far this member holds the log: see [`crate::held_by_all`].
     pub(crate) fn held_end(&self) -> u64 {
         self.inner.log.committed_on_disk_end()

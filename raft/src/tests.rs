@@ -20,4 +20,5 @@ mod slow_links;
 mod strangers;
 mod suite;
 mod trailing;
+mod transfers;
 mod world;

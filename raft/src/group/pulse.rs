@@ -48,8 +48,7 @@ async fn silence(raft: &RaftGroup, log: &ShardLog, tables: &Tables) {
     raft.runtime_config().tick(false);
     tracing::warn!(shard = %tables.shard(), "a shard's core is silent: it waits for the disk, or for ever");
     runtime::sleep(SILENT_MAX - ANSWER_MAX).await;
-    // Nothing is cut off behind the end: it resolves when everything that was handed over before is synced.
-    let works = log.truncate_after(Some(u64::MAX)).await.is_ok() && tables.flush().await.is_ok();
+    let works = log.synced().await.is_ok() && tables.flush().await.is_ok();
     if !works {
         // Log and tables tell by themselves that they are broken.
         std::future::pending::<()>().await;

@@ -39,16 +39,16 @@ impl Engine for FullEngine {
 }
 
 /// Sends a checkpoint as openraft does, until that is over.
-async fn send(
+pub(super) async fn send(
     world: &World,
     to: &Node,
     over: impl Future<Output = ReplicationClosed> + Send + 'static,
 ) -> Result<(), StreamingError<Types>> {
-    let leader = world.nodes[0].group();
-    let mut network = world.nodes[0].network_to(&to.info).await;
+    let from = &world.nodes[world.leader().await];
+    let (leader, mut network) = (from.group(), from.network_to(&to.info).await);
     let handle = CheckpointHandle::Local(leader.tables().clone());
     let snapshot = openraft::alias::SnapshotOf::<Types, _> { meta: CheckpointMeta::default(), snapshot: handle };
-    let ballot = Ballot::new_committed(leader.status().term, 1);
+    let ballot = Ballot::new_committed(leader.status().term, from.info.node_id.0);
     network.full_snapshot(ballot, snapshot, over, RPCOption::new(Duration::from_secs(1))).await.map(drop)
 }
 

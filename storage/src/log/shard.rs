@@ -115,6 +115,15 @@ impl ShardLog {
         Ok(())
     }
 
+    /// Resolves when everything that was handed over before is durable.
+    ///
+    /// # Errors
+    /// As the log's.
+    pub fn synced(&self) -> impl Future<Output = Result<(), LogError>> + Send + use<> {
+        // Nothing is cut off behind the end.
+        self.truncate_after(Some(u64::MAX))
+    }
+
     /// Removes every entry behind index `last_kept`; `None` leaves none. Resolves when that is durable.
     ///
     /// # Errors
