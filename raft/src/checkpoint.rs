@@ -99,7 +99,8 @@ pub(crate) async fn send(
         tokio::time::sleep(CHECKPOINT_FINISH_MAX).await;
         Err::<Ballot, _>(Status::deadline_exceeded("the follower did not install the checkpoint in time"))
     };
-    let mut client = link.client();
+    let line = link.transfer_line()?;
+    let mut client = line.client();
     let answer = client.checkpoint(request(ReceiverStream::new(stream)));
     tokio::select! {
         biased;

@@ -379,7 +379,6 @@ impl NetSnapshot<Types> for PeerNetwork {
             }
             drop(sending);
             if let Err(status) = &sent {
-                link.note(status);
                 let pause = pause_after(status, failed_before);
                 if asked_pause(status).is_none() && !pause.is_zero() {
                     tracing::warn!(shard = %self.shared.shard, node_id, ?pause, %status, "checkpoints break off again and again");

@@ -1,4 +1,4 @@
-//! The way to the other nodes: one HTTP/2 channel to each peer, shared by all shards.
+//! The way to the other nodes: one HTTP/2 channel to each peer, shared by all shards, and another one while checkpoints travel.
 //!
 //! Invariants
 //! - Every call carries who calls and whom it means, and has a deadline.
@@ -6,7 +6,7 @@
 //!   is asked on for the others.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use cairn_machine::{NodeId, ShardId};
@@ -204,6 +204,7 @@ impl Peers {
             closed_until: Mutex::default(),
             refusals: Seldom::default(),
             beats: Mutex::default(),
+            transfers: Mutex::default(),
         }))
     }
 
@@ -329,13 +330,37 @@ pub(crate) struct PeerLink {
     closed_until: Mutex<Option<Instant>>,
     refusals: Seldom,
     beats: Mutex<Option<(Party, BeatLine)>>,
+    transfers: Mutex<Weak<TransferLine>>,
+}
+
+/// The connection that all checkpoints to and from one peer share, as long as one is on its way. Their receivers read nothing while they write a run:
+/// in the link's own connection a few of them would use up its window, and heartbeats, entries and votes of all shards would wait.
+pub(crate) struct TransferLine(Channel);
+
+impl TransferLine {
+    pub fn client(&self) -> PeerClient<Channel> {
+        client_over(self.0.clone())
+    }
+}
+
+fn client_over(channel: Channel) -> PeerClient<Channel> {
+    PeerClient::new(channel).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX).max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
 }
 
 impl PeerLink {
     pub fn client(&self) -> PeerClient<Channel> {
-        PeerClient::new(self.channel.lock().expect("no one panics while holding it").0.clone())
-            .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        client_over(self.channel.lock().expect("no one panics while holding it").0.clone())
+    }
+
+    /// To be held while a checkpoint travels.
+    pub fn transfer_line(&self) -> Result<Arc<TransferLine>, Status> {
+        let mut shared = self.transfers.lock().expect("no one panics while holding it");
+        if let Some(line) = shared.upgrade() {
+            return Ok(line);
+        }
+        let line = Arc::new(TransferLine(self.connector.channel(&self.address).map_err(Status::invalid_argument)?));
+        *shared = Arc::downgrade(&line);
+        Ok(line)
     }
 
     /// One question, one answer, within `deadline`.

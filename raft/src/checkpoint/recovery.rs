@@ -92,7 +92,8 @@ async fn fetch(
     }
     let message = proto::FetchCheckpointRequest { shard: u32::from(settings.shard.0), index_min };
     let request = peers.request(message, Some(to));
-    let mut client = peers.link(address)?.client();
+    let line = peers.link(address)?.transfer_line()?;
+    let mut client = line.client();
     let response = tokio::time::timeout(QUESTION_MAX, client.fetch_checkpoint(request));
     let mut parts = response.await.map_err(|_| Status::deadline_exceeded("it did not answer in time"))??.into_inner();
     let head = take_head(&mut parts).await?;

@@ -169,6 +169,17 @@ async fn a_leader_short_of_room_keeps_no_log_for_a_follower_that_is_sent_a_check
     world.converge("a", &(1..=800).collect::<Vec<_>>()).await;
 }
 
+#[tokio::test]
+async fn a_leader_hands_over_to_a_full_disk_where_the_roomy_one_waits_for_a_checkpoint() {
+    let (world, [leader, behind, full]) = sending_a_checkpoint(usize::MAX).await;
+    let (group, behind) = (world.nodes[leader].group(), &world.nodes[behind]);
+    world.nodes[full].groups().set_disk_nearly_full(true);
+    let is_heard = || group.status().replication[&behind.info.node_id].silent.filter(|silent| *silent < group.silent_max() / 4);
+    until("it answers heartbeats", is_heard).await;
+    assert!(behind.groups().hello().is_fit_to_lead(), "for all that it knows");
+    assert_eq!(group.make_way().await, Some(world.nodes[full].info.node_id));
+}
+
 /// Another shard is busy meanwhile, and its segments lie behind what the follower will need.
 #[tokio::test]
 async fn a_checkpoint_that_takes_long_does_not_hold_the_log_of_other_shards() {

@@ -95,19 +95,3 @@ async fn a_leader_hands_over_to_a_voter_whose_disk_has_room() {
         assert_eq!(world.nodes[leader].group().make_way().await, Some(roomy.info.node_id));
     }
 }
-
-#[tokio::test(start_paused = true)]
-async fn a_leader_hands_over_to_a_full_disk_where_the_roomy_one_is_far_behind() {
-    let world = World::born_here(3, 1).await;
-    world.write("a", 1).await;
-    world.converge("a", &[1]).await;
-    let leader = world.leader().await;
-    let (full, behind) = (&world.nodes[(leader + 1) % 3], &world.nodes[(leader + 2) % 3]);
-    full.groups().set_disk_nearly_full(true);
-    behind.hold_syncs(true);
-    for number in 2..=1_100 {
-        world.write("a", number).await;
-    }
-    assert!(behind.groups().hello().is_fit_to_lead(), "for all that it knows");
-    assert_eq!(world.nodes[leader].group().make_way().await, Some(full.info.node_id));
-}

@@ -3,10 +3,15 @@
 use std::future::pending;
 use std::time::Duration;
 
+use cairn_machine::ShardId;
+use cairn_storage::log::ShardLog;
+use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
+use super::kept_log::append_and_purge;
 use super::no_room::send;
-use super::world::World;
+use super::world::{Node, World};
+use crate::checkpoint::make_good;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -25,4 +30,36 @@ async fn a_checkpoint_that_is_not_needed_is_answered_only_when_its_entries_are_s
     assert!(timeout(SECOND, &mut sent).await.is_err(), "it has answered");
     follower.hold_syncs(false);
     sent.await.expect("it is answered");
+}
+
+/// Two nodes with more in their tables than may be on its way in one stream, and beside them a log of the first one that begins behind empty tables.
+async fn with_tables_to_fetch() -> (World, ShardLog) {
+    let world = World::born_here(2, 1).await;
+    let numbers: Vec<_> = (1..=24).collect();
+    for number in &numbers {
+        world.write_bytes("a", *number, vec![b'x'; 256 * 1024].into()).await;
+    }
+    world.converge("a", &numbers).await;
+    let log = world.nodes[0].log().shard(ShardId(1));
+    append_and_purge(&log, 1).await;
+    (world, log)
+}
+
+/// A node that is no member, and whose empty tables hang.
+async fn with_held_tables(world: &World, id: u64) -> Node {
+    let mut node = Node::new(id, world.nodes[0].cluster_id);
+    node.start_here(&world.network).await;
+    node.held_tables.hold(true);
+    node
+}
+
+#[tokio::test(start_paused = true)]
+async fn checkpoints_that_nobody_reads_hold_up_nothing_else_that_comes_from_their_peer() {
+    let (world, log) = with_tables_to_fetch().await;
+    let [asking, asked] = [&world.nodes[0], &world.nodes[1]];
+    let stuck = join_all((3..9).map(|id| with_held_tables(&world, id))).await;
+    let fetched = join_all(stuck.iter().map(|node| make_good(&asking.settings, &log, node.group().tables(), asking.peers())));
+    let mut fetched = std::pin::pin!(fetched);
+    assert!(timeout(SECOND / 2, &mut fetched).await.is_err());
+    asking.peers().hello(&asked.info.peer_address, &[]).await.expect("it answers");
 }
