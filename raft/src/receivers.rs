@@ -25,6 +25,13 @@ pub(crate) struct Receivers {
     /// So much of the log may everybody lack who reads it.
     behind_bytes_max: u64,
     followers: Mutex<BTreeMap<u64, Receiver>>,
+    /// Each checkpoint that is on its way holds it, also one whose receiver was given up.
+    sent: Arc<()>,
+}
+
+/// A checkpoint on its way.
+pub(crate) struct Sending {
+    _sent: Arc<()>,
 }
 
 struct Receiver {
@@ -35,21 +42,21 @@ struct Receiver {
 
 enum Checkpoint {
     /// It is on its way as long as somebody holds this.
-    Sent(Weak<()>),
+    Sent(Weak<Sending>),
     /// So many bytes of the log the receiver may lack while it catches up.
     Arrived { behind_bytes_max: u64 },
 }
 
 impl Receivers {
     pub fn new(settings: &GroupSettings, meter: Arc<LogMeter>) -> Self {
-        Self { shard: settings.shard, meter, behind_bytes_max: settings.log_behind_bytes_max, followers: Mutex::default() }
+        Self { shard: settings.shard, meter, behind_bytes_max: settings.log_behind_bytes_max, ..Self::default() }
     }
 
     /// A checkpoint leaves for a follower, which will read the log from an entry on: that stays as long as what this gives is held, and
     /// where the checkpoint has arrived by then, until the follower has caught up.
     #[must_use]
-    pub fn send(&self, node_id: u64, log_from: u64) -> Arc<()> {
-        let sending = Arc::new(());
+    pub fn send(&self, node_id: u64, log_from: u64) -> Arc<Sending> {
+        let sending = Arc::new(Sending { _sent: Arc::clone(&self.sent) });
         let checkpoint = Checkpoint::Sent(Arc::downgrade(&sending));
         self.lock().insert(node_id, Receiver { log_from, checkpoint });
         sending
@@ -93,9 +100,7 @@ impl Receivers {
 
     /// Whether a checkpoint is on its way.
     pub fn are_sent_checkpoints(&self) -> bool {
-        let is_sent =
-            |receiver: &Receiver| matches!(&receiver.checkpoint, Checkpoint::Sent(sending) if sending.strong_count() > 0);
-        self.lock().values().any(is_sent)
+        Arc::strong_count(&self.sent) > 1
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Receiver>> {
@@ -160,6 +165,16 @@ mod tests {
         receivers.arrived(2);
         receivers.look(&BTreeMap::new(), 45);
         assert_eq!(receivers.log_from(), None);
+    }
+
+    #[test]
+    fn the_checkpoint_of_a_receiver_that_was_given_up_is_on_its_way_until_it_ends() {
+        let receivers = Receivers::default();
+        let sending = receivers.send(2, 10);
+        receivers.give_up();
+        assert_eq!((receivers.log_from(), receivers.are_sent_checkpoints()), (None, true));
+        drop(sending);
+        assert!(!receivers.are_sent_checkpoints());
     }
 
     #[test]
