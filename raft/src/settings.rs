@@ -57,7 +57,7 @@ pub struct GroupSettings {
     pub upkeep_interval: Duration,
     /// Peer addresses that are asked for a checkpoint if the tables are lost.
     pub recovery_peers: Vec<String>,
-    /// How long peers are asked for it before the start fails.
+    /// How long peers are asked for it before the start fails; the time of the first few transfers does not count.
     pub recovery_deadline: Duration,
 }
 

@@ -8,25 +8,28 @@
 //! - Of the own log only what contradicts the checkpoint is cut: those entries were never committed.
 //! - Afterwards the log holds the last entry applied, or begins behind it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_storage::log::{LogError, ShardLog};
 use cairn_storage::{EntryId, Tables};
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Status, Streaming};
 
 use super::{take_frames, take_head};
 use crate::error::StartError;
 use crate::identity::Party;
 use crate::limits::QUESTION_MAX;
 use crate::log_store::entry_id;
-use crate::peers::Peers;
+use crate::peers::{Peers, TransferLine};
 use crate::proto;
 use crate::settings::GroupSettings;
 use crate::wire::take_log_id;
 
 /// Between two rounds of asking peers for a checkpoint.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
+/// The time of so many transfers is not that of waiting for a peer: large tables travel for longer, and may break off.
+const TRANSFERS_UNTIMED: u32 = 3;
 
 /// Fetches the tables from a peer if they are lost, and makes the log go on from them.
 pub(crate) async fn make_good(
@@ -54,11 +57,21 @@ pub(crate) async fn make_good(
 /// Asks peers in turn until one gives a checkpoint.
 async fn fetch_from_any(settings: &GroupSettings, tables: &Tables, peers: &Peers, index_min: u64) -> Result<(), String> {
     let shard = settings.shard;
-    let end = Instant::now() + settings.recovery_deadline;
+    let (mut end, mut transfers) = (Instant::now() + settings.recovery_deadline, 0);
     let mut reason = "there is no peer to ask".to_owned();
     loop {
         for address in &settings.recovery_peers {
-            match fetch(settings, tables, peers, address, index_min).await {
+            let fetched = async {
+                let offer = ask(settings, peers, address, index_min).await?;
+                let begun = Instant::now();
+                let taken = offer.take(tables).await;
+                transfers += 1;
+                if transfers <= TRANSFERS_UNTIMED {
+                    end += begun.elapsed();
+                }
+                taken
+            };
+            match fetched.await {
                 Ok(fetched) => {
                     tracing::warn!(%shard, %address, %fetched, "fetched the tables from a peer");
                     return Ok(());
@@ -78,13 +91,15 @@ async fn fetch_from_any(settings: &GroupSettings, tables: &Tables, peers: &Peers
     }
 }
 
-async fn fetch(
-    settings: &GroupSettings,
-    tables: &Tables,
-    peers: &Peers,
-    address: &str,
-    index_min: u64,
-) -> Result<EntryId, Status> {
+/// A checkpoint that a peer has begun to send.
+struct Offer {
+    head: proto::CheckpointHead,
+    applied: EntryId,
+    parts: Streaming<proto::CheckpointPart>,
+    _line: Arc<TransferLine>,
+}
+
+async fn ask(settings: &GroupSettings, peers: &Peers, address: &str, index_min: u64) -> Result<Offer, Status> {
     let hello = peers.hello(address, &[]).await?;
     let to = Party::from(&hello.node);
     if to.node_id == peers.identity().node_id {
@@ -101,12 +116,19 @@ async fn fetch(
     if applied.index < index_min {
         return Err(Status::failed_precondition(format!("its checkpoint ends at {}", applied.index)));
     }
-    let installed = take_frames(tables, &head, &mut parts).await?;
-    if installed.applied() != Some(entry_id(&applied)) {
-        return Err(Status::data_loss("its checkpoint does not end where its head says"));
+    Ok(Offer { head, applied: entry_id(&applied), parts, _line: line })
+}
+
+impl Offer {
+    /// Makes it the current state of `tables`.
+    async fn take(mut self, tables: &Tables) -> Result<EntryId, Status> {
+        let installed = take_frames(tables, &self.head, &mut self.parts).await?;
+        if installed.applied() != Some(self.applied) {
+            return Err(Status::data_loss("its checkpoint does not end where its head says"));
+        }
+        tables.switch(installed).await.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(self.applied)
     }
-    tables.switch(installed).await.map_err(|error| Status::internal(error.to_string()))?;
-    Ok(entry_id(&applied))
 }
 
 /// Makes a log that lacks the last entry applied go on behind that. Where it holds another one there, that one was never committed, and

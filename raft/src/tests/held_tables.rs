@@ -18,7 +18,7 @@ use crate::{BalanceSettings, Group, balance_leaders};
 pub struct HeldTables(watch::Sender<bool>);
 
 impl HeldTables {
-    fn hold(&self, is_held: bool) {
+    pub(super) fn hold(&self, is_held: bool) {
         self.0.send_replace(is_held);
     }
 }

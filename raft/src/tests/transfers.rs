@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::kept_log::append_and_purge;
 use super::no_room::send;
 use super::world::{Node, World};
+use crate::GroupSettings;
 use crate::checkpoint::make_good;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -62,4 +63,21 @@ async fn checkpoints_that_nobody_reads_hold_up_nothing_else_that_comes_from_thei
     let mut fetched = std::pin::pin!(fetched);
     assert!(timeout(SECOND / 2, &mut fetched).await.is_err());
     asking.peers().hello(&asked.info.peer_address, &[]).await.expect("it answers");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fetch_that_breaks_off_after_longer_than_peers_are_waited_for_is_tried_again() {
+    let (world, log) = with_tables_to_fetch().await;
+    let (asking, slow) = (&world.nodes[0], with_held_tables(&world, 3).await);
+    let settings = GroupSettings { recovery_deadline: SECOND, ..asking.settings.clone() };
+    let trouble = async {
+        sleep(2 * SECOND).await;
+        world.network.hang_up(&asking.info.peer_address);
+        sleep(SECOND / 10).await;
+        world.network.heal();
+        slow.held_tables.hold(false);
+    };
+    let (fetched, ()) = tokio::join!(make_good(&settings, &log, slow.group().tables(), asking.peers()), trouble);
+    fetched.expect("it has asked again");
+    assert_eq!(slow.events("a").await.len(), 24);
 }
