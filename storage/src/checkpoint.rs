@@ -147,29 +147,27 @@ fn next_frame(
     shard: ShardId,
     mut cursor: CheckpointCursor,
 ) -> Result<(Bytes, Option<CheckpointCursor>), TablesError> {
-    let mut body = Vec::with_capacity(FRAME_BYTES_TARGET + chunk::BYTES_MAX);
+    let mut frame = frame::begin(FRAME_BYTES_TARGET + chunk::BYTES_MAX);
     if cursor.link.is_first() {
-        Record::Opening { shard }.encode(&mut body);
+        Record::Opening { shard }.encode(&mut frame);
         cursor.records += 1;
     }
     let mut has_rows = false;
     // Records take more than their rows, many times as much where events are small: each names its writer.
-    while body.len() < FRAME_BYTES_TARGET
+    while frame.len() < FRAME_BYTES_TARGET
         && let Some((key, value)) = cursor.next_row(view)?
     {
         has_rows = true;
         for record in Record::of_row(&key, &value)? {
-            record.encode(&mut body);
+            record.encode(&mut frame);
             cursor.records += 1;
         }
     }
     if !has_rows {
-        body.extend_from_slice(&cursor.records.to_be_bytes());
-        let frame = cursor.link.seal(FrameKind::End, &body);
-        return Ok((frame, None));
+        frame.extend_from_slice(&cursor.records.to_be_bytes());
+        return Ok((cursor.link.seal(FrameKind::End, frame), None));
     }
-    let frame = cursor.link.seal(FrameKind::Records, &body);
-    Ok((frame, Some(cursor)))
+    Ok((cursor.link.seal(FrameKind::Records, frame), Some(cursor)))
 }
 
 #[cfg(test)]

@@ -81,10 +81,13 @@ impl Record {
 
     /// Appends the record: kind, length, content.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        let mut content = Vec::new();
-        let kind = self.encode_content(&mut content);
-        out.push(kind);
-        varint::put_bytes(out, &content);
+        let length_expected = match self {
+            Self::Write(StoredWrite { body: bytes, .. }) | Self::SnapshotChunk { bytes, .. } => bytes.len(),
+            _ => 0,
+        };
+        let kind_at = out.len();
+        out.push(0);
+        out[kind_at] = varint::put_written(out, length_expected, |out| self.encode_content(out));
     }
 
     fn encode_content(&self, out: &mut Vec<u8>) -> u8 {

@@ -11,6 +11,19 @@ pub(crate) fn put(out: &mut Vec<u8>, number: u64) {
     out.put_varint(number);
 }
 
+/// Appends what `content` writes with its length before it, as [`put_bytes`] does. Nothing is moved where the length takes as many bytes as
+/// `length_expected` does.
+pub(crate) fn put_written<T>(out: &mut Vec<u8>, length_expected: usize, content: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+    let length_at = out.len();
+    put(out, length_expected as u64);
+    let content_at = out.len();
+    let written = content(out);
+    let mut length = Vec::new();
+    put(&mut length, (out.len() - content_at) as u64);
+    out.splice(length_at..content_at, length);
+    written
+}
+
 /// Takes a number from the front.
 pub(crate) fn take(bytes: &mut Bytes, what: &'static str) -> Result<u64, DecodeError> {
     let mut number = 0u64;
@@ -64,6 +77,14 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
+        #[test]
+        fn what_is_written_in_place_is_as_if_it_were_put_whatever_length_was_expected(length in 0..400usize, expected in 0..20_000usize) {
+            let (content, mut in_place, mut whole) = (vec![7; length], vec![1], vec![1]);
+            put_written(&mut in_place, expected, |out| out.extend_from_slice(&content));
+            put_bytes(&mut whole, &content);
+            prop_assert_eq!(in_place, whole);
+        }
+
         #[test]
         fn numbers_round_trip(number: u64, rest: Vec<u8>) {
             let mut out = Vec::new();
