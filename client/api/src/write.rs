@@ -1,6 +1,6 @@
 //! Commands of the journal: write, claim and delete-to.
 
-use cairn_machine::limits::{WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
+use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
 use cairn_machine::{AtomicWrite, Claim, DeleteTo, Invalid, SequenceNumber, Write};
 
 use crate::event::{persistence_id, within, writer_id};
@@ -32,6 +32,8 @@ impl TryFrom<PipelinedWrite> for Write {
         let mut bytes = persistence_id.as_bytes().len() + writer.as_bytes().len();
         let mut last = SequenceNumber(0);
         for wire in &wire.atomic_writes {
+            // As it travels, which is more than is stored: what was taken once can be sent again, by an import.
+            within("bytes of an atomic write", wire.len(), ATOMIC_WRITE_BYTES_MAX)?;
             let atomic_write = AtomicWrite::new(&take_events(wire)?)?;
             if atomic_write.first() <= last {
                 let found = atomic_write.first().to_wire();

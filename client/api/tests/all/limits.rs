@@ -110,11 +110,11 @@ fn an_atomic_write_is_within_its_limits() {
     check("events", ATOMIC_WRITE_EVENTS_MAX, |count| atomic_write((1..=count).map(|number| event(number as i64)).collect()));
     let of_payload = |len| {
         let payload = Some(v1::Payload { data: vec![1; len].into(), ..Default::default() });
-        atomic_write(vec![v1::Event { payload, ..event(1) }])
+        v1::AtomicWrite { events: vec![v1::Event { payload, ..event(1) }] }
     };
-    // The limit is on the encoded form: what encoding adds to a payload of this size is found out first.
-    let added = of_payload(ATOMIC_WRITE_BYTES_MAX - 100).unwrap().body().len() - (ATOMIC_WRITE_BYTES_MAX - 100);
-    check("bytes of an atomic write", ATOMIC_WRITE_BYTES_MAX, |len| of_payload(len - added));
+    // The limit is on the message, as our client has it: what that adds to a payload of this size is found out first.
+    let added = prost::Message::encoded_len(&of_payload(ATOMIC_WRITE_BYTES_MAX - 100)) - (ATOMIC_WRITE_BYTES_MAX - 100);
+    check("bytes of an atomic write", ATOMIC_WRITE_BYTES_MAX, |len| atomic_write(of_payload(len - added).events));
     assert!(matches!(atomic_write(Vec::new()), Err(Invalid::Empty)));
 }
 
