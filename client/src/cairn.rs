@@ -203,7 +203,8 @@ impl Cairn {
 
     /// Waits for the turn of a snapshot that travels in chunks, behind others to its shard alone: that may have no leader.
     ///
-    /// A third of its time is kept for the upload. Under overload each turn would else go to a save that is about to be given up, and
+    /// Half of its time is kept for the upload, some of which is left also behind a circuit breaker that gives it 20 s of the 30.
+    /// Under overload each turn would else go to a save that is about to be given up, and
     /// their first chunks would keep all of the shard's places for minutes, from other clients too.
     pub(crate) async fn upload_turn(
         &self,
@@ -215,7 +216,7 @@ impl Cairn {
             let mut uploads = self.inner.uploads.lock().unwrap_or_else(PoisonError::into_inner);
             uploads.entry(shard).or_insert_with(|| Arc::new(Semaphore::new(UPLOADS_MAX))).clone()
         };
-        let patience = deadline.saturating_duration_since(Instant::now()) / 3 * 2;
+        let patience = deadline.saturating_duration_since(Instant::now()) / 2;
         match tokio::time::timeout(patience, turns.acquire_owned()).await {
             Ok(turn) => Ok(turn.expect("never closed")),
             Err(_) => Err(Error::Unavailable { message: "other large snapshots were on their way all the time".to_owned() }),

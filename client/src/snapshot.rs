@@ -65,7 +65,7 @@ pub struct Transfer {
 
 impl Journal {
     /// Saves a snapshot, replacing one at the same number: whole or not at all. One above 512 KiB travels in chunks; of these a client sends
-    /// four at a time to a shard, and the others wait for their turn, for two thirds of their time at most.
+    /// four at a time to a shard, and the others wait for their turn, for half of their time at most.
     ///
     /// A client saves those of one journal one after the other, in the order of the calls: of several at one number the last one stays. One
     /// that was dropped, or whose outcome is [`Error::Unknown`], may still come behind those after it.

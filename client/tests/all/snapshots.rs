@@ -76,6 +76,8 @@ async fn a_superseded_writer_uploads_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn more_large_snapshots_than_a_client_gets_through_leave_the_shard_its_places() {
+    // As by a circuit breaker with the contract's settings.
+    const GIVEN_UP_AFTER: Duration = Duration::from_secs(20);
     let cluster = MemoryCairn::new();
     let uploading = Arc::new(Mutex::new(BTreeSet::new()));
     let (counted, mut delayed) = (uploading.clone(), BTreeSet::new());
@@ -94,10 +96,10 @@ async fn more_large_snapshots_than_a_client_gets_through_leave_the_shard_its_pla
     let journals = journals_in(&cluster.client(), 0, 300).await;
     let saving = (0..).zip(&journals).map(async |(turn, journal)| {
         tokio::time::sleep(turn * Duration::from_millis(100)).await;
-        journal.save_snapshot(large.clone()).await
+        matches!(tokio::time::timeout(GIVEN_UP_AFTER, journal.save_snapshot(large.clone())).await, Ok(Ok(_)))
     });
-    let outcomes = futures::future::join_all(saving).await;
-    assert!(outcomes.iter().any(Result::is_ok) && outcomes.iter().any(Result::is_err), "it is too much, and some get through");
+    let are_saved = futures::future::join_all(saving).await;
+    assert!(are_saved.contains(&true) && are_saved.contains(&false), "it is too much, and some get through");
     assert_eq!(uploading.lock().unwrap().len(), 0, "uploads that were begun and left");
 }
 
