@@ -36,7 +36,7 @@ pub enum ReplayFilterMode {
     Fail,
     /// All events are delivered as they are stored. Akka: `replay-filter.mode = warn`
     Warn,
-    /// Nothing is looked at, and nothing held back. Akka: `replay-filter.mode = off`
+    /// Nothing is looked at, and nothing held back: as without a filter, a number that does not rise fails a recovery. Akka: `replay-filter.mode = off`
     Off,
 }
 

@@ -23,7 +23,7 @@ pub(crate) struct Filtering {
 
 impl Filtering {
     pub(crate) fn set(&mut self, settings: ReplayFilterSettings) {
-        self.settings = Some(settings);
+        self.settings = Some(settings).filter(|settings| settings.mode != ReplayFilterMode::Off);
     }
 
     pub(crate) fn watch(&mut self, watch: impl Fn(&PersistenceId, &Anomaly) + Send + Sync + 'static) {

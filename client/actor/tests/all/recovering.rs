@@ -9,7 +9,7 @@ use cairn_actor::effect::Effect;
 use cairn_actor::format::Refusal;
 use cairn_actor::kind::{ActorKind, Supervision};
 use cairn_actor::recovery::{Recovery, RecoveryFailure};
-use cairn_actor::replay_filter::ReplayFilterSettings;
+use cairn_actor::replay_filter::{ReplayFilterMode, ReplayFilterSettings};
 use cairn_actor::retention::Retention;
 use cairn_actor::store::{JournalStore, SnapshotStore};
 use cairn_actor::system::ActorSystem;
@@ -612,7 +612,11 @@ async fn filter_leaves_out_what_a_newer_writer_wrote_over() {
 
 #[tokio::test(start_paused = true)]
 async fn overlapping_writers_fail_a_recovery_without_a_filter() {
-    let world = World::with(&["a", "overwritten", "b", "c"]).await;
-    overlapping(&world).await;
-    assert_eq!(world.failure(&world.kind()).await, "event 2 after 2, where the highest is 4");
+    let off = ReplayFilterSettings { mode: ReplayFilterMode::Off, ..ReplayFilterSettings::default() };
+    for is_switched_off in [false, true] {
+        let world = World::with(&["a", "overwritten", "b", "c"]).await;
+        overlapping(&world).await;
+        let kind = if is_switched_off { world.kind().replay_filter(off) } else { world.kind() };
+        assert_eq!(world.failure(&kind).await, "event 2 after 2, where the highest is 4");
+    }
 }
