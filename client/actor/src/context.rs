@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use crate::actor_ref::ActorRef;
 use crate::behavior::Behavior;
 use crate::mailbox::Mailbox;
-use crate::timers::Timers;
+use crate::timers::{Timer, Timers};
 
 /// Futures that were piped, and that nobody runs yet.
 type Piped<C> = Mutex<Vec<BoxFuture<'static, C>>>;
@@ -116,8 +116,7 @@ impl<B: Behavior> Context<B> {
         self.mailbox.set_owes(owes);
     }
 
-    /// Sends the actor a command after a while, once, in the place of the timer that has this key. For one that repeats, the handler of the
-    /// command starts it again.
+    /// Sends the actor a command after a while, once, in the place of the timer that has this key.
     ///
     /// Timers end with their incarnation, and when it is asked to stop: an actor that needs one after a restart starts it in
     /// [`recovery_completed`](Behavior::recovery_completed). One that is not due keeps no entity from resting, and ends then; what must come
@@ -125,7 +124,20 @@ impl<B: Behavior> Context<B> {
     ///
     /// Akka: `Timers`, `IWithTimers`, `AbstractPersistentActorWithTimers`, `startSingleTimer`
     pub fn start_timer(&mut self, key: impl Into<String>, delay: Duration, command: B::Command) {
-        self.timers.start(key.into(), delay, command);
+        self.timers.start(key.into(), delay, Timer::Once(command));
+    }
+
+    /// As [`start_timer`](Self::start_timer), again and again: each command comes a delay after the one before was taken, so that none pile up
+    /// behind a busy actor. An entity whose timer comes more often than it would rest never does.
+    ///
+    /// Akka: `startTimerWithFixedDelay`, `StartPeriodicTimer`
+    pub fn start_repeated_timer(
+        &mut self,
+        key: impl Into<String>,
+        delay: Duration,
+        command: impl FnMut() -> B::Command + Send + 'static,
+    ) {
+        self.timers.start(key.into(), delay, Timer::Repeated { delay, command: Box::new(command) });
     }
 
     /// Ends a timer: its command does not come, even if it is due already. Says whether there was one.
@@ -133,6 +145,13 @@ impl<B: Behavior> Context<B> {
     /// Akka: `TimerScheduler.cancel`
     pub fn cancel_timer(&mut self, key: &str) -> bool {
         self.timers.cancel(key).is_some()
+    }
+
+    /// Ends every timer.
+    ///
+    /// Akka: `TimerScheduler.cancelAll`
+    pub fn cancel_all_timers(&mut self) {
+        self.timers = Timers::new();
     }
 
     /// Whether the command of a timer with this key is still to come.

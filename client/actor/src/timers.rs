@@ -4,6 +4,7 @@
 //! Invariants
 //! - A key has one timer at most.
 //! - Timers come in the order in which they are due, behind the commands that wait when the actor finds them due, and before later ones.
+//! - One that repeats is due again a delay after it has come: a busy actor finds one command of it, however long it was busy.
 //! - None comes to an actor that was asked to stop.
 
 use std::collections::BTreeMap;
@@ -16,11 +17,17 @@ use tokio::time::Instant;
 /// When a timer is due, and the how manieth it is of its incarnation.
 type Turn = (Instant, u64);
 
+/// What comes when a timer is due.
+pub(crate) enum Timer<C> {
+    Once(C),
+    Repeated { delay: Duration, command: Box<dyn FnMut() -> C + Send> },
+}
+
 /// See the module. It takes memory from the first timer on.
 pub(crate) struct Timers<C>(Option<Box<Started<C>>>);
 
 struct Started<C> {
-    by_turn: BTreeMap<Turn, (String, C)>,
+    by_turn: BTreeMap<Turn, (String, Timer<C>)>,
     by_key: BTreeMap<String, Turn>,
     count: u64,
     next: LazyTimer,
@@ -34,7 +41,7 @@ impl<C> Timers<C> {
     }
 
     /// In the place of the one with this key. One that no clock comes to is not kept.
-    pub(crate) fn start(&mut self, key: String, delay: Duration, command: C) {
+    pub(crate) fn start(&mut self, key: String, delay: Duration, timer: Timer<C>) {
         self.cancel(&key);
         let Some(due) = Instant::now().checked_add(delay) else { return };
         let started = self.0.get_or_insert_with(|| {
@@ -43,14 +50,26 @@ impl<C> Timers<C> {
         });
         started.count += 1;
         started.by_key.insert(key.clone(), (due, started.count));
-        started.by_turn.insert((due, started.count), (key, command));
+        started.by_turn.insert((due, started.count), (key, timer));
     }
 
-    /// Gives the command that does not come now.
-    pub(crate) fn cancel(&mut self, key: &str) -> Option<C> {
+    /// Gives the one that does not come now.
+    pub(crate) fn cancel(&mut self, key: &str) -> Option<Timer<C>> {
         let started = self.0.as_mut()?;
         let turn = started.by_key.remove(key)?;
-        started.by_turn.remove(&turn).map(|(_, command)| command)
+        started.by_turn.remove(&turn).map(|(_, timer)| timer)
+    }
+
+    /// The command of a timer, due or not; one that repeats begins anew.
+    pub(crate) fn run_out(&mut self, key: String) -> Option<C> {
+        Some(match self.cancel(&key)? {
+            Timer::Once(command) => command,
+            Timer::Repeated { delay, mut command } => {
+                let next = command();
+                self.start(key, delay, Timer::Repeated { delay, command });
+                next
+            }
+        })
     }
 
     pub(crate) fn is_active(&self, key: &str) -> bool {
@@ -70,8 +89,7 @@ impl<C> Timers<C> {
             *ahead = left;
             return Poll::Pending;
         }
-        let (key, command) = first.remove();
-        started.by_key.remove(&key);
-        Poll::Ready(command)
+        let key = first.get().0.clone();
+        Poll::Ready(self.run_out(key).expect("each turn has its key"))
     }
 }

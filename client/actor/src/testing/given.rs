@@ -195,7 +195,7 @@ impl<B: Behavior> Scenario<B> {
     #[track_caller]
     pub fn when_timer(mut self, key: &str) -> Self {
         self.recover();
-        let Some(command) = self.context.timers.cancel(key) else { panic!("no timer {key:?} is active") };
+        let Some(command) = self.context.timers.run_out(key.to_owned()) else { panic!("no timer {key:?} is active") };
         self.when(command)
     }
 

@@ -92,6 +92,7 @@ const ABSENT: &[(&str, &str)] = &[
     ("NoSender", "events hold no sender, so that none has to be removed"),
     ("IPersistentRepresentation.Sender", "events hold no sender, so that none has to be removed"),
     ("snapshotterId", "an actor's snapshots are saved under its persistence id, a view's under its view id"),
+    ("startTimerAtFixedRate", "`Context::start_repeated_timer`, which makes up for no time that an actor was busy"),
     ("stream-dispatcher", "a store's calls are futures on the caller's runtime"),
     ("withEnforcedReplies", "replies are not enforced: who asks and is not answered is told so, by `AskError::NoAnswer`"),
     ("withTaggerForState", "tags are of an event alone: what they depend on belongs into it"),

@@ -122,3 +122,24 @@ async fn a_timer_that_comes_more_often_than_writes_end_keeps_no_actor_from_stopp
     actor.stop();
     tokio::time::timeout(SECOND * 5, actor.stopped()).await.expect("it stops");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_timer_does_not_pile_up_behind_a_busy_actor_and_ends_with_all_others() {
+    let actor = on_a_slow_store();
+    make(&actor, |_, context| {
+        context.start_repeated_timer("tick", SECOND / 10, || persists("tick"));
+        context.start_timer("late", SECOND * 10, persists("late"));
+        Effect::none()
+    })
+    .await;
+    // The third one is being written.
+    tokio::time::sleep(SECOND * 5 / 2).await;
+    make(&actor, |_, context| {
+        assert!(context.is_timer_active("tick"));
+        context.cancel_all_timers();
+        Effect::none()
+    })
+    .await;
+    tokio::time::sleep(SECOND * 30).await;
+    assert_eq!(state(&actor).await.unwrap(), ["tick"; 3]);
+}
