@@ -21,6 +21,8 @@ pub struct Envelope<E> {
     /// When it was stored, by the leader's clock.
     pub timestamp: Timestamp,
     /// What it is tagged with.
+    ///
+    /// Akka: `SupportsTagsInEventEnvelope`
     pub tags: Vec<String>,
     /// Asking after it gives what comes after this event. That of an event of a single journal is its number, after which no query asks: the
     /// next one begins with the number above it.

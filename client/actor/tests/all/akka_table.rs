@@ -28,6 +28,7 @@ const ABSENT: &[(&str, &str)] = &[
     ("Effect.asyncReply", "`Context::pipe_to_self`, and the reply as an effect of what comes back"),
     ("EffectFactories", "the functions of `Effect`"),
     ("EventHandlerBuilder newEventHandlerBuilder onEvent onAnyEvent", "`match` on the event in `Behavior::apply`"),
+    ("EventWriter", "[`Cairn::write`](cairn_client::Cairn::write), with numbers of the caller's"),
     ("EventSourcedProducerQueue", "not built: an actor that delivers has an `Outbox`"),
     ("FilteredPayload EventEnvelope.filtered", "a `ReadEventAdapter` that makes no event of what is stored"),
     ("ExtendedActorSystem", "adapters are values: whoever makes one hands it what it needs"),
@@ -57,6 +58,7 @@ const ABSENT: &[(&str, &str)] = &[
     ("TimeBasedUUID TimestampOffset", "an `Offset` counts what was stored, and knows no time"),
     ("UnpersistentBehavior", "`given`, which needs no store"),
     ("actorInstanceId", "the writer's name and the epoch of its claim tell incarnations apart"),
+    ("auto-migrate-manifest", "`Versioned::also_reads`, for what is stored under another name"),
     ("class", "a store is a value that is handed to `ActorSystem::new`, not a name in a file"),
     ("dir", "snapshots are kept by the cluster; a node's directory is its setting `data_dir`"),
     (
@@ -76,12 +78,14 @@ const ABSENT: &[(&str, &str)] = &[
         "journalPluginId withJournalPluginId snapshotPluginId withSnapshotPluginId",
         "a system has one store: another store is another `ActorSystem`",
     ),
+    ("max-load-attempts", "no setting: the three newest snapshots are tried, and then all events are replayed if they are there"),
     ("max-message-batch-size", "does nothing there; what accumulates goes into one write, within the limits of a journal"),
     ("persistentActor", "a call answers whoever made it"),
     ("plugin-dispatcher", "a store's calls are futures on the caller's runtime"),
     ("PersistenceQuery ReadJournalProvider readJournalFor", "`ReadJournal::new`, with a client"),
     ("PublishedEvent withEventPublishing", "a view, or a live query of `ReadJournal`, is told of what is stored"),
     ("publish-plugin-commands", "for tests there: here a deletion has happened when its call has returned"),
+    ("replay-batch-size", "a replay is a stream, which is sent no further ahead than its reader has room for"),
     ("restart", "a new `given`, with the events that were persisted"),
     (
         "runtimePluginConfig RuntimePluginConfig journalPluginConfig withJournalPluginConfig snapshotPluginConfig \
@@ -91,11 +95,13 @@ const ABSENT: &[(&str, &str)] = &[
     ("sender", "a command says where to answer: `ReplyTo`"),
     ("NoSender", "events hold no sender, so that none has to be removed"),
     ("IPersistentRepresentation.Sender", "events hold no sender, so that none has to be removed"),
+    ("snapshot-after", "`ActorKind::retention`, as for every actor"),
     ("snapshotterId", "an actor's snapshots are saved under its persistence id, a view's under its view id"),
     ("startTimerAtFixedRate", "`Context::start_repeated_timer`, which makes up for no time that an actor was busy"),
     ("stream-dispatcher", "a store's calls are futures on the caller's runtime"),
     ("withEnforcedReplies", "replies are not enforced: who asks and is not answered is told so, by `AskError::NoAnswer`"),
     ("withTaggerForState", "tags are of an event alone: what they depend on belongs into it"),
+    ("write-response-global-order", "always off: answers keep their order within a journal alone"),
 ];
 
 /// Each name by itself.
