@@ -94,6 +94,8 @@ enum Bug {
     DeletesAtAnyNumber,
     /// Blanks at the end of a name do not count.
     TrimsNames,
+    /// A write takes a fifth of a second.
+    WritesSlowly,
     /// It is none: it keeps no snapshots, and says so.
     KeepsNoSnapshots,
     /// It is none: atomic writes of several events are refused, and the store says that it cannot do them.
@@ -226,6 +228,9 @@ impl JournalStore for Buggy {
     fn write<'a>(&'a self, write: &'a Write) -> Answer<'a, WriteReply> {
         if self.bug == Bug::TakesOneEventAtATime && write.atomic_writes.iter().any(|events| events.len() > 1) {
             return Box::pin(async { Err(Error::Invalid { message: "an atomic write has several events".to_owned() }) });
+        }
+        if self.bug == Bug::WritesSlowly {
+            return tokio::time::sleep(Duration::from_millis(200)).then(|()| JournalStore::write(&self.inner, write)).boxed();
         }
         let mut write = write.clone();
         let is_first_of_two =
@@ -465,6 +470,13 @@ async fn each_bug_breaks_the_claim_that_it_must() {
         let report = tck::examine(&store, &case).await;
         assert!(matches!(report.outcome, Outcome::Failed(_)), "{bug:?} is not found: {report}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_is_too_slow_fails_by_the_time_of_a_round() {
+    let case = tck::performance_cases().into_iter().find(|case| case.name == "events_persisted_one_after_the_other_come_in_time");
+    let report = tck::examine(&Buggy::new(Bug::WritesSlowly), &case.expect("a case")).await;
+    assert!(matches!(report.outcome, Outcome::Failed(_)) && report.to_string().contains("round 0 took"), "{report}");
 }
 
 #[tokio::test]
