@@ -34,7 +34,7 @@ pub trait Redelivery<C> {
     fn has_delivered(&self) -> bool;
 
     /// Whether the deliveries were put into a snapshot, or taken from one, since this was asked last.
-    fn has_met_snapshot(&mut self) -> bool;
+    fn take_met_snapshot(&mut self) -> bool;
 }
 
 /// The deliveries of an actor with commands `C`, to destinations `D`, of messages `M`.
@@ -193,7 +193,7 @@ impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
         self.delivery.has_delivered()
     }
 
-    fn has_met_snapshot(&mut self) -> bool {
+    fn take_met_snapshot(&mut self) -> bool {
         self.has_met_snapshot.take()
     }
 }

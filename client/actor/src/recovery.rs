@@ -247,7 +247,7 @@ pub(crate) async fn recover<B: Behavior>(
         let Found { taken, unusable } = search.run(newest, move |state, number| judge.accepts_snapshot(state, number)).await?;
         if let Some((number, mut usable)) = taken {
             behavior.after_snapshot(&mut usable);
-            if behavior.outbox().is_some_and(|outbox| !outbox.has_met_snapshot()) {
+            if behavior.outbox().is_some_and(|outbox| !outbox.take_met_snapshot()) {
                 tracing::warn!(%persistence_id, %number, "`after_snapshot` has restored no deliveries: if there were any, they are lost");
             }
             state = Some(usable);

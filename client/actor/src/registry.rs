@@ -5,7 +5,7 @@
 //! - A reference stays good while its actor rests; a command through it starts the actor again.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use cairn_client::{Error, PersistenceId};
 
@@ -66,7 +66,7 @@ impl<B: Behavior> Entities<B> {
     /// A reference to an actor whose name is parsed already.
     #[must_use]
     pub fn get_by_id(&self, persistence_id: &PersistenceId) -> ActorRef<B::Command> {
-        let mut mailboxes = self.shared.mailboxes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut mailboxes = self.mailboxes();
         if let Some(mailbox) = mailboxes.by_id.get(persistence_id).and_then(Weak::upgrade)
             && mailbox.stop_reason().is_none()
         {
@@ -86,9 +86,7 @@ impl<B: Behavior> Entities<B> {
     ///
     /// Akka: `Passivate`
     pub fn passivate(&self, persistence_id: &PersistenceId) {
-        let mailboxes = self.shared.mailboxes.lock().unwrap_or_else(PoisonError::into_inner);
-        let mailbox = mailboxes.by_id.get(persistence_id).and_then(Weak::upgrade);
-        drop(mailboxes);
+        let mailbox = self.mailboxes().by_id.get(persistence_id).and_then(Weak::upgrade);
         if let Some(mailbox) = mailbox {
             mailbox.ask(Asked::Rest);
         }
@@ -105,7 +103,7 @@ impl<B: Behavior> Entities<B> {
     /// Akka: `GracefulShutdown` of a shard region
     pub async fn stop_all(&self) -> Vec<(PersistenceId, StopReason)> {
         let mut living: Vec<_> = {
-            let mut mailboxes = self.shared.mailboxes.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut mailboxes = self.mailboxes();
             mailboxes.are_stopped = true;
             mailboxes.by_id.values().filter_map(Weak::upgrade).collect()
         };
@@ -118,6 +116,10 @@ impl<B: Behavior> Entities<B> {
             given_up.extend(reason.map(|reason| (mailbox.persistence_id().clone(), reason)));
         }
         given_up
+    }
+
+    fn mailboxes(&self) -> MutexGuard<'_, Mailboxes<B::Command>> {
+        self.shared.mailboxes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

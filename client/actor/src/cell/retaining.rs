@@ -63,9 +63,9 @@ impl<B: Behavior> Cell<B> {
             return Err(SnapshotError::Partial);
         }
         // What a handler has asked for says nothing of the state.
-        self.behavior.outbox().map(Redelivery::has_met_snapshot);
+        self.behavior.outbox().map(Redelivery::take_met_snapshot);
         self.behavior.before_snapshot(&mut self.state);
-        if self.behavior.outbox().is_some_and(|outbox| !outbox.has_met_snapshot() && outbox.has_delivered()) {
+        if self.behavior.outbox().is_some_and(|outbox| !outbox.take_met_snapshot() && outbox.has_delivered()) {
             return Err(SnapshotError::LacksDeliveries);
         }
         let codec = self.kind.shared().snapshots.as_ref().ok_or(SnapshotError::NoFormat)?;
