@@ -36,10 +36,8 @@ pub(super) fn known<'a>(evidence: &Evidence<'a>) -> Result<BTreeMap<u16, Known<'
     for (persistence_id, journal) in &evidence.journals {
         let shard = known.entry(evidence.shard_of(persistence_id)).or_default();
         let read = journal.known.iter().map(|(number, (_, event))| (event.position, (*number, event.stamp)));
-        let acknowledged = journal.attempts.iter().flat_map(|attempt| {
-            let Fate::Stored { position, .. } = attempt.fate else { return Vec::new() };
-            (position..).zip(attempt.events.iter().copied()).collect()
-        });
+        let acknowledged = journal.attempts.iter().filter_map(|attempt| Some((attempt.position()?, attempt.events)));
+        let acknowledged = acknowledged.flat_map(|(position, events)| (position..).zip(events.iter().copied()));
         for (position, (number, stamp)) in read.chain(acknowledged) {
             let other = *shard.entry(position).or_insert((persistence_id, number, stamp));
             if other != (persistence_id, number, stamp) {

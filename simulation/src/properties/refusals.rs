@@ -126,9 +126,9 @@ fn greatest_until(ceilings: &[Ceiling], moment: Duration) -> u64 {
     ceilings.iter().filter(|(until, _)| *until >= moment).map(|(_, number)| *number).min().unwrap_or(u64::MAX)
 }
 
-/// What a number had reached by a moment at least.
+/// What a number had reached by a moment at least: a client may begin a call in the very moment in which it has heard the one before.
 fn reached_by(seen: &[Seen], moment: Duration) -> u64 {
-    seen.iter().filter(|seen| seen.ended <= moment).map(|seen| seen.at_least).max().unwrap_or(0)
+    crate::evidence::reached_before(seen, moment.saturating_add(Duration::from_nanos(1)))
 }
 
 #[cfg(test)]
