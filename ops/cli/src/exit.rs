@@ -44,7 +44,7 @@ Exit codes:
     8  stored data is damaged, or was removed while it was read
   130  stopped by Ctrl-C; also by SIGTERM or SIGHUP, where work may take long: `demo`, `bench`,
        `snapshot load`, `journal import`, `export` and `tail`. Others end by it as any program does
-       (143 in a shell). `node` and `dev` are meant to be stopped by either, and end with 0
+       (143 in a shell). `node` and `dev` are meant to be stopped by any of them, and end with 0
 
 A journal that nobody has written to is an empty one, and removing a node that is not there does
 nothing: both end with 0.

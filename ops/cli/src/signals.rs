@@ -19,7 +19,7 @@ const NOTICE_MAX: Duration = Duration::from_secs(2);
 pub async fn stop() -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt()).context("listen to SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("listen to SIGTERM")?;
-    let hangup = dies_of_hangup().then(|| signal(SignalKind::hangup())).transpose().context("listen to SIGHUP")?;
+    let hangup = cairn_bench::listen_to_hangup().context("listen to SIGHUP")?;
     tokio::select! {
         biased;
         _ = interrupt.recv() => {}
@@ -27,13 +27,6 @@ pub async fn stop() -> anyhow::Result<()> {
         Some(()) = async { hangup?.recv().await } => {}
     }
     Ok(())
-}
-
-/// Not under `nohup`, which listening would undo; nor is it assumed where the system does not say.
-fn dies_of_hangup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    ignored.is_some_and(|ignored| ignored & (1 << (SignalKind::hangup().as_raw_value() - 1)) == 0)
 }
 
 /// Does work until it is done or somebody asks the process to stop. Then the work is dropped where it waits, so that it can clear away

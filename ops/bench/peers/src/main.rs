@@ -14,7 +14,7 @@ use cairn_bench_peers::{
     Measure, Observer, Plan, Point, RealDisk, Report, Sample, figures_markdown, figures_text, number, replace_figures,
 };
 use clap::Parser;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{SignalKind, signal};
 
 fn main() -> ExitCode {
     match start(&Arguments::parse()) {
@@ -66,7 +66,8 @@ async fn until_signal(arguments: &Arguments, plan: &Plan, cairn: Option<PathBuf>
     let contenders: Vec<_> = arguments.systems().into_iter().map(|name| name.contender(cairn.clone())).collect();
     let mut interrupt = signal(SignalKind::interrupt()).context("listen to SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("listen to SIGTERM")?;
-    let hangup = listen_to_hangup().context("listen to SIGHUP")?;
+    // The servers are in groups of their own, which a terminal that is closed does not end.
+    let hangup = cairn_bench::listen_to_hangup().context("listen to SIGHUP")?;
     tokio::select! {
         biased;
         Some(()) = async { hangup?.recv().await } => bail!("hung up; every server was stopped"),
@@ -74,13 +75,6 @@ async fn until_signal(arguments: &Arguments, plan: &Plan, cairn: Option<PathBuf>
         _ = terminate.recv() => bail!("terminated; every server was stopped"),
         report = cairn_bench_peers::run(&contenders, plan, dir, &Telling) => report,
     }
-}
-
-/// The servers are in groups of their own, which a terminal that is closed does not end. None under `nohup`: then all is to go on.
-fn listen_to_hangup() -> Result<Option<Signal>> {
-    let ignored = procfs::process::Process::myself()?.status()?.sigign;
-    let is_ignored = ignored & (1 << (SignalKind::hangup().as_raw_value() - 1)) != 0;
-    Ok((!is_ignored).then(|| signal(SignalKind::hangup())).transpose()?)
 }
 
 /// Puts figures into a page; without figures only finds out whether that can be done.
