@@ -19,6 +19,9 @@
 //!
 //! It restarts who failed, and leaves who is done. kameo's default, `Permanent`, restarts both: also one that has lost its journal to
 //! another incarnation, and only finds that out again each time.
+//!
+//! Actors that may be done belong under `OneForOne`: a supervisor of kameo that starts several anew together waits for ever for one that has ended before.
+//! Whom its supervisor stops, also as that ends itself, ends with the reason `SupervisorRestart`.
 
 use std::ops::ControlFlow;
 
@@ -38,7 +41,7 @@ pub struct Persistent<B: Behavior> {
     actor: ActorRef<B::Command>,
     /// Whether kameo hands on what it was sent: until it has started, kameo keeps that back.
     has_started: bool,
-    /// What may end it, while kameo hands on first what it has kept back.
+    /// What may end it, while kameo hands on first what it has kept back; or what does, for `on_panic` to say so.
     held: Option<Signal<Self>>,
 }
 
@@ -113,8 +116,15 @@ impl<B: Behavior> Actor for Persistent<B> {
                 None => break,
             }
         }
-        if matches!(signal, Some(Signal::Stop | Signal::SupervisorRestart) | None) {
-            self.end().await;
+        match signal {
+            // kameo would call that end a normal one. With `Transient` it drops what waits in the mailbox then, and does not start again who finds
+            // the signal that was meant for the incarnation before. Only an error leads to where another reason can be given.
+            Some(Signal::SupervisorRestart) => {
+                self.held = signal;
+                return Err(PersistentError::Ended(self.end().await));
+            }
+            Some(Signal::Stop) | None => drop(self.end().await),
+            Some(_) => {}
         }
         Ok(signal)
     }
@@ -139,14 +149,18 @@ impl<B: Behavior> Actor for Persistent<B> {
         }
     }
 
-    /// A question that panics while its command is made, say.
+    /// A question that panics while its command is made, say. Who was to stop is not started again: its mailbox would stay closed.
     async fn on_panic(
         &mut self,
         _: WeakActorRef<Self>,
         error: PanicError,
     ) -> Result<ControlFlow<ActorStopReason>, PersistentError> {
         self.end().await;
-        Ok(ControlFlow::Break(ActorStopReason::Panicked(error)))
+        Ok(ControlFlow::Break(match self.held {
+            Some(Signal::Stop) => ActorStopReason::Normal,
+            Some(Signal::SupervisorRestart) => ActorStopReason::SupervisorRestart,
+            _ => ActorStopReason::Panicked(error),
+        }))
     }
 
     /// Who was linked to one that failed ends too, as kameo has it by default.
@@ -171,7 +185,9 @@ impl<B: Behavior> Actor for Persistent<B> {
     /// Also for who was killed. A stop is not called normal where the behaviour failed over what it was sent before.
     async fn on_stop(&mut self, _: WeakActorRef<Self>, known: ActorStopReason) -> Result<(), PersistentError> {
         match self.end().await {
-            failed @ StopReason::Failed(_) if matches!(known, ActorStopReason::Normal) => Err(PersistentError::Ended(failed)),
+            failed @ StopReason::Failed(_) if matches!(known, ActorStopReason::Normal | ActorStopReason::SupervisorRestart) => {
+                Err(PersistentError::Ended(failed))
+            }
             _ => Ok(()),
         }
     }

@@ -217,6 +217,62 @@ async fn who_is_started_anew_for_another_has_persisted_all_that_it_was_sent_befo
     assert_eq!(total_of_incarnation(&world, 4, &child).await, 10);
 }
 
+/// Two that are started anew together, by the policy that is recommended; both have recovered.
+async fn transient_pair(world: &World) -> (ActorRef<Together>, [Actors; 2]) {
+    let supervisor = Together::spawn(());
+    let child = async |name| {
+        let setup = Setup::new(world.system(1), world.kind(), name);
+        let child = Persistent::supervise(&supervisor, setup).restart_policy(RestartPolicy::Transient).spawn().await;
+        total(&child).await;
+        child
+    };
+    let pair = [child(NAME).await, child("counter|2").await];
+    (supervisor, pair)
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_is_told_to_one_that_ends_for_another_goes_to_its_next_incarnation() {
+    let world = World::slow();
+    let (_supervisor, [child, another]) = transient_pair(&world).await;
+    for _ in 0..10 {
+        tell(&child, Command::Add(1)).await;
+    }
+    tell(&another, Command::Fail).await;
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    for _ in 0..5 {
+        tell(&child, Command::Add(1)).await;
+    }
+    assert_eq!(total_of_incarnation(&world, 4, &child).await, 15);
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_that_fail_together_both_come_back() {
+    let world = World::new();
+    let (_supervisor, pair) = transient_pair(&world).await;
+    for child in &pair {
+        tell(child, Command::Fail).await;
+    }
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    for child in &pair {
+        assert_eq!(total(child).await, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_is_stopped_while_its_start_fails_is_not_started_again() {
+    let world = World::new();
+    world.store.next(Call::Recover, Fault::Fail(Error::Invalid { message: "on purpose".to_owned() }));
+    let supervisor = Supervisor::spawn(());
+    let setup = Setup::new(world.system(1), world.kind().mailbox_room(1), NAME);
+    let child = Persistent::supervise(&supervisor, setup).restart_policy(RestartPolicy::Transient).spawn().await;
+    for _ in 0..3 {
+        tell(&child, Command::Add(1)).await;
+    }
+    child.stop_gracefully().await.expect("it is told");
+    tokio::time::timeout(Duration::from_secs(30), child.wait_for_shutdown()).await.expect("it ends");
+    assert_eq!(world.incarnations(), 1);
+}
+
 #[tokio::test]
 async fn who_ends_with_one_that_it_is_linked_to_has_persisted_all_that_it_was_sent_before() {
     let world = World::slow();
