@@ -24,6 +24,7 @@
 
 mod stored;
 
+use std::fmt::Display;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -169,9 +170,31 @@ impl SnapshotStore for CairnStore {
     }
 
     async fn load(&self, id: &TellusId) -> Result<Option<StoredSnapshot>, StoreError> {
-        match self.journal(id)?.load_snapshot(Criteria::LATEST).await? {
-            None => Ok(None),
-            Some(snapshot) => read_snapshot(snapshot).map(Some),
+        let loaded = self.journal(id)?.load_snapshot(Criteria::LATEST).await;
+        unless_damaged(id, loaded)?.map(read_snapshot).transpose()
+    }
+}
+
+/// tellus fails a recovery at any error, and so would never save the next snapshot. Told of none it replays all events, which fails by itself
+/// where some are deleted.
+fn unless_damaged<T>(id: &impl Display, loaded: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
+    match loaded {
+        Err(error @ Error::Damaged { .. }) => {
+            tracing::error!(%id, %error, "a snapshot is damaged: all events are replayed");
+            Ok(None)
         }
+        loaded => loaded,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_snapshot_is_none_and_one_that_is_out_of_reach_is_not() {
+        let loaded = |error| unless_damaged::<()>(&"counter/1", Err(error));
+        assert_eq!(loaded(Error::Damaged { message: "a checksum".to_owned() }), Ok(None));
+        assert!(loaded(Error::Unavailable { message: "no leader".to_owned() }).is_err());
     }
 }
