@@ -84,11 +84,15 @@ fn segments_max(settings: &Settings) -> u32 {
 
 /// Forms the cluster, if that is this node's to do.
 async fn form(core: Arc<Core>, failed: watch::Sender<Option<Failed>>) {
-    // Where a node is only tried out it need not wait: it keeps nothing, or is reached from its own machine alone.
-    let may_be_known = core.settings.data_dir.is_some() && !is_loopback(&core.settings.listen.peer);
-    if let Err(error) = cairn_raft::form(&core.groups, &core.peers, may_be_known).await {
+    if let Err(error) = cairn_raft::form(&core.groups, &core.peers, may_be_known(&core.settings)).await {
         Failed::Birth(error).tell(&failed);
     }
+}
+
+/// Whether the members of a cluster may be calling. Where a node is only tried out it need not wait for them: it keeps nothing, or is reached
+/// from its own machine alone, and not through a proxy there.
+fn may_be_known(settings: &Settings) -> bool {
+    settings.data_dir.is_some() && !(is_loopback(&settings.listen.peer) && is_loopback(settings.peer_address()))
 }
 
 /// Spreads leaders while no disk is nearly full: then they go where there is room.
@@ -102,5 +106,19 @@ async fn spread_leaders(groups: Arc<Groups>, mut disk: watch::Receiver<DiskState
             _ = disk.wait_for(DiskState::is_nearly_full_anywhere) => {}
             () = cairn_raft::balance_leaders(Arc::clone(&groups), BalanceSettings::default()) => return,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_founder_behind_a_proxy_may_be_known_and_one_that_is_only_on_loopback_is_not() {
+        let mut settings = Settings { data_dir: Some("data".into()), ..Settings::default() };
+        settings.listen.peer = "127.0.0.1:7201".to_owned();
+        assert!(!may_be_known(&settings));
+        settings.advertise.peer = Some("cairn-1.example:7201".to_owned());
+        assert!(may_be_known(&settings));
     }
 }
