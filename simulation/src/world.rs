@@ -194,6 +194,8 @@ impl World {
             .min_message_latency(Duration::from_millis(1))
             .max_message_latency(plan.latency_max)
             .tcp_capacity(TCP_CAPACITY)
+            // turmoil never gives back the port of a connection that was refused, and a node that is cut off asks for many.
+            .ephemeral_ports(8_000..=u16::MAX)
             .enable_random_order()
             .rng_seed(plan.seed)
             .build();
@@ -384,7 +386,7 @@ impl World {
 
     /// The node is gone at once; it comes back after a time.
     fn take_down(&mut self, machine: &Machine, power_cut: bool, down: Duration) {
-        self.sim.crash(machine.host().as_str());
+        self.crash(machine, power_cut);
         self.end_with_life(machine, power_cut);
         machine.die(power_cut);
         if self.roster.retired.contains(&machine.id()) || self.roster.kept_down.contains(&machine.id()) {

@@ -436,6 +436,18 @@ impl World {
         }
     }
 
+    /// Ends a host's software. A process that ends closes its connections; a machine without power says nothing, so that its peers keep theirs. But
+    /// turmoil's silence also takes what is on its way, such as an answer that came too early: so every second power cut is heard.
+    pub(super) fn crash(&mut self, machine: &Machine, power_cut: bool) {
+        let mut silent = self.links.clone();
+        if power_cut && self.plan.seed.wrapping_add(machine.lives()).is_multiple_of(2) {
+            self.each_link(machine.id(), |host, other| silent.cut(host, other));
+        }
+        silent.apply(&self.links, &self.sim, self.plan.latency_max);
+        self.sim.crash(machine.host().as_str());
+        self.links.apply(&silent, &self.sim, self.plan.latency_max);
+    }
+
     /// Goes through the links from a node to every other host.
     fn each_link(&self, node: u64, mut change: impl FnMut(&str, &str)) {
         let (nodes, clients) = self.hosts();
