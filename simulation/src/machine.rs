@@ -20,6 +20,9 @@ use crate::plan::Plan;
 use crate::room::OnDisk;
 use crate::watch::{Seen, Watch};
 
+/// A stop in order ends so long after its deadline at most, whatever hangs: the node promises about three seconds.
+const STOP_OVERDUE_MAX: Duration = Duration::from_secs(5);
+
 /// A call of the tables that waits does so before it and after it, this long at most each.
 const TABLE_WAIT_MAX: Duration = Duration::from_millis(5);
 
@@ -201,6 +204,7 @@ impl Machine {
     /// [`Machine::take_ended`], takes the host down, and its connections with it.
     pub async fn live(self) {
         let (settings, parts) = self.begin_life();
+        let stop_max = Duration::from_millis(settings.shutdown_deadline_ms) + STOP_OVERDUE_MAX;
         let ended = match Node::start(settings, parts).await {
             Err(error) => Ended::NotStarted(error.to_string()),
             Ok(node) => {
@@ -210,10 +214,10 @@ impl Machine {
                 tokio::select! {
                     biased;
                     failed = node.failed() => Ended::Failed(failed.to_string()),
-                    _ = asked_to_stop => {
-                        node.shutdown().await;
-                        Ended::Stopped
-                    }
+                    _ = asked_to_stop => match tokio::time::timeout(stop_max, node.shutdown()).await {
+                        Ok(()) => Ended::Stopped,
+                        Err(_) => Ended::Failed(format!("its stop has not ended within {stop_max:?}")),
+                    },
                 }
             }
         };
