@@ -33,6 +33,8 @@ struct Disk {
     /// How many runs each table says it has, if that is more than its one.
     runs: AtomicUsize,
     is_merging_held_up: AtomicBool,
+    /// How often it still says that it has room; none: always.
+    looks_with_room: Mutex<Option<u64>>,
 }
 
 impl MemoryDisk {
@@ -51,6 +53,11 @@ impl MemoryDisk {
     /// The power is back: ingestions succeed again. To be called before an engine is opened over this disk.
     pub fn restart(&self) {
         self.0.crash_at_ingestion.store(0, Ordering::SeqCst);
+    }
+
+    /// From now on `looks` more find room; the next one, and all after it, find none.
+    pub fn fill_up_after(&self, looks: u64) {
+        *lock(&self.0.looks_with_room) = Some(looks);
     }
 
     /// The next `count` compactions are not done, and say this.
@@ -135,6 +142,11 @@ impl Engine for MemoryEngine {
     }
 
     fn room_bytes(&self) -> Result<u64, EngineError> {
+        match &mut *lock(&self.disk.0.looks_with_room) {
+            Some(0) => return Ok(0),
+            Some(looks) => *looks -= 1,
+            None => {}
+        }
         Ok(u64::MAX)
     }
 }

@@ -184,7 +184,7 @@ async fn with_one_gone_for_long() -> (World, usize, usize) {
 #[tokio::test]
 async fn a_voter_is_not_removed_while_the_quorum_would_need_one_that_waits_for_a_checkpoint() {
     let (mut world, _, behind) = with_one_gone_for_long().await;
-    world.nodes[behind].is_full = true;
+    world.nodes[behind].disk.fill_up_after(0);
     world.start(behind).await;
     let leader = world.leader().await;
     let (group, id) = (world.nodes[leader].group(), |index: usize| world.nodes[index].info.node_id);

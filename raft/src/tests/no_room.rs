@@ -1,9 +1,7 @@
 //! A follower that cannot take a checkpoint, and a leader that does not try all the time.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_storage::{Engine, EngineError, MemoryEngine, Table};
 use openraft::errors::{ReplicationClosed, StreamingError};
 use openraft::network::{NetSnapshot, RPCOption};
 use tokio::time::Instant;
@@ -12,31 +10,6 @@ use super::world::{Node, World};
 use crate::checkpoint::CheckpointHandle;
 use crate::network::NOT_NOW_PAUSE;
 use crate::type_config::{Ballot, CheckpointMeta, Types};
-
-/// Tables on a disk that is full.
-pub struct FullEngine(pub MemoryEngine);
-
-impl Engine for FullEngine {
-    fn tables(&self) -> Result<Vec<String>, EngineError> {
-        self.0.tables()
-    }
-
-    fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
-        Engine::open(&self.0, name)
-    }
-
-    fn drop_table(&self, name: &str) -> Result<(), EngineError> {
-        self.0.drop_table(name)
-    }
-
-    fn disk_bytes(&self) -> Result<u64, EngineError> {
-        self.0.disk_bytes()
-    }
-
-    fn room_bytes(&self) -> Result<u64, EngineError> {
-        Ok(0)
-    }
-}
 
 /// Sends a checkpoint as openraft does, until that is over.
 pub(super) async fn send(
@@ -57,7 +30,7 @@ async fn whoever_waits_for_room_at_a_follower_hears_that_it_is_over() {
     let world = World::born(1).await;
     world.write("a", 1).await;
     let mut full = Node::new(2, world.nodes[0].cluster_id);
-    full.is_full = true;
+    full.disk.fill_up_after(0);
     full.start(&world.network).await.expect("it starts");
     let over = async {
         tokio::time::sleep(Duration::from_secs(2)).await;

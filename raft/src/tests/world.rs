@@ -23,7 +23,6 @@ use uuid::Uuid;
 
 use super::held_tables::HeldTables;
 use super::network::{Connector, Network};
-use super::no_room::FullEngine;
 use crate::network::{PeerNetwork, PeerNetworks};
 use crate::{
     Founders, Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, Pace, PeerService, Peers, ProposeError,
@@ -46,8 +45,6 @@ pub struct Node {
     pub disk: MemoryDisk,
     /// What its tables do on their disk.
     pub held_tables: HeldTables,
-    /// Whether its tables have no room for more.
-    pub is_full: bool,
     pub settings: GroupSettings,
     pub memtable_bytes_max: usize,
     pub segment_bytes: u32,
@@ -93,7 +90,6 @@ impl Node {
             fs: MemoryFs::new(),
             disk: MemoryDisk::new(),
             held_tables: HeldTables::default(),
-            is_full: false,
             settings,
             memtable_bytes_max: TablesSettings::default().memtable_bytes_max,
             segment_bytes: 1 << 20,
@@ -137,7 +133,6 @@ impl Node {
             fs: self.fs.clone(),
             disk: self.disk.clone(),
             held_tables: self.held_tables.clone(),
-            is_full: self.is_full,
             settings: self.settings.clone(),
             memtable_bytes_max: self.memtable_bytes_max,
             segment_bytes: self.segment_bytes,
@@ -267,7 +262,6 @@ struct Start {
     fs: MemoryFs,
     disk: MemoryDisk,
     held_tables: HeldTables,
-    is_full: bool,
     settings: GroupSettings,
     memtable_bytes_max: usize,
     segment_bytes: u32,
@@ -288,8 +282,7 @@ impl Start {
         tokio::spawn(writer.run());
         let shard_log = log.shard(SHARD);
         let tables_settings = TablesSettings { memtable_bytes_max: self.memtable_bytes_max, ..TablesSettings::default() };
-        let engine = MemoryEngine::open(self.disk);
-        let engine: Arc<dyn Engine> = if self.is_full { Arc::new(FullEngine(engine)) } else { Arc::new(engine) };
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(self.disk));
         let durable = Some(shard_log.durable());
         let tables =
             Tables::open(engine, SHARD, Arc::new(self.held_tables), durable, tables_settings).await.expect("tables open");

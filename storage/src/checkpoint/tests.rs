@@ -10,7 +10,7 @@ use cairn_machine::{AtomicWrite, Command, Event, MemoryStore, Position, Sequence
 
 use super::{Checkpoint, CheckpointCursor, CheckpointError, CompleteCheckpoint, FRAME_BYTES_TARGET};
 use crate::blocking::InlineBlocking;
-use crate::engine::{Engine, EngineError, Table};
+use crate::engine::Engine;
 use crate::entry::EntryId;
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::keys::position;
@@ -327,39 +327,14 @@ async fn a_checkpoint_is_whole_although_a_deletion_took_writes_that_were_never_f
     check(&tables, &world.model).await;
 }
 
-/// Its disk has room for so many looks.
-struct FilledUp(MemoryEngine, AtomicU64);
-
-impl Engine for FilledUp {
-    fn tables(&self) -> Result<Vec<String>, EngineError> {
-        self.0.tables()
-    }
-
-    fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
-        Engine::open(&self.0, name)
-    }
-
-    fn drop_table(&self, name: &str) -> Result<(), EngineError> {
-        self.0.drop_table(name)
-    }
-
-    fn disk_bytes(&self) -> Result<u64, EngineError> {
-        self.0.disk_bytes()
-    }
-
-    fn room_bytes(&self) -> Result<u64, EngineError> {
-        let has_room = self.1.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |looks| looks.checked_sub(1)).is_ok();
-        Ok(if has_room { u64::MAX } else { 0 })
-    }
-}
-
 #[tokio::test]
 async fn a_checkpoint_under_which_the_disk_fills_up_is_refused_and_stops_nothing() {
     let world = furnished(Place::memory(), small(4_000)).await;
     let whole = frames(&world.tables().checkpoint().await.expect("is made")).await;
     let disk = MemoryDisk::new();
     // At the beginning, and before the only run.
-    let engine: Arc<dyn Engine> = Arc::new(FilledUp(MemoryEngine::open(disk.clone()), 2.into()));
+    disk.fill_up_after(2);
+    let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(disk.clone()));
     let tables = open(&engine, &small(4_000), None).await.expect("opens");
     disk.crash_after(0);
     let refused = install(&tables, &whole).await.map(drop);
