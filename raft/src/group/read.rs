@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 
-use super::{Group, Inner};
+use super::{Group, Inner, unless_own};
 use crate::error::ReadError;
 use crate::identity::NodeInfo;
 use crate::limits::SETTLING_MAX;
@@ -179,7 +179,7 @@ async fn settle(inner: &Inner) -> Result<(), ReadError> {
 }
 
 async fn ask_leader(inner: &Inner, leader: Option<NodeInfo>, behind: Behind) -> Result<u64, ReadError> {
-    let Some(leader) = leader.filter(|leader| leader.node_id != inner.peers.identity().node_id) else {
+    let Some(leader) = unless_own(leader, inner.peers.identity().node_id) else {
         return Err(ReadError::NoLeader { leader: None });
     };
     let mut leadership = inner.leadership.clone();

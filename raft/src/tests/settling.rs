@@ -113,7 +113,7 @@ async fn a_leader_whose_first_entry_is_not_committed_settles_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_cannot_serve_a_caller_does_not_name_itself() {
+async fn the_leader_is_elsewhere_for_a_follower_and_not_for_itself() {
     let world = World::born_here(3, 1).await;
     world.write("a", 1).await;
     world.converge("a", &[1]).await;
