@@ -96,10 +96,10 @@ async fn more_large_snapshots_than_a_client_gets_through_leave_the_shard_its_pla
     let journals = journals_in(&cluster.client(), 0, 300).await;
     let saving = (0..).zip(&journals).map(async |(turn, journal)| {
         tokio::time::sleep(turn * Duration::from_millis(100)).await;
-        matches!(tokio::time::timeout(GIVEN_UP_AFTER, journal.save_snapshot(large.clone())).await, Ok(Ok(_)))
+        tokio::time::timeout(GIVEN_UP_AFTER, journal.save_snapshot(large.clone())).await.expect("it has ended before")
     });
-    let are_saved = futures::future::join_all(saving).await;
-    assert!(are_saved.contains(&true) && are_saved.contains(&false), "it is too much, and some get through");
+    let outcomes = futures::future::join_all(saving).await;
+    assert!(outcomes.iter().any(Result::is_ok) && outcomes.iter().any(Result::is_err), "it is too much, and some get through");
     assert_eq!(uploading.lock().unwrap().len(), 0, "uploads that were begun and left");
 }
 
