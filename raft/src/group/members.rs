@@ -26,7 +26,7 @@ use crate::limits::MEMBERS_CHANGE_MAX;
 use crate::peers::NOT_NOW;
 use crate::proto;
 use crate::proto::change_members_request::Change as WireChange;
-use crate::status::{self, GroupMembers, GroupStatus, Replication};
+use crate::status::{self, GroupMembers, GroupStatus, Replication, Role};
 use crate::type_config::{Ballot, RaftLogId, Types};
 use crate::wire::{put_node, take_node};
 
@@ -206,7 +206,7 @@ impl Group {
             self.check_caught_up(*id)?;
         }
         let voters = members.voters.iter().map(|node| node.node_id);
-        self.check_quorum(&voters.chain(ids.iter().copied()).collect())?;
+        self.check_quorum(&voters.chain(ids.iter().copied()).collect()).await?;
         let raft_ids = ids.iter().map(|id| id.0).collect();
         self.change_voters(ChangeMembers::AddVoterIds(raft_ids)).await
     }
@@ -219,7 +219,7 @@ impl Group {
         }
         if members.is_voter(id) {
             let rest = members.voters.iter().map(|node| node.node_id).filter(|voter| *voter != id).collect();
-            self.check_quorum(&rest)?;
+            self.check_quorum(&rest).await?;
         }
         self.change_voters(removal(&members, id)).await
     }
@@ -252,7 +252,7 @@ impl Group {
             return self.change_voters(removal(&members, old)).await;
         }
         let voters = members.voters.iter().map(|node| node.node_id).filter(|voter| *voter != old);
-        self.check_quorum(&voters.chain([new_id]).collect())?;
+        self.check_quorum(&voters.chain([new_id]).collect()).await?;
         self.change_voters(ChangeMembers::Batch(vec![
             ChangeMembers::AddVoterIds(BTreeSet::from([new_id.0])),
             removal(&members, old),
@@ -418,15 +418,33 @@ impl Group {
         }
     }
 
+    /// As [`Self::count_quorum`], but nothing is refused for good by a leader that is too new to have heard of everybody alive.
+    async fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), MembersError> {
+        // In this order: one that answers in between is counted.
+        let (status, counted) = (self.status(), self.count_quorum(voters));
+        let is_unheard = |id| status.replication.get(id).is_some_and(|follower| follower.silent.is_none());
+        if !matches!(counted, Err(MembersError::Refused { .. })) || !voters.iter().any(is_unheard) {
+            return counted;
+        }
+        tokio::time::sleep(self.silent_max()).await;
+        self.count_quorum(voters)?;
+        // The members may be others by now: the next try looks at them again.
+        Err(MembersError::Busy { reason: "the leader has only just heard of the voters".to_owned() })
+    }
+
     /// Whether enough of the voters-to-be were heard of lately, and could store the next entry soon. One that waits for a checkpoint
     /// answers every heartbeat, and nothing would be committed until it has one.
-    fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), MembersError> {
+    fn count_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), MembersError> {
         if voters.is_empty() {
             return Err(refused("the last voter cannot be removed"));
         }
         let me = self.inner.peers.identity().node_id;
         let silent_max = self.silent_max();
         let (status, all) = (self.status(), voters.len());
+        // Nobody answers a node that was deposed meanwhile.
+        if status.role != Role::Leader {
+            return Err(MembersError::NotLeader { leader: self.leader_elsewhere() });
+        }
         let others = voters.iter().filter_map(|id| status.replication.get(id));
         let heard: Vec<_> = others.filter(|follower| follower.silent.is_some_and(|silent| silent < silent_max)).collect();
         let healthy = heard.len() + usize::from(voters.contains(&me));

@@ -173,6 +173,22 @@ async fn a_change_that_would_stop_the_shard_is_refused() {
     group.remove(world.nodes[down].info.node_id).await.expect("the dead one may go");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_has_yet_to_hear_of_a_voter_does_not_take_it_for_dead() {
+    let world = World::born_here(3, 4).await;
+    let old = world.leader().await;
+    let (leaving, new, late) = (&world.nodes[old], &world.nodes[(old + 1) % 3], &world.nodes[(old + 2) % 3]);
+    world.network.hold(&late.info.peer_address);
+    leaving.group().transfer_leader(new.info.node_id).await.expect("it takes over");
+    let answering = async {
+        tokio::time::sleep(new.group().silent_max() / 4).await;
+        world.network.release();
+    };
+    let (removed, ()) = tokio::join!(new.group().remove(leaving.info.node_id), answering);
+    assert!(matches!(removed, Err(MembersError::Busy { .. })), "{removed:?}");
+    new.group().remove(leaving.info.node_id).await.expect("the two that are left answer");
+}
+
 #[tokio::test]
 async fn leadership_goes_where_it_is_sent_and_writes_go_on() {
     let world = World::born_calm(3).await;
