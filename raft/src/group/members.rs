@@ -18,8 +18,8 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError,
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::Group;
 use super::handed_over::step_down_unless_succeeded;
+use super::{Group, unless_own};
 use crate::error::MembersError;
 use crate::identity::NodeInfo;
 use crate::limits::MEMBERS_CHANGE_MAX;
@@ -335,7 +335,7 @@ impl Group {
     async fn unless_begun<T>(&self, change: impl Future<Output = Result<T, WriteError>>) -> Result<(), MembersError> {
         let members_at = || *self.inner.raft.metrics().borrow_watched().membership_config.log_id();
         let before = members_at();
-        match change.await.map_err(members_error) {
+        match change.await.map_err(|error| members_error(error, self.inner.peers.identity().node_id)) {
             Ok(_) => Ok(()),
             Err(error @ (MembersError::NotLeader { .. } | MembersError::Busy { .. })) if members_at() != before => {
                 Err(MembersError::Unknown { reason: format!("the members have changed, and then: {error}") })
@@ -480,12 +480,12 @@ pub(crate) fn leave_joint() -> ChangeMembers<u64, NodeInfo> {
     ChangeMembers::AddVoterIds(BTreeSet::new())
 }
 
-fn members_error(error: WriteError) -> MembersError {
+fn members_error(error: WriteError, own: NodeId) -> MembersError {
     match error {
         // The core may have put it into the log before it stopped.
         RaftError::Fatal(error) => MembersError::Unknown { reason: error.to_string() },
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
-            MembersError::NotLeader { leader: forward.leader_node }
+            MembersError::NotLeader { leader: unless_own(forward.leader_node, own) }
         }
         RaftError::APIError(ClientWriteError::ChangeMembershipError(
             error @ (ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_)),
