@@ -123,7 +123,7 @@ impl Changes {
                 step_down(&core, shard, node_id, &mut steps).await?;
             }
             let_silence_show(&core).await;
-            for shard in &core.shards {
+            for shard in shards_of(&core, &core.shards, node_id) {
                 steps.make(|| shard.group.remove(node_id)).await?;
                 steps.did(format!("node {node_id} left shard {}", shard.id));
             }
@@ -144,7 +144,7 @@ impl Changes {
                 follow_every_shard(&shards, &node, &mut steps).await?;
             }
             let_silence_show(&core).await;
-            for shard in &shards {
+            for shard in shards_of(&core, &shards, old) {
                 let members = shard.group.status().members;
                 let votes = members.is_voter(old) || members.is_voter(node.node_id);
                 steps.make(|| shard.group.replace(old, node.clone())).await?;
@@ -224,6 +224,14 @@ async fn shards_left(core: &Core, old: NodeId, new: &NodeInfo, steps: &mut Steps
         }
     }
     left
+}
+
+/// Those of these shards that a node is to leave: where its addition broke off, some have never known it. If none has, all: their leaders
+/// say what is wrong.
+fn shards_of<'a>(core: &Core, shards: &'a [Shard], node_id: NodeId) -> Vec<&'a Shard> {
+    let has_known = |shard: &Shard| shard.group.has_known(node_id);
+    let is_stranger = !core.shards.iter().any(has_known);
+    shards.iter().filter(|shard| is_stranger || has_known(shard)).collect()
 }
 
 /// What the node at an address says of itself.

@@ -166,6 +166,56 @@ async fn nobody_gives_up_its_place_before_the_new_node_has_caught_up_in_every_sh
     assert_events_on(&cluster, 4).await;
 }
 
+/// A cluster whose node 4 follows the first shard alone, and is lost: whoever was adding it died.
+async fn with_half_added_node() -> Cluster {
+    let mut cluster = Cluster::of_calm_founders(3, 2).await;
+    cluster.enlist(joining_settings(4, 2), Disk::memory());
+    cluster.start(4).await;
+    let (leader, asked) = (cluster.leader(0).await, cluster.follower(0).await);
+    let hold_syncs = |cluster: &Cluster, held| {
+        for id in 1..=3 {
+            let Disk::Memory { fs, .. } = &cluster.members[&id].disk else { panic!("it is in memory") };
+            fs.hold_syncs(held);
+        }
+    };
+    let is_settled = |id| cluster.node(id).status().iter().all(|shard| shard.applied == shard.last);
+    eventually("nothing is under way", async || (1..=3).all(is_settled).then_some(())).await;
+    hold_syncs(&cluster, true);
+    let mut admin = cluster.admin(asked);
+    let adding = tokio::spawn(async move { admin.add(add(4)).await });
+    eventually("the first shard takes it", async || cluster.node(leader).status()[0].members.learners.first().map(drop)).await;
+    cluster.kill(asked);
+    cluster.kill(4);
+    adding.abort();
+    hold_syncs(&cluster, false);
+    cluster.start(asked).await;
+    cluster.all_ready().await;
+    eventually("it follows one shard", async || (learners(&cluster.status(1).await) == [vec![4], vec![]]).then_some(())).await;
+    cluster
+}
+
+fn learners(status: &v1::StatusResponse) -> Vec<Vec<u64>> {
+    status.shard_states.iter().map(|shard| shard.learners.clone()).collect()
+}
+
+#[tokio::test]
+async fn a_node_that_was_added_to_only_some_shards_is_replaced() {
+    let mut cluster = with_half_added_node().await;
+    cluster.enlist(joining_settings(5, 2), Disk::memory());
+    cluster.start(5).await;
+    for _ in 0..2 {
+        cluster.admin(1).replace(v1::ReplaceRequest { node_id: 4, peer_address: peer_address(5) }).await.expect("is replaced");
+    }
+    eventually("the new one follows", async || (learners(&cluster.status(1).await) == [[5], [5]]).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_node_that_was_added_to_only_some_shards_is_removed() {
+    let cluster = with_half_added_node().await;
+    let done = cluster.admin(1).remove(v1::RemoveRequest { node_id: 4 }).await.expect("is removed").into_inner();
+    assert_eq!(done.steps, ["node 4 left shard 0"]);
+}
+
 /// Has node 4 take the place of node 3, and one of the two removed before it has caught up: what the replacement answers.
 async fn replace_and_remove_meanwhile(node_id: u64) -> Result<v1::ChangeResponse, Status> {
     let mut cluster = Cluster::of_founders(3, 2).await;

@@ -189,7 +189,7 @@ impl Group {
                 Err(refused(format!("node id {} belongs to another node: {known}", node.node_id)))
             };
         }
-        if self.inner.shared.seen().contains(&node.node_id.0) {
+        if self.has_known(node.node_id) {
             return Err(refused(format!("node id {} was used before; a node id is never given again", node.node_id)));
         }
         self.check_votes()?;
@@ -352,9 +352,15 @@ impl Group {
         }
     }
 
+    /// Whether a node is a member or has been one, as far as this node knows.
+    #[must_use]
+    pub fn has_known(&self, id: NodeId) -> bool {
+        self.members_now().get(id).is_some() || self.inner.shared.seen().contains(&id.0)
+    }
+
     /// A change that was made before is done; one that names a node that never was is a mistake.
     fn check_was_member(&self, id: NodeId) -> Result<(), MembersError> {
-        match self.inner.shared.seen().contains(&id.0) {
+        match self.has_known(id) {
             true => Ok(()),
             false => Err(refused(format!("node {id} was never a member"))),
         }
