@@ -130,7 +130,8 @@ impl Pipeline {
         let outbound = Outbound { unsent: unsent.clone(), waiting: waiting.clone(), end: Some(end) };
         let wants_leader = Arc::new(AtomicBool::new(false));
         let patience = Patience { attempt_timeout, is_deposed, wants_leader: wants_leader.clone() };
-        tokio::spawn(run(calls, outbound, unsent, waiting, ended, patience));
+        let failed = Failed::Lost("the runtime has ended".to_owned());
+        tokio::spawn(run(calls, outbound, Ending { unsent, waiting, ended: Some(ended), failed }, patience));
         Self { queue, wants_leader }
     }
 
@@ -165,24 +166,32 @@ struct Patience {
 }
 
 /// Carries the stream from its opening to its end.
-async fn run(
-    calls: Calls,
-    outbound: Outbound,
+async fn run(calls: Calls, outbound: Outbound, mut ending: Ending, patience: Patience) {
+    ending.failed = converse(calls, outbound, &ending.waiting, patience).await;
+    tracing::debug!(reason = ending.failed.message(), "pipeline ended");
+}
+
+/// Answers whatever is left of a stream when it is dropped: also with its runtime, which a writer may outlive.
+struct Ending {
     unsent: Arc<Mutex<Unsent>>,
     waiting: Arc<Mutex<Waiting>>,
-    ended: oneshot::Sender<()>,
-    patience: Patience,
-) {
-    let failed = converse(calls, outbound, &waiting, patience).await;
-    // From here on nothing is sent any more: the outbound half ends first, then those who wait hear of it.
-    drop(ended);
-    tracing::debug!(reason = failed.message(), "pipeline ended");
-    let left = lock(&waiting).close();
-    for waiter in left {
-        waiter.answer(Err(failed.clone()));
+    /// Ends the outbound half.
+    ended: Option<oneshot::Sender<()>>,
+    /// What those hear whose requests have left.
+    failed: Failed,
+}
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        // From here on nothing is sent any more: the outbound half ends first, then those who wait hear of it.
+        self.ended = None;
+        let left = lock(&self.waiting).close();
+        for waiter in left {
+            waiter.answer(Err(self.failed.clone()));
+        }
+        // A connection that has no room does not ask for the next message, and would not learn that there is none.
+        end(&self.unsent);
     }
-    // A connection that has no room does not ask for the next message, and would not learn that there is none.
-    end(&unsent);
 }
 
 /// Opens the stream and hands out answers until it breaks; says why it did.

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_machine::{PersistenceId, SequenceNumber, WriteOutcome, WriterEpoch, WriterId};
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::attempt::Failed;
@@ -58,8 +60,10 @@ struct State {
     window: Window,
     /// Where writes go while nothing fails.
     route: Option<(Arc<Node>, Pipeline)>,
-    /// Whether a task is bringing the window back on its way.
-    is_recovering: bool,
+    /// The task that is bringing the window back on its way, unless it has ended with its runtime.
+    recovering: Option<JoinHandle<()>>,
+    /// That of the last write, for that task. Pipelines are shared: one may end with another runtime, and tell so there.
+    runtime: Option<Handle>,
     retry: Option<Retry>,
 }
 
@@ -74,7 +78,7 @@ impl JournalWriter {
         let target = journal.target();
         let floor = highest.min(SequenceNumber::MAX);
         let window = Window::new(SequenceNumber(floor.0 + 1), knowledge);
-        let state = Mutex::new(State { window, route: None, is_recovering: false, retry: None });
+        let state = Mutex::new(State { window, route: None, recovering: None, runtime: None, retry: None });
         let resuming = journal.new_writer_id();
         let core = Arc::new(Core { journal, writer, epoch, highest, floor, target, state });
         Self { core, resuming, timer: LazyTimer::default() }
@@ -346,6 +350,7 @@ impl Core {
         let mut entry = Entry::new(first, lasts, body.clone(), deadline, waiter);
         entry.permit = Some(permit);
         let ticket = state.window.push(entry);
+        state.runtime = Some(Handle::current());
         if !state.window.is_held() {
             self.send(&mut state, ticket, body);
         }
@@ -365,9 +370,10 @@ impl Core {
     }
 
     fn recover_if_stalled(self: &Arc<Self>, state: &mut State) {
-        if state.window.is_stalled() && !state.is_recovering {
-            state.is_recovering = true;
-            tokio::spawn(self.clone().recover());
+        if state.window.is_stalled() && state.recovering.as_ref().is_none_or(JoinHandle::is_finished) {
+            // Either may have ended, and then so has what it is given.
+            let runtimes = state.runtime.iter().cloned().chain(Handle::try_current());
+            state.recovering = runtimes.map(|runtime| runtime.spawn(self.clone().recover())).find(|task| !task.is_finished());
         }
     }
 
@@ -400,7 +406,7 @@ impl Core {
             match (step, state.window.deadline()) {
                 (Step::Resend(failed), Some(deadline)) => Some((failed, deadline)),
                 _ => {
-                    state.is_recovering = false;
+                    state.recovering = None;
                     state.retry = None;
                     None
                 }
@@ -431,7 +437,7 @@ impl Core {
         if is_stalled {
             state.window.not_tried(Failed::NotSent("the connection ended".to_owned()));
         } else {
-            state.is_recovering = false;
+            state.recovering = None;
         }
         !is_stalled
     }

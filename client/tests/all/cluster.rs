@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_client::memory::MemoryCairn;
+use cairn_api::v1::Failure;
+use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::{Cairn, Connector, Error};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
@@ -108,12 +109,59 @@ async fn so_is_one_that_has_led_elsewhere_for_the_connection_of_recoveries_alone
     assert!(begun.elapsed() >= Duration::from_secs(1), "it was never misled");
 }
 
+/// Runs a call on a runtime of its own, which ends with it.
+fn on_own_runtime<T>(call: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap().block_on(call)
+}
+
+#[test]
+fn a_writer_outlives_runtimes_also_with_a_write_in_flight_or_about_to_be_sent_again() {
+    let overloaded = Fault::Refuse(Box::new(Failure::overloaded("test", Duration::from_millis(3))));
+    for fault in [Fault::Silence, overloaded] {
+        let cluster = MemoryCairn::new();
+        let journal = cluster.client().journal("a").unwrap();
+        let mut writer = on_own_runtime(journal.claim()).unwrap();
+        on_own_runtime(writer.append("1")).unwrap();
+        on_own_runtime(writer.append("2")).unwrap();
+        cluster.inject(move |_| fault.clone());
+        on_own_runtime(async { tokio::time::timeout(Duration::from_secs(1), writer.append("3")).await }).unwrap_err();
+        cluster.inject(|_| Fault::None);
+        assert_eq!(on_own_runtime(writer.append("4")).unwrap().first.0, 4);
+    }
+}
+
+/// As in tests that share a client.
+#[test]
+fn a_write_goes_on_when_the_runtime_ends_on_which_its_connection_was_made() {
+    let cluster = MemoryCairn::new();
+    let journal = cluster.client().journal("a").unwrap();
+    let other = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let mut writer = other.block_on(journal.claim()).unwrap();
+    other.block_on(writer.append("1")).unwrap();
+    let appended = on_own_runtime(async {
+        let submitted = writer.submit("2").await?;
+        other.shutdown_background();
+        submitted.await
+    });
+    assert_eq!(appended.unwrap().first.0, 2);
+}
+
+#[test]
+fn a_write_is_sent_again_though_the_runtime_on_which_it_was_submitted_has_ended() {
+    let cluster = MemoryCairn::new();
+    let lasting = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    let mut writer = lasting.block_on(cluster.client().journal("a").unwrap().claim()).unwrap();
+    lasting.block_on(writer.append("1")).unwrap();
+    crate::common::fault_writes(&cluster, |place| if place == 0 { Fault::LoseRequest } else { Fault::None });
+    let submitted = on_own_runtime(writer.submit("2")).unwrap();
+    assert_eq!(lasting.block_on(submitted).unwrap().first.0, 2);
+}
+
 #[test]
 fn a_client_outlives_the_runtime_on_which_it_was_first_used() {
     let client = MemoryCairn::new().builder().deadline(Duration::from_secs(5)).build().unwrap();
     for number in 1..=2 {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-        let appended = runtime.block_on(async { client.journal("a")?.claim().await?.append("x").await });
+        let appended = on_own_runtime(async { client.journal("a")?.claim().await?.append("x").await });
         assert_eq!(appended.unwrap().first.0, number);
     }
 }
