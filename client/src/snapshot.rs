@@ -68,7 +68,8 @@ impl Journal {
     /// four at a time to a shard, and the others wait for their turn, for half of their time at most.
     ///
     /// A client saves those of one journal one after the other, in the order of the calls: of several at one number the last one stays. One
-    /// that was dropped, or whose outcome is [`Error::Unknown`], may still come behind those after it.
+    /// that was dropped, or whose outcome is [`Error::Unknown`], may still come behind those after it. A large one that is dropped
+    /// keeps one of its shard's 64 places for two minutes: give the journal a [shorter deadline](Journal::with_deadline), not a time-out around the call.
     ///
     /// # Errors
     /// See [`Error`].

@@ -131,6 +131,10 @@ impl JournalWriter {
 
     /// Stores one event and waits until it is synced on a quorum.
     ///
+    /// Dropping the call does not take the write back: it is tried on, before any later one, and ends the writer if its outcome is unknown at
+    /// its deadline. For less patience, give the journal a
+    /// [shorter deadline](Journal::with_deadline).
+    ///
     /// # Errors
     /// See [`Error`]. [`Error::Invalid`] and [`Error::Unavailable`] leave the writer as it was.
     pub async fn append(&mut self, event: impl Into<NewEvent>) -> Result<Appended, Error> {

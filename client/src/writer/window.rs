@@ -279,7 +279,13 @@ impl Window {
                 self.give_up_from(0, &message, outcomes);
                 Step::Rest
             }
-            Some(Problem::Passing(failed)) => Step::Resend(Some(failed.clone())),
+            Some(Problem::Passing(failed)) => {
+                // Nobody else tells that its deadline has come, and each new write would keep it on its way for longer.
+                if now >= front.deadline && front.waiter.as_ref().is_some_and(Waiter::is_closed) {
+                    self.ended.get_or_insert_with(|| Error::Unknown { message: failed.message().to_owned() });
+                }
+                Step::Resend(Some(failed.clone()))
+            }
             None => Step::Resend(None),
         }
     }

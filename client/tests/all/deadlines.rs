@@ -46,6 +46,20 @@ async fn every_command_tells_unknown_from_unavailable_at_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn appends_that_their_caller_gives_up_do_not_pile_up_beyond_the_deadline() {
+    let cluster = MemoryCairn::new();
+    let cairn = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap();
+    let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
+    fault_writes(&cluster, |_| Fault::LoseRequest);
+    for _ in 0..5 {
+        if let Ok(outcome) = tokio::time::timeout(Duration::from_secs(1), writer.append("x")).await {
+            return assert!(matches!(outcome, Err(Error::Unknown { .. })), "{outcome:?}");
+        }
+    }
+    panic!("the writer still takes writes");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_of_which_only_pieces_were_sent_is_certainly_not_saved() {
     let cluster = MemoryCairn::new();
     let journal = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap().journal("account").unwrap();
