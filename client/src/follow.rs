@@ -31,7 +31,7 @@ stream_of!(Follow, StoredEvent);
 
 impl Follow {
     pub(crate) fn new(journal: Journal, from: u64) -> Self {
-        let from = SequenceNumber(from.clamp(1, SequenceNumber::MAX.0));
+        let from = SequenceNumber(from.clamp(1, SequenceNumber::MAX.0 + 1));
         Self { flow: Flow::new(JournalCursor { target: journal.read_target(), journal, from }) }
     }
 
@@ -71,6 +71,10 @@ impl Cursor for JournalCursor {
     }
 
     fn take(&mut self, message: v1::FollowResponse) -> Result<Vec<StoredEvent>, Error> {
+        // What lies behind the last number cannot be asked for: the node begins with that one.
+        if self.from > SequenceNumber::MAX {
+            return Ok(Vec::new());
+        }
         let events = message.events.into_iter().map(stored_event).collect::<Result<Vec<_>, _>>()?;
         if events.first().is_some_and(|first| first.event.sequence_number < self.from) {
             return Err(Error::protocol("events that were not asked for"));

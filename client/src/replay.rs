@@ -106,7 +106,8 @@ fn bounds(numbers: &impl RangeBounds<u64>) -> (SequenceNumber, SequenceNumber) {
         Bound::Excluded(end) => end.saturating_sub(1),
         Bound::Unbounded => SequenceNumber::MAX.0,
     };
-    (SequenceNumber(from.clamp(1, SequenceNumber::MAX.0)), SequenceNumber(to.min(SequenceNumber::MAX.0)))
+    let last = SequenceNumber::MAX.0;
+    (SequenceNumber(from.clamp(1, last)), SequenceNumber(if from > last { 0 } else { to.min(last) }))
 }
 
 /// The state of a journal, as far as it decides which events a replay shows.

@@ -119,8 +119,8 @@ impl EventStore for CairnStore {
     async fn append(&self, id: &TellusId, next_seq_no: SeqNo, events: Vec<EncodedEvent>) -> Result<(), AppendError<StoreError>> {
         let persistence_id = self.journal(id).map_err(StoreError::from)?.persistence_id().clone();
         let after = SequenceNumber(next_seq_no.as_u64());
-        let numbered = (next_seq_no.as_u64() + 1..).zip(events).map(|(number, event)| Event {
-            sequence_number: SequenceNumber(number),
+        let numbered = (1..).zip(events).map(|(place, event)| Event {
+            sequence_number: SequenceNumber(after.0.saturating_add(place)),
             payload: to_payload(&event.manifest, event.schema_version, event.payload),
             ..Event::default()
         });

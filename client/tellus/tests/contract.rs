@@ -122,6 +122,13 @@ async fn deleted_events_are_not_taken_for_the_end_of_a_journal() {
 }
 
 #[tokio::test]
+async fn an_append_behind_the_last_number_is_invalid() {
+    let store = CairnStore::with_seed(MemoryCairn::new().client(), 1);
+    let appended = store.append(&id(), SeqNo::new(u64::MAX), vec![event("on")]).await;
+    assert!(matches!(appended, Err(AppendError::Store(StoreError::Cairn(Error::Invalid { .. })))), "{appended:?}");
+}
+
+#[tokio::test]
 async fn only_the_newest_snapshot_is_kept() {
     let cairn = MemoryCairn::new().client();
     let store = CairnStore::with_seed(cairn.clone(), 1);

@@ -7,9 +7,9 @@ use std::time::Duration;
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{
     Cairn, Deletion, Error, Freshness, JournalWriter, NewEvent, NewSnapshot, Position, ReplayEnd, SequenceNumber, ShardId,
-    StoredEvent, WriterId,
+    StoredEvent, Write, WriterId,
 };
-use cairn_machine::Command;
+use cairn_machine::{Command, Event};
 
 use crate::common::retried_after_a_foreign_one;
 
@@ -53,6 +53,23 @@ async fn a_replay_is_bounded_by_numbers_and_by_count_and_ends_with_the_true_high
     assert_eq!(numbers(&journal.replay(2..4).start().collect_all().await.unwrap()), [2, 3]);
     let unknown = cairn.journal("unknown").unwrap();
     assert!(unknown.replay(..).start().collect_all().await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_shown_behind_the_last_number_that_there_is() {
+    let (cluster, last) = (MemoryCairn::new(), SequenceNumber::MAX);
+    let (cairn, writer) = (cluster.client(), WriterId::new("importer").unwrap());
+    let journal = cairn.journal("account").unwrap();
+    let atomic_writes = vec![vec![Event { sequence_number: last, ..Event::default() }]];
+    let persistence_id = journal.persistence_id().clone();
+    cairn.write(&Write { persistence_id, writer, epoch: None, after: None, atomic_writes }).await.unwrap();
+    assert_eq!(journal.replay(last.0 + 1..).start().collect_all().await.unwrap(), []);
+    let mut follow = journal.follow(last.0);
+    assert_eq!(follow.next().await.unwrap().unwrap().event.sequence_number, last);
+    cluster.break_connections();
+    for mut follow in [follow, journal.follow(u64::MAX)] {
+        tokio::time::timeout(Duration::from_secs(60), follow.next()).await.unwrap_err();
+    }
 }
 
 #[tokio::test(start_paused = true)]
