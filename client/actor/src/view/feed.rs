@@ -10,7 +10,7 @@ use cairn_client::{Error, SequenceNumber, StoredEvent};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Sleep, sleep};
 
 use super::{Update, UpdateFailure};
 use crate::actor_ref::ReplyTo;
@@ -141,7 +141,7 @@ impl Silence {
             if !std::mem::take(&mut self.is_broken) {
                 return Poll::Ready(());
             }
-            self.look.as_mut().reset(Instant::now() + self.allowed);
+            self.look.set(sleep(self.allowed));
         }
         Poll::Pending
     }
