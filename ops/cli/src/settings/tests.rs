@@ -169,6 +169,14 @@ fn variables_of_one_section_stand_beside_each_other_and_a_wrong_one_is_named() {
 }
 
 #[test]
+fn escapes_behind_umlauts_are_read_as_in_a_file() {
+    for (text, expected) in [(r#""ü\tx""#, "ü\tx"), (r#""äö/da\"ta""#, "äö/da\"ta"), (r"C:\dätä", r"C:\dätä")] {
+        let variables = vec![("CAIRN_NAME".to_owned(), text.to_owned())];
+        assert_eq!(load::<Sample>(&Sources { variables, ..Sources::default() }).expect("it is a text").settings.name, expected);
+    }
+}
+
+#[test]
 fn a_flag_that_is_not_toml_is_a_string() {
     let (_dir, loaded) = load_text("", &[("name", "127.0.0.1:7101")]);
     assert_eq!(loaded.expect("the settings are right").settings.name, "127.0.0.1:7101");

@@ -28,12 +28,20 @@ impl Provider for VariableLayer<'_> {
         let mut all = Dict::new();
         for (name, text) in self.0 {
             let Some(key) = key_of(name) else { continue };
-            let value: Value = text.parse().expect("what is nothing else is a string");
-            let nested = figment::util::nest(&key, value);
+            let nested = figment::util::nest(&key, value_of(text));
             merge(&mut all, nested.into_dict().unwrap_or_default());
         }
         Ok(Profile::Default.collect(all))
     }
+}
+
+/// What a variable says. Escapes are read as those of a flag: figment 0.10 finds them by counting characters as bytes, so that behind an
+/// umlaut it drops some, or panics and prints the text, which may be the secret.
+fn value_of(text: &str) -> Value {
+    if text.contains('\\') {
+        return Value::serialize(super::flag_value(text)).expect("TOML has no value that figment lacks");
+    }
+    text.parse().expect("what is nothing else is a string")
 }
 
 /// Puts the sections of one variable beside those of the others.
