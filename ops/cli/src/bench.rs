@@ -9,7 +9,9 @@ use std::time::Duration;
 use anyhow::Context;
 use bytesize::ByteSize;
 use cairn_bench::{ActorShare, Gauge, NodeUsage, Observer, Plan, Point, PointReport, Scope};
+use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX};
 use cairn_node::{OwnProcess, Process};
+use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
 
 use crate::connect::connect;
@@ -37,11 +39,11 @@ pub struct BenchArguments {
     #[arg(long, value_name = "COUNT", conflicts_with = "only", value_parser = clap::value_parser!(u32).range(1..))]
     writers: Option<u32>,
     /// Of your own point: payload of one event, in bytes.
-    #[arg(long, default_value_t = 256, requires = "writers")]
+    #[arg(long, default_value_t = 256, requires = "writers", value_parser = within(0, ATOMIC_WRITE_BYTES_MAX))]
     payload_bytes: usize,
     /// Of your own point: events in each atomic write.
-    #[arg(long, default_value_t = 1, requires = "writers", value_parser = clap::value_parser!(u32).range(1..))]
-    batch: u32,
+    #[arg(long, default_value_t = 1, requires = "writers", value_parser = within(1, ATOMIC_WRITE_EVENTS_MAX))]
+    batch: usize,
     /// Of your own point: tags of each event, the same for all.
     #[arg(long, default_value_t = 0, requires = "writers")]
     tags: u8,
@@ -52,6 +54,11 @@ pub struct BenchArguments {
     /// Also write the report as JSON here.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+}
+
+/// Takes a number between these, both inclusive.
+fn within(min: u64, max: usize) -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(min..=max as u64)
 }
 
 /// What is measured.
@@ -101,7 +108,7 @@ impl BenchArguments {
             plan.points = vec![Point::Append {
                 writers: writers as usize,
                 payload_bytes: self.payload_bytes,
-                batch: self.batch as usize,
+                batch: self.batch,
                 tags: self.tags.into(),
             }];
         }

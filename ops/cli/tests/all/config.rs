@@ -212,7 +212,9 @@ fn a_command_line_that_cannot_be_understood_ends_with_code_2() {
     assert_eq!(run(&["journal", "read"]).code, 2);
     assert_eq!(run(&["--deadline", "soon", "journal", "ls"]).code, 2);
     assert_eq!(run(&["bench", "--writers", "0"]).code, 2);
-    assert_eq!(run(&["bench", "--writers", "1", "--batch", "0"]).code, 2);
+    for (flag, value) in [("--batch", "0"), ("--batch", "4294967295"), ("--payload-bytes", "18446744073709551615")] {
+        assert_eq!(run(&["bench", "--writers", "1", flag, value]).code, 2, "{flag} {value}");
+    }
     // How far a shard goes is the leader's to say.
     assert_eq!(run(&["journal", "export", "--from-node", "127.0.0.1:1", "--local", "--order", "position"]).code, 2);
 }
