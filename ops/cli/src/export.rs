@@ -4,7 +4,9 @@
 //! - The lines of one atomic write follow one another, in either order, so that an export can be imported.
 //! - They are handed on together: an export that breaks off never ends within an atomic write, which an import would take for a whole one.
 //! - Deletions do not end an export: what is deleted before its turn is left out, and [`Losses::lacking`] tells of it.
+//! - A journal that has events all the while is in the export.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 
 use anyhow::Result;
@@ -26,7 +28,7 @@ pub enum Order {
     /// By persistence id (bytewise), then by sequence number.
     #[default]
     Id,
-    /// Shard by shard, in commit order.
+    /// Shard by shard, in commit order; last come journals all of whose events gave way to newer ones meanwhile. Keeps all ids in memory.
     Position,
 }
 
@@ -144,11 +146,33 @@ impl<'a> Events<'a> {
 }
 
 async fn by_position<W: Write, P: Fn(u64)>(source: &Source, prefix: &str, writer: &mut LineWriter<'_, W, P>) -> Result<()> {
+    let mut exported = BTreeSet::new();
     for shard in 0..source.shards().await? {
         let mut events = source.shard(ShardId(shard));
         while let Some(event) = events.next().await? {
             if event.persistence_id.as_str().starts_with(prefix) {
                 writer.write(&Line::of(&event.persistence_id, event.stored))?;
+                exported.insert(event.persistence_id);
+            }
+        }
+    }
+    overtaken(source, prefix, &exported, writer).await
+}
+
+/// The journals whose events were deleted before their turn, and whose next ones came behind the end of their shard: so goes a durable state
+/// that changes meanwhile.
+async fn overtaken<W: Write, P: Fn(u64)>(
+    source: &Source,
+    prefix: &str,
+    exported: &BTreeSet<PersistenceId>,
+    writer: &mut LineWriter<'_, W, P>,
+) -> Result<()> {
+    let mut journals = source.journals(prefix);
+    while let Some(Listing { persistence_id, known, .. }) = journals.next().await? {
+        if (1..known.highest.0).contains(&known.deleted_to.0) && !exported.contains(&persistence_id) {
+            let mut events = Events::new(source, persistence_id);
+            while let Some(event) = events.next().await? {
+                writer.write(&Line::of(&events.persistence_id, event))?;
             }
         }
     }
@@ -237,18 +261,34 @@ mod tests {
         assert_eq!(lines, [10, 8, 1]);
     }
 
-    /// Deletes half of a journal before it takes the first lines.
-    struct Deleting {
-        journal: Journal,
-        to: Option<SequenceNumber>,
+    /// Changes journals before it takes the first lines.
+    struct Meddling<Change> {
+        change: Option<Change>,
         lines: Vec<u8>,
     }
 
-    impl Write for Deleting {
+    /// The lines of an export of a long journal and of others, which are changed when it has begun.
+    async fn exported_under(cluster: &MemoryCairn, order: Order, change: impl Future<Output = ()>) -> Vec<Line> {
+        let mut out = Meddling { change: Some(change), lines: Vec::new() };
+        export(&Source::cluster(cluster.client()), "", order, &mut out, |_| {}).await.expect("a deletion is no failure");
+        String::from_utf8(out.lines)
+            .expect("lines are text")
+            .lines()
+            .map(|line| Line::parse(line).expect("a good line"))
+            .collect()
+    }
+
+    async fn long_journal(cluster: &MemoryCairn) -> Journal {
+        let journal = cluster.client().journal("long").expect("a good id");
+        let mut writer = journal.claim().await.expect("nobody else is there");
+        writer.write(vec![vec![vec![0_u8; 2_048].into()]; 1_000]).await.expect("they are stored");
+        journal
+    }
+
+    impl<Change: Future<Output = ()>> Write for Meddling<Change> {
         fn write(&mut self, lines: &[u8]) -> std::io::Result<usize> {
-            if let Some(to) = self.to.take() {
-                let deletion = self.journal.delete_to(to, Deletion::Permanent);
-                tokio::task::block_in_place(|| Handle::current().block_on(deletion)).expect("the cluster is there");
+            if let Some(change) = self.change.take() {
+                tokio::task::block_in_place(|| Handle::current().block_on(change));
             }
             self.lines.write(lines)
         }
@@ -261,18 +301,34 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn an_export_goes_on_behind_what_is_deleted_while_it_is_read() {
         let cluster = MemoryCairn::new();
-        let journal = cluster.client().journal("long").expect("a good id");
-        let mut writer = journal.claim().await.expect("nobody else is there");
-        writer.write(vec![vec![vec![0_u8; 2_048].into()]; 1_000]).await.expect("they are stored");
+        let journal = long_journal(&cluster).await;
         // So that no more than the first message is here when events are deleted.
         cluster.break_streams_after(Some(1));
-        let mut out = Deleting { journal, to: Some(SequenceNumber(500)), lines: Vec::new() };
-        export(&Source::cluster(cluster.client()), "", Order::Id, &mut out, |_| {}).await.expect("a deletion is no failure");
-        let lines = String::from_utf8(out.lines).expect("lines are text");
-        let numbers: Vec<_> = lines.lines().map(|line| Line::parse(line).expect("a good line").event.sequence_number.0).collect();
+        let deleting = async {
+            journal.delete_to(SequenceNumber(500), Deletion::Permanent).await.expect("it is answered");
+        };
+        let lines = exported_under(&cluster, Order::Id, deleting).await;
+        let numbers: Vec<_> = lines.iter().map(|line| line.event.sequence_number.0).collect();
         let read_before = numbers.iter().take_while(|number| **number <= 500).count() as u64;
         assert!(read_before < 500, "all were read before they were deleted");
         assert!(numbers.into_iter().eq((1..=read_before).chain(501..=1_000)));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_export_by_position_has_a_journal_whose_only_event_gives_way_to_the_next_meanwhile() {
+        let cluster = MemoryCairn::new();
+        long_journal(&cluster).await;
+        // In the shard of the long one, as their slices are neighbours.
+        let mut state = cluster.client().journal("lone").expect("a good id").claim().await.expect("nobody else is there");
+        state.append("old").await.expect("it is stored");
+        cluster.break_streams_after(Some(1));
+        let changing = async {
+            state.append("new").await.expect("it is stored");
+            state.journal().delete_to(SequenceNumber(1), Deletion::Permanent).await.expect("it is answered");
+        };
+        let lines = exported_under(&cluster, Order::Position, changing).await;
+        let of_state = lines.iter().filter(|line| line.persistence_id.as_str() == "lone");
+        assert_eq!((lines.len(), of_state.map(|line| line.event.sequence_number.0).collect()), (1_001, vec![2]));
     }
 
     #[tokio::test(start_paused = true)]
