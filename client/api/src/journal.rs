@@ -268,6 +268,20 @@ pub struct FollowShard {
     pub beginnings: bool,
 }
 
+impl FollowShard {
+    /// Where a current follow ends, in a shard whose newest position is this for certain; none if it has no end.
+    ///
+    /// # Errors
+    /// [`Invalid`] if it begins beyond: its position is of another cluster, or of before this one went back to a copy. An empty answer
+    /// would hide that from a reader who is about to miss events.
+    pub fn end(&self, newest: Position) -> Result<Option<Position>, Invalid> {
+        if self.current && self.after > newest {
+            return Err(Invalid::Field { field: "after", reason: "a position that this shard has not given out" });
+        }
+        Ok(self.current.then_some(newest))
+    }
+}
+
 impl TryFrom<v1::FollowShardRequest> for FollowShard {
     type Error = Invalid;
 

@@ -111,7 +111,7 @@ impl Journal for JournalService {
     async fn follow_shard(&self, request: Request<v1::FollowShardRequest>) -> Result<Response<Self::FollowShardStream>, Status> {
         let follow = FollowShard::try_from(request.into_inner()).map_err(Failure::from)?;
         let newest = self.world.look_at_shard(follow.shard, |store| Position(store.shard().next_position.0 - 1))?;
-        let state_to = follow.current.then_some(newest);
+        let state_to = follow.end(newest).map_err(Failure::from)?;
         let start = Some((self.world.clone(), Wait::new(&self.world), follow));
         let messages = futures::stream::unfold(start, move |following| async move {
             let (world, mut wait, mut follow) = following?;

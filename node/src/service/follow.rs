@@ -153,7 +153,7 @@ pub(super) async fn open_shard(
     } else {
         wait_for_cursor(&shard, follow.after, deadline).await?;
     }
-    let end = follow.current.then(|| shard.newest_position());
+    let end = follow.end(shard.newest_position())?;
     let shared = Arc::clone(core);
     Ok(produce(core, place, |sink| async move {
         let stopping = shared.stopping.clone();

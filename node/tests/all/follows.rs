@@ -172,6 +172,15 @@ async fn a_replica_behind_a_cursor_waits_for_it_and_not_longer_than_the_deadline
 }
 
 #[tokio::test]
+async fn a_current_follow_from_a_position_that_was_never_given_out_is_invalid() {
+    let cluster = Cluster::of_founders(1, 1).await;
+    cluster.write("account-1", 1, b"x").await;
+    let request = |after| v1::FollowShardRequest { after, current: true, ..v1::FollowShardRequest::default() };
+    cluster.journal(1).follow_shard(request(1)).await.expect("nothing has come since");
+    assert_eq!(reason(cluster.journal(1).follow_shard(request(2)).await), Reason::Invalid);
+}
+
+#[tokio::test]
 async fn a_follower_passes_over_events_that_are_removed_while_it_catches_up() {
     const EVENTS: i64 = 700;
     let cluster = Cluster::of_founders(1, 1).await;
