@@ -328,6 +328,21 @@ async fn a_checkpoint_is_whole_although_a_deletion_took_writes_that_were_never_f
 }
 
 #[tokio::test]
+async fn a_removal_that_a_checkpoint_brings_unfinished_takes_its_writes_out_of_the_chunk_that_they_came_into() {
+    let mut world = World::new(Place::memory(), small(1 << 20)).await;
+    world.append("a", 1).await;
+    world.flush().await;
+    world.append("a", 1).await;
+    world.apply(vec![delete("a", 1, true)]).await;
+    let whole = frames(&world.tables().checkpoint().await.expect("is made")).await;
+    let receiver = World::new(Place::memory(), small(1 << 20)).await;
+    let tables = receiver.tables();
+    tables.switch(install(tables, &whole).await.expect("it is whole")).await.expect("switches");
+    receiver.reclaimed().await;
+    assert_eq!(receiver.chunk_beginnings(), [2]);
+}
+
+#[tokio::test]
 async fn a_checkpoint_under_which_the_disk_fills_up_is_refused_and_stops_nothing() {
     let world = furnished(Place::memory(), small(4_000)).await;
     let whole = frames(&world.tables().checkpoint().await.expect("is made")).await;

@@ -297,7 +297,8 @@ impl Inner {
         }
         let (table, rows_max) = (self.table(), self.settings.reclaim_rows_max);
         // Trimming writes before anything is given back: not on a disk that is nearly full.
-        let trims = self.mass_deletion().is_sudden() && !self.is_room_short.load(Ordering::Acquire);
+        let is_inherited = self.reclaim().has_inherited();
+        let trims = (is_inherited || self.mass_deletion().is_sudden()) && !self.is_room_short.load(Ordering::Acquire);
         let occasion = if trims { Occasion::MassDeletion } else { Occasion::Steady };
         match self.blocking.run_in_background(move || reclaiming::step(&*table, removals, rows_max, occasion)).await {
             Ok(step) => {

@@ -1,10 +1,11 @@
 //! Giving back what permanent deletions removed: chunks wholly below the removal, and the tags of their events, in bounded steps
-//! behind the flushes. In a mass deletion the chunk that reaches beyond the removal loses its removed writes, too.
+//! behind the flushes. In a mass deletion, and in what a start or a checkpoint has left to do, the chunk that reaches beyond the removal
+//! loses its removed writes, too.
 //!
 //! A removal is a row that the flush writes together with the head that says so; it goes with the last chunk. So a restart goes
 //! on where it was, and nothing that the head still shows is ever taken.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -39,6 +40,9 @@ pub(crate) enum Occasion {
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     waiting: BTreeMap<JournalId, Removal>,
+    /// Those of them that waited already when these tables were opened or installed. Nobody knows what they were a part of, and a checkpoint
+    /// joins removed writes and live ones into one chunk.
+    inherited: BTreeSet<JournalId>,
     /// Where the next step begins.
     turn: JournalId,
     /// Rows removed since the engine last gave space back.
@@ -49,8 +53,9 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(crate) fn new(waiting: BTreeMap<JournalId, SequenceNumber>, rows_removed: u64, joining: Joining) -> Self {
+        let inherited = waiting.keys().copied().collect();
         let waiting = waiting.into_iter().map(|(journal, to)| (journal, Removal { after: SequenceNumber(0), to })).collect();
-        Self { waiting, turn: JournalId(0), rows_removed, joining }
+        Self { waiting, inherited, turn: JournalId(0), rows_removed, joining }
     }
 
     pub(crate) fn add(&mut self, removals: Vec<(JournalId, Removal)>) {
@@ -63,6 +68,10 @@ impl Queue {
         self.waiting.len()
     }
 
+    pub(crate) fn has_inherited(&self) -> bool {
+        !self.inherited.is_empty()
+    }
+
     /// The next journals to work on, a bounded number: in turn, so that none waits for ever behind those that remove all the time.
     pub(crate) fn next(&self, journals_max: usize) -> Vec<(JournalId, Removal)> {
         let in_turn = self.waiting.range(self.turn..).chain(self.waiting.range(..self.turn));
@@ -72,6 +81,7 @@ impl Queue {
     pub(crate) fn done(&mut self, step: &Step) {
         for journal in &step.finished {
             self.waiting.remove(journal);
+            self.inherited.remove(journal);
             self.turn = JournalId(journal.0 + 1);
         }
         if let Some((journal, gone_to)) = step.begun {

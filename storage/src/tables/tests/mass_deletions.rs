@@ -6,8 +6,8 @@ use tokio::time::{sleep, timeout};
 
 use super::removing::rows;
 use super::world::{Place, World, delete, event, small, write};
-use crate::engine::{Compaction, Scan};
-use crate::keys::{Family, chunk};
+use crate::engine::Compaction;
+use crate::keys::Family;
 use crate::memory_engine::MemoryDisk;
 use crate::tables::TablesSettings;
 
@@ -31,19 +31,12 @@ async fn remove_to(world: &mut World, to: u64) {
     world.reclaimed().await;
 }
 
-/// The first number of each chunk.
-fn beginnings(world: &World) -> Vec<u64> {
-    let (start, end) = (Family::Chunk.start(), Family::Chunk.end());
-    let chunks = world.tables().inner.table().scan(Scan::ascending(&start, &end, usize::MAX, usize::MAX)).expect("scans");
-    chunks.iter().map(|(_, value)| chunk::decode(value).expect("decodes")[0].first.0).collect()
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_mass_deletion_takes_whole_writes_and_their_tags_out_of_the_chunk_in_which_it_ends() {
     let (mut world, _) = world_of_one_chunk().await;
     for (to, first, tags) in [(2, 1, 3), (5, 5, 1), (12, 13, 0)] {
         remove_to(&mut world, to).await;
-        assert_eq!((beginnings(&world), rows(&world, Family::Tag)), (vec![first], tags), "removed to {to}");
+        assert_eq!((world.chunk_beginnings(), rows(&world, Family::Tag)), (vec![first], tags), "removed to {to}");
         world.check().await;
     }
     world.restart().await;
@@ -78,7 +71,7 @@ async fn on_a_disk_that_is_nearly_full_nothing_is_trimmed_and_the_smallest_delet
     let (mut world, disk) = world_of_one_chunk().await;
     world.tables().set_room_short(true);
     remove_to(&mut world, 18).await;
-    assert_eq!(beginnings(&world), [1]);
+    assert_eq!(world.chunk_beginnings(), [1]);
     sleep(MINUTE * 60).await;
     let sweeps = disk.sweeps();
     disk.leave_sweeps(1, &Compaction::NotItsTurn);

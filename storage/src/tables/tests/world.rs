@@ -16,8 +16,10 @@ use uuid::Uuid;
 
 use crate::blocking::{Blocking, Job};
 use crate::engine::Engine;
+use crate::engine::Scan;
 use crate::entry::EntryId;
 use crate::fjall_engine::{FjallEngine, FjallSettings};
+use crate::keys::{Family, chunk};
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
 use crate::tables::joining::Joining;
 use crate::tables::{PositionsRead, Replay, Tables, TablesError, TablesSettings, Watermarks};
@@ -187,6 +189,13 @@ impl World {
             }
         };
         tokio::time::timeout(Duration::from_secs(20), done).await.expect("removed in time");
+    }
+
+    /// The first number of each chunk.
+    pub(crate) fn chunk_beginnings(&self) -> Vec<u64> {
+        let (start, end) = (Family::Chunk.start(), Family::Chunk.end());
+        let chunks = self.tables().inner.table().scan(Scan::ascending(&start, &end, usize::MAX, usize::MAX)).expect("scans");
+        chunks.iter().map(|(_, value)| chunk::decode(value).expect("decodes")[0].first.0).collect()
     }
 
     /// Joins the positions of removed events, as the flusher does when they are many.
