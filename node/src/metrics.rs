@@ -57,7 +57,10 @@ impl Metrics {
     pub(crate) fn new(shards: u16) -> Self {
         let registry = Registry::new();
         let node = Maker { registry: &registry, shard: None };
-        let overloaded = node.counter("cairn_overloaded_total", "Commands that were refused because too much was in flight.");
+        let overloaded = node.counter(
+            "cairn_overloaded_total",
+            "Commands that were refused because too much was in flight, or their shard did not take them in time.",
+        );
         let of_shard = |shard| ShardMetrics::new(&Maker { shard: Some(ShardId(shard)), ..node }, overloaded.clone());
         let lag = Opts::new("cairn_replication_lag_entries", "Entries that a follower is behind, where this node leads.");
         let requests = Opts::new(

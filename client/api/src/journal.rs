@@ -16,7 +16,7 @@ pub enum Freshness {
     /// Linearizable: every write acknowledged before the read began is seen.
     #[default]
     Strong,
-    /// At least this far: the highest sequence number, or the position, that the caller has seen already. A replica behind it
+    /// At least this far: the highest sequence number that the caller has seen already. A replica behind it
     /// waits, within the deadline.
     AtLeast(u64),
     /// Whatever the node that is asked has.
