@@ -62,14 +62,20 @@ async fn outcome_of<T: Send + 'static, Running: Future<Output = ()>>(
     work: impl FnOnce() -> T + Send + 'static,
     run: impl FnOnce(Job) -> Running,
 ) -> T {
+    let (job, outcome) = job_of(work);
+    run(job).await;
+    outcome.await.expect("a job that ran has sent its outcome")
+}
+
+/// `work` as a job, and what waits for its outcome: none if the job is dropped. A panic inside continues in who waits.
+pub(crate) fn job_of<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> (Job, impl Future<Output = Option<T>>) {
     let (sender, receiver) = oneshot::channel();
     let job: Job = Box::new(move || {
         let outcome = catch_unwind(AssertUnwindSafe(work));
         // The caller may have stopped waiting; the work is done all the same.
         drop(sender.send(outcome));
     });
-    run(job).await;
-    receiver.await.expect("a job that ran has sent its outcome").unwrap_or_else(|panic| resume_unwind(panic))
+    (job, async { Some(receiver.await.ok()?.unwrap_or_else(|panic| resume_unwind(panic))) })
 }
 
 /// Runs every job at once on the caller's thread: for memory engines and simulations.

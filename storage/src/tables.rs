@@ -46,13 +46,13 @@ use crate::engine::{Engine, Table};
 use crate::entry::EntryId;
 use crate::keys::meta::{Membership, Meta};
 use crate::memtable::Seeded;
-use crate::reads::Reads;
 use applying::{Loaded, plan};
 use chunk_cache::ChunkCache;
 use joining::Joining;
 use journal_cache::JournalCache;
 use mass_deletion::MassDeletion;
 use observers::Observers;
+use read::queue::ReadQueue;
 use state::State;
 
 pub use applied::{AppliedEntry, AppliedObserver};
@@ -74,9 +74,6 @@ pub(crate) use run::chunk_rows;
 
 /// Frozen memtables that may wait for their flush; apply waits when one more would be needed.
 const FROZEN_MAX: usize = 2;
-/// Reads of the engine that callers have under way at the same time. What is applied looks things up on the same threads, and must not stand
-/// behind all who read.
-const READS_MAX: usize = 2;
 /// Journals whose names readers by position find in memory: some megabytes.
 const NAMES_CACHED_MAX: u64 = 64 * 1024;
 /// Journals whose slices they find there, six bytes each. Each reader of some slices asks for those of all journals.
@@ -139,10 +136,8 @@ pub(crate) struct Inner {
     apply_turn: Arc<Semaphore>,
     /// One ingestion at a time.
     flush_turn: Arc<Semaphore>,
-    /// [`READS_MAX`] reads at a time.
-    read_turns: Arc<Semaphore>,
-    /// Those that have had their turn.
-    reads: Reads,
+    /// What callers read of the engine.
+    reads: ReadQueue,
     /// One checkpoint is installed at a time.
     pub(crate) install_turn: Arc<Semaphore>,
     /// An installation has ended, and may have left its generation.
@@ -202,12 +197,11 @@ impl Tables {
         let inner = Arc::new(Inner {
             shard,
             engine,
+            reads: ReadQueue::start(Arc::clone(&blocking)),
             blocking,
             state: RwLock::new(state),
             apply_turn: Arc::new(Semaphore::new(1)),
             flush_turn: Arc::new(Semaphore::new(1)),
-            read_turns: Arc::new(Semaphore::new(READS_MAX)),
-            reads: Reads::default(),
             install_turn: Arc::new(Semaphore::new(1)),
             is_generation_left: AtomicBool::new(false),
             wake_flusher: Arc::new(Notify::new()),

@@ -65,7 +65,8 @@ pub(super) struct DiskProgress {
     log_reads: Work,
     /// Up to which entry.
     applies: Work,
-    table_reads: Work,
+    /// Small ones and large ones.
+    table_reads: [Work; 2],
 }
 
 impl DiskProgress {
@@ -75,7 +76,7 @@ impl DiskProgress {
         let group = Group { inner: inner.clone() };
         let hung_looks = hung_looks(&inner.settings);
         let log_looks = self.syncs.looks_stuck.max(self.log_reads.looks_stuck);
-        let tables_looks = self.applies.looks_stuck.max(self.table_reads.looks_stuck);
+        let tables_looks = self.table_reads.iter().map(|reads| reads.looks_stuck).fold(self.applies.looks_stuck, u32::max);
         let (is_hung, durable) = (log_looks.max(tables_looks) >= hung_looks, self.syncs.done);
         match (inner.is_disk_hung.swap(is_hung, Ordering::Relaxed), is_hung) {
             (false, true) => tracing::warn!(shard = %group.shard(), durable, applied = self.applies.done, "the disk hangs"),
@@ -105,7 +106,7 @@ impl DiskProgress {
         self.syncs.look(last > durable, durable);
         self.log_reads.look_at_reads(inner.log_reads.progress());
         self.applies.look(committed > applied, applied);
-        self.table_reads.look_at_reads(inner.tables.reads());
+        self.table_reads.iter_mut().zip(inner.tables.reads()).for_each(|(work, reads)| work.look_at_reads(reads));
     }
 }
 

@@ -7,6 +7,7 @@ mod beginnings;
 mod events;
 mod journals;
 mod positions;
+pub(super) mod queue;
 mod snapshots;
 
 use std::sync::Arc;
@@ -19,9 +20,10 @@ pub use journals::JournalsPage;
 pub use positions::{PositionedEvent, PositionedEvents, PositionsPage, PositionsRead};
 pub use snapshots::SnapshotsPage;
 
+use queue::Size;
+
 use super::applying::read_head;
 use super::{Inner, Subscription, Tables, TablesError};
-use crate::blocking::BlockingExt;
 use crate::reads::ReadsProgress;
 
 /// Roughly what numbers, time and writer of an event or an atomic write take on the wire, in bytes.
@@ -42,9 +44,9 @@ impl Tables {
         self.inner.observers.position()
     }
 
-    /// How the engine gets on with what callers read: what is answered from memory does not count.
+    /// How the engine gets on with what callers read, small and large apart: what is answered from memory does not count.
     #[must_use]
-    pub fn reads(&self) -> ReadsProgress {
+    pub fn reads(&self) -> [ReadsProgress; 2] {
         self.inner.reads.progress()
     }
 
@@ -75,19 +77,6 @@ impl Tables {
 }
 
 impl Inner {
-    /// Reads the engine for a caller, when its turn has come.
-    async fn run_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
-        let turn = Arc::clone(&self.read_turns).acquire_owned().await.expect("it is never closed");
-        // Both go with the read, which goes on if its caller does not wait for it.
-        let under_way = self.reads.begin();
-        let read = move || {
-            let outcome = read();
-            drop((under_way, turn));
-            outcome
-        };
-        self.blocking.run(read).await
-    }
-
     pub(crate) async fn head(&self, persistence_id: &PersistenceId) -> Result<Option<Head>, TablesError> {
         let table = {
             let state = self.state();
@@ -97,7 +86,7 @@ impl Inner {
             Arc::clone(&state.table)
         };
         let persistence_id = persistence_id.clone();
-        self.run_read(move || read_head(&*table, &persistence_id)).await
+        self.reads.run(Size::Small, move || read_head(&*table, &persistence_id)).await
     }
 }
 

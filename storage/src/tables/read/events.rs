@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use cairn_machine::{Head, PersistenceId, ReplaySink, SequenceNumber, StoredEvent, StoredWrite};
 
+use super::queue::Size;
 use super::{PLACE_BYTES, after, weight};
 use crate::engine::{Scan, Table};
 use crate::keys::chunk;
@@ -19,6 +20,8 @@ use crate::tables::{Inner, Tables, TablesError};
 const CHUNK_ROWS: usize = 64;
 /// Bytes of chunks of one read of the engine.
 const CHUNK_BYTES: usize = 1024 * 1024;
+/// What is left of a replay is a small read if it is so many events at most.
+const SMALL_EVENTS_MAX: u64 = 256;
 /// A page has room for at most so many events before they are found.
 const EVENTS_EXPECTED_MAX: usize = 512;
 
@@ -139,7 +142,7 @@ impl Inner {
             // not there to be taken with the rest.
             None => {
                 let (table, persistence_id) = (Arc::clone(&memory.table), persistence_id.clone());
-                self.run_read(move || read_head(&*table, &persistence_id)).await?
+                self.reads.run(Size::Small, move || read_head(&*table, &persistence_id)).await?
             }
         };
         let Some(head) = head else {
@@ -158,7 +161,8 @@ impl Inner {
         if page.start <= engine_to {
             let (table, journal) = (memory.table, head.journal);
             page = self
-                .run_read(move || {
+                .reads
+                .run(page.size(), move || {
                     scan(&*table, journal, engine_to, &mut page)?;
                     Ok::<_, TablesError>(page)
                 })
@@ -269,6 +273,10 @@ impl<Events: ReplaySink> Page<Events> {
             next: None,
             is_done: false,
         }
+    }
+
+    fn size(&self) -> Size {
+        if self.end.0 - self.start.0 < SMALL_EVENTS_MAX { Size::Small } else { Size::Large }
     }
 
     fn bytes_left(&self) -> usize {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_machine::{Head, JournalSummary, PersistenceId};
 
+use super::queue::Size;
 use crate::engine::Scan;
 use crate::keys::{self, Family, after_prefix, head};
 use crate::tables::{Inner, Tables, TablesError};
@@ -70,7 +71,7 @@ impl Inner {
             None => Bytes::copy_from_slice(&Family::Head.end()),
         };
         let start = start.max(head::prefix(prefix));
-        let rows = self.run_read(move || table.scan(Scan::ascending(&start, &end, limit, PAGE_BYTES))).await?;
+        let rows = self.reads.run(Size::Large, move || table.scan(Scan::ascending(&start, &end, limit, PAGE_BYTES))).await?;
         merge(rows, memory, limit)
     }
 }

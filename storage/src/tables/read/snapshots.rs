@@ -7,6 +7,7 @@ use bytes::Bytes;
 use cairn_machine::{Criteria, JournalId, PersistenceId, SequenceNumber, SnapshotRecord};
 
 use super::after;
+use super::queue::Size;
 use crate::engine::{Order, Scan, Table};
 use crate::keys::{self, snapshot, snapshot_chunk};
 use crate::tables::{Inner, Tables, TablesError};
@@ -74,7 +75,9 @@ impl Inner {
     ) -> Result<Option<SnapshotRecord>, TablesError> {
         let (from, to) = (criteria.sequence_number_min, criteria.sequence_number_max);
         let Some((journal, overlay, table)) = self.snapshot_sources(persistence_id, from, to).await? else { return Ok(None) };
-        self.run_read(move || Ok(merged(&*table, journal, overlay, &criteria, from, Order::Descending, 1)?.pop())).await
+        self.reads
+            .run(Size::Small, move || Ok(merged(&*table, journal, overlay, &criteria, from, Order::Descending, 1)?.pop()))
+            .await
     }
 
     async fn list_snapshots(
@@ -88,13 +91,14 @@ impl Inner {
         let to = criteria.sequence_number_max;
         let nothing = SnapshotsPage { snapshots: Vec::new(), next: None };
         let Some((journal, overlay, table)) = self.snapshot_sources(persistence_id, from, to).await? else { return Ok(nothing) };
-        self.run_read(move || {
-            let snapshots = merged(&*table, journal, overlay, &criteria, from, Order::Ascending, limit)?;
-            let is_full = snapshots.len() >= limit;
-            let next = snapshots.last().filter(|_| is_full).map(|last| after(last.sequence_number));
-            Ok(SnapshotsPage { snapshots, next })
-        })
-        .await
+        self.reads
+            .run(Size::Large, move || {
+                let snapshots = merged(&*table, journal, overlay, &criteria, from, Order::Ascending, limit)?;
+                let is_full = snapshots.len() >= limit;
+                let next = snapshots.last().filter(|_| is_full).map(|last| after(last.sequence_number));
+                Ok(SnapshotsPage { snapshots, next })
+            })
+            .await
     }
 
     /// The journal, what memory knows of its snapshots, and the table below; none if it has no snapshots.
@@ -124,7 +128,7 @@ impl Inner {
         };
         let bytes = match in_memory {
             Some(found) => found,
-            None => self.run_read(move || table.get(&snapshot_chunk::key(journal, save_id, index))).await?,
+            None => self.reads.run(Size::Large, move || table.get(&snapshot_chunk::key(journal, save_id, index))).await?,
         };
         match bytes {
             Some(bytes) => Ok(bytes),
@@ -145,7 +149,7 @@ impl Inner {
         let found = match known {
             Some(known) => known,
             None => {
-                let value = self.run_read(move || table.get(&snapshot::key(journal, number))).await?;
+                let value = self.reads.run(Size::Small, move || table.get(&snapshot::key(journal, number))).await?;
                 value.as_ref().map(snapshot::decode).transpose()?
             }
         };

@@ -14,7 +14,8 @@ use crate::engine::Engine;
 use crate::entry::EntryId;
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
-use crate::tables::{PositionsRead, READS_MAX, Replay, Tables, TablesError, TablesSettings};
+use crate::tables::read::queue::{JOBS_MAX, Size, TOGETHER_MAX};
+use crate::tables::{PositionsRead, Replay, Tables, TablesError, TablesSettings};
 
 const ENTRIES: u64 = 1_500;
 
@@ -166,13 +167,19 @@ impl Blocking for OneThread {
 
 #[tokio::test(start_paused = true)]
 async fn what_is_applied_does_not_stand_behind_all_who_read() {
+    assert_eq!(reads_before_an_apply(Size::Large).await, JOBS_MAX);
+    assert_eq!(reads_before_an_apply(Size::Small).await, JOBS_MAX * TOGETHER_MAX);
+}
+
+/// How many of a crowd of reads are done when a batch is applied that came after them.
+async fn reads_before_an_apply(size: Size) -> usize {
     const READERS: usize = 50;
-    const { assert!(READS_MAX < READERS / 2) };
+    const { assert!(JOBS_MAX * TOGETHER_MAX < READERS / 2) };
     let opened = Tables::open(Place::memory().engine(), SHARD, Arc::new(OneThread::default()), None, small(usize::MAX)).await;
     let tables = opened.expect("opens");
-    let read = |number| {
+    let read = |_| {
         let tables = tables.clone();
-        tokio::spawn(async move { tables.head(&id(&format!("journal {number}"))).await })
+        tokio::spawn(async move { tables.inner.reads.run(size, || Ok::<_, TablesError>(())).await })
     };
     let readers: Vec<_> = (0..READERS).map(read).collect();
     // By then all have asked, and none is answered.
@@ -180,8 +187,9 @@ async fn what_is_applied_does_not_stand_behind_all_who_read() {
     // It has to look up a journal that it does not know.
     let batch = Batch { moment: Timestamp(1), commands: vec![write("a", &[event(1, &[])])] };
     tables.apply(EntryId { term: 1, leader: 1, index: 1 }, Some(&batch), None).await.expect("applies");
-    assert_eq!(readers.iter().filter(|reader| reader.is_finished()).count(), READS_MAX, "so many were before it");
+    let before = readers.iter().filter(|reader| reader.is_finished()).count();
     for reader in readers {
-        assert_eq!(reader.await.expect("no panic"), Ok(None));
+        assert_eq!(reader.await.expect("no panic"), Ok(()));
     }
+    before
 }
