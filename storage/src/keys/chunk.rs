@@ -105,6 +105,14 @@ fn index_of<'a>(writers: &mut Vec<&'a WriterId>, writer: &'a WriterId) -> usize 
 /// # Errors
 /// Malformed, or of a version that this build does not know.
 pub fn decode(value: &Bytes) -> Result<Vec<StoredWrite>, DecodeError> {
+    writes(value)?.collect()
+}
+
+/// The same one by one, for who looks at each once. It ends behind an error.
+///
+/// # Errors
+/// As [`decode`].
+pub fn writes(value: &Bytes) -> Result<impl Iterator<Item = Result<StoredWrite, DecodeError>> + use<>, DecodeError> {
     let mut rest = value.clone();
     check_version(&mut rest, "chunk", VERSION)?;
     let journal = JournalId(varint::take(&mut rest, WHAT)?);
@@ -113,12 +121,10 @@ pub fn decode(value: &Bytes) -> Result<Vec<StoredWrite>, DecodeError> {
         let writer = WriterId::new(varint::take_bytes(&mut rest, WHAT)?);
         writers.push(writer.map_err(|_| malformed("writer of a chunk"))?);
     }
-    let mut writes = Vec::new();
     let mut before = Before::default();
-    while rest.has_remaining() {
-        writes.push(before.take(&mut rest, journal, &writers)?);
-    }
-    Ok(writes)
+    Ok(std::iter::from_fn(move || {
+        rest.has_remaining().then(|| before.take(&mut rest, journal, &writers).inspect_err(|_| rest.clear()))
+    }))
 }
 
 /// The write before, from which the next one differs a little.

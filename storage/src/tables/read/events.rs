@@ -214,7 +214,8 @@ fn scan(
         let Some((last, _)) = rows.last() else { return Ok(()) };
         from = after(chunk::decode_key(last)?.last);
         for (_, value) in &rows {
-            for write in chunk::decode(value)? {
+            for write in chunk::writes(value)? {
+                let write = write?;
                 // A flush may have brought down more than memory left to the engine.
                 if write.last < page.start || write.first > to {
                     continue;
