@@ -105,9 +105,9 @@ impl World {
         self.losing.as_ref().is_some_and(|losing| losing.victim == id)
     }
 
-    /// Whether a machine has come back with other files than it left.
+    /// Whether a machine has come back with other files than it left. Not one that only lacks its tables: it must get them back.
     pub(super) fn has_other_files(&self, id: u64) -> bool {
-        self.losing.as_ref().is_some_and(|losing| losing.victim == id && losing.has_come_back())
+        self.losing.as_ref().is_some_and(|losing| losing.victim == id && losing.has_come_back() && losing.loss != Loss::Tables)
     }
 
     /// Moves the loss along.
