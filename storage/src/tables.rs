@@ -445,7 +445,8 @@ impl Inner {
         let mut failure = self.failure.subscribe();
         tokio::select! {
             biased;
-            _ = failure.wait_for(Option::is_some) => self.check(),
+            // Let go of first: to borrow it again behind one who is about to tell another failure would be a deadlock.
+            () = async { drop(failure.wait_for(Option::is_some).await) } => self.check(),
             _ = progress.changed() => Ok(()),
         }
     }
