@@ -30,6 +30,8 @@ pub struct Guard {
     name: Cow<'static, str>,
     settings: CircuitBreakerSettings,
     inner: Mutex<Inner>,
+    /// What was told last; held through a change, so that changes are told in order.
+    told: Mutex<CircuitState>,
     states: watch::Sender<CircuitState>,
 }
 
@@ -47,7 +49,8 @@ impl Guard {
     #[must_use]
     pub fn new(name: impl Into<Cow<'static, str>>, settings: CircuitBreakerSettings, seed: u64) -> Self {
         let inner = Inner { breaker: CircuitBreaker::new(settings), random: StdRng::seed_from_u64(seed) };
-        Self { name: name.into(), settings, inner: Mutex::new(inner), states: watch::Sender::new(CircuitState::Closed) }
+        let (told, states) = (Mutex::new(CircuitState::Closed), watch::Sender::new(CircuitState::Closed));
+        Self { name: name.into(), settings, inner: Mutex::new(inner), told, states }
     }
 
     /// What it is called in logs and errors.
@@ -119,14 +122,16 @@ impl Guard {
         self.change(|Inner { breaker, random }, now| breaker.settle(permit, outcome, now, || random.random()));
     }
 
-    /// Tells what has changed: under the lock, so that it is told in order.
+    /// Tells what has changed. Not under the breaker's lock: whoever has borrowed a state may be asking for that.
     fn change<T>(&self, change: impl FnOnce(&mut Inner, Instant) -> T) -> T {
         let now = Instant::now();
+        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         let mut inner = self.lock();
         let result = change(&mut inner, now);
         let state = inner.breaker.state(now);
-        let has_changed = self.states.send_if_modified(|known| std::mem::replace(known, state) != state);
-        if has_changed {
+        drop(inner);
+        if std::mem::replace(&mut *told, state) != state {
+            self.states.send_replace(state);
             let name = &*self.name;
             match state {
                 CircuitState::Closed => tracing::info!(name, "circuit breaker: closed"),
@@ -164,5 +169,30 @@ impl Begun<'_> {
 impl Drop for Begun<'_> {
     fn drop(&mut self) {
         self.end(CallOutcome::Abandoned);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, mpsc};
+
+    use super::*;
+
+    #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "it is about several threads")]
+    async fn whoever_has_borrowed_a_state_may_ask_the_breaker_while_it_opens() {
+        let guard =
+            Arc::new(Guard::new("test", CircuitBreakerSettings { failures_max: 1, ..CircuitBreakerSettings::journal() }, 1));
+        let (states, permit) = (guard.watch(), guard.begin().expect("it is closed"));
+        let (failing, asking, (open, is_open)) = (Arc::clone(&guard), Arc::clone(&guard), mpsc::channel());
+        let borrowed = states.borrow();
+        tokio::task::spawn_blocking(move || failing.settle(permit, CallOutcome::NotReached));
+        tokio::task::spawn_blocking(move || {
+            while asking.state() == CircuitState::Closed {}
+            open.send(())
+        });
+        let answered = is_open.recv_timeout(Duration::from_secs(20));
+        drop(borrowed);
+        assert_eq!(answered, Ok(()));
     }
 }
