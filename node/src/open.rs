@@ -243,8 +243,8 @@ pub(crate) fn shards(groups: &Groups, settings: &Settings, parts: &Parts, metric
 struct GroupTarget(Group);
 
 impl Target for GroupTarget {
-    fn propose(&self, batch: Batch) -> BoxFuture<'static, Result<Vec<Reply>, Failure>> {
-        let replies = self.0.propose_start(batch);
+    fn propose(&self, term: u64, batch: Batch) -> BoxFuture<'static, Result<Vec<Reply>, Failure>> {
+        let replies = self.0.propose_in_term(term, batch);
         async move { replies.await.map_err(failure::of_propose) }.boxed()
     }
 

@@ -48,10 +48,10 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What a proposer proposes to: a shard's Raft group.
 pub(crate) trait Target: Send + Sync + 'static {
-    /// Puts a batch into the log behind those before it, and answers when it is applied here.
-    fn propose(&self, batch: Batch) -> BoxFuture<'static, Result<Vec<Reply>, Failure>>;
+    /// Puts a batch into the log behind those before it, in this term or not at all, and answers when it is applied here.
+    fn propose(&self, term: u64, batch: Batch) -> BoxFuture<'static, Result<Vec<Reply>, Failure>>;
 
-    /// Whether what was taken in in this term may be proposed still.
+    /// Whether what was taken in in this term may be proposed still: an early no, for what waits.
     fn check_term(&self, term: u64) -> Result<(), Failure>;
 }
 
@@ -224,10 +224,11 @@ struct Gathered {
 }
 
 impl Gathered {
-    /// Takes from what waits as much as one batch may hold; the rest stays in its order.
-    fn from_waiting(waiting: &mut VecDeque<Submission>) -> Self {
+    /// Takes from what waits as much of one term as a batch may hold; the rest stays in its order.
+    fn from_waiting(waiting: &mut VecDeque<Submission>, term: u64) -> Self {
         let (mut batch, mut left) = (Self::default(), Vec::new());
         while !batch.is_full
+            && waiting.front().is_some_and(|first| first.taken.intake.term() == term)
             && let Some(mut submission) = waiting.pop_front()
         {
             batch.take(&mut submission);
@@ -314,8 +315,8 @@ impl Gatherer {
             self.refuse_stale(is_stuck);
             self.refuse_earlier_terms();
             let room = in_flight.len() + overdue.len() < self.settings.in_flight_max;
-            if room && !self.waiting.is_empty() {
-                in_flight.push_back(self.propose());
+            if room && let Some(first) = self.waiting.front() {
+                in_flight.push_back(self.propose(first.taken.intake.term()));
                 continue;
             }
             if !open && in_flight.is_empty() {
@@ -358,11 +359,11 @@ impl Gatherer {
         }
     }
 
-    fn propose(&mut self) -> impl Future<Output = Proposed> + Send + use<> {
-        let Gathered { commands, parts, .. } = Gathered::from_waiting(&mut self.waiting);
+    fn propose(&mut self, term: u64) -> impl Future<Output = Proposed> + Send + use<> {
+        let Gathered { commands, parts, .. } = Gathered::from_waiting(&mut self.waiting, term);
         #[expect(clippy::cast_precision_loss, reason = "at most 1024")]
         self.metrics.batch_commands.observe(commands.len() as f64);
-        let mut reply = self.target.propose(Batch { moment: self.clock.now(), commands });
+        let mut reply = self.target.propose(term, Batch { moment: self.clock.now(), commands });
         let deadline = self.settings.deadline;
         async move {
             match tokio::time::timeout(deadline, &mut reply).await {

@@ -156,7 +156,16 @@ impl Group {
     ///
     /// The future gives what [`Self::propose`] does. Dropping it does not take the proposal back.
     pub fn propose_start(&self, batch: Batch) -> impl Future<Output = Result<Vec<Reply>, ProposeError>> + Send + use<> {
-        let (handed_over, own) = (self.hand_over_batch(&batch), self.inner.peers.identity().node_id);
+        self.propose_in_term(self.term(), batch)
+    }
+
+    /// As [`Self::propose_start`], for commands that were [taken in](Self::take_in): in any other term this node is not the leader.
+    pub fn propose_in_term(
+        &self,
+        term: u64,
+        batch: Batch,
+    ) -> impl Future<Output = Result<Vec<Reply>, ProposeError>> + Send + use<> {
+        let (handed_over, own) = (self.hand_over_batch(term, &batch), self.inner.peers.identity().node_id);
         async move {
             let (answered, _room) = handed_over?;
             match answered.await {
@@ -173,10 +182,11 @@ impl Group {
         }
     }
 
-    fn hand_over_batch(&self, batch: &Batch) -> Result<(Answered, tokio::sync::OwnedSemaphorePermit), ProposeError> {
+    fn hand_over_batch(&self, term: u64, batch: &Batch) -> Result<(Answered, tokio::sync::OwnedSemaphorePermit), ProposeError> {
         let room = self.inner.room.clone().try_acquire_owned().map_err(|_| ProposeError::Overloaded)?;
         let (responder, answered) = ProgressResponder::complete_only();
-        let write = self.inner.raft.client_write_ff(Record::new(batch), Some(responder));
+        let leader = Ballot::new_committed(term, self.inner.peers.identity().node_id.0).leader_id;
+        let write = self.inner.raft.write(Record::new(batch)).responder(responder).with_leader(leader).into_future();
         // Handing over waits only when the core's queue is full. Polled once, outside of the task's budget: the order of the log is
         // the order of these calls. It asks for neither time nor tasks, hence needs no scope.
         match tokio::task::unconstrained(write).now_or_never() {

@@ -29,7 +29,8 @@ struct HeldTarget {
 }
 
 impl Target for HeldTarget {
-    fn propose(&self, batch: Batch) -> BoxFuture<'static, Result<Vec<Reply>, Failure>> {
+    fn propose(&self, term: u64, batch: Batch) -> BoxFuture<'static, Result<Vec<Reply>, Failure>> {
+        assert_eq!(term, self.term.load(Ordering::Relaxed));
         let (sender, reply) = oneshot::channel();
         self.pending.lock().expect("not poisoned").push_back((batch, sender));
         self.proposed.notify_one();
@@ -252,6 +253,21 @@ async fn what_waits_since_an_earlier_term_is_refused_though_the_node_leads_again
         let answers = world.answers.recv().await.expect("is answered");
         assert_eq!(answers.outcome.expect_err("is not applied").reason(), expected);
     }
+}
+
+/// Its thread stood still between taking it in and handing it over.
+#[tokio::test(start_paused = true)]
+async fn what_is_of_an_earlier_term_does_not_go_with_a_batch_that_it_comes_behind() {
+    let mut world = world(2);
+    for (number, term) in [(0, 2), (1, 0)] {
+        world.target.term.store(term, Ordering::Relaxed);
+        world.submit(number..number + 1, 10);
+    }
+    world.target.term.store(2, Ordering::Relaxed);
+    let held = world.target.next().await;
+    assert_eq!(held.0.commands, [claim(0)]);
+    let answers = world.answers.recv().await.expect("is answered");
+    assert_eq!(answers.outcome.expect_err("is not applied").reason(), Reason::NoLeader);
 }
 
 /// As a log does whose disk hangs: it holds all that it was handed.

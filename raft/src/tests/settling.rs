@@ -121,3 +121,19 @@ async fn the_leader_is_elsewhere_for_a_follower_and_not_for_itself() {
     assert_eq!(world.nodes[leader].group().leader_elsewhere(), None);
     assert_eq!(world.nodes[(leader + 1) % 3].group().leader_elsewhere().as_ref(), Some(&world.nodes[leader].info));
 }
+
+#[tokio::test(start_paused = true)]
+async fn what_was_taken_in_in_an_earlier_term_is_not_stored_though_the_node_leads_again() {
+    let world = World::born_here(3, 4).await;
+    let leads = world.leader().await;
+    let (leader, other) = (&world.nodes[leads], &world.nodes[(leads + 1) % 3]);
+    let term = leader.group().take_in().term();
+    for (from, to) in [(leader, other), (other, leader)] {
+        from.group().transfer_leader(to.info.node_id).await.expect("it takes over");
+    }
+    // Until its first entry is committed a leader takes nothing.
+    leader.group().settling_barrier(PATIENCE).await.expect("it leads");
+    let refused = leader.group().propose_in_term(term, write("a", 1)).await;
+    assert_eq!(refused, Err(crate::ProposeError::NotLeader { leader: None }));
+    leader.group().propose(write("a", 1)).await.expect("it leads");
+}
