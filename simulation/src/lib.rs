@@ -12,6 +12,9 @@
 //! - A seed and a commit reproduce everything: no clock or generator of the system is used inside a world, and the one thread that is,
 //!   fjall's, decides nothing there.
 
+#[cfg(not(target_os = "linux"))]
+compile_error!("the simulation needs Linux: it answers the calls for time and randomness that libraries make there");
+
 mod audit;
 mod blocking;
 mod broken;
