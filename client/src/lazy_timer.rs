@@ -31,7 +31,7 @@ impl LazyTimer {
     pub fn poll_until(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
         let timer = self.0.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
         if timer.is_elapsed() {
-            // Not set again but made anew: so are all timers of a runtime that has ended, and they panic where they are used.
+            // Made anew, not set again: the timers of a runtime that has ended have elapsed too, and panic where they are used.
             timer.set(sleep_until(deadline));
         } else if timer.deadline() > deadline {
             timer.as_mut().reset(deadline);

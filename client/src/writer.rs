@@ -62,7 +62,7 @@ struct State {
     route: Option<(Arc<Node>, Pipeline)>,
     /// The task that is bringing the window back on its way, unless it has ended with its runtime.
     recovering: Option<JoinHandle<()>>,
-    /// That of the last write, for that task. Pipelines are shared: one may end with another runtime, and tell so there.
+    /// That of the last write that was made on one, for that task. Pipelines are shared: one may end with another runtime, and tell so there.
     runtime: Option<Handle>,
     retry: Option<Retry>,
 }
@@ -132,8 +132,7 @@ impl JournalWriter {
     /// Stores one event and waits until it is synced on a quorum.
     ///
     /// Dropping the call does not take the write back: it is tried on, before any later one, and ends the writer if its outcome is unknown at
-    /// its deadline. For less patience, give the journal a
-    /// [shorter deadline](Journal::with_deadline).
+    /// its deadline. For less patience, give the journal a [shorter deadline](Journal::with_deadline).
     ///
     /// # Errors
     /// See [`Error`]. [`Error::Invalid`] and [`Error::Unavailable`] leave the writer as it was.
@@ -354,7 +353,7 @@ impl Core {
         let mut entry = Entry::new(first, lasts, body.clone(), deadline, waiter);
         entry.permit = Some(permit);
         let ticket = state.window.push(entry);
-        state.runtime = Some(Handle::current());
+        state.runtime = Handle::try_current().ok().or(state.runtime.take());
         if !state.window.is_held() {
             self.send(&mut state, ticket, body);
         }

@@ -158,6 +158,16 @@ fn a_write_is_sent_again_though_the_runtime_on_which_it_was_submitted_has_ended(
 }
 
 #[test]
+fn a_write_is_submitted_from_a_thread_without_a_runtime() {
+    let cluster = MemoryCairn::new();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let mut writer = runtime.block_on(cluster.client().journal("a").unwrap().claim()).unwrap();
+    runtime.block_on(writer.append("1")).unwrap();
+    let submitted = futures::FutureExt::now_or_never(writer.submit("2")).expect("there is room").unwrap();
+    assert_eq!(runtime.block_on(submitted).unwrap().first.0, 2);
+}
+
+#[test]
 fn a_client_outlives_the_runtime_on_which_it_was_first_used() {
     let client = MemoryCairn::new().builder().deadline(Duration::from_secs(5)).build().unwrap();
     for number in 1..=2 {
