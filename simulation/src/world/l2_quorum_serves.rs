@@ -227,13 +227,10 @@ mod tests {
             disk_speed,
             ..drawn
         };
-        // Who gets the place is chance: in one world the witness does at once, in another so few do that it is void.
-        let shows_it = |seed| {
-            let report = crate::run(Plan { seed, ..plan.clone() }, crate::Detail::Lines).expect("worlds repeat here");
-            assert!(report.violation.as_ref().is_none_or(|broken| broken.property == "H1"), "{:?}", report.violation);
-            report.violation.is_none() && report.chronicle.marks.get("clients made way for the witness") == Some(&1)
-        };
-        assert!((1..=5).any(shows_it));
+        // Who gets the place is chance: with some seeds the witness does at once, with others so few do that the world is void.
+        let report = crate::run(Plan { seed: 2, ..plan }, crate::Detail::Lines).expect("worlds repeat here");
+        assert_eq!(report.violation, None);
+        assert_eq!(report.chronicle.marks.get("clients made way for the witness"), Some(&1));
     }
 
     #[test]
