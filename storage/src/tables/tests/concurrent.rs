@@ -177,9 +177,14 @@ async fn reads_before_an_apply(size: Size) -> usize {
     const { assert!(JOBS_MAX * TOGETHER_MAX < READERS / 2) };
     let opened = Tables::open(Place::memory().engine(), SHARD, Arc::new(OneThread::default()), None, small(usize::MAX)).await;
     let tables = opened.expect("opens");
-    let read = |_| {
+    let read = |number| {
         let tables = tables.clone();
-        tokio::spawn(async move { tables.inner.reads.run(size, || Ok::<_, TablesError>(())).await })
+        tokio::spawn(async move {
+            match size {
+                Size::Small => tables.head(&id(&format!("journal {number}"))).await,
+                Size::Large => tables.inner.reads.run(size, || Ok(None)).await,
+            }
+        })
     };
     let readers: Vec<_> = (0..READERS).map(read).collect();
     // By then all have asked, and none is answered.
@@ -189,7 +194,7 @@ async fn reads_before_an_apply(size: Size) -> usize {
     tables.apply(EntryId { term: 1, leader: 1, index: 1 }, Some(&batch), None).await.expect("applies");
     let before = readers.iter().filter(|reader| reader.is_finished()).count();
     for reader in readers {
-        assert_eq!(reader.await.expect("no panic"), Ok(()));
+        assert_eq!(reader.await.expect("no panic"), Ok(None));
     }
     before
 }
