@@ -172,22 +172,16 @@ async fn with_half_added_node() -> Cluster {
     cluster.enlist(joining_settings(4, 2), Disk::memory());
     cluster.start(4).await;
     let (leader, asked) = (cluster.leader(0).await, cluster.follower(0).await);
-    let hold_syncs = |cluster: &Cluster, held| {
-        for id in 1..=3 {
-            let Disk::Memory { fs, .. } = &cluster.members[&id].disk else { panic!("it is in memory") };
-            fs.hold_syncs(held);
-        }
-    };
     let is_settled = |id| cluster.node(id).status().iter().all(|shard| shard.applied == shard.last);
     eventually("nothing is under way", async || (1..=3).all(is_settled).then_some(())).await;
-    hold_syncs(&cluster, true);
+    cluster.hold_syncs(&[1, 2, 3]);
     let mut admin = cluster.admin(asked);
     let adding = tokio::spawn(async move { admin.add(add(4)).await });
     eventually("the first shard takes it", async || cluster.node(leader).status()[0].members.learners.first().map(drop)).await;
     cluster.kill(asked);
     cluster.kill(4);
     adding.abort();
-    hold_syncs(&cluster, false);
+    cluster.hold_syncs(&[]);
     cluster.start(asked).await;
     cluster.all_ready().await;
     eventually("it follows one shard", async || (learners(&cluster.status(1).await) == [vec![4], vec![]]).then_some(())).await;

@@ -262,6 +262,14 @@ impl Cluster {
         &self.members[&id].running.as_ref().expect("is running").0
     }
 
+    /// Holds the syncs of these nodes, and of no others.
+    pub fn hold_syncs(&self, held: &[u64]) {
+        for (id, member) in &self.members {
+            let Disk::Memory { fs, .. } = &member.disk else { panic!("syncs of files cannot be held") };
+            fs.hold_syncs(held.contains(id));
+        }
+    }
+
     pub fn running(&self) -> Vec<u64> {
         self.members.iter().filter(|(_, member)| member.running.is_some()).map(|(id, _)| *id).collect()
     }

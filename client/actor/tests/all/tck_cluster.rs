@@ -125,27 +125,19 @@ impl ThreeNodes {
             _ => return self.valves.stop_at(step, cluster.node(leader), write).await,
         };
         closed.into_iter().for_each(|(follower, way)| self.valves.close(leader, peer_address(follower), way));
-        hold_syncs(cluster, &unsynced);
+        cluster.hold_syncs(&unsynced);
         let status = |id| cluster.node(id).status().remove(0);
         let is_there =
             || (1..=3).all(|id| (status(id).last > before) == holders.contains(&id)) && status(leader).committed <= before;
         let is_known =
             || unsynced != [leader] || status(leader).replication.get(&NodeId(one)).is_some_and(|of| of.matched > before);
-        let (leader, release) = (cluster.node(leader), || hold_syncs(cluster, &[]));
+        let (leader, release) = (cluster.node(leader), || cluster.hold_syncs(&[]));
         if step != QUEUED {
             return self.valves.comes_to(leader, || is_there() && is_known(), write, release).await;
         }
         let ahead = Box::pin(async { drop(self.second.journal("ahead").expect("a name").claim().await) });
         self.valves.comes_to(leader, || is_there() && is_known(), ahead, release).await
             && self.valves.comes_to(leader, || leader.in_flight().commands > 1, write, release).await
-    }
-}
-
-/// Holds the syncs of these nodes, and of no others.
-fn hold_syncs(cluster: &Cluster, held: &[u64]) {
-    for (id, member) in &cluster.members {
-        let Disk::Memory { fs, .. } = &member.disk else { panic!("syncs of files cannot be held") };
-        fs.hold_syncs(held.contains(id));
     }
 }
 
@@ -233,7 +225,7 @@ impl Subject for ThreeNodes {
     fn resume(&self) -> Hook<'_> {
         Box::pin(async {
             self.valves.open_all();
-            hold_syncs(&*self.cluster.lock().await, &[]);
+            self.cluster.lock().await.hold_syncs(&[]);
         })
     }
 
