@@ -41,14 +41,15 @@ pub trait Store: View {
 /// # Errors
 /// Only the view's own.
 pub fn decide<V: View>(view: &V, command: &Command, moment: Timestamp) -> Result<Decision, V::Error> {
+    let making_room = |deletion| snapshot::with_idle_uploads_dropped(view.shard(), deletion, moment);
     match command {
         Command::Write(command) => write::decide(view, command, moment),
         Command::Claim(command) => claim::decide(view, command),
-        Command::DeleteTo(command) => delete::decide(view, command),
+        Command::DeleteTo(command) => delete::decide(view, command).map(making_room),
         Command::SnapshotChunk(command) => snapshot::decide_chunk(view, command, moment),
         Command::SaveSnapshot(command) => snapshot::decide_save(view, command, moment),
-        Command::DeleteSnapshot(command) => snapshot::decide_delete_one(view, command),
-        Command::DeleteSnapshots(command) => snapshot::decide_delete_matching(view, command),
+        Command::DeleteSnapshot(command) => snapshot::decide_delete_one(view, command).map(making_room),
+        Command::DeleteSnapshots(command) => snapshot::decide_delete_matching(view, command).map(making_room),
     }
 }
 

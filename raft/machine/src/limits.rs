@@ -46,7 +46,7 @@ pub const SNAPSHOT_CHUNKS_MAX: usize = 4_096;
 pub const SNAPSHOTS_MAX: usize = 10_000;
 /// Most snapshot uploads in progress in one shard.
 pub const UPLOADS_MAX: usize = 64;
-/// An upload without a new chunk for longer than this is dropped by the next upload or save in its shard, in microseconds of the leader's
+/// An upload without a new chunk for longer than this is dropped by the next upload, save or deletion in its shard, in microseconds of the leader's
 /// clock. Whoever still goes on with it begins anew.
 pub const UPLOAD_IDLE_MICROS_MAX: i64 = 2 * 60 * 1_000_000;
 /// Former writers remembered for each journal.

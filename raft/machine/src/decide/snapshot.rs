@@ -2,7 +2,7 @@
 //!
 //! Chunks lie under their save's id and are seen by nobody until the save makes its record; a save at a number that has a
 //! snapshot replaces it in the same step. So a snapshot is there whole or not at all, and a save that fails leaves the one before
-//! it as it was. An upload whose sender has given up goes with the next upload or save in its shard.
+//! it as it was. An upload whose sender has given up goes with the next upload, save or deletion in its shard.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -83,6 +83,14 @@ impl ShardState {
 fn idle_uploads(shard: &ShardState, moment: Timestamp) -> impl Iterator<Item = (SaveId, &Upload)> {
     let uploads = shard.uploads.iter().map(|(save_id, upload)| (*save_id, upload));
     uploads.filter(move |(_, upload)| moment.0.saturating_sub(upload.timestamp.0) > UPLOAD_IDLE_MICROS_MAX)
+}
+
+/// A deletion that deletes something takes idle uploads along: on a nearly full disk nothing else is admitted that would.
+pub(super) fn with_idle_uploads_dropped(shard: &ShardState, mut deletion: Decision, moment: Timestamp) -> Decision {
+    if !deletion.changes.is_empty() {
+        deletion.changes.extend(idle_uploads(shard, moment).flat_map(|(save_id, idle)| drop_upload(save_id, idle)));
+    }
+    deletion
 }
 
 /// Whether a save that is long forgotten has made a snapshot that is still there. What comes under its id again, late or by mistake,

@@ -170,7 +170,7 @@ impl World {
         let reply = match command {
             Command::Write(write) => return self.write(write, now),
             Command::Claim(claim) => Reply::Claim(self.claim(claim)),
-            Command::DeleteTo(delete) => Reply::DeleteTo(self.delete_to(delete)),
+            Command::DeleteTo(delete) => Reply::DeleteTo(self.delete_to(delete, now)),
             Command::SnapshotChunk(chunk) => Reply::SnapshotChunk(self.chunk(chunk, now)),
             Command::SaveSnapshot(save) => Reply::SaveSnapshot(self.save(save, now)),
             Command::DeleteSnapshot(delete) => {
@@ -178,7 +178,7 @@ impl World {
                     number == delete.sequence_number.0 && delete.timestamp.is_none_or(|wanted| wanted == snapshot.timestamp)
                 };
                 let sender = (&delete.writer, delete.epoch);
-                Reply::DeleteSnapshots(self.delete_snapshots(&delete.persistence_id, delete.saves_read, sender, matches))
+                Reply::DeleteSnapshots(self.delete_snapshots(&delete.persistence_id, delete.saves_read, sender, matches, now))
             }
             Command::DeleteSnapshots(delete) => {
                 let Criteria { sequence_number_min, sequence_number_max, timestamp_min, timestamp_max } = delete.criteria;
@@ -189,7 +189,7 @@ impl World {
                         && snapshot.timestamp <= timestamp_max
                 };
                 let sender = (&delete.writer, delete.epoch);
-                Reply::DeleteSnapshots(self.delete_snapshots(&delete.persistence_id, delete.saves_read, sender, matches))
+                Reply::DeleteSnapshots(self.delete_snapshots(&delete.persistence_id, delete.saves_read, sender, matches, now))
             }
         };
         let given_up = std::mem::take(&mut self.gives_up).then_some("given up");
@@ -315,18 +315,22 @@ impl World {
         Ok(granted)
     }
 
-    fn delete_to(&mut self, delete: &DeleteTo) -> Result<DeleteReply, Refusal> {
+    fn delete_to(&mut self, delete: &DeleteTo, now: i64) -> Result<DeleteReply, Refusal> {
         let Some(journal) = self.journals.get_mut(delete.persistence_id.as_str()) else {
             return Ok(DeleteReply { deleted_to: SequenceNumber(0), highest: SequenceNumber(0) });
         };
         let to = delete.to.0.min(journal.highest());
         let done_to = if delete.permanent { journal.removed_to() } else { journal.deleted_to() };
-        if to > done_to {
+        let deletes = to > done_to;
+        if deletes {
             journal.pass_upkeep(&delete.writer, delete.epoch)?;
             journal.deletions.push((to, delete.permanent));
         }
-        let highest = SequenceNumber(journal.highest());
-        Ok(DeleteReply { deleted_to: SequenceNumber(journal.deleted_to()), highest })
+        let reply = DeleteReply { deleted_to: SequenceNumber(journal.deleted_to()), highest: SequenceNumber(journal.highest()) };
+        if deletes {
+            self.give_up_idle(None, now);
+        }
+        Ok(reply)
     }
 
     fn chunk(&mut self, chunk: &SnapshotChunk, now: i64) -> Result<u32, Refusal> {
@@ -352,7 +356,7 @@ impl World {
             return Ok(1);
         }
         if there == 0 {
-            self.give_up_idle(chunk.save_id, now);
+            self.give_up_idle(Some(chunk.save_id), now);
         }
         self.journals.entry(name.clone()).or_default();
         let begun = Uploading { owner: name, chunks: Vec::new(), time: now };
@@ -363,9 +367,9 @@ impl World {
     }
 
     /// Uploads that stand still go, whosever they are, but for the one that the command is about.
-    fn give_up_idle(&mut self, own: SaveId, now: i64) {
+    fn give_up_idle(&mut self, own: Option<SaveId>, now: i64) {
         let before = self.uploads.len();
-        self.uploads.retain(|save_id, upload| *save_id == own || now - upload.time <= IDLE_MAX);
+        self.uploads.retain(|save_id, upload| Some(*save_id) == own || now - upload.time <= IDLE_MAX);
         self.gives_up = self.uploads.len() < before;
     }
 
@@ -410,7 +414,7 @@ impl World {
         if uploaded.is_some() {
             self.uploads.remove(&save.save_id);
         }
-        self.give_up_idle(save.save_id, now);
+        self.give_up_idle(Some(save.save_id), now);
         let timestamp = save.timestamp.unwrap_or(now / 1_000);
         journal.saves.push((save.clone(), timestamp));
         let number = journal.saves.len() as u64;
@@ -425,6 +429,7 @@ impl World {
         saves_read: Option<SaveNumber>,
         (writer, epoch): (&WriterId, Option<WriterEpoch>),
         matches: impl Fn(u64, &Snapshot) -> bool,
+        now: i64,
     ) -> Result<DeleteSnapshotsReply, Refusal> {
         let Some(journal) = self.journals.get_mut(name.as_str()) else {
             return Ok(DeleteSnapshotsReply { deleted: 0 });
@@ -438,6 +443,7 @@ impl World {
         if deleted > 0 {
             journal.pass_upkeep(writer, epoch)?;
             journal.snapshots = kept;
+            self.give_up_idle(None, now);
         }
         Ok(DeleteSnapshotsReply { deleted })
     }
