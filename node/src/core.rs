@@ -161,7 +161,11 @@ impl Core {
         let grows = match command {
             Command::Write(write) => !write.atomic_writes.is_empty(),
             Command::SnapshotChunk(_) | Command::SaveSnapshot(_) => true,
-            Command::Claim(_) | Command::DeleteTo(_) | Command::DeleteSnapshot(_) | Command::DeleteSnapshots(_) => false,
+            Command::Claim(_)
+            | Command::WithdrawUpload(_)
+            | Command::DeleteTo(_)
+            | Command::DeleteSnapshot(_)
+            | Command::DeleteSnapshots(_) => false,
         };
         if grows && let Some(mut failure) = self.disk.borrow().refusal(&shard.group, self.identity.node_id) {
             failure.retry_after_millis = self.settings.disk.check_interval_ms;

@@ -102,6 +102,8 @@ bounded!(
     TransferLeaderRequest,
     UploadRequest,
     UploadResponse,
+    WithdrawRequest,
+    WithdrawResponse,
     WriteResponse,
 );
 

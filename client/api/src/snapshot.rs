@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cairn_machine::limits::{MANIFEST_BYTES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_CHUNKS_MAX};
 use cairn_machine::{
     Criteria, DeleteSnapshot, DeleteSnapshots, Invalid, Payload, PersistenceId, SaveId, SaveNumber, SaveSnapshot, SequenceNumber,
-    SnapshotChunk, SnapshotData, SnapshotRecord, WriterId,
+    SnapshotChunk, SnapshotData, SnapshotRecord, WithdrawUpload, WriterId,
 };
 use prost::Message;
 use uuid::Uuid;
@@ -54,6 +54,20 @@ impl From<SnapshotChunk> for v1::UploadRequest {
             index: chunk.index,
             data: chunk.bytes,
         }
+    }
+}
+
+impl TryFrom<v1::WithdrawRequest> for WithdrawUpload {
+    type Error = Invalid;
+
+    fn try_from(wire: v1::WithdrawRequest) -> Result<Self, Invalid> {
+        Ok(Self { persistence_id: persistence_id(wire.persistence_id)?, save_id: save_id(&wire.save_id)? })
+    }
+}
+
+impl From<WithdrawUpload> for v1::WithdrawRequest {
+    fn from(withdraw: WithdrawUpload) -> Self {
+        Self { persistence_id: withdraw.persistence_id.as_str().to_owned(), save_id: save_id_bytes(withdraw.save_id) }
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cairn_api::v1::snapshots_server::Snapshots;
 use cairn_api::v1::{self, Failure, load_response};
 use cairn_api::{ListSnapshots, LoadSnapshot, SnapshotInfo, SnapshotList, reply};
-use cairn_machine::{Command, DeleteSnapshot, DeleteSnapshots, Reply, SaveSnapshot, SnapshotChunk};
+use cairn_machine::{Command, DeleteSnapshot, DeleteSnapshots, Reply, SaveSnapshot, SnapshotChunk, WithdrawUpload};
 use futures::Stream;
 use tonic::{Request, Response, Status};
 
@@ -29,6 +29,11 @@ impl Snapshots for SnapshotService {
             _ => unreachable!("a reply is of its command's kind"),
         });
         answered(uploaded).await
+    }
+
+    async fn withdraw(&self, request: Request<v1::WithdrawRequest>) -> Result<Response<v1::WithdrawResponse>, Status> {
+        let withdraw = WithdrawUpload::try_from(request.into_inner()).map_err(Failure::from)?;
+        answered(self.world.execute(self.node, Command::WithdrawUpload(withdraw)).map(|_| v1::WithdrawResponse {})).await
     }
 
     async fn save(&self, request: Request<v1::SaveRequest>) -> Result<Response<v1::SaveResponse>, Status> {

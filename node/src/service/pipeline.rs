@@ -443,7 +443,7 @@ fn kind_of(reply: Reply) -> Result<ResponseKind, Failure> {
         Reply::DeleteTo(reply) => Ok(ResponseKind::DeleteTo(answer(reply)?)),
         Reply::SaveSnapshot(reply) => Ok(ResponseKind::Save(answer(reply)?)),
         Reply::DeleteSnapshots(reply) => Ok(ResponseKind::DeleteSnapshots(answer(reply)?)),
-        other @ Reply::SnapshotChunk(_) => Err(unexpected(&other)),
+        other @ (Reply::SnapshotChunk(_) | Reply::WithdrawUpload) => Err(unexpected(&other)),
     }
 }
 

@@ -37,6 +37,14 @@ impl Snapshots for SnapshotsService {
         .await
     }
 
+    async fn withdraw(&self, request: Request<v1::WithdrawRequest>) -> Result<Response<v1::WithdrawResponse>, Status> {
+        command(&self.core, "Snapshots/Withdraw", request, Command::WithdrawUpload, |reply| match reply {
+            Reply::WithdrawUpload => Ok(v1::WithdrawResponse {}),
+            other => Err(unexpected(&other)),
+        })
+        .await
+    }
+
     async fn save(&self, request: Request<v1::SaveRequest>) -> Result<Response<v1::SaveResponse>, Status> {
         let wrap = |save| Command::SaveSnapshot(Box::new(save));
         command(&self.core, "Snapshots/Save", request, wrap, |reply| match reply {

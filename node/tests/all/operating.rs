@@ -291,6 +291,9 @@ async fn without_a_quorum_of_roomy_nodes_writes_are_refused_and_deletions_and_re
         cluster.journal(leader).delete_to(delete.clone()).await.ok().map(|_| ())
     })
     .await;
+    let withdraw = v1::WithdrawRequest { persistence_id: "account-1".into(), save_id: vec![1; 16].into() };
+    eventually("withdrawals work", async || cluster.snapshots(cluster.leader(0).await).withdraw(withdraw.clone()).await.ok())
+        .await;
     for id in [1, 2, 3] {
         set_room(&cluster, id, ROOMY);
     }

@@ -63,8 +63,9 @@ async fn a_large_message_of_tagged_events_is_stored() {
 #[tokio::test]
 async fn a_snapshot_for_which_its_shard_has_no_place_is_refused_before_its_first_chunk_is_proposed() {
     let cluster = Cluster::of_founders(1, 1).await;
+    let save_id = |id: usize| uuid::Uuid::from_u128(id as u128).as_bytes().to_vec().into();
     let upload = async |id: usize| {
-        let save_id = uuid::Uuid::from_u128(id as u128).as_bytes().to_vec().into();
+        let save_id = save_id(id);
         let chunk = v1::UploadRequest { persistence_id: "account-1".into(), save_id, index: 0, data: b"chunk".to_vec().into() };
         cluster.snapshots(1).upload(chunk).await
     };
@@ -79,6 +80,9 @@ async fn a_snapshot_for_which_its_shard_has_no_place_is_refused_before_its_first
     assert_eq!((failure.too_many(), failure.retry_after_millis), (v1::TooMany::Uploads, 1_000));
     assert_eq!(decided(), before);
     upload(1).await.expect("it has its place");
+    let withdraw = v1::WithdrawRequest { persistence_id: "account-1".into(), save_id: save_id(1) };
+    cluster.snapshots(1).withdraw(withdraw).await.expect("is withdrawn");
+    upload(UPLOADS_MAX + 1).await.expect("it has that place");
 }
 
 #[tokio::test]

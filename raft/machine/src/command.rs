@@ -20,6 +20,8 @@ pub enum Command {
     DeleteTo(DeleteTo),
     /// Brings one chunk of a large snapshot; visible only after [`SaveSnapshot`].
     SnapshotChunk(SnapshotChunk),
+    /// Drops the chunks of a save that will not come.
+    WithdrawUpload(WithdrawUpload),
     /// Saves a snapshot, replacing one at the same number. Apart from the others, which would all take as much room as this one.
     SaveSnapshot(Box<SaveSnapshot>),
     /// Deletes the snapshot at one number.
@@ -37,6 +39,7 @@ impl Command {
             Self::Claim(claim) => &claim.persistence_id,
             Self::DeleteTo(delete) => &delete.persistence_id,
             Self::SnapshotChunk(chunk) => &chunk.persistence_id,
+            Self::WithdrawUpload(withdraw) => &withdraw.persistence_id,
             Self::SaveSnapshot(save) => &save.persistence_id,
             Self::DeleteSnapshot(delete) => &delete.persistence_id,
             Self::DeleteSnapshots(delete) => &delete.persistence_id,
@@ -62,7 +65,7 @@ impl Command {
             Self::Claim(claim) if claim.writer.is_empty() => {
                 Err(Invalid::WriterId { reason: "a claim needs a writer that is not empty" })
             }
-            Self::Claim(_) => Ok(()),
+            Self::Claim(_) | Self::WithdrawUpload(_) => Ok(()),
             Self::DeleteTo(delete) => check_range(delete.to),
             Self::SnapshotChunk(chunk) => chunk.check(),
             Self::SaveSnapshot(save) => save.check(),
@@ -160,6 +163,15 @@ impl SnapshotChunk {
         check_size("index of a snapshot's chunk", self.index as usize, SNAPSHOT_CHUNKS_MAX - 1)?;
         check_size("bytes of a snapshot's chunk", self.bytes.len(), SNAPSHOT_CHUNK_BYTES_MAX)
     }
+}
+
+/// Ends an upload without a save, so that its place and its room are free at once. A snapshot that was saved under the id stays.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WithdrawUpload {
+    /// Whose snapshot.
+    pub persistence_id: PersistenceId,
+    /// The save to which the chunks belong.
+    pub save_id: SaveId,
 }
 
 /// The bytes of a snapshot that is saved.

@@ -30,7 +30,8 @@ pub use batch::{Batch, RULES_VERSION};
 pub use change::{Change, Decision, FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
 pub use codec::{DecodeError, Events, FORMAT_VERSION, Gathered, Sink, TaggedEvent};
 pub use command::{
-    Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData, Write,
+    Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
+    WithdrawUpload, Write,
 };
 pub use decide::{Store, apply_batch, apply_batch_by, decide};
 pub use event::{AtomicWrite, Event, Invalid, Payload, ReplaySink, StoredEvent, StoredEvents, check_event};

@@ -14,6 +14,8 @@ pub enum Reply {
     DeleteTo(Result<DeleteReply, Refusal>),
     /// To a chunk of a snapshot: how many chunks are there now.
     SnapshotChunk(Result<u32, Refusal>),
+    /// To the withdrawal of an upload: it is not there, whether it was or not.
+    WithdrawUpload,
     /// To a save.
     SaveSnapshot(Result<SaveReply, Refusal>),
     /// To both deletions of snapshots.

@@ -100,6 +100,7 @@ fn cut_at_nul(command: &Command) -> Command {
         Command::Claim(command) => &mut command.persistence_id,
         Command::DeleteTo(command) => &mut command.persistence_id,
         Command::SnapshotChunk(command) => &mut command.persistence_id,
+        Command::WithdrawUpload(command) => &mut command.persistence_id,
         Command::SaveSnapshot(command) => &mut command.persistence_id,
         Command::DeleteSnapshot(command) => &mut command.persistence_id,
         Command::DeleteSnapshots(command) => &mut command.persistence_id,

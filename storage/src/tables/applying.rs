@@ -252,7 +252,7 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch) -> Plan {
         }
         match command {
             Command::Write(write) => want_writes(state, head, write, &mut want),
-            Command::Claim(_) | Command::DeleteTo(_) | Command::SnapshotChunk(_) => {}
+            Command::Claim(_) | Command::DeleteTo(_) | Command::SnapshotChunk(_) | Command::WithdrawUpload(_) => {}
             _ if head.snapshots == 0 => {
                 plan.without_snapshots.insert(head.journal);
             }

@@ -10,7 +10,8 @@ use super::record::{payload, put_payload};
 use super::wire::{Gathered, Length, Reader, Sink, bytes_field, option, signed, varint};
 use crate::batch::{Batch, RULES_VERSION};
 use crate::command::{
-    Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData, Write,
+    Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
+    WithdrawUpload, Write,
 };
 use crate::event::AtomicWrite;
 use crate::ids::{SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
@@ -23,6 +24,7 @@ const SNAPSHOT_CHUNK: u8 = 4;
 const SAVE_SNAPSHOT: u8 = 5;
 const DELETE_SNAPSHOT: u8 = 6;
 const DELETE_SNAPSHOTS: u8 = 7;
+const WITHDRAW_UPLOAD: u8 = 8;
 
 const INLINE: u8 = 0;
 const UPLOADED: u8 = 1;
@@ -86,6 +88,7 @@ fn kind(command: &Command) -> u8 {
         Command::Claim(_) => CLAIM,
         Command::DeleteTo(_) => DELETE_TO,
         Command::SnapshotChunk(_) => SNAPSHOT_CHUNK,
+        Command::WithdrawUpload(_) => WITHDRAW_UPLOAD,
         Command::SaveSnapshot(_) => SAVE_SNAPSHOT,
         Command::DeleteSnapshot(_) => DELETE_SNAPSHOT,
         Command::DeleteSnapshots(_) => DELETE_SNAPSHOTS,
@@ -111,6 +114,10 @@ fn put_command(sink: &mut impl Sink, command: &Command) {
             sink.put(chunk.save_id.0.as_bytes());
             varint(sink, u64::from(chunk.index));
             bytes_field(sink, &chunk.bytes);
+        }
+        Command::WithdrawUpload(withdraw) => {
+            bytes_field(sink, withdraw.persistence_id.as_bytes());
+            sink.put(withdraw.save_id.0.as_bytes());
         }
         Command::SaveSnapshot(save) => put_save(sink, save),
         Command::DeleteSnapshot(delete) => {
@@ -157,6 +164,9 @@ fn command(reader: &mut Reader<'_>, kind: u8) -> Result<Command, DecodeError> {
             index: reader.varint_u32()?,
             bytes: reader.bytes()?,
         }),
+        WITHDRAW_UPLOAD => {
+            Command::WithdrawUpload(WithdrawUpload { persistence_id: reader.persistence_id()?, save_id: save_id(reader)? })
+        }
         SAVE_SNAPSHOT => Command::SaveSnapshot(Box::new(save(reader)?)),
         DELETE_SNAPSHOT => {
             let persistence_id = reader.persistence_id()?;

@@ -10,7 +10,8 @@ use super::*;
 use crate::batch::{Batch, RULES_VERSION};
 use crate::change::{FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
 use crate::command::{
-    Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData, Write,
+    Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
+    WithdrawUpload, Write,
 };
 use crate::event::{AtomicWrite, Event, Invalid, Payload};
 use crate::ids::{JournalId, PersistenceId, Position, SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
@@ -113,6 +114,8 @@ fn command() -> impl Strategy<Value = Command> {
     let chunk = (persistence_id(), save_id(), any::<u32>(), bytes()).prop_map(|(persistence_id, save_id, index, bytes)| {
         Command::SnapshotChunk(SnapshotChunk { persistence_id, save_id, index, bytes })
     });
+    let withdraw = (persistence_id(), save_id())
+        .prop_map(|(persistence_id, save_id)| Command::WithdrawUpload(WithdrawUpload { persistence_id, save_id }));
     let saves_read = || option::of(any_u64().prop_map(SaveNumber));
     let delete_one = (sender(), sequence_number(), option::of(any::<i64>()), saves_read()).prop_map(
         |((persistence_id, writer, epoch), sequence_number, timestamp, saves_read)| {
@@ -124,7 +127,7 @@ fn command() -> impl Strategy<Value = Command> {
             Command::DeleteSnapshots(DeleteSnapshots { persistence_id, criteria, saves_read, writer, epoch })
         });
     let save = save_snapshot().prop_map(|save| Command::SaveSnapshot(Box::new(save)));
-    prop_oneof![write, claim, delete, chunk, save, delete_one, delete_matching]
+    prop_oneof![write, claim, delete, chunk, withdraw, save, delete_one, delete_matching]
 }
 
 fn batch() -> impl Strategy<Value = Batch> {

@@ -63,6 +63,7 @@ fn put_reply(out: &mut impl Sink, reply: &Reply) {
             varint(out, saved.save_number.0);
         }),
         Reply::DeleteSnapshots(answer) => put_answer(out, 5, answer, |out, deleted| varint(out, deleted.deleted)),
+        Reply::WithdrawUpload => out.put_byte(6),
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Chunks lie under their save's id and are seen by nobody until the save makes its record; a save at a number that has a
 //! snapshot replaces it in the same step. So a snapshot is there whole or not at all, and a save that fails leaves the one before
-//! it as it was. An upload whose sender has given up goes with the next upload, save or deletion in its shard.
+//! it as it was. An upload that its sender neither saves nor withdraws goes with the next upload, save or deletion in its shard.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -10,7 +10,7 @@ use super::fencing::{conflict, fence_upkeep};
 use super::{head_or_new, unchanged};
 use crate::change::{Change, Decision, Head, RecentSave, ShardState, SnapshotRecord, Upload};
 use crate::codec::{bytes_field, option, put_payload, signed, varint};
-use crate::command::{DeleteSnapshot, DeleteSnapshots, SaveSnapshot, SnapshotChunk, SnapshotData};
+use crate::command::{DeleteSnapshot, DeleteSnapshots, SaveSnapshot, SnapshotChunk, SnapshotData, WithdrawUpload};
 use crate::ids::{PersistenceId, SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
 use crate::limits::{RECENT_SAVES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOTS_MAX, UPLOAD_IDLE_MICROS_MAX, UPLOADS_MAX};
 use crate::reply::{DeleteSnapshotsReply, Refusal, Reply, SaveReply, TooMany};
@@ -69,6 +69,14 @@ fn begin_upload<V: View>(view: &V, known: Option<Head>, chunk: &SnapshotChunk, m
     let upload = Upload { journal, chunks: 1, bytes_total: chunk.bytes.len() as u64, timestamp: moment };
     changes.extend(put_chunk(chunk, upload));
     Decision { reply: Reply::SnapshotChunk(Ok(1)), changes }
+}
+
+/// Drops an upload of this journal. A save ends its upload, so that the chunks of a snapshot are never those of one.
+pub(super) fn decide_withdrawal<V: View>(view: &V, withdraw: &WithdrawUpload) -> Result<Decision, V::Error> {
+    let journal = view.head(&withdraw.persistence_id)?.map(|head| head.journal);
+    let upload = view.shard().uploads.get(&withdraw.save_id).filter(|upload| Some(upload.journal) == journal);
+    let changes = upload.into_iter().flat_map(|upload| drop_upload(withdraw.save_id, upload)).collect();
+    Ok(Decision { reply: Reply::WithdrawUpload, changes })
 }
 
 impl ShardState {

@@ -22,6 +22,7 @@ pub fn reply(reply: &Reply) -> String {
         Reply::DeleteTo(Err(no)) => format!("delete: {}", refusal(no)),
         Reply::SnapshotChunk(Ok(chunks)) => format!("chunk: {chunks} there"),
         Reply::SnapshotChunk(Err(no)) => format!("chunk: {}", refusal(no)),
+        Reply::WithdrawUpload => "withdrawn".to_owned(),
         Reply::SaveSnapshot(Ok(saved)) => format!("save: number {}, timestamp {}", saved.save_number, saved.timestamp),
         Reply::SaveSnapshot(Err(no)) => format!("save: {}", refusal(no)),
         Reply::DeleteSnapshots(Ok(deleted)) => format!("delete snapshots: {} deleted", deleted.deleted),

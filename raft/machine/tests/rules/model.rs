@@ -37,8 +37,20 @@ fn random_conversations_go_as_in_the_model() {
         let rolls = vec(roll(), 80).new_tree(&mut sampler).expect("dice can be rolled").current();
         converse(&rolls, &mut seen);
     }
-    let kinds =
-        ["stored", "same", "conflict", "fenced", "epoch moved", "forgotten", "granted", "deleted", "saved", "chunk", "given up"];
+    let kinds = [
+        "stored",
+        "same",
+        "conflict",
+        "fenced",
+        "epoch moved",
+        "forgotten",
+        "granted",
+        "deleted",
+        "saved",
+        "chunk",
+        "given up",
+        "withdrawn",
+    ];
     for kind in kinds {
         assert!(seen.get(kind).is_some_and(|count| *count >= 100), "{kind} is reached too rarely: {seen:?}");
     }

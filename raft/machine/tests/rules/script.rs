@@ -7,6 +7,7 @@
 //!     claim cart by A read 0
 //!     delete cart to 3 permanent                           `max` is the greatest number
 //!     chunk cart save 7 index 0 bytes abc
+//!     withdraw cart save 7
 //!     save cart at 3 save 7 read 0 inline abc              or: uploaded CHUNKS BYTES; `timestamp T`
 //!     delete-snapshot cart at 3 timestamp 17
 //!     delete-snapshots cart numbers 0-5 times 0-99
@@ -16,7 +17,7 @@
 use bytes::Bytes;
 use cairn_machine::{
     AtomicWrite, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, Payload, PersistenceId, Position,
-    SaveNumber, SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData, Write, WriterEpoch, WriterId,
+    SaveNumber, SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData, WithdrawUpload, Write, WriterEpoch, WriterId,
 };
 
 use crate::build::{atomic, event, name, save_id, writer};
@@ -71,6 +72,7 @@ pub fn parse(line: &str) -> Line {
             index: words.need("index"),
             bytes: Bytes::from(words.value("bytes").expect("a chunk has bytes").to_owned()),
         }),
+        "withdraw" => Command::WithdrawUpload(WithdrawUpload { persistence_id: journal(), save_id: save_id(words.need("save")) }),
         "save" => Command::SaveSnapshot(Box::new(words.save(journal()))),
         "delete-snapshot" => Command::DeleteSnapshot(DeleteSnapshot {
             persistence_id: journal(),

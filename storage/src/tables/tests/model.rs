@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cairn_machine::{
     AtomicWrite, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, Event, SaveId, SequenceNumber,
-    SnapshotChunk, SnapshotData, Write, WriterEpoch,
+    SnapshotChunk, SnapshotData, WithdrawUpload, Write, WriterEpoch,
 };
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -45,6 +45,10 @@ enum Proposal {
         index: u32,
         size: usize,
     },
+    Withdraw {
+        name: u8,
+        save: u128,
+    },
     SaveUpload {
         name: u8,
         save: u128,
@@ -79,6 +83,7 @@ fn proposals() -> impl Strategy<Value = Proposal> {
         2 => (name.clone(), 0..9u64, any::<bool>()).prop_map(|(name, back, permanent)| Proposal::Delete { name, back, permanent }),
         2 => (name.clone(), 0..4u128, 0..3u32, 1..300usize)
             .prop_map(|(name, save, index, size)| Proposal::Chunk { name, save, index, size }),
+        1 => (name.clone(), 0..4u128).prop_map(|(name, save)| Proposal::Withdraw { name, save }),
         1 => (name.clone(), 0..4u128, 0..3u32, 0..600u64, 0..4u64)
             .prop_map(|(name, save, chunks, bytes, at)| Proposal::SaveUpload { name, save, chunks, bytes, at }),
         2 => (name.clone(), 0..20u128, 0..6u64, 0..700usize).prop_map(|(name, save, at, size)| Proposal::Save { name, save, at, size }),
@@ -131,6 +136,9 @@ fn command(world: &World, proposal: &Proposal) -> Option<Command> {
         Proposal::Delete { name: number, back, permanent } => {
             let to = SequenceNumber(highest(number).saturating_sub(back));
             Command::DeleteTo(DeleteTo { persistence_id: id(&name(number)), to, permanent, writer: writer(""), epoch: None })
+        }
+        Proposal::Withdraw { name: number, save } => {
+            Command::WithdrawUpload(WithdrawUpload { persistence_id: id(&name(number)), save_id: SaveId(Uuid::from_u128(save)) })
         }
         Proposal::Chunk { name: number, save, index, size } => Command::SnapshotChunk(SnapshotChunk {
             persistence_id: id(&name(number)),

@@ -107,6 +107,11 @@ fn batch() -> Batch {
     }
 }
 
+fn withdrawal() -> Batch {
+    let withdraw = WithdrawUpload { persistence_id: name("i"), save_id: save_id(3) };
+    Batch { moment: Timestamp(1), commands: vec![Command::WithdrawUpload(withdraw)] }
+}
+
 fn head() -> Head {
     Head {
         journal: JournalId(7),
@@ -202,6 +207,7 @@ fn check<T: PartialEq + std::fmt::Debug>(
 #[test]
 fn bytes_of_version_1_are_read_and_written_as_ever() {
     check("batch", &batch(), &batch().encode(), Batch::decode);
+    check("withdrawal", &withdrawal(), &withdrawal().encode(), Batch::decode);
     check("head", &head(), &encoded(&head(), Head::encode), Head::decode);
     check("stored-write", &stored_write(), &encoded(&stored_write(), StoredWrite::encode), StoredWrite::decode);
     check("snapshot-record", &snapshot_record(), &encoded(&snapshot_record(), SnapshotRecord::encode), SnapshotRecord::decode);

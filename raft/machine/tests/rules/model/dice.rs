@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use cairn_machine::{
-    AtomicWrite, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, Payload, PersistenceId, SaveNumber,
-    SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData, Write, WriterEpoch, WriterId,
+    AtomicWrite, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, Payload, PersistenceId, SaveId, SaveNumber,
+    SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData, WithdrawUpload, Write, WriterEpoch, WriterId,
 };
 use proptest::prelude::*;
 
@@ -55,6 +55,8 @@ impl Roll {
             68..71 => vec![self.delete_snapshots(world)],
             71..74 => self.many_claims(world),
             74..77 => self.many_saves(world),
+            77..79 => vec![self.withdraw()],
+            79..81 => vec![self.chunk(world), self.withdraw()],
             _ => self.again(said),
         }
     }
@@ -144,10 +146,18 @@ impl Roll {
     fn chunk(&self, _world: &World) -> Command {
         Command::SnapshotChunk(SnapshotChunk {
             persistence_id: self.journal(),
-            save_id: save_id(900 + u64::from(self.one % 3)),
+            save_id: self.upload_id(),
             index: u32::from(self.two % 4),
             bytes: Bytes::from_static(&[7; 16]).slice(..1 + usize::from(self.three)),
         })
+    }
+
+    fn withdraw(&self) -> Command {
+        Command::WithdrawUpload(WithdrawUpload { persistence_id: self.journal(), save_id: self.upload_id() })
+    }
+
+    fn upload_id(&self) -> SaveId {
+        save_id(900 + u64::from(self.one % 3))
     }
 
     fn save(&self, world: &World) -> Command {

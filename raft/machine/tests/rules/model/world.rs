@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_machine::{
     AtomicWrite, Claim, ClaimReply, Command, Criteria, DeleteReply, DeleteSnapshotsReply, DeleteTo, Event, PersistenceId,
     Position, Refusal, Reply, SaveId, SaveNumber, SaveReply, SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData,
-    Timestamp, Write, WriteOutcome, WriteReply, WriterEpoch, WriterId,
+    Timestamp, WithdrawUpload, Write, WriteOutcome, WriteReply, WriterEpoch, WriterId,
 };
 
 use crate::build::{save_id, writer};
@@ -172,6 +172,7 @@ impl World {
             Command::Claim(claim) => Reply::Claim(self.claim(claim)),
             Command::DeleteTo(delete) => Reply::DeleteTo(self.delete_to(delete, now)),
             Command::SnapshotChunk(chunk) => Reply::SnapshotChunk(self.chunk(chunk, now)),
+            Command::WithdrawUpload(withdraw) => return self.withdraw(withdraw),
             Command::SaveSnapshot(save) => Reply::SaveSnapshot(self.save(save, now)),
             Command::DeleteSnapshot(delete) => {
                 let matches = |number: u64, snapshot: &Snapshot| {
@@ -366,6 +367,12 @@ impl World {
         Ok(there + 1)
     }
 
+    fn withdraw(&mut self, withdraw: &WithdrawUpload) -> (Reply, Vec<&'static str>) {
+        let before = self.uploads.len();
+        self.uploads.retain(|save_id, upload| *save_id != withdraw.save_id || upload.owner != withdraw.persistence_id.as_str());
+        (Reply::WithdrawUpload, Vec::from_iter((self.uploads.len() < before).then_some("withdrawn")))
+    }
+
     /// Uploads that stand still go, whosever they are, but for the one that the command is about.
     fn give_up_idle(&mut self, own: Option<SaveId>, now: i64) {
         let before = self.uploads.len();
@@ -537,7 +544,7 @@ impl World {
 
 fn kind(reply: &Reply) -> &'static str {
     let refusal = match reply {
-        Reply::Write(_) => unreachable!("a write has a kind for each atomic write"),
+        Reply::Write(_) | Reply::WithdrawUpload => unreachable!("these tell their kinds by themselves"),
         Reply::Claim(Ok(_)) => return "granted",
         Reply::DeleteTo(Ok(_)) => return "deleted",
         Reply::SnapshotChunk(Ok(_)) => return "chunk",
