@@ -81,5 +81,9 @@ pub(crate) const LIST_PAGE_JOURNALS: u32 = 1_000;
 pub(crate) const UPLOADS_MAX: usize = 4;
 /// Times an upload of a snapshot is begun anew because the server lost it.
 pub(crate) const UPLOAD_TRIES_MAX: u32 = 8;
+/// How long the withdrawal of an upload is tried: through an election. After that the shard drops it by itself, later.
+pub(crate) const WITHDRAWAL_TIME_MAX: Duration = Duration::from_secs(5);
+/// So much of a large save's time is kept for that, or an eighth if that is less.
+pub(crate) const WITHDRAWAL_TIME_KEPT: Duration = Duration::from_millis(250);
 /// How long a node may say nothing to whoever follows.
 pub(crate) const FOLLOW_SILENCE_MAX: Duration = cairn_api::FOLLOW_PROGRESS_INTERVAL.saturating_mul(3);

@@ -1,5 +1,7 @@
 //! Snapshots of one persistence id.
 
+mod withdrawal;
+
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -23,6 +25,7 @@ use crate::node::Node;
 use crate::pipeline::RequestKind;
 use crate::router::Effect;
 use crate::save_turns::Place;
+use withdrawal::Withdrawal;
 
 /// A state to be saved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,8 +71,8 @@ impl Journal {
     /// four at a time to a shard, and the others wait for their turn, for half of their time at most.
     ///
     /// A client saves those of one journal one after the other, in the order of the calls: of several at one number the last one stays. One
-    /// that was dropped, or whose outcome is [`Error::Unknown`], may still come behind those after it. A large one that is dropped
-    /// keeps one of its shard's 64 places for two minutes: give the journal a [shorter deadline](Journal::with_deadline), not a time-out around the call.
+    /// that was dropped, or whose outcome is [`Error::Unknown`], may still come behind those after it. The chunks of a large one that fails or
+    /// is dropped are withdrawn; where that does not arrive, as when the process ends first, they keep one of their shard's 64 places for two minutes.
     ///
     /// # Errors
     /// See [`Error`].
@@ -118,17 +121,29 @@ impl Journal {
     ) -> Result<SaveReply, Error> {
         place.turn(deadline).await?;
         let is_large = matches!(save.data, SnapshotData::Uploaded { .. });
-        let _turn = if is_large { Some(self.client().upload_turn(self.persistence_id(), deadline).await?) } else { None };
+        let turn = if is_large { Some(self.client().upload_turn(self.persistence_id(), deadline).await?) } else { None };
         let HighestReply { highest, epoch, writer, saves, .. } = self.read_at_the_leader(deadline).await?;
-        // Chunks say nothing of their sender: all of them would be stored, and keep one of the shard's places for minutes.
+        // Chunks say nothing of their sender: all of them would be stored in vain.
         if is_large && save.epoch.is_some_and(|own| own < epoch) {
             return Err(Refusal::Fenced { epoch, writer, highest }.into());
         }
         save.saves_read = saves;
+        let withdrawal = turn.map(|turn| Withdrawal::of(&self, save.save_id, turn));
+        let save_deadline = if is_large { Withdrawal::leaving_time(deadline) } else { deadline };
+        let saved = self.upload_and_save(save, &bytes, save_deadline).await;
+        match (withdrawal, &saved) {
+            (Some(withdrawal), Ok(_)) => withdrawal.call_off(),
+            (Some(withdrawal), Err(_)) => withdrawal.make(deadline).await,
+            (None, _) => {}
+        }
+        saved
+    }
+
+    async fn upload_and_save(&self, mut save: SaveSnapshot, bytes: &Bytes, deadline: Instant) -> Result<SaveReply, Error> {
         let (mut chunks_there, mut uploads, mut may_be_saved) = (0, 0, false);
         loop {
-            if is_large {
-                chunks_there = self.upload(&save, &bytes, chunks_there, &mut may_be_saved, deadline).await?;
+            if matches!(save.data, SnapshotData::Uploaded { .. }) {
+                chunks_there = self.upload(&save, bytes, chunks_there, &mut may_be_saved, deadline).await?;
             }
             match self.send_save(save.clone(), &mut may_be_saved, deadline).await {
                 // The server dropped it in favour of others, or lost it with its leader: what is there is kept.
@@ -321,6 +336,12 @@ impl Journal {
                 Err(Error::UploadIncomplete { chunks }) if losses < UPLOAD_TRIES_MAX && chunks < index => {
                     losses += 1;
                     index = chunks;
+                }
+                Err(Error::Unavailable { message }) if index > 0 => {
+                    let total = bytes.len();
+                    return Err(Error::Unavailable {
+                        message: format!("{message}; {start} of {total} bytes had arrived, and the deadline is for all"),
+                    });
                 }
                 Err(error) => return Err(error),
             }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use cairn_api::v1::Failure;
 use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::{Cairn, Criteria, Error, Freshness, Journal, NewSnapshot, Payload, SequenceNumber};
-use cairn_machine::{Command, Slice};
+use cairn_machine::limits::UPLOADS_MAX;
+use cairn_machine::{Command, Refusal, Slice, TooMany};
 
 use crate::common::retried_after_a_foreign_one;
 
@@ -20,6 +21,17 @@ fn snapshot(sequence_number: u64, bytes: Vec<u8>) -> NewSnapshot {
 /// Bytes that show when pieces of them are missing, doubled or swapped.
 fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|index| u8::try_from((index / 7 + index % 251) % 256).unwrap()).collect()
+}
+
+/// Has a cluster fail so, and tells whether an upload was withdrawn there.
+fn noting_withdrawals(cluster: &MemoryCairn, choose: fn(&Command) -> Fault) -> Arc<AtomicBool> {
+    let is_withdrawn = Arc::new(AtomicBool::new(false));
+    let noted = is_withdrawn.clone();
+    cluster.inject(move |command| {
+        noted.fetch_or(matches!(command, Command::WithdrawUpload(_)), Ordering::Relaxed);
+        choose(command)
+    });
+    is_withdrawn
 }
 
 /// The first journals of a shard.
@@ -104,6 +116,52 @@ async fn more_large_snapshots_than_a_client_gets_through_leave_the_shard_its_pla
 }
 
 #[tokio::test(start_paused = true)]
+async fn large_saves_that_are_dropped_or_refused_leave_the_shard_its_places() {
+    let cluster = MemoryCairn::new();
+    let journal = cluster.client().journal("account").unwrap();
+    let large = snapshot(1, vec![1; 600_000]);
+    let too_many = Failure::from(Refusal::TooMany { what: TooMany::Snapshots });
+    for fault in [Fault::Silence, Fault::Refuse(Box::new(too_many))] {
+        cluster.inject(move |command| if matches!(command, Command::SaveSnapshot(_)) { fault.clone() } else { Fault::None });
+        for _ in 0..UPLOADS_MAX {
+            let outcome = tokio::time::timeout(Duration::from_millis(100), journal.save_snapshot(large.clone())).await;
+            assert!(!matches!(outcome, Ok(Ok(_))));
+        }
+        cluster.inject(|_| Fault::None);
+        journal.save_snapshot(large.clone()).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_save_that_runs_out_of_time_is_withdrawn_before_its_caller_is_told_how_far_it_came() {
+    let cluster = MemoryCairn::new();
+    let is_withdrawn = noting_withdrawals(&cluster, |command| match command {
+        Command::SnapshotChunk(chunk) if chunk.index == 1 => Fault::Silence,
+        _ => Fault::None,
+    });
+    let error = cluster.client().journal("account").unwrap().save_snapshot(snapshot(1, vec![1; 600_000])).await.unwrap_err();
+    assert!(error.to_string().contains("524288 of 600000 bytes"), "{error}");
+    assert!(is_withdrawn.load(Ordering::Relaxed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_snapshot_that_was_saved_unbeknown_stays_whole() {
+    let cluster = MemoryCairn::new();
+    let journal = cluster.client().journal("account").unwrap();
+    let is_withdrawn =
+        noting_withdrawals(
+            &cluster,
+            |command| {
+                if matches!(command, Command::SaveSnapshot(_)) { Fault::LoseAnswer } else { Fault::None }
+            },
+        );
+    let error = journal.save_snapshot(snapshot(1, pattern(600_000))).await.unwrap_err();
+    assert!(matches!(error, Error::Unknown { .. }), "{error}");
+    assert!(is_withdrawn.load(Ordering::Relaxed));
+    assert!(journal.load_snapshot(Criteria::LATEST).await.unwrap().unwrap().bytes == pattern(600_000));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_read_that_asks_for_events_which_are_not_there_waits_in_vain_as_at_a_node() {
     let journal = MemoryCairn::new().client().journal("view").unwrap();
     journal.save_snapshot(snapshot(100, pattern(3))).await.unwrap();
@@ -144,7 +202,7 @@ async fn an_upload_whose_save_is_refused_as_incomplete_is_completed() {
     cluster.inject(move |command| match command {
         Command::SaveSnapshot(_) if refusals < 2 => {
             refusals += 1;
-            let refusal = cairn_machine::Refusal::UploadIncomplete { chunks: 1 };
+            let refusal = Refusal::UploadIncomplete { chunks: 1 };
             Fault::Refuse(Box::new(refusal.into()))
         }
         _ => Fault::None,
@@ -203,7 +261,7 @@ async fn a_large_snapshot_waits_while_its_shard_has_too_many_uploads() {
     cluster.inject(move |command| match command {
         Command::SnapshotChunk(_) if refusals < 3 => {
             refusals += 1;
-            let refusal = cairn_machine::Refusal::TooMany { what: cairn_machine::TooMany::Uploads };
+            let refusal = Refusal::TooMany { what: TooMany::Uploads };
             Fault::Refuse(Box::new(refusal.into()))
         }
         _ => Fault::None,
