@@ -55,6 +55,18 @@ pub struct StoredEvent {
     pub deleted: bool,
 }
 
+impl StoredEvent {
+    /// A copy that shares no memory with this one. A clone would keep the whole log entry or chunk that this was read from.
+    #[must_use]
+    pub fn detached(&self) -> Self {
+        let mut copy = self.clone();
+        for payload in std::iter::once(&mut copy.event.payload).chain(&mut copy.event.metadata) {
+            payload.bytes = Bytes::copy_from_slice(&payload.bytes);
+        }
+        copy
+    }
+}
+
 /// Events that are stored all or none, encoded.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AtomicWrite {
@@ -280,7 +292,7 @@ pub trait ReplaySink {
 
 impl ReplaySink for Vec<StoredEvent> {
     fn put_event(&mut self, event: &StoredEvent) {
-        self.push(event.clone());
+        self.push(event.detached());
     }
 
     fn put_whole_write(&mut self, _: &StoredWrite) -> bool {

@@ -419,6 +419,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_page_of_events_keeps_nothing_of_the_entry_that_brought_them() {
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        world.append("a", 1).await;
+        let entry = world.tables().inner.replay_memory(&id("a"), replay_from(1)).writes[0].body.clone();
+        let page = world.tables().read_events(&id("a"), replay_from(1)).await.expect("reads");
+        let payload = &page.events[0].event.payload.bytes;
+        assert!(!payload.is_empty() && !entry.as_ptr_range().contains(&payload.as_ptr()));
+    }
+
+    #[tokio::test]
     async fn a_malformed_body_is_damage_also_where_it_is_taken_whole() {
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;
         world.append("a", 3).await;

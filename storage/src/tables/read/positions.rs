@@ -89,12 +89,7 @@ struct Kept(Vec<PositionedEvent>);
 impl<'a> Extend<(&'a PersistenceId, &'a StoredEvent)> for Kept {
     fn extend<Events: IntoIterator<Item = (&'a PersistenceId, &'a StoredEvent)>>(&mut self, events: Events) {
         for (persistence_id, event) in events {
-            let mut event = event.clone();
-            // What is shown of a chunk, or of an entry of the log, must not keep the whole of it.
-            for payload in std::iter::once(&mut event.event.payload).chain(&mut event.event.metadata) {
-                payload.bytes = payload.bytes.to_vec().into();
-            }
-            self.0.push(PositionedEvent { persistence_id: persistence_id.clone(), event });
+            self.0.push(PositionedEvent { persistence_id: persistence_id.clone(), event: event.detached() });
         }
     }
 }
