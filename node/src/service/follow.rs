@@ -27,7 +27,7 @@ use crate::failure;
 const SHARD_PAGE_EVENTS_MAX: usize = 2_048;
 const SHARD_PAGE_BYTES_TARGET: usize = 512 * 1024;
 /// What the next pages come to together, in bytes, if each that nobody has taken yet is as large. A follower that stands still has a few in
-/// memory, and they may be from when there were fewer: 8,192 such come to less than 2 GiB.
+/// memory, and they may be from when there were fewer: 8,192 such come to less than 2 GiB, unless single events are larger than their pages.
 const PAGES_BYTES_TARGET: usize = 128 * 1024 * 1024;
 /// A follower of a shard that found nothing it asked for looks again after so long at the earliest. Else each of a thousand that follow what
 /// seldom happens would look at every commit.
