@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_machine::NodeId;
-use futures::FutureExt;
+use futures::{FutureExt, TryFutureExt};
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, PreconditionFailed, RaftError};
@@ -193,7 +193,8 @@ impl Group {
             return Err(refused(format!("node id {} was used before; a node id is never given again", node.node_id)));
         }
         self.check_votes()?;
-        self.unless_begun(self.life().scope(self.inner.raft.add_learner(node.node_id.0, node, false))).await
+        let added = self.life().scope(self.inner.raft.add_learner(node.node_id.0, node, false));
+        self.unless_begun(added.map_ok(|added| Some(added.log_id))).await
     }
 
     async fn promote_here(&self, ids: BTreeSet<NodeId>) -> Result<(), MembersError> {
@@ -305,14 +306,18 @@ impl Group {
         self.unless_begun(self.take_both_steps(change)).await
     }
 
-    /// The upkeep, or the next change, may leave the joint membership before this one does: the change is made all the same.
-    async fn take_both_steps(&self, change: ChangeMembers<u64, NodeInfo>) -> Result<(), WriteError> {
-        let Err(error) = self.life().scope(self.inner.raft.change_membership(change, false)).await else { return Ok(()) };
+    /// The upkeep, or the next change, may leave the joint membership before this one does: the change is made all the same. Gives the
+    /// entry of the last step, or the joint one where another has taken that.
+    async fn take_both_steps(&self, change: ChangeMembers<u64, NodeInfo>) -> Result<Option<RaftLogId>, WriteError> {
+        let error = match self.life().scope(self.inner.raft.change_membership(change, false)).await {
+            Ok(changed) => return Ok(Some(changed.log_id)),
+            Err(error) => error,
+        };
         if let RaftError::APIError(ClientWriteError::PreconditionFailed(failed)) = &error
             && let PreconditionFailed::LastMembershipLogIdMismatch { expected: joint, .. } = failed
             && self.wait_left(*joint).await
         {
-            return Ok(());
+            return Ok(*joint);
         }
         Err(error)
     }
@@ -332,11 +337,20 @@ impl Group {
 
     /// Makes a change, and says that it was not made only if no other membership came into the log meanwhile. openraft tells the
     /// failure of the second step as that of the whole, and the joint membership of the first one may be committed.
-    async fn unless_begun<T>(&self, change: impl Future<Output = Result<T, WriteError>>) -> Result<(), MembersError> {
+    async fn unless_begun(
+        &self,
+        change: impl Future<Output = Result<Option<RaftLogId>, WriteError>>,
+    ) -> Result<(), MembersError> {
         let members_at = || *self.inner.raft.metrics().borrow_watched().membership_config.log_id();
         let before = members_at();
         match change.await.map_err(|error| members_error(error, self.inner.peers.identity().node_id)) {
-            Ok(_) => Ok(()),
+            Ok(made_at) => {
+                // On several threads the core's answer can overtake its metrics, by which the next step goes.
+                while members_at() < made_at {
+                    tokio::time::sleep(LOOK_INTERVAL).await;
+                }
+                Ok(())
+            }
             Err(error @ (MembersError::NotLeader { .. } | MembersError::Busy { .. })) if members_at() != before => {
                 Err(MembersError::Unknown { reason: format!("the members have changed, and then: {error}") })
             }
