@@ -8,7 +8,7 @@ use cairn_api::v1::pipeline_response::response;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
 use cairn_machine::{
     Event, Invalid, Payload, PersistenceId, Position, SequenceNumber, Timestamp, WriteOutcome, WriteReply, WriterEpoch, WriterId,
-    check_event,
+    check_event, check_size,
 };
 use prost::{Message, encoding};
 
@@ -207,21 +207,21 @@ pub fn check_atomic_write(events: &[Event]) -> Result<usize, Invalid> {
     if last > SequenceNumber::MAX.0 {
         return Err(Invalid::TooLarge { what: "sequence number", found: last, limit: SequenceNumber::MAX.0 });
     }
-    check_count("events in an atomic write", events.len(), ATOMIC_WRITE_EVENTS_MAX)?;
+    check_size("events in an atomic write", events.len(), ATOMIC_WRITE_EVENTS_MAX)?;
     events.iter().try_for_each(check_event)?;
     let bytes = atomic_write_len(events);
-    check_count("bytes of an atomic write", bytes, ATOMIC_WRITE_BYTES_MAX)?;
+    check_size("bytes of an atomic write", bytes, ATOMIC_WRITE_BYTES_MAX)?;
     Ok(bytes)
 }
 
 /// Checks a write against every limit, and encodes it; each of the atomic writes is stored all or none.
 pub(crate) fn encode_write(heading: &Heading<'_>, atomic_writes: &[impl AsRef<[Event]>]) -> Result<Bytes, Error> {
-    check_count("atomic writes of a write", atomic_writes.len(), WRITE_ATOMIC_WRITES_MAX)?;
+    check_size("atomic writes of a write", atomic_writes.len(), WRITE_ATOMIC_WRITES_MAX)?;
     let mut len = heading.encoded_len();
     for events in atomic_writes {
         len += length_delimited_len(check_atomic_write(events.as_ref())?);
     }
-    check_count("bytes of a write", len, WRITE_BYTES_MAX)?;
+    check_size("bytes of a write", len, WRITE_BYTES_MAX)?;
     let mut buffer = Vec::with_capacity(len);
     heading.encode(&mut buffer);
     for events in atomic_writes.iter().map(AsRef::as_ref) {
@@ -249,13 +249,6 @@ const TAG_FRAMING_BYTES_MAX: usize = 3;
 
 fn atomic_write_len(events: &[Event]) -> usize {
     events.iter().map(|event| length_delimited_len(event_len(event))).sum()
-}
-
-fn check_count(what: &'static str, found: usize, limit: usize) -> Result<(), Invalid> {
-    if found > limit {
-        return Err(Invalid::TooLarge { what, found: found as u64, limit: limit as u64 });
-    }
-    Ok(())
 }
 
 /// Reads the answer to a write of `count` atomic writes.

@@ -1,7 +1,7 @@
 //! Events and payloads, and the names that stand in nearly every message.
 
 use cairn_machine::limits::{MANIFEST_BYTES_MAX, METADATA_BYTES_MAX, PERSISTENCE_ID_BYTES_MAX, WRITER_ID_BYTES_MAX};
-use cairn_machine::{Event, Invalid, Payload, PersistenceId, WriterId};
+use cairn_machine::{Event, Invalid, Payload, PersistenceId, WriterId, check_size};
 
 use crate::v1;
 
@@ -11,7 +11,7 @@ use crate::v1;
 /// [`Invalid::TooLarge`] with size and limit, or [`Invalid::PersistenceId`] if it is blank.
 pub fn persistence_id(text: impl AsRef<[u8]>) -> Result<PersistenceId, Invalid> {
     let text = text.as_ref();
-    within("persistence_id bytes", text.len(), PERSISTENCE_ID_BYTES_MAX)?;
+    check_size("persistence_id bytes", text.len(), PERSISTENCE_ID_BYTES_MAX)?;
     PersistenceId::new(text)
 }
 
@@ -21,21 +21,14 @@ pub fn persistence_id(text: impl AsRef<[u8]>) -> Result<PersistenceId, Invalid> 
 /// [`Invalid::TooLarge`] with size and limit, or [`Invalid::WriterId`] if it is not UTF-8.
 pub fn writer_id(text: impl AsRef<[u8]>) -> Result<WriterId, Invalid> {
     let text = text.as_ref();
-    within("writer_id bytes", text.len(), WRITER_ID_BYTES_MAX)?;
+    check_size("writer_id bytes", text.len(), WRITER_ID_BYTES_MAX)?;
     WriterId::new(text)
 }
 
 pub(crate) fn check_metadata(metadata: Option<&Payload>) -> Result<(), Invalid> {
     let Some(metadata) = metadata else { return Ok(()) };
-    within("metadata manifest bytes", metadata.manifest.len(), MANIFEST_BYTES_MAX)?;
-    within("metadata bytes", metadata.bytes.len(), METADATA_BYTES_MAX)
-}
-
-pub(crate) fn within(what: &'static str, found: usize, limit: usize) -> Result<(), Invalid> {
-    if found > limit {
-        return Err(Invalid::TooLarge { what, found: found as u64, limit: limit as u64 });
-    }
-    Ok(())
+    check_size("metadata manifest bytes", metadata.manifest.len(), MANIFEST_BYTES_MAX)?;
+    check_size("metadata bytes", metadata.bytes.len(), METADATA_BYTES_MAX)
 }
 
 impl From<v1::Payload> for Payload {

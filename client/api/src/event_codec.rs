@@ -6,10 +6,8 @@
 
 use bytes::{BufMut, Bytes};
 use cairn_machine::limits::{ATOMIC_WRITE_EVENTS_MAX, TAGS_MAX};
-use cairn_machine::{Event, Gathered, Invalid, Payload, SequenceNumber, Sink};
+use cairn_machine::{Event, Gathered, Invalid, Payload, SequenceNumber, Sink, check_size};
 use prost::encoding::{DecodeContext, WireType, decode_varint, encoded_len_varint, skip_field};
-
-use crate::event::within;
 
 // Numbers of fields, as the schema has them: of an atomic write, of an event and of a payload.
 const EVENTS: u32 = 1;
@@ -107,7 +105,7 @@ fn count(mut message: &[u8], tag: u32) -> Result<usize, Invalid> {
 pub fn take_events(atomic_write: &Bytes) -> Result<Vec<Event>, Invalid> {
     // Counted before they are read, so that the work is bounded by the limit.
     let count = count(atomic_write, EVENTS)?;
-    within("events of an atomic write", count, ATOMIC_WRITE_EVENTS_MAX)?;
+    check_size("events of an atomic write", count, ATOMIC_WRITE_EVENTS_MAX)?;
     let mut events = Vec::with_capacity(count);
     let mut rest = &atomic_write[..];
     while !rest.is_empty() {
@@ -135,7 +133,7 @@ pub(crate) fn take_event(event: &mut Event, message: &Bytes, fields: &[u8]) -> R
             Field::Bytes(METADATA, metadata) => take_payload(event.metadata.get_or_insert_default(), message, metadata)?,
             // More than there may be are counted, not kept.
             Field::Bytes(TAG, _) if event.tags.len() == TAGS_MAX => {
-                within("tags of an event", TAGS_MAX + 1 + count(rest, TAG)?, TAGS_MAX)?;
+                check_size("tags of an event", TAGS_MAX + 1 + count(rest, TAG)?, TAGS_MAX)?;
             }
             // An empty tag would mean "all" to a follower.
             Field::Bytes(TAG, []) => return Err(Invalid::Field { field: "tags", reason: "a tag is empty" }),

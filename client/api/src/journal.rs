@@ -3,10 +3,10 @@
 use cairn_machine::limits::{LIST_LIMIT_MAX, PERSISTENCE_ID_BYTES_MAX, TAG_BYTES_MAX};
 use cairn_machine::{
     Beginning, Criteria, Head, Invalid, PersistenceId, Position, SLICES, SaveNumber, SequenceNumber, ShardId, Timestamp,
-    WriterEpoch, WriterId,
+    WriterEpoch, WriterId, check_size,
 };
 
-use crate::event::{persistence_id, within, writer_id};
+use crate::event::{persistence_id, writer_id};
 use crate::number::{epoch, position, save_number, signed, unsigned};
 use crate::v1;
 
@@ -286,7 +286,7 @@ impl TryFrom<v1::FollowShardRequest> for FollowShard {
     type Error = Invalid;
 
     fn try_from(wire: v1::FollowShardRequest) -> Result<Self, Invalid> {
-        within("tag bytes", wire.tag.len(), TAG_BYTES_MAX)?;
+        check_size("tag bytes", wire.tag.len(), TAG_BYTES_MAX)?;
         let is_filtered = !wire.tag.is_empty() || wire.slice_min.is_some() || wire.slice_max.is_some();
         if wire.beginnings && is_filtered {
             return Err(Invalid::Field { field: "beginnings", reason: "neither with a tag nor with slices" });
@@ -364,9 +364,9 @@ impl TryFrom<v1::ListRequest> for List {
     type Error = Invalid;
 
     fn try_from(wire: v1::ListRequest) -> Result<Self, Invalid> {
-        within("prefix bytes", wire.prefix.len(), PERSISTENCE_ID_BYTES_MAX)?;
-        within("after bytes", wire.after.len(), PERSISTENCE_ID_BYTES_MAX)?;
-        within("limit", wire.limit as usize, LIST_LIMIT_MAX as usize)?;
+        check_size("prefix bytes", wire.prefix.len(), PERSISTENCE_ID_BYTES_MAX)?;
+        check_size("after bytes", wire.after.len(), PERSISTENCE_ID_BYTES_MAX)?;
+        check_size("limit", wire.limit as usize, LIST_LIMIT_MAX as usize)?;
         if wire.limit == 0 {
             return Err(Invalid::Field { field: "limit", reason: "at least 1" });
         }

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use cairn_machine::limits::{MANIFEST_BYTES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_CHUNKS_MAX};
 use cairn_machine::{
     Criteria, DeleteSnapshot, DeleteSnapshots, Invalid, Payload, PersistenceId, SaveId, SaveNumber, SaveSnapshot, SequenceNumber,
-    SnapshotChunk, SnapshotData, SnapshotRecord, WithdrawUpload, WriterId,
+    SnapshotChunk, SnapshotData, SnapshotRecord, WithdrawUpload, WriterId, check_size,
 };
 use prost::Message;
 use uuid::Uuid;
 
 use crate::MESSAGE_BYTES_MAX;
-use crate::event::{check_metadata, persistence_id, within, writer_id};
+use crate::event::{check_metadata, persistence_id, writer_id};
 use crate::event_codec::length_delimited_len;
 use crate::journal::Freshness;
 use crate::number::{epoch, save_number, signed};
@@ -32,11 +32,11 @@ impl TryFrom<v1::UploadRequest> for SnapshotChunk {
     type Error = Invalid;
 
     fn try_from(wire: v1::UploadRequest) -> Result<Self, Invalid> {
-        within("data bytes of a chunk", wire.data.len(), SNAPSHOT_CHUNK_BYTES_MAX)?;
+        check_size("data bytes of a chunk", wire.data.len(), SNAPSHOT_CHUNK_BYTES_MAX)?;
         if wire.data.is_empty() {
             return Err(Invalid::Field { field: "data", reason: "empty: a chunk brings at least one byte" });
         }
-        within("index of a chunk", wire.index as usize, SNAPSHOT_CHUNKS_MAX - 1)?;
+        check_size("index of a chunk", wire.index as usize, SNAPSHOT_CHUNKS_MAX - 1)?;
         Ok(Self {
             persistence_id: persistence_id(wire.persistence_id)?,
             save_id: save_id(&wire.save_id)?,
@@ -77,7 +77,7 @@ impl TryFrom<v1::save_request::Data> for SnapshotData {
     fn try_from(wire: v1::save_request::Data) -> Result<Self, Invalid> {
         match wire {
             v1::save_request::Data::Inline(bytes) => {
-                within("inline bytes", bytes.len(), SNAPSHOT_CHUNK_BYTES_MAX)?;
+                check_size("inline bytes", bytes.len(), SNAPSHOT_CHUNK_BYTES_MAX)?;
                 Ok(Self::Inline(bytes))
             }
             v1::save_request::Data::Uploaded(uploaded) => {
@@ -110,7 +110,7 @@ impl TryFrom<v1::SaveRequest> for SaveSnapshot {
     type Error = Invalid;
 
     fn try_from(wire: v1::SaveRequest) -> Result<Self, Invalid> {
-        within("manifest bytes", wire.manifest.len(), MANIFEST_BYTES_MAX)?;
+        check_size("manifest bytes", wire.manifest.len(), MANIFEST_BYTES_MAX)?;
         let metadata = wire.metadata.map(Payload::from);
         check_metadata(metadata.as_ref())?;
         Ok(Self {

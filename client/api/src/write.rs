@@ -1,9 +1,9 @@
 //! Commands of the journal: write, claim and delete-to.
 
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
-use cairn_machine::{AtomicWrite, Claim, DeleteTo, Invalid, SequenceNumber, Write};
+use cairn_machine::{AtomicWrite, Claim, DeleteTo, Invalid, SequenceNumber, Write, check_size};
 
-use crate::event::{persistence_id, within, writer_id};
+use crate::event::{persistence_id, writer_id};
 use crate::event_codec::take_events;
 use crate::number::{epoch, signed};
 use crate::pipeline::PipelinedWrite;
@@ -33,7 +33,7 @@ impl TryFrom<PipelinedWrite> for Write {
         let mut last = SequenceNumber(0);
         for wire in &wire.atomic_writes {
             // As it travels, which is more than is stored: what was taken once can be sent again, by an import.
-            within("bytes of an atomic write", wire.len(), ATOMIC_WRITE_BYTES_MAX)?;
+            check_size("bytes of an atomic write", wire.len(), ATOMIC_WRITE_BYTES_MAX)?;
             let atomic_write = AtomicWrite::new(&take_events(wire)?)?;
             if atomic_write.first() <= last {
                 let found = atomic_write.first().to_wire();
@@ -41,7 +41,7 @@ impl TryFrom<PipelinedWrite> for Write {
             }
             last = atomic_write.last();
             bytes += atomic_write.body().len();
-            within("bytes of a write", bytes, WRITE_BYTES_MAX)?;
+            check_size("bytes of a write", bytes, WRITE_BYTES_MAX)?;
             atomic_writes.push(atomic_write);
         }
         Ok(Self { persistence_id, writer, epoch, after, atomic_writes })
@@ -49,7 +49,7 @@ impl TryFrom<PipelinedWrite> for Write {
 }
 
 fn check_count(atomic_writes: usize) -> Result<(), Invalid> {
-    within("atomic writes of a write", atomic_writes, WRITE_ATOMIC_WRITES_MAX)
+    check_size("atomic writes of a write", atomic_writes, WRITE_ATOMIC_WRITES_MAX)
 }
 
 impl TryFrom<v1::ClaimRequest> for Claim {

@@ -340,7 +340,11 @@ pub(crate) fn check_metadata(metadata: &Payload) -> Result<(), Invalid> {
 }
 
 /// Checks a size against its limit, both in the unit that `what` names.
-pub(crate) fn check_size(what: &'static str, found: usize, limit: usize) -> Result<(), Invalid> {
+///
+/// # Errors
+/// [`Invalid::TooLarge`].
+#[inline]
+pub fn check_size(what: &'static str, found: usize, limit: usize) -> Result<(), Invalid> {
     if found > limit { Err(too_large(what, found, limit)) } else { Ok(()) }
 }
 

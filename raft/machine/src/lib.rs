@@ -34,7 +34,7 @@ pub use command::{
     WithdrawUpload, Write,
 };
 pub use decide::{Store, apply_batch, apply_batch_by, decide};
-pub use event::{AtomicWrite, Event, Invalid, Payload, ReplaySink, StoredEvent, StoredEvents, check_event};
+pub use event::{AtomicWrite, Event, Invalid, Payload, ReplaySink, StoredEvent, StoredEvents, check_event, check_size};
 pub use ids::{
     JournalId, NodeId, PersistenceId, Position, SaveId, SaveNumber, SequenceNumber, ShardId, Timestamp, WriterEpoch, WriterId,
 };
