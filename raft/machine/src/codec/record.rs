@@ -1,10 +1,10 @@
 //! The records that tables and checkpoints keep: heads, atomic writes, snapshots and the shard's state.
 //!
-//! Each opens with [`FORMAT_VERSION`] and ends where its last field ends, so that records can be laid one after the other.
+//! Each opens with [`FORMAT_VERSION`] and ends where its last field ends.
 
 use std::collections::BTreeMap;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 
 use super::batch::{save_id, span};
 use super::wire::{Reader, Sink, bytes_field, option, signed, varint};
@@ -93,16 +93,6 @@ impl StoredWrite {
     /// [`DecodeError::UnknownFormat`] or [`DecodeError::Malformed`].
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         whole(bytes, "stored write", Self::read)
-    }
-
-    /// Decodes the record at the front of `bytes` and moves `bytes` behind it; writer and body share their memory.
-    ///
-    /// # Errors
-    /// [`DecodeError::UnknownFormat`] or [`DecodeError::Malformed`]; then `bytes` is as it was.
-    pub fn decode_from(bytes: &mut Bytes) -> Result<Self, DecodeError> {
-        let (write, length) = front(bytes, "stored write", Self::read)?;
-        bytes.advance(length);
-        Ok(write)
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -295,21 +285,12 @@ fn whole<T>(
     what: &'static str,
     read: impl FnOnce(&mut Reader<'_>) -> Result<T, DecodeError>,
 ) -> Result<T, DecodeError> {
-    let (value, length) = front(bytes, what, read)?;
-    if length == bytes.len() { Ok(value) } else { Err(DecodeError::Malformed { what }) }
-}
-
-/// Reads a record at the front of `bytes`, and tells how long it is.
-fn front<T>(
-    bytes: &Bytes,
-    what: &'static str,
-    read: impl FnOnce(&mut Reader<'_>) -> Result<T, DecodeError>,
-) -> Result<(T, usize), DecodeError> {
     let mut reader = Reader::new(bytes, what);
     let found = reader.byte()?;
     if found != FORMAT_VERSION {
         return Err(DecodeError::UnknownFormat { what, found, known: FORMAT_VERSION });
     }
     let value = read(&mut reader)?;
-    Ok((value, reader.position()))
+    reader.end()?;
+    Ok(value)
 }

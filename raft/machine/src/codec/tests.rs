@@ -130,6 +130,15 @@ fn command() -> impl Strategy<Value = Command> {
     prop_oneof![write, claim, delete, chunk, withdraw, save, delete_one, delete_matching]
 }
 
+/// With other values at some places.
+fn damaged(bytes: &[u8], damage: &[(u16, u8)]) -> Bytes {
+    let mut damaged = bytes.to_vec();
+    for (at, value) in damage {
+        damaged[usize::from(*at) % bytes.len()] = *value;
+    }
+    damaged.into()
+}
+
 fn batch() -> impl Strategy<Value = Batch> {
     (any::<i64>(), vec(command(), 0..5)).prop_map(|(moment, commands)| Batch { moment: Timestamp(moment), commands })
 }
@@ -364,18 +373,6 @@ proptest! {
     }
 
     #[test]
-    fn stored_writes_come_back_one_behind_the_other(writes in vec(stored_write(), 0..4)) {
-        let mut bytes = Vec::new();
-        writes.iter().for_each(|write| write.encode(&mut bytes));
-        let mut rest = Bytes::from(bytes);
-        for write in &writes {
-            prop_assert_eq!(&StoredWrite::decode_from(&mut rest).expect("legal"), write);
-        }
-        prop_assert!(rest.is_empty());
-        prop_assert!(StoredWrite::decode_from(&mut rest).is_err());
-    }
-
-    #[test]
     fn records_come_back(
         head in head(), write in stored_write(), snapshot in snapshot_record(), upload in upload(), shard in shard_state(),
     ) {
@@ -388,12 +385,7 @@ proptest! {
 
     #[test]
     fn damaged_batch_never_panics_in_decoder_or_rules(batch in batch(), damage in vec((any::<u16>(), any::<u8>()), 1..4)) {
-        let mut bytes = batch.encode().to_vec();
-        for (at, value) in damage {
-            let at = usize::from(at) % bytes.len();
-            bytes[at] = value;
-        }
-        if let Ok(batch) = Batch::decode(&Bytes::from(bytes)) {
+        if let Ok(batch) = Batch::decode(&damaged(&batch.encode(), &damage)) {
             let mut store = crate::MemoryStore::new();
             let replies = store.apply(&batch);
             prop_assert_eq!(replies.len(), batch.commands.len());
@@ -416,10 +408,16 @@ proptest! {
         for bytes in [&bytes, &Bytes::from(record)] {
             let _ = (Head::decode(bytes), StoredWrite::decode(bytes), SnapshotRecord::decode(bytes));
             let _ = (Upload::decode(bytes), ShardState::decode(bytes), AtomicWrite::decode_events(SequenceNumber(first), count, bytes));
-            if let Ok(write) = StoredWrite::decode_from(&mut bytes.clone()) {
-                let _ = (write.events(SequenceNumber(first)).count(), write.visit_tags(|_, _| {}));
-                let _ = write.events_from(SequenceNumber(first), SequenceNumber(0)).count();
-            }
+        }
+    }
+
+    #[test]
+    fn no_damage_to_a_stored_write_makes_its_readers_panic(
+        write in stored_write(), damage in vec((any::<u16>(), any::<u8>()), 1..4), from in any::<u64>(),
+    ) {
+        if let Ok(write) = StoredWrite::decode(&damaged(&encoded(&write, StoredWrite::encode), &damage)) {
+            let _ = (write.events(SequenceNumber(from)).count(), write.visit_tags(|_, _| {}));
+            let _ = write.events_from(SequenceNumber(from), SequenceNumber(0)).count();
         }
     }
 }
