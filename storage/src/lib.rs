@@ -5,8 +5,8 @@
 
 pub mod blocking;
 pub mod checkpoint;
-#[cfg(any(test, feature = "conformance"))]
-pub mod conformance;
+#[cfg(test)]
+mod conformance;
 pub mod engine;
 mod entry;
 pub mod fjall_engine;
