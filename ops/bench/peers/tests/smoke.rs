@@ -70,7 +70,9 @@ async fn check(name: SystemName) {
     let dir = dir();
     let points: Vec<_> = Point::value_variants().iter().copied().filter(|point| *point != Point::Append1024).collect();
     let report = measure(name, &points, dir.path()).await;
-    if report.contenders[0].skipped.is_some() {
+    if let Some(reason) = &report.contenders[0].skipped {
+        let is_foreign = !matches!(name, SystemName::Cairn) && report.contenders[0].is_system;
+        assert!(is_foreign || std::env::var_os("CI").is_none(), "only others' servers may be missing: {reason}");
         return;
     }
     // On a busy machine a slow system may end nothing within one point's moment, but not in all of them.
