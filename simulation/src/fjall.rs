@@ -158,6 +158,10 @@ impl Table for MeasuredTable {
         self.real.sweep(is_wanted)
     }
 
+    fn is_merging_held_up(&self) -> bool {
+        false
+    }
+
     fn compacted_bytes(&self) -> u64 {
         self.size().bytes
     }

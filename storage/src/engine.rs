@@ -194,9 +194,7 @@ pub trait Table: TableView {
     fn runs(&self) -> usize;
 
     /// Whether it may be that no run is merged for the time being, as a table is compacted: nobody is to wait for that.
-    fn is_merging_held_up(&self) -> bool {
-        false
-    }
+    fn is_merging_held_up(&self) -> bool;
 }
 
 /// A node's engine: named tables.

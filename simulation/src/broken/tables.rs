@@ -170,6 +170,7 @@ impl Table for BrokenTable {
             fn disk_bytes(&self) -> u64;
             fn live_bytes(&self) -> u64;
             fn runs(&self) -> usize;
+            fn is_merging_held_up(&self) -> bool;
         }
     }
 }

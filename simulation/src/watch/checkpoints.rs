@@ -177,6 +177,7 @@ impl Table for WatchedTable {
             fn disk_bytes(&self) -> u64;
             fn live_bytes(&self) -> u64;
             fn runs(&self) -> usize;
+            fn is_merging_held_up(&self) -> bool;
         }
     }
 }

@@ -84,6 +84,10 @@ impl Table for Interrupted {
     fn runs(&self) -> usize {
         self.real.runs()
     }
+
+    fn is_merging_held_up(&self) -> bool {
+        self.real.is_merging_held_up()
+    }
 }
 
 #[tokio::test]
