@@ -22,6 +22,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_storage::fs::{DirLock, DiskSpace, File, Fs, MemoryFs, OpenMode};
+use cairn_storage::log::PREPARING_ENDING;
 use futures::FutureExt;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -124,6 +125,8 @@ struct State {
     has_read_damage: bool,
     /// A write, or the log's next segment, found too little room since that was said to be so much.
     has_met_end: bool,
+    /// In this life of the node a write was refused for room, other than one that makes a segment ready: that the log waits out.
+    was_refused_room: bool,
 }
 
 impl SimulatedDisk {
@@ -140,6 +143,7 @@ impl SimulatedDisk {
             damage: None,
             has_read_damage: false,
             has_met_end: false,
+            was_refused_room: false,
         };
         Self {
             files: MemoryFs::new(),
@@ -199,6 +203,11 @@ impl SimulatedDisk {
         self.lock().has_met_end
     }
 
+    /// Whether a full disk has given the node a reason to end, in this life.
+    pub(crate) fn was_refused_room(&self) -> bool {
+        self.lock().was_refused_room
+    }
+
     /// This call never returns, and none after it, and [`SimulatedDisk::is_struck`] tells: the node is to be killed there. None: no call.
     pub fn strike(&self, deadly: Option<Deadly>) {
         self.lock().deadly = deadly;
@@ -250,7 +259,7 @@ impl SimulatedDisk {
         let left = room.checked_sub(bytes);
         match left {
             Some(_) => self.files.limit_growth(left),
-            None => self.lock().has_met_end = true,
+            None => self.lock().refuse_room(true),
         }
         left.is_some()
     }
@@ -297,7 +306,9 @@ impl SimulatedDisk {
 
     /// Another life of the node begins.
     pub fn begin_life(&self) {
-        self.lock().has_read_damage = false;
+        let mut state = self.lock();
+        (state.has_read_damage, state.was_refused_room) = (false, false);
+        drop(state);
         self.tap.reborn();
     }
 
@@ -376,6 +387,11 @@ impl SimulatedDisk {
 }
 
 impl State {
+    fn refuse_room(&mut self, may_end_the_node: bool) {
+        self.has_met_end = true;
+        self.was_refused_room |= may_end_the_node;
+    }
+
     /// A call comes to this moment, which may be where the node dies.
     fn meet(&mut self, access: Access, moment: Moment) {
         match &mut self.deadly {
@@ -506,7 +522,7 @@ impl File for SimulatedFile {
             match &written {
                 Ok(()) => self.disk.tap.written(self.id, &self.path, offset, &bytes),
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                    self.disk.lock().has_met_end = true;
+                    self.disk.lock().refuse_room(!self.path.to_string_lossy().ends_with(PREPARING_ENDING));
                     self.write_what_fits(offset, &bytes).await;
                 }
                 Err(_) => {}

@@ -46,6 +46,7 @@ use cairn_machine::ShardId;
 pub use entry::{LogEntry, Pin, ShardLogState};
 pub use error::LogError;
 pub use last::LAST_NAME;
+pub use preparer::PREPARING_ENDING;
 pub use recovery::{RecoveryReport, TornTail};
 pub use settings::{LogObserver, LogSettings, NoObserver, SEGMENT_ALIGNMENT, SEGMENT_BYTES_MAX, VOTE_BYTES_MAX};
 pub use shard::ShardLog;

@@ -76,3 +76,18 @@ async fn syncs_stay_held_when_a_disk_is_said_not_to_be_stuck_and_a_stuck_one_sta
     disk.set_stuck(false);
     assert_eq!(answers(), [true, true]);
 }
+
+#[tokio::test]
+async fn a_refusal_of_room_counts_for_one_life_and_not_where_a_segment_is_made_ready() {
+    let disk = disk();
+    disk.set_room(Some(0));
+    for (name, counts) in [(format!("1{PREPARING_ENDING}"), false), ("1.segment".to_owned(), true)] {
+        let file = disk.open(Path::new(&name), OpenMode::Create).await.expect("made");
+        file.write_at(0, Bytes::from_static(b"too much")).await.expect_err("there is no room");
+        assert_eq!(disk.was_refused_room(), counts, "{name}");
+    }
+    disk.set_room(None);
+    assert!(disk.was_refused_room(), "the node may end only after room has come");
+    disk.begin_life();
+    assert!(!disk.was_refused_room());
+}

@@ -38,7 +38,7 @@ pub(super) const FREED_KEPT_MAX: usize = 8;
 const FREED_KEPT_BYTES_MAX: usize = 128 << 20;
 const SEGMENT_ENDING: &str = ".segment";
 /// The ending of a file that is not whole yet; recovery removes it.
-pub(super) const PREPARING_ENDING: &str = ".preparing";
+pub const PREPARING_ENDING: &str = ".preparing";
 
 /// The second loop of a log, see [`super::LogWriter::split`].
 pub(super) struct Preparer {
