@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use cairn_storage::engine::{Engine, EngineError, Order, Scan};
 use cairn_storage::fs::{File, Fs, MemoryFs, OpenMode};
-use cairn_storage::log::inspect;
+use cairn_storage::log::{LAST_NAME, inspect};
 use cairn_storage::{MemoryDisk, MemoryEngine};
 use futures::FutureExt;
 
@@ -143,6 +143,12 @@ pub(crate) fn place_in_log(files: &MemoryFs, dice: &mut Dice) -> Option<(PathBuf
     let first = if dice.chance(0.5) { newest } else { 0 };
     let (path, offset, bytes) = frames.get(dice.count(first, frames.len().checked_sub(1)?))?;
     Some((path.clone(), dice.count(*offset, offset + bytes - 1) as u64))
+}
+
+/// The last batch that a log would miss, if its segments were older than its other files.
+pub(crate) fn noted_batch(files: &MemoryFs) -> Option<u64> {
+    let last = list(files).into_iter().find(|path| path.ends_with(LAST_NAME))?;
+    inspect::noted_batch(&read(files, &last))
 }
 
 fn wipe_files(files: &MemoryFs) {

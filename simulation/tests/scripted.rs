@@ -311,6 +311,13 @@ fn a_node_that_finds_a_flipped_bit_says_so_and_is_replaced() {
     assert!(reports.any(|report| has_said(&report, "damaged") && has_said(&report, "changed: Replace")));
 }
 
+#[test]
+fn a_node_with_an_older_copy_of_one_file_says_so_and_is_replaced() {
+    // Which file it is is drawn, and an older note of how far the log was takes nothing from it.
+    let mut reports = (1..=5).map(|seed| said_after_loss_of(seed, Loss::OldFile));
+    assert!(reports.any(|report| has_said(&report, "damaged") && has_said(&report, "changed: Replace")));
+}
+
 /// That it serves again, and shows what the others do, is what each run is held to at its end.
 #[test]
 fn a_node_that_comes_back_without_its_tables_gets_them_again_and_stays() {

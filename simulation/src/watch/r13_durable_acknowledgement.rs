@@ -76,6 +76,18 @@ pub(super) fn kept(known: &Known, node: u64) -> BTreeMap<ShardId, u64> {
     of_node().filter_map(last).collect()
 }
 
+impl Held {
+    /// Keeps no more than what was written up to a batch: an older copy of a segment lacks many, and those since the log last noted how far it
+    /// was leave no trace.
+    pub(crate) fn keep_up_to(&mut self, batch: Option<u64>) {
+        let last = |(&(_, shard), durable): (&(u64, ShardId), &DurableShard)| {
+            let (index, _) = durable.entries.range(..=*self.kept.get(&shard)?).rfind(|(_, entry)| Some(entry.batch) <= batch)?;
+            Some((shard, *index))
+        };
+        self.kept = self.durable.iter().filter_map(last).collect();
+    }
+}
+
 /// What a node that runs with damaged files, and has not said so, lacks of that.
 pub(crate) fn lost_in_silence(held: &Held, said: &[GroupStatus]) -> Option<String> {
     said.iter().find_map(|status| {

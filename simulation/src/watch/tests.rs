@@ -135,6 +135,19 @@ fn a_log_that_damage_has_cut_by_more_than_its_last_batch_breaks_r13_unless_nobod
 }
 
 #[test]
+fn an_older_segment_may_lack_in_silence_only_what_the_log_had_not_noted() {
+    let is_kept = |noted, last| {
+        let known = known(&[0, 1, 2, 3], 3);
+        let mut held = Held { kept: r13_durable_acknowledgement::kept(&known, NODE), durable: known.durable, former: None };
+        held.keep_up_to(noted);
+        lost_in_silence(&held, &[GroupStatus { last, ..leads(NODE) }]).is_none()
+    };
+    assert!(is_kept(Some(2), Some(1)));
+    assert!(!is_kept(Some(2), Some(0)));
+    assert!(is_kept(None, None));
+}
+
+#[test]
 fn an_entry_that_a_leader_counts_where_it_is_not_durable_breaks_r13() {
     let (known, leader) = (known(&[0, 1], 1), NODE + 1);
     let look = |matched| {

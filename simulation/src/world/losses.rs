@@ -140,7 +140,7 @@ impl World {
         {
             return Err(self.violation("R18", format!("{} {wrong}", machine.host())));
         }
-        if matches!(losing.loss, Loss::Flipped | Loss::Truncated)
+        if matches!(losing.loss, Loss::OldFile | Loss::Flipped | Loss::Truncated)
             && let (Stage::Watched { .. }, false, Some(held)) = (&losing.stage, losing.has_told, &losing.held)
             && let Some(lost) = machine.node().and_then(|node| lost_in_silence(held, &node.status()))
         {
@@ -222,6 +222,7 @@ impl World {
     fn lose(&mut self, losing: &mut Losing, machine: &Machine, held_by_others: BTreeMap<ShardId, Option<u64>>) -> bool {
         let Tables::Memory(tables) = machine.tables() else { return false };
         let files = machine.disk().files();
+        let noted_batch = damage::noted_batch(files);
         let what = match losing.loss {
             Loss::Wiped => {
                 damage::wipe(files, tables);
@@ -250,7 +251,10 @@ impl World {
         if losing.loss == Loss::Tables {
             machine.disk().forget_tables();
         } else {
-            losing.held = Some(machine.disk().forget());
+            let held = losing.held.insert(machine.disk().forget());
+            if losing.loss == Loss::OldFile {
+                held.keep_up_to(noted_batch);
+            }
         }
         self.note(format!("{} lost its files: {:?}, {what:?}", machine.host(), losing.loss));
         self.bring_up(losing.victim);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use cairn_machine::ShardId;
 
 use super::frame::{self, Found, FrameHeader, HEADER_BYTES, NotAHeader};
+use super::last::{Slot, newest_slot};
 use super::opening::{Opening, WrittenShard};
 use super::record::{self, RecordKind, Records};
 use crate::EntryId;
@@ -29,6 +30,15 @@ pub fn frame(bytes: &Bytes) -> Option<Frame> {
     }
     let body = bytes.slice(HEADER_BYTES..header.frame_bytes());
     if frame::body_checksum(&body) == header.body_checksum { take(header, &body).ok() } else { None }
+}
+
+/// The last batch that the bytes of a log's file [`LAST_NAME`](super::LAST_NAME) know of; none if they are not whole.
+#[must_use]
+pub fn noted_batch(last: &Bytes) -> Option<u64> {
+    match newest_slot(last) {
+        Slot::Whole(_, reached) => Some(reached.batch),
+        Slot::Nothing | Slot::OtherVersion(_) => None,
+    }
 }
 
 /// See [`frames`]. It never panics, whatever the bytes.

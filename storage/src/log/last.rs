@@ -63,26 +63,14 @@ impl LastFile {
         let file = opened.map_err(|error| LogError::io("open", &path, error))?;
         let read = file.read_at(0, 2 * SLOT_BYTES).await;
         let bytes = read.map_err(|error| LogError::io("read", &path, error))?;
-        let mut newest: Option<(u64, Reached)> = None;
-        for start in [0, SLOT_BYTES] {
-            let slot = bytes.slice(start.min(bytes.len())..(start + SLOT_BYTES).min(bytes.len()));
-            match decode(&slot) {
-                Slot::Nothing => {}
-                Slot::Whole(sequence, reached) => {
-                    if newest.as_ref().is_none_or(|(newest, _)| *newest < sequence) {
-                        newest = Some((sequence, reached));
-                    }
-                }
-                Slot::OtherVersion(found) => {
-                    return Err(LogError::UnsupportedVersion { file: path, found, supported: VERSION });
-                }
+        match newest_slot(&bytes) {
+            Slot::Whole(sequence, reached) => Ok((Self { path, file, sequence: sequence + 1 }, reached)),
+            Slot::OtherVersion(found) => Err(LogError::UnsupportedVersion { file: path, found, supported: VERSION }),
+            Slot::Nothing => {
+                let what = "neither of its two slots is whole".to_owned();
+                Err(LogError::Damaged { file: path, offset: 0, expected_batch: None, found_batch: None, what })
             }
         }
-        let Some((sequence, reached)) = newest else {
-            let what = "neither of its two slots is whole".to_owned();
-            return Err(LogError::Damaged { file: path, offset: 0, expected_batch: None, found_batch: None, what });
-        };
-        Ok((Self { path, file, sequence: sequence + 1 }, reached))
     }
 
     /// Writes what was read into its slot once more, and syncs: a process that was killed may have left it to the page cache alone.
@@ -118,12 +106,22 @@ fn encode(sequence: u64, reached: &Reached) -> Bytes {
 }
 
 /// What a slot holds.
-enum Slot {
+pub(super) enum Slot {
     /// Never written, or not whole.
     Nothing,
     Whole(u64, Reached),
     /// Whole, but of another version.
     OtherVersion(u8),
+}
+
+/// The slot of a file that counts.
+pub(super) fn newest_slot(file: &Bytes) -> Slot {
+    let slot = |start: usize| decode(&file.slice(start.min(file.len())..(start + SLOT_BYTES).min(file.len())));
+    match (slot(0), slot(SLOT_BYTES)) {
+        (other @ Slot::OtherVersion(_), _) | (_, other @ Slot::OtherVersion(_)) => other,
+        (Slot::Whole(first, _), newer @ Slot::Whole(second, _)) if first < second => newer,
+        (Slot::Nothing, only) | (only, _) => only,
+    }
 }
 
 fn decode(slot: &Bytes) -> Slot {
