@@ -124,8 +124,9 @@ impl World {
         if let Some(why) = self.guests.failed.borrow_mut().take() {
             return Err(self.violation("the workload", why));
         }
-        if let Some(panic) = panics::take_first().filter(|_| self.guests.are_here() && !self.guests.tolerates_panics) {
-            return Err(self.violation("panic", format!("{panic}; it was caught, which `tolerating_panics` allows")));
+        if let Some(panic) = panics::take_first().filter(|_| !self.guests.tolerates_panics) {
+            let hint = if self.guests.are_here() { ", which `tolerating_panics` allows" } else { "" };
+            return Err(self.violation("panic", format!("{panic}; it was caught{hint}")));
         }
         let asked: Vec<Asked> = self.guests.requests.lock().drain(..).collect();
         for Asked { request, answer } in asked {
