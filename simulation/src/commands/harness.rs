@@ -1,7 +1,7 @@
 //! `cargo simulate harness`: whether the properties catch wrong parts.
 //!
 //! Each bug meets the worlds of the general swarm, one seed after another, until a property breaks that the same seed keeps without the
-//! bug. What only keeps a cluster from serving, or makes the harness itself stumble, does not count where the bug is about safety.
+//! bug. Only the properties that the bug names count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -46,7 +46,8 @@ pub(super) fn run(arguments: &HarnessArguments) -> anyhow::Result<bool> {
     let jobs = std::iter::from_fn(|| hunts.lock().expect("nobody panics while holding it").next());
     workers::run_all(jobs, |job, summary| {
         let bug = job.shape.bug.clone().and_then(|name| Bug::named(&name)).expect("every job here has one");
-        let is_own = summary.broken.as_ref().is_some_and(|broken| counts(bug, broken)) && breaks_nothing(job.seed, &clean);
+        let is_own =
+            summary.broken.as_ref().is_some_and(|broken| bug.is_caught_by(&broken.property)) && breaks_nothing(job.seed, &clean);
         hunts.lock().expect("nobody panics while holding it").take(bug, &summary, is_own);
     })?;
     let hunts = hunts.into_inner().expect("nobody panicked");
@@ -73,15 +74,6 @@ fn bugs(arguments: &HarnessArguments) -> anyhow::Result<Vec<Bug>> {
 fn sample(count: u64, drawn_from: &str) -> Vec<Bug> {
     let (mut bugs, mut dice) = (Bug::ALL.to_vec(), Dice::new(0).stream(drawn_from));
     (0..count.min(bugs.len() as u64)).map(|_| bugs.swap_remove(dice.count(0, bugs.len() - 1))).collect()
-}
-
-/// Whether this is a property that such a bug must break.
-fn counts(bug: Bug, broken: &Broken) -> bool {
-    match broken.property.as_str() {
-        "panic" | "H1" => false,
-        "L1" | "L2" | "L3" | "giving up" => bug.is_of_liveness(),
-        _ => true,
-    }
 }
 
 /// Whether a seed is whole without any bug; run once.
