@@ -255,6 +255,16 @@ async fn a_view_that_looks_at_intervals_sees_live_events_then_and_not_before() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_view_whose_interval_has_no_end_begins_as_any_other() {
+    let mut world = World::new(&["a"]).await;
+    let view = world.view(AutoUpdate::every(Duration::MAX));
+    world.expect(&["a-1 at start"]).await;
+    world.persist(&["b"]).await;
+    world.expect_nothing(seconds(3600)).await;
+    assert_eq!(update(&view, Update::AWAITED).await, Ok(2));
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_updates_of_its_own_a_view_is_updated_on_request() {
     let mut world = World::new(&["a"]).await;
     let view = world.view(AutoUpdate::Off);
