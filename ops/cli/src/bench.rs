@@ -17,7 +17,7 @@ use clap::{Args, ValueEnum};
 use crate::connect::connect;
 use crate::destination::Destination;
 use crate::node_client::NodeClient;
-use crate::output::{Format, Row, remark};
+use crate::output::{Format, Output, Row, remark};
 use crate::shared::Shared;
 
 /// How long a node may take to say what it uses: a node under full load answers late.
@@ -51,7 +51,7 @@ pub struct BenchArguments {
     /// right after this one shows that.
     #[arg(long)]
     keep_events: bool,
-    /// Also write the report as JSON here.
+    /// Also write the report as JSON here; to standard output in place of the table.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
@@ -122,7 +122,7 @@ impl BenchArguments {
 /// The first failure of the cluster.
 pub async fn run(arguments: &BenchArguments, shared: &Shared) -> anyhow::Result<()> {
     // Before the first figure: a run takes minutes.
-    let json = arguments.json.as_deref().map(Destination::open).transpose()?;
+    let json = arguments.json.as_deref().map(Destination::unless_standard_output).transpose()?;
     let cairn = connect(shared).await?;
     let nodes = Nodes::find(shared).await?;
     let report = cairn_bench::run(&cairn, &nodes, &arguments.plan(), &Telling).await?;
@@ -132,13 +132,14 @@ pub async fn run(arguments: &BenchArguments, shared: &Shared) -> anyhow::Result<
              (standard error {standard_error:.3})"
         ));
     }
-    if let Some(mut json) = json {
+    let output = if matches!(json, Some(None)) { Output { format: Format::Json } } else { shared.output() };
+    if let Some(mut json) = json.flatten() {
         json.write_all(&serde_json::to_vec_pretty(&report)?).context("write the report as JSON")?;
         json.finish()?;
     }
-    match shared.output {
-        Format::Json => shared.output().record(&report)?,
-        Format::Table => shared.output().rows(&report.points)?,
+    match output.format {
+        Format::Json => output.record(&report)?,
+        Format::Table => output.rows(&report.points)?,
     }
     if !arguments.keep_events {
         let journals = cairn_bench::delete_events(&cairn, &report.run).await.context("delete the events that were written")?;

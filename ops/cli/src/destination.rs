@@ -4,7 +4,8 @@
 
 use std::fs::{File, Metadata, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -30,11 +31,18 @@ enum Out {
 }
 
 impl Destination {
-    /// Makes sure that the file can be written, and leaves the one that is there alone.
+    /// Makes sure that the file can be written, and leaves the one that is there alone. None for standard output, by `-` or by a name such as
+    /// `/dev/stdout`: what that leads to is the shell's, which may append to it.
     ///
     /// # Errors
     /// That it cannot be written, as wrong input.
-    pub fn open(path: &Path) -> Result<Self, Stop> {
+    pub fn unless_standard_output(path: &Path) -> Result<Option<Self>, Stop> {
+        let own = io::stdout().as_fd().try_clone_to_owned().and_then(|own| File::from(own).metadata());
+        let is_own = |found: Metadata| own.is_ok_and(|own| (own.dev(), own.ino()) == (found.dev(), found.ino()));
+        if path == Path::new("-") || std::fs::metadata(path).is_ok_and(is_own) { Ok(None) } else { Self::open(path).map(Some) }
+    }
+
+    fn open(path: &Path) -> Result<Self, Stop> {
         Self::beside_or_direct(path).map_err(|error| Stop::input(format!("create {}: {error}", path.display())))
     }
 

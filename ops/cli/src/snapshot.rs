@@ -205,7 +205,7 @@ async fn save(arguments: &SaveArguments, shared: &Shared) -> anyhow::Result<()> 
 
 async fn load(persistence_id: &str, file: &Path, bounds: &Bounds, shared: &Shared) -> anyhow::Result<()> {
     // Before the snapshot travels: it may be large.
-    let to = if file == Path::new("-") { None } else { Some(Destination::open(file)?) };
+    let to = Destination::unless_standard_output(file)?;
     let journal = connect(shared).await?.journal(persistence_id)?;
     let criteria = bounds.criteria();
     let loaded = progress::of_snapshot("load", journal, async |journal| journal.load_snapshot(criteria).await).await?;

@@ -118,7 +118,7 @@ pub async fn export_file(file: &Path, prefix: &str, order: Order, from: &FromNod
         return Err(anyhow!(Stop::new(Exit::Usage, "--local cannot be used with --order position, which asks the leader")));
     }
     // First, as the cluster may be waited for.
-    let to = if file == Path::new("-") { None } else { Some(Destination::open(file)?) };
+    let to = Destination::unless_standard_output(file)?;
     let source = from.source(shared).await?;
     let bar = progress::of_unknown("list the journals");
     let before = Losses::of(&source, prefix).await;

@@ -135,6 +135,19 @@ fn a_tail_shows_what_is_there_and_what_comes() {
 }
 
 #[test]
+fn what_is_written_to_standard_output_by_its_name_is_appended_as_the_shell_wants_and_stands_alone() {
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let cluster = Cluster::dev(&temporary.path().join("cluster"), &["--nodes", "1"]);
+    cluster.run_with_input(&["snapshot", "save", "s", "7", "-"], b"state").ok();
+    let log = temporary.path().join("log");
+    std::fs::write(&log, "before ").expect("the directory is ours");
+    let appended = std::fs::File::options().append(true).open(&log).expect("it is there");
+    let loaded = cluster.command(&["snapshot", "load", "s", "/dev/stdout"]).stdout(appended).status();
+    assert!(loaded.expect("the binary runs").success());
+    assert_eq!(std::fs::read_to_string(&log).expect("it is there"), "before state");
+}
+
+#[test]
 fn snapshots_are_saved_loaded_listed_and_deleted() {
     let cluster = Cluster::start();
     let large: Vec<u8> = (0..64 * 1024 * 1024 + 17).map(|index: u32| (index % 251) as u8).collect();
