@@ -2,6 +2,7 @@
 
 use anyhow::anyhow;
 use cairn_api::Freshness;
+use cairn_client::FollowShard;
 use cairn_machine::{PersistenceId, Position, SequenceNumber, ShardId};
 use clap::Args;
 use futures::{StreamExt, TryStreamExt};
@@ -42,13 +43,13 @@ pub struct TailArguments {
     #[arg(required_unless_present = "shard", conflicts_with = "shard")]
     persistence_id: Option<String>,
     /// The first number.
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, conflicts_with = "shard")]
     from: u64,
     /// Follow all journals of this shard instead, in commit order.
     #[arg(long)]
     shard: Option<u16>,
     /// Of a shard: resume after this position.
-    #[arg(long, default_value_t = 0, requires = "shard")]
+    #[arg(long, default_value_t = 0, conflicts_with = "persistence_id")]
     after: u64,
 }
 
@@ -87,25 +88,32 @@ pub async fn read(arguments: &ReadArguments, shared: &Shared) -> anyhow::Result<
 /// # Errors
 /// Why the journal cannot be followed.
 pub async fn tail(arguments: &TailArguments, shared: &Shared) -> anyhow::Result<()> {
-    let output = shared.output();
     let cairn = connect(shared).await?;
     match (&arguments.persistence_id, arguments.shard) {
         (Some(persistence_id), _) => {
             let journal = cairn.journal(persistence_id.as_str())?;
             let mut events = journal.follow(arguments.from);
             while let Some(event) = events.next().await? {
-                output.item(&EventView::of(journal.persistence_id(), event))?;
+                shared.output().item(&EventView::of(journal.persistence_id(), event))?;
             }
         }
         (None, Some(shard)) => {
-            let mut events = cairn.follow_shard(ShardId(shard), Position(arguments.after)).start();
-            while let Some(event) = events.next().await? {
-                output.item(&EventView::of(&event.persistence_id, event.stored))?;
-            }
+            let follow = |after| cairn.follow_shard(ShardId(shard), after);
+            // What is there comes first: only that is refused for a position which was never given out, where a live one would wait.
+            let followed_to = show(follow(Position(arguments.after)).current().start(), shared).await?;
+            show(follow(followed_to).start(), shared).await?;
         }
         (None, None) => {}
     }
     Ok(())
+}
+
+/// Shows a shard's events until they end, and gives how far that was.
+async fn show(mut events: FollowShard, shared: &Shared) -> anyhow::Result<Position> {
+    while let Some(event) = events.next().await? {
+        shared.output().item(&EventView::of(&event.persistence_id, event.stored))?;
+    }
+    Ok(events.followed_to())
 }
 
 fn number(name: &str, number: u64) -> anyhow::Result<SequenceNumber> {

@@ -122,16 +122,29 @@ fn exported_everywhere(cluster: &Cluster, text: &str) {
 
 #[test]
 fn a_tail_shows_what_is_there_and_what_comes() {
-    let cluster = Cluster::start();
-    cluster.run(&["journal", "append", "t", "one"]).ok();
-    let mut tail = cluster.command(&["journal", "tail", "t"]).stdout(Stdio::piped()).spawn().expect("the binary runs");
-    let mut lines = BufReader::new(tail.stdout.take().expect("a pipe")).lines();
-    let mut next = || lines.next().expect("a line comes").expect("output is text");
-    assert!(next().ends_with("one"));
-    cluster.run(&["journal", "append", "t", "two"]).ok();
-    assert!(next().ends_with("two"));
-    support::send(&tail, Signal::INT);
-    assert_eq!(tail.wait().expect("it is our child").code(), Some(130));
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let cluster = Cluster::dev(temporary.path(), &["--shards", "1"]);
+    for (journal, which) in [("t", &["t"][..]), ("u", &["--shard", "0", "--after", "2"])] {
+        cluster.run(&["journal", "append", journal, "one"]).ok();
+        let mut tail = cluster.command(&["journal", "tail"]).args(which).stdout(Stdio::piped()).spawn().expect("the binary runs");
+        let mut lines = BufReader::new(tail.stdout.take().expect("a pipe")).lines();
+        let mut next = || lines.next().expect("a line comes").expect("output is text");
+        assert!(next().ends_with("one"));
+        cluster.run(&["journal", "append", journal, "two"]).ok();
+        assert!(next().ends_with("two"));
+        support::send(&tail, Signal::INT);
+        assert_eq!(tail.wait().expect("it is our child").code(), Some(130));
+    }
+    let beyond = cluster.run(&["journal", "tail", "--shard", "0", "--after", "9999"]);
+    assert_eq!(beyond.code, 3, "{beyond:?}");
+}
+
+#[test]
+fn a_tail_is_not_told_where_to_resume_in_the_terms_of_the_other_kind() {
+    for wrong in [&["journal", "tail", "t", "--after", "2"][..], &["journal", "tail", "--shard", "0", "--from", "2"]] {
+        let ended = support::run(wrong);
+        assert!(ended.code == 2 && ended.err.contains("cannot be used with"), "{ended:?}");
+    }
 }
 
 #[test]
