@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - The lines of one atomic write follow one another; that they do not is an error, not two writes.
-//! - At most one line and one atomic write are in memory here, each within its limit. Of each journal that was named, its id and one number
+//! - At most one line and one atomic write are in memory here, each within its limit. Of each journal that was named, its id and two numbers
 //!   stay until the end: that is all that grows with the input.
 
 use std::collections::HashMap;
@@ -79,6 +79,18 @@ pub enum InputError {
         /// The event's own number.
         first: SequenceNumber,
     },
+    /// An atomic write does not come behind the one before it in its journal.
+    #[error("line {line}: event {first} of {persistence_id:?} comes behind event {last}; the numbers of a journal must rise")]
+    NotRising {
+        /// Its first line, from 1.
+        line: u64,
+        /// Its journal.
+        persistence_id: PersistenceId,
+        /// Its first number.
+        first: SequenceNumber,
+        /// The last number of the one before it.
+        last: SequenceNumber,
+    },
     /// Lines of an atomic write do not follow one another.
     #[error(
         "line {line}: atomic write {write} of {persistence_id:?} ended on an earlier line; its lines must follow one another"
@@ -101,7 +113,12 @@ pub struct InputWrites<R> {
     open: Option<Open>,
     ended: bool,
     /// The last atomic write of each journal that ended.
-    closed: HashMap<PersistenceId, SequenceNumber>,
+    closed: HashMap<PersistenceId, Closed>,
+}
+
+struct Closed {
+    write: SequenceNumber,
+    last: SequenceNumber,
 }
 
 struct Open {
@@ -200,7 +217,7 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
             open.push(event).map_err(|source| InputError::AtomicWrite { line: open.line, persistence_id, write, source })?;
             return Ok(None);
         }
-        if self.closed.get(&persistence_id) == Some(&write) {
+        if self.closed.get(&persistence_id).is_some_and(|closed| closed.write == write) {
             return Err(InputError::Apart { line, persistence_id, write });
         }
         // It may begin later: a deletion cuts an atomic write, and its first lines are not exported.
@@ -212,12 +229,14 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
 
     fn close(&mut self, open: Open) -> Result<InputWrite, InputError> {
         let Open { line, persistence_id, write, events, .. } = open;
-        match AtomicWrite::new(&events) {
-            Ok(atomic_write) => {
-                self.closed.insert(persistence_id.clone(), write);
-                Ok(InputWrite { persistence_id, line, events, atomic_write })
-            }
-            Err(source) => Err(InputError::AtomicWrite { line, persistence_id, write, source }),
+        let atomic_write = match AtomicWrite::new(&events) {
+            Ok(atomic_write) => atomic_write,
+            Err(source) => return Err(InputError::AtomicWrite { line, persistence_id, write, source }),
+        };
+        let first = atomic_write.first();
+        match self.closed.insert(persistence_id.clone(), Closed { write, last: atomic_write.last() }) {
+            Some(Closed { last, .. }) if first <= last => Err(InputError::NotRising { line, persistence_id, first, last }),
+            _ => Ok(InputWrite { persistence_id, line, events, atomic_write }),
         }
     }
 }
@@ -292,5 +311,8 @@ mod tests {
         let text = [line("a", 1, 1), line("b", 2, 1), line("b", 2, 1)].concat();
         let error = read(&text).await.expect_err("a number is there twice");
         assert!(error.to_string().contains("from line 2 on"), "{error}");
+        let text = [line("a", 1, 1), line("a", 2, 2), line("a", 3, 3), line("b", 1, 1), line("a", 2, 2)].concat();
+        let error = read(&text).await.expect_err("an atomic write comes again");
+        assert!(matches!(error, InputError::NotRising { line: 5, .. }), "{error}");
     }
 }
