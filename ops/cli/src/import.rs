@@ -7,7 +7,7 @@
 //! - Every request says after which number its new writes come, so that none is stored behind one that was refused.
 //! - A write whose numbers are deleted permanently cannot be compared with what was stored. Its journal is left, the others go on, and the
 //!   import fails at its end: else one that was stopped could never be finished once an actor has deleted events.
-//! - What is read ahead is bounded in count and bytes. Beside it there is a small entry for each journal that the input has named.
+//! - What is read ahead is bounded in count, and with what is in flight in bytes. Beside it there is a small entry for each journal that the input has named.
 
 mod input;
 
@@ -26,8 +26,8 @@ pub use input::{InputError, InputWrite, InputWrites};
 const WRITER: &str = "cairn-import";
 /// How many there are. A journal refuses the former writers that it remembers: of one more at least one is none of them.
 const WRITERS: usize = FORMER_WRITERS_MAX + 1;
-/// Bytes of atomic writes read ahead; one more may come on top.
-const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Memory of atomic writes that are read ahead or in flight, in bytes; one more may come on top.
+const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Bytes of atomic writes in one request; a single one may be larger.
 const REQUEST_BYTES_TARGET: usize = 256 * 1024;
 
@@ -292,6 +292,7 @@ struct Queues {
     /// Journals of which nothing is sent any more, and from which line on.
     left: HashMap<PersistenceId, u64>,
     writes: usize,
+    /// Memory of those, and of all in flight.
     bytes: usize,
 }
 
@@ -304,7 +305,7 @@ struct Queue {
 
 impl Queues {
     fn have_room(&self, writes_max: usize) -> bool {
-        self.writes < writes_max && self.bytes < QUEUED_BYTES_MAX
+        self.writes < writes_max && self.bytes < HELD_BYTES_MAX
     }
 
     fn put(&mut self, write: InputWrite) {
@@ -312,7 +313,7 @@ impl Queues {
             return;
         }
         self.writes += 1;
-        self.bytes += write.atomic_write.body().len();
+        self.bytes += write.memory_bytes();
         let queue = self.journals.entry(write.persistence_id.clone()).or_default();
         if queue.waiting.is_empty() && !queue.in_flight {
             self.ready.insert(write.line, write.persistence_id.clone());
@@ -335,13 +336,13 @@ impl Queues {
             writes.extend(queue.waiting.pop_front());
         }
         self.writes -= writes.len();
-        self.bytes -= bytes;
         queue.in_flight = true;
         (queue.known, writes)
     }
 
     /// A request has ended, and this is known of its journal now.
     fn finish(&mut self, writes: &[InputWrite], known: Known) {
+        self.bytes -= writes.iter().map(InputWrite::memory_bytes).sum::<usize>();
         let Some(write) = writes.first() else { return };
         let queue = self.journals.get_mut(&write.persistence_id).expect("what was sent has a queue");
         queue.in_flight = false;
@@ -359,7 +360,7 @@ impl Queues {
         for write in self.journals.remove(&persistence_id).into_iter().flat_map(|queue| queue.waiting) {
             self.ready.remove(&write.line);
             self.writes -= 1;
-            self.bytes -= write.atomic_write.body().len();
+            self.bytes -= write.memory_bytes();
         }
         self.left.insert(persistence_id, line);
     }

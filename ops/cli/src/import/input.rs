@@ -30,6 +30,13 @@ pub struct InputWrite {
     pub atomic_write: AtomicWrite,
 }
 
+impl InputWrite {
+    /// About what it takes in memory: its events are there twice.
+    pub(super) fn memory_bytes(&self) -> usize {
+        2 * self.atomic_write.body().len() + self.events.capacity() * size_of::<Event>()
+    }
+}
+
 /// What is wrong with the input.
 #[derive(Debug, thiserror::Error)]
 pub enum InputError {

@@ -305,3 +305,20 @@ async fn a_journal_whose_writes_are_all_answered_keeps_no_room_for_them() {
     }
     assert_eq!(room(&queues), 0);
 }
+
+#[test]
+fn what_is_in_flight_leaves_no_room_to_read_more() {
+    let payload = Payload { bytes: vec![7; 1024 * 1024].into(), ..Payload::default() };
+    let events = vec![Event { sequence_number: SequenceNumber(1), payload, ..Event::default() }];
+    let atomic_write = AtomicWrite::new(&events).expect("within the limits");
+    let (mut queues, mut in_flight) = (Queues::default(), Vec::new());
+    while queues.have_room(usize::MAX) {
+        let line = in_flight.len() as u64;
+        assert!(line < 100, "a hundred megabytes are in flight");
+        let persistence_id = PersistenceId::new(line.to_string()).expect("a legal name");
+        queues.put(InputWrite { persistence_id, line, events: events.clone(), atomic_write: atomic_write.clone() });
+        in_flight.push(queues.take(1));
+    }
+    in_flight.iter().for_each(|(known, writes)| queues.finish(writes, *known));
+    assert_eq!(queues.bytes, 0);
+}
