@@ -1,10 +1,12 @@
 //! `cairn snapshot`: saved states of persistent actors, for operators.
 
+use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 use cairn_client::{Journal, NewSnapshot, SnapshotInfo};
+use cairn_machine::limits::SNAPSHOT_BYTES_MAX;
 use cairn_machine::{Criteria, Payload, SequenceNumber};
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -248,12 +250,18 @@ async fn delete_existing(journal: &Journal, criteria: Criteria) -> anyhow::Resul
     deleted.with_context(|| format!("delete up to {to}"))
 }
 
-fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
-    if file != Path::new("-") {
-        return std::fs::read(file).map_err(|error| Stop::input(format!("read {}: {error}", file.display())).into());
-    }
+/// Stops behind what a snapshot may have: the input may be endless.
+fn read(file: &Path) -> Result<Vec<u8>, Stop> {
+    let failed = |error| Stop::input(format!("read {}: {error}", file.display()));
+    let input: Box<dyn Read> =
+        if file == Path::new("-") { Box::new(std::io::stdin()) } else { Box::new(File::open(file).map_err(failed)?) };
     let mut bytes = Vec::new();
-    std::io::stdin().read_to_end(&mut bytes).context("read standard input")?;
+    if input.take(SNAPSHOT_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)? as u64 > SNAPSHOT_BYTES_MAX {
+        return Err(Stop::input(format!(
+            "{} has more than the {SNAPSHOT_BYTES_MAX} bytes that a snapshot may have",
+            file.display()
+        )));
+    }
     Ok(bytes)
 }
 
@@ -264,6 +272,12 @@ mod tests {
 
     use super::*;
     use crate::failure;
+
+    #[test]
+    fn an_endless_input_is_refused_as_too_large() {
+        let refused = read(Path::new("/dev/zero")).map(drop).expect_err("it has no end");
+        assert!(refused.to_string().contains("that a snapshot may have"), "{refused}");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_deletion_of_all_whose_outcome_is_unknown_names_the_last_number() {
