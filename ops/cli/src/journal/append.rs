@@ -72,13 +72,15 @@ pub async fn run(arguments: &AppendArguments, shared: &Shared) -> anyhow::Result
     let (Some(first), Some(last)) = (appended.first(), appended.last()) else {
         return Err(anyhow!(Stop::input("there is no event to append")));
     };
-    shared.output().record(&AppendedView {
+    let told = shared.output().record(&AppendedView {
         persistence_id: arguments.persistence_id.clone(),
         first: first.first.0,
         last: last.last.0,
         position: first.position.0,
         stored: time(last.timestamp),
-    })
+    });
+    // Else it would be taken for the cluster's failure, and appended again.
+    told.with_context(|| format!("events {} to {} are stored; write to standard output", first.first, last.last))
 }
 
 /// Refuses what no writer takes, before anything is stored: events behind the journal's highest number, stored together or each by itself.

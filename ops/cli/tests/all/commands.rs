@@ -161,6 +161,15 @@ fn what_is_written_to_standard_output_by_its_name_is_appended_as_the_shell_wants
 }
 
 #[test]
+fn an_append_whose_receipt_cannot_be_printed_says_that_it_is_stored() {
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let cluster = Cluster::dev(temporary.path(), &["--nodes", "1"]);
+    let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
+    let ended = cluster.command(&["journal", "append", "a", "paid"]).stdout(full).output().expect("the binary runs");
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("events 1 to 1 are stored"), "{ended:?}");
+}
+
+#[test]
 fn snapshots_are_saved_loaded_listed_and_deleted() {
     let cluster = Cluster::start();
     let large: Vec<u8> = (0..64 * 1024 * 1024 + 17).map(|index: u32| (index % 251) as u8).collect();
