@@ -111,7 +111,9 @@ impl LocalCluster {
     /// If an address is in use, by another cluster perhaps that would answer in this one's place; if a process cannot be started.
     pub fn start(&mut self) -> anyhow::Result<()> {
         for node in self.nodes.iter().filter(|node| node.process.is_none()) {
-            node.files.addresses_are_free()?;
+            node.files
+                .addresses_are_free()
+                .context("a local cluster keeps the ports that it was made with; does it run already?")?;
         }
         self.nodes.iter_mut().try_for_each(LocalNode::start)
     }
