@@ -106,6 +106,13 @@ impl Settings {
             let reason = format_args!("{own} and {first}: one is on loopback, where nodes on other machines find themselves");
             problems.unless(is_loopback(own) == is_loopback(first), &key("peer_address"), reason);
         }
+        let addresses = cluster.founders.iter().enumerate().flat_map(|(index, founder)| {
+            let both = [("peer_address", &founder.peer_address), ("client_address", &founder.client_address)];
+            // Where nodes say by themselves how clients reach them, the founders' may be a placeholder.
+            let in_use = if self.advertise.client.is_some() { 1 } else { 2 };
+            both.into_iter().take(in_use).map(move |(name, address)| (format!("cluster.founders[{index}].{name}"), address))
+        });
+        problems.distinct(addresses);
         if !cluster.founders.is_empty() {
             problems.unless(
                 ids.contains(&self.node.id),
@@ -121,6 +128,11 @@ impl Settings {
         if !self.listen.http.is_empty() {
             problems.address("listen.http", &self.listen.http);
         }
+        problems.distinct([
+            ("listen.client", &self.listen.client),
+            ("listen.peer", &self.listen.peer),
+            ("listen.http", &self.listen.http),
+        ]);
         for (key, address) in [("advertise.client", &self.advertise.client), ("advertise.peer", &self.advertise.peer)] {
             if let Some(address) = address {
                 problems.address(key, address);
@@ -261,6 +273,14 @@ impl Problems {
         // As those read it who call it: members keep their addresses for life.
         self.unless(cairn_api::is_address(address), key, format_args!("{address:?} is not host:port"));
     }
+
+    /// No address may be one of those before it. Port 0 is another one each time.
+    fn distinct<'a>(&mut self, addresses: impl IntoIterator<Item = (impl AsRef<str>, &'a String)>) {
+        let mut seen = BTreeSet::new();
+        for (key, address) in addresses.into_iter().filter(|(_, address)| !address.is_empty() && !address.ends_with(":0")) {
+            self.unless(seen.insert(address), key.as_ref(), format_args!("{address} is there twice"));
+        }
+    }
 }
 
 /// Whether an address is one to listen at, and not one to call: 0.0.0.0 or [::].
@@ -313,6 +333,8 @@ mod tests {
         check(|s| s.cluster.join = true, "cluster.founders");
         check(|s| s.cluster.founders[0].peer_address = "nowhere".into(), "cluster.founders[0].peer_address");
         check(|s| s.cluster.founders.push(s.cluster.founders[0].clone()), "cluster.founders[1].node_id");
+        check(|s| s.cluster.founders.push(s.cluster.founders[0].clone()), "cluster.founders[1].peer_address");
+        check(|s| s.listen.http = s.listen.client.clone(), "listen.http");
         check(|s| s.cluster.founders[0].client_address = "db-1.example:7101".into(), "listen.client");
         let far = FounderSettings { node_id: 2, peer_address: "db-2:7201".into(), client_address: "db-2:7101".into() };
         check(|s| s.cluster.founders.push(far), "cluster.founders[1].peer_address");
