@@ -27,6 +27,9 @@ use crate::attempt::Failed;
 use crate::error::Error;
 use crate::write::Appended;
 
+/// An empty window keeps room for so many writes: one burst must not cost its writer megabytes for good.
+const ENTRIES_KEPT_MAX: usize = 16;
+
 /// Where the atomic writes of one write were stored.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Receipt {
@@ -411,6 +414,9 @@ impl Window {
     fn drop_stored(&mut self) {
         while self.entries.front().is_some_and(|entry| entry.is_stored) {
             self.entries.pop_front();
+        }
+        if self.entries.is_empty() && self.entries.capacity() > ENTRIES_KEPT_MAX {
+            self.entries = VecDeque::new();
         }
     }
 

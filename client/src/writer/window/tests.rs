@@ -332,6 +332,15 @@ proptest! {
 }
 
 #[test]
+fn a_burst_that_is_stored_leaves_its_room() {
+    let mut world = World::new();
+    for happening in [Happening::Submit, Happening::Answer] {
+        (0..1_000).for_each(|_| world.happens(happening));
+    }
+    assert!(world.window.entries.capacity() <= ENTRIES_KEPT_MAX);
+}
+
+#[test]
 fn nothing_but_the_first_refusal_counts() {
     let mut world = World::new();
     for _ in 0..5 {
