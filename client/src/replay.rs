@@ -23,6 +23,9 @@ use crate::router::Target;
 /// A gap between numbers is one that the writer left. Events that are deleted are left out, unless asked for; if the connection breaks
 /// and the next events are deleted meanwhile, the replay ends with [`Error::Gone`], as it is of no one state any more. What is written
 /// after it began is not part of it.
+///
+/// The payloads of events that came in one message share its memory, here as in follows: who keeps a few of many for long keeps them
+/// [`detached`](StoredEvent::detached).
 pub struct Replay {
     pub(crate) flow: Flow<ReplayCursor>,
 }

@@ -94,7 +94,12 @@ impl Selection {
         let is_meant = move |event: &ShardEvent| selection.has_entity_type_of(&event.persistence_id);
         let request = |shard, after| self.request(cairn, shard, after);
         let events = merged(cairn, slices, offset, until, request, is_meant).await?;
-        Ok(events.map_ok(|(event, offset)| Envelope::new(event.persistence_id, event.stored, offset)).boxed())
+        // One event in a page of others that are passed over must not keep them all.
+        let is_sifted = self.entity_type.is_some();
+        let envelope = move |(event, offset): (ShardEvent, Offset)| {
+            Envelope::new(event.persistence_id, if is_sifted { event.stored.detached() } else { event.stored }, offset)
+        };
+        Ok(events.map_ok(envelope).boxed())
     }
 
     /// The journals of its slices and its entity type.

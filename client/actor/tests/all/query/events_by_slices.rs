@@ -16,6 +16,7 @@ async fn each_event_is_in_just_one_of_the_ranges_and_of_its_entity_type() {
                     world.read.current_events_by_slices(Some("Account"), slices.clone(), &Offset::START).await.expect("begins");
                 let events: Vec<_> = events.try_collect().await.expect("is read");
                 assert!(events.iter().all(|event| slices.contains(&ReadJournal::slice_of(&event.persistence_id))));
+                assert!(events.iter().all(|event| event.event.event.payload.bytes.is_unique()), "none keeps its page");
                 seen.extend(events.into_iter().map(|event| (event.persistence_id, event.sequence_number)));
             }
             assert_eq!((seen.len(), seen.iter().collect::<BTreeSet<_>>().len()), (40, 40), "{ranges} ranges");
