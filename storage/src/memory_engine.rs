@@ -205,7 +205,8 @@ impl Table for MemoryTable {
         let rows = Arc::make_mut(&mut rows);
         for (key, value) in run {
             match value {
-                Some(value) => rows.insert(key, value),
+                // A copy, as a file would hold: a snapshot comes as a slice of its whole log entry.
+                Some(value) => rows.insert(key, Bytes::copy_from_slice(&value)),
                 None => rows.remove(&key),
             };
         }
@@ -325,6 +326,14 @@ mod tests {
     #[test]
     fn memory_is_an_engine() {
         conformance::run(&MemoryDisk::new);
+    }
+
+    #[test]
+    fn a_value_keeps_nothing_of_what_it_was_a_part_of() {
+        let (entry, disk) = (Bytes::from(vec![7; 1000]), MemoryDisk::new());
+        let table = disk.open().open("t").expect("opens");
+        table.ingest(&mut std::iter::once((Bytes::from_static(b"a"), Some(entry.slice(..10))))).expect("ingests");
+        assert!(entry.is_unique());
     }
 
     #[test]
