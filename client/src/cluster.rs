@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_api::v1::{AddRequest, ChangeResponse, RemoveRequest, ReplaceRequest, StatusResponse, TransferLeaderRequest};
 use cairn_machine::{NodeId, ShardId};
+use tokio::time::Instant;
 use tonic::{Response, Status};
 
 use crate::attempt::Failed;
@@ -139,7 +140,7 @@ impl Cluster {
         let mut may_be_under_way = false;
         loop {
             let patience = if may_be_under_way { deadline } else { begin_deadline };
-            let failed = match router.locate(&self.target, patience).await {
+            let failed = match self.answering_node(patience).await {
                 Err(failed) => failed,
                 Ok(node) => {
                     let failed = match tokio::time::timeout_at(deadline, ask(node.cluster())).await {
@@ -160,5 +161,13 @@ impl Cluster {
                 return Err(failed.at_the_deadline(may_be_under_way));
             }
         }
+    }
+
+    /// A node that has just answered: a change that was sent to one that hangs would be unknown, though all others could make it.
+    async fn answering_node(&self, deadline: Instant) -> Result<Arc<Node>, Failed> {
+        let router = self.client.router();
+        let asked = |node: Arc<Node>| async move { router.status_of(node.address()).await.map(|_| node) };
+        let answered = router.try_once(router.attempt_timeout(), &self.target, deadline, asked).await;
+        answered.map_err(|failed| if failed.is_not_applied() { failed } else { Failed::NotSent(failed.message().to_owned()) })
     }
 }

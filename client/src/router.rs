@@ -377,10 +377,13 @@ impl Router {
             (status.unwrap_or_else(|_| Err(Failed::Lost(format!("{address} does not answer in time")))), address)
         };
         let mut asked: FuturesUnordered<_> = addresses.into_iter().map(ask).collect();
-        let (count, mut answered) = (asked.len(), 0);
+        let (count, mut answered, mut believed) = (asked.len(), 0, Vec::new());
         let mut enough_at = Instant::now() + STATUS_TIMEOUT;
         let mut is_hindered = false;
+        // The node for what any can answer gets its time of grace: changes of the cluster stay with it, which makes one at a time, as long as that answers.
+        let mut awaited = self.map().any();
         while let Ok(Some((status, address))) = tokio::time::timeout_at(enough_at, asked.next()).await {
+            awaited.take_if(|awaited| *awaited == address);
             let learnt = match status {
                 Ok(status) => {
                     // One that does not answer must not hold up what another one knows.
@@ -394,19 +397,23 @@ impl Router {
                 }
                 Err(failed) => Err(failed.message().to_owned()),
             };
-            if let Err(obstacle) = learnt {
-                tracing::debug!(obstacle, "status is of no use");
-                *self.obstacle.lock().unwrap_or_else(PoisonError::into_inner) = obstacle;
-                is_hindered = true;
+            match learnt {
+                Ok(()) => believed.push(address),
+                Err(obstacle) => {
+                    tracing::debug!(obstacle, "status is of no use");
+                    *self.obstacle.lock().unwrap_or_else(PoisonError::into_inner) = obstacle;
+                    is_hindered = true;
+                }
             }
             // One alone may be cut off from the others, and still believe that it leads.
-            if 2 * answered > count && self.map().is_complete(Instant::now()) {
+            if 2 * answered > count && self.map().is_complete(Instant::now()) && awaited.is_none() {
                 break;
             }
         }
+        self.map().stay_among(&believed);
         // A round in which nobody answered does not say that nothing stands in the way any more.
-        if answered > 0 && !is_hindered {
-            self.obstacle.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        if answered > 0 {
+            self.sum_up_obstacle(is_hindered, count - answered - asked.len(), count);
         }
         drop(ended);
         // The few that are near may be cut off from the others, which are too far away to be heard within any round.
@@ -415,6 +422,17 @@ impl Router {
                 // What is not believed has been told, or is by a round that it answers in time.
                 drop(status.map(|status| self.map().learn(&status)));
             }
+        }
+    }
+
+    /// What stands in the way after a round in which so many of all addresses have failed.
+    fn sum_up_obstacle(&self, is_hindered: bool, failed: usize, count: usize) {
+        let mut obstacle = self.obstacle.lock().unwrap_or_else(PoisonError::into_inner);
+        if !is_hindered {
+            obstacle.clear();
+        } else if 2 * failed >= count {
+            // Else the one that is left, and cannot serve alone, would be blamed.
+            *obstacle = format!("{failed} of {count} known addresses cannot be reached; {obstacle}");
         }
     }
 
@@ -437,6 +455,11 @@ impl Router {
     /// Has a name looked up again by the next call: connections to somebody else are healthy, and would last for ever.
     fn reconnect(&self, address: &str) {
         self.nodes().retain(|kept, node| kept != address || node.age() < RECONNECT_INTERVAL_MIN);
+    }
+
+    /// How long one try of a call may take.
+    pub(crate) fn attempt_timeout(&self) -> Duration {
+        self.attempt_timeout
     }
 
     /// The shards that the cluster has, once known.

@@ -151,6 +151,13 @@ impl ShardMap {
         }
     }
 
+    /// What any node can answer is asked of one of these, which have just answered; of the same one as before, if it is among them.
+    pub(crate) fn stay_among(&mut self, heard: &[String]) {
+        let addresses = self.addresses();
+        let is_heard = |turn: &usize| heard.contains(&addresses[turn % addresses.len()]);
+        self.any = (self.any..).take(addresses.len()).find(is_heard).unwrap_or(self.any);
+    }
+
     /// Whether every shard's leader is known and trusted.
     pub(crate) fn is_complete(&self, now: Instant) -> bool {
         let shards = self.shards.len();

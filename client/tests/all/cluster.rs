@@ -23,6 +23,26 @@ fn client_of_a_silent_node(deadline: Duration) -> Cairn {
     Cairn::builder().endpoints(["node-1:1"]).connector(connector).deadline(deadline).build().unwrap()
 }
 
+/// A client of a node that answers the first question on a connection; that is cut, or hangs, before the second answer.
+fn client_of_a_node_that_answers_once(lost_after: Duration, hangs: bool) -> Cairn {
+    let cluster = MemoryCairn::new();
+    let node = cluster.clone();
+    let connector = move |address: String| {
+        let connecting = late_connection(node.clone(), address, lost_after * 2 / 3);
+        async move {
+            let (mut late, (ours, mut theirs)) = (connecting.await?, tokio::io::duplex(64 * 1024));
+            tokio::spawn(async move {
+                drop(tokio::time::timeout(lost_after, tokio::io::copy_bidirectional(&mut theirs, &mut late)).await);
+                if hangs {
+                    std::future::pending::<()>().await;
+                }
+            });
+            Ok::<_, io::Error>(ours)
+        }
+    };
+    Cairn::builder().endpoints(cluster.addresses()).connector(connector).deadline(Duration::from_secs(20)).build().unwrap()
+}
+
 /// A client of a node whose every answer comes so late.
 fn client_of_a_late_node(lateness: Duration) -> Cairn {
     let cluster = MemoryCairn::new();
@@ -34,33 +54,34 @@ fn client_of_a_late_node(lateness: Duration) -> Cairn {
 fn client_of_late_nodes(cluster: &MemoryCairn, way: impl Fn(&str) -> (MemoryCairn, Duration) + Send + Sync + 'static) -> Cairn {
     let connector = move |address: String| {
         let (node, lateness) = way(&address);
-        let connecting = node.connect(address);
-        async move {
-            let (mut from_node, mut to_node) = tokio::io::split(connecting.await?);
-            let (near, far) = tokio::io::duplex(64 * 1024);
-            let (mut from_client, mut to_client) = tokio::io::split(far);
-            let (pieces, mut on_their_way) = mpsc::unbounded_channel();
-            tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_node).await });
-            tokio::spawn(async move {
-                let mut piece = vec![0; 16 * 1024];
-                while let Ok(len @ 1..) = from_node.read(&mut piece).await {
-                    if pieces.send((Instant::now() + lateness, piece[..len].to_vec())).is_err() {
-                        return;
-                    }
-                }
-            });
-            tokio::spawn(async move {
-                while let Some((due, piece)) = on_their_way.recv().await {
-                    tokio::time::sleep_until(due).await;
-                    if to_client.write_all(&piece).await.is_err() {
-                        return;
-                    }
-                }
-            });
-            Ok::<_, io::Error>(near)
-        }
+        late_connection(node, address, lateness)
     };
     cluster.builder().connector(connector).build().unwrap()
+}
+
+async fn late_connection(node: MemoryCairn, address: String, lateness: Duration) -> io::Result<DuplexStream> {
+    let (mut from_node, mut to_node) = tokio::io::split(node.connect(address).await?);
+    let (near, far) = tokio::io::duplex(64 * 1024);
+    let (mut from_client, mut to_client) = tokio::io::split(far);
+    let (pieces, mut on_their_way) = mpsc::unbounded_channel();
+    tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_node).await });
+    tokio::spawn(async move {
+        let mut piece = vec![0; 16 * 1024];
+        while let Ok(len @ 1..) = from_node.read(&mut piece).await {
+            if pieces.send((Instant::now() + lateness, piece[..len].to_vec())).is_err() {
+                return;
+            }
+        }
+    });
+    tokio::spawn(async move {
+        while let Some((due, piece)) = on_their_way.recv().await {
+            tokio::time::sleep_until(due).await;
+            if to_client.write_all(&piece).await.is_err() {
+                return;
+            }
+        }
+    });
+    Ok(near)
 }
 
 #[tokio::test(start_paused = true)]
@@ -177,9 +198,46 @@ fn a_client_outlives_the_runtime_on_which_it_was_first_used() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn who_finds_no_quorum_is_told_how_many_are_missing() {
+    let cluster = MemoryCairn::with_nodes(3);
+    cluster.depose();
+    (1..3).for_each(|node| cluster.stop(node));
+    let error = cluster.client().journal("account").unwrap().highest().await.unwrap_err();
+    assert!(error.to_string().contains("2 of 3 known addresses cannot be reached"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_is_not_sent_to_a_node_that_says_nothing() {
+    let error = client_of_a_silent_node(Duration::from_secs(20)).cluster().transfer_leader(None, None).await.unwrap_err();
+    assert!(matches!(error, Error::Unavailable { .. }), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_any_node_can_answer_is_asked_of_another_one_within_a_second_where_the_first_hangs() {
+    let cluster = MemoryCairn::with_nodes(3);
+    let (nodes, first) = (cluster.clone(), cluster.addresses()[0].clone());
+    let lateness = move |address: &str| Duration::from_secs(if address == first { 3_600 } else { 0 });
+    let cairn = client_of_late_nodes(&cluster, move |address| (nodes.clone(), lateness(address)));
+    let begun = Instant::now();
+    cairn.shards().await.unwrap();
+    cairn.cluster().status().await.unwrap();
+    assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_endpoint_that_is_only_a_little_slower_than_the_others_is_stayed_with() {
+    let cluster = MemoryCairn::with_nodes(3);
+    let (nodes, first) = (cluster.clone(), cluster.addresses()[0].clone());
+    let lateness = move |address: &str| Duration::from_millis(if address == first { 10 } else { 0 });
+    let cairn = client_of_late_nodes(&cluster, move |address| (nodes.clone(), lateness(address)));
+    cairn.shards().await.unwrap();
+    assert_eq!(cairn.cluster().status().await.unwrap().node_id, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn handing_leadership_over_ends_at_the_clients_deadline_as_unknown_with_what_to_do_next() {
     let begun = Instant::now();
-    let cairn = client_of_a_silent_node(Duration::from_secs(20));
+    let cairn = client_of_a_node_that_answers_once(Duration::from_millis(100), true);
     let error = cairn.cluster().transfer_leader(None, Some(cairn_machine::NodeId(2))).await.unwrap_err();
     assert!(matches!(&error, Error::Unknown { message } if message.ends_with("ask again to go on")), "{error}");
     assert!(begun.elapsed() < Duration::from_secs(21), "{:?}", begun.elapsed());
@@ -188,15 +246,7 @@ async fn handing_leadership_over_ends_at_the_clients_deadline_as_unknown_with_wh
 #[tokio::test(start_paused = true)]
 async fn handing_leadership_to_any_other_node_is_not_asked_for_again_once_its_answer_is_lost() {
     let (begun, lost_after) = (Instant::now(), Duration::from_millis(100));
-    let connector = move |_: String| {
-        let (ours, theirs) = tokio::io::duplex(64 * 1024);
-        tokio::spawn(async move {
-            tokio::time::sleep(lost_after).await;
-            drop(theirs);
-        });
-        async move { Ok::<_, io::Error>(ours) }
-    };
-    let cairn = Cairn::builder().endpoints(["node-1:1"]).connector(connector).build().unwrap();
+    let cairn = client_of_a_node_that_answers_once(lost_after, false);
     let error = cairn.cluster().transfer_leader(None, None).await.unwrap_err();
     assert!(matches!(&error, Error::Unknown { message } if message.ends_with("before asking again")), "{error}");
     assert!(begun.elapsed() < 2 * lost_after, "{:?}", begun.elapsed());

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use rustix::process::Signal;
+
 use crate::support::{Cluster, Process, cairn, wait_for};
 
 /// A node that waits to be taken in: its peer address and its process.
@@ -71,6 +73,21 @@ fn a_node_is_added_serves_everything_and_is_put_in_the_place_of_a_lost_one() {
     cluster.run(&["journal", "append", "after", "all that"]).ok();
     cluster.run(&["journal", "delete-to", "after", "all"]).ok();
     assert!(cluster.run(&["journal", "export"]).ok() == expected, "nothing was lost on the way");
+}
+
+#[test]
+fn changes_and_the_status_get_past_a_first_endpoint_that_hangs_or_was_removed() {
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let laid_out = Cluster::dev(temporary.path(), &[]);
+    let endpoints = laid_out.endpoints.clone();
+    assert_eq!(laid_out.stop(), 0);
+    let cluster = Cluster::nodes_of(temporary.path(), &endpoints, 3);
+    cluster.ready();
+    // Less than the first endpoint would hold a command up.
+    let is_quick = |change: &[&str]| (cluster.run(&[&["--deadline", "4s", "cluster"], change].concat()).code == 0).then_some(());
+    cluster.signal(1, Signal::STOP);
+    wait_for("another node hands over", || is_quick(&["transfer-leader", "--to", "2"]));
+    cluster.signal(1, Signal::CONT);
 }
 
 #[test]
