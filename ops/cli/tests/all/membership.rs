@@ -87,7 +87,12 @@ fn changes_and_the_status_get_past_a_first_endpoint_that_hangs_or_was_removed() 
     let is_quick = |change: &[&str]| (cluster.run(&[&["--deadline", "4s", "cluster"], change].concat()).code == 0).then_some(());
     cluster.signal(1, Signal::STOP);
     wait_for("another node hands over", || is_quick(&["transfer-leader", "--to", "2"]));
+
+    // While it is away, so that it does not hear of it.
+    let others = endpoints.split_once(',').expect("there are three").1;
+    wait_for("it is removed", || (cluster.run(&["--endpoints", others, "cluster", "remove", "1"]).code == 0).then_some(()));
     cluster.signal(1, Signal::CONT);
+    wait_for("another node says that nothing is to do", || is_quick(&["remove", "1"]));
 }
 
 #[test]
