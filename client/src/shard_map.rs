@@ -19,7 +19,7 @@ pub(crate) struct ShardMap {
     endpoints: Vec<String>,
     /// Client addresses, by node id.
     members: BTreeMap<u64, String>,
-    /// How much was committed where the members were learnt: see [`committed`].
+    /// How much was committed where the members were learnt: see [`StatusResponse::committed_in_all`].
     members_at: u64,
     /// That of the node that answered first.
     cluster: OfCluster,
@@ -109,8 +109,7 @@ impl ShardMap {
         self.shards.resize(status.shards as usize, None);
         let members = status.nodes.iter().filter(|node| !node.client_address.is_empty());
         let members: BTreeMap<u64, String> = members.map(|node| (node.node_id, node.client_address.clone())).collect();
-        // A node that was removed, or is cut off, still answers with the members of its time.
-        let committed = committed(status);
+        let committed = status.committed_in_all();
         if !members.is_empty() && committed >= self.members_at {
             self.members_at = committed;
             self.members.clone_from(&members);
@@ -163,11 +162,6 @@ impl ShardMap {
         let shards = self.shards.len();
         shards > 0 && (0..shards).all(|shard| self.leader(ShardId(u16::try_from(shard).unwrap_or(u16::MAX)), || now).is_some())
     }
-}
-
-/// How much a node knows to be committed, of all shards together: it grows for ever, and with each change of the members.
-fn committed(status: &StatusResponse) -> u64 {
-    status.shard_states.iter().map(|shard| shard.committed_index).fold(0, u64::saturating_add)
 }
 
 #[cfg(test)]

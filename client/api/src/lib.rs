@@ -23,6 +23,7 @@ pub mod reply;
 mod shard_response;
 mod short_answer;
 pub mod snapshot;
+mod status;
 mod stored_event;
 mod tcp;
 mod whole_write;

@@ -6,8 +6,7 @@ use anyhow::anyhow;
 use bytesize::ByteSize;
 use cairn_api::v1::{Node, Shard, StatusResponse};
 use cairn_client::Error;
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
+use futures::future::join_all;
 use serde::Serialize;
 
 use crate::exit::{Exit, Stop};
@@ -184,12 +183,13 @@ fn obstacle(error: Error) -> String {
 }
 
 async fn view(first: &StatusResponse, deadline: Duration) -> ClusterView {
-    let mut asked: FuturesUnordered<_> = first.nodes.iter().map(|node| ask(node, &first.cluster_id, deadline)).collect();
-    let mut answers = Vec::new();
-    while let Some(answer) = asked.next().await {
-        answers.push(answer);
+    let mut answers = ask_members(first, deadline).await;
+    let newest = answers.iter().filter_map(|(_, status)| status.as_ref().ok()).max_by_key(|status| status.committed_in_all());
+    if let Some(newest) =
+        newest.filter(|newest| newest.committed_in_all() > first.committed_in_all() && newest.nodes != first.nodes)
+    {
+        answers = ask_members(newest, deadline).await;
     }
-    answers.sort_by_key(|(node, _)| node.node_id);
     let statuses: Vec<&StatusResponse> = answers.iter().filter_map(|(_, status)| status.as_ref().ok()).collect();
     let shards = (0..first.shards).filter_map(|shard| shard_view(shard, &statuses)).collect();
     let diverged = (0..first.shards).filter(|&shard| differs(shard, &statuses)).collect();
@@ -197,12 +197,19 @@ async fn view(first: &StatusResponse, deadline: Duration) -> ClusterView {
     ClusterView { cluster_id: first.cluster_id.clone(), shards, nodes, diverged }
 }
 
-async fn ask<'a>(node: &'a Node, cluster_id: &str, deadline: Duration) -> (&'a Node, Result<StatusResponse, String>) {
+/// What each of the members says that one node knows, by their ids.
+async fn ask_members(known: &StatusResponse, deadline: Duration) -> Vec<(Node, Result<StatusResponse, String>)> {
+    let mut answers = join_all(known.nodes.iter().map(|node| ask(node, &known.cluster_id, deadline))).await;
+    answers.sort_by_key(|(node, _)| node.node_id);
+    answers
+}
+
+async fn ask(node: &Node, cluster_id: &str, deadline: Duration) -> (Node, Result<StatusResponse, String>) {
     let status = match NodeClient::new(&node.client_address, deadline) {
         Ok(client) => client.status().await.map_err(obstacle),
         Err(error) => Err(error.to_string()),
     };
-    (node, status.and_then(|status| of_member(cluster_id, node.node_id, status)))
+    (node.clone(), status.and_then(|status| of_member(cluster_id, node.node_id, status)))
 }
 
 /// The address of a node that is gone may belong to its successor by now, or to another cluster, whose shards are none of this one.
