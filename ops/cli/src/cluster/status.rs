@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::exit::{Exit, Stop};
 use crate::node_client::NodeClient;
-use crate::output::{Format, Row, line};
+use crate::output::{Format, Row, line, remark};
 use crate::shared::Shared;
 
 /// How long one node may take: a node that is down must not hold up the picture.
@@ -123,7 +123,14 @@ impl Row for ShardView {
 /// # Errors
 /// If no node answers.
 pub async fn run(shared: &Shared) -> anyhow::Result<()> {
-    let view = view(&any_status(shared).await?, node_deadline(shared)).await;
+    let first = any_status(shared).await?;
+    if first.nodes.is_empty() {
+        remark(format_args!(
+            "cairn: node {} is part of no cluster yet: it waits for the other founders, or to be added",
+            first.node_id
+        ));
+    }
+    let view = view(&first, node_deadline(shared)).await;
     match shared.output {
         Format::Json => shared.output().record(&view)?,
         Format::Table => {
