@@ -105,6 +105,10 @@ impl Cluster {
     /// # Errors
     /// As [`Cluster::add`]. To any other node it is not asked for again once it may have happened, which would hand it back.
     pub async fn transfer_leader(&self, shard: Option<ShardId>, to: Option<NodeId>) -> Result<Vec<String>, Error> {
+        // On the wire that is any other node.
+        if to == Some(NodeId(0)) {
+            return Err(Error::Invalid { message: "node 0: ids of nodes begin at 1".to_owned() });
+        }
         let request = TransferLeaderRequest { shard: shard.map(|shard| shard.0.into()), node_id: to.map_or(0, |node| node.0) };
         // Nobody needs to catch up: it takes no longer than any other call.
         let quick = Self { change_deadline: self.change_deadline.min(self.client.call_deadline()), ..self.clone() };

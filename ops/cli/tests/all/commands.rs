@@ -219,6 +219,7 @@ fn the_status_shows_every_node_and_leadership_is_handed_over() {
     assert!(text.contains("ready") && text.contains("leader"), "{text}");
     let refused = cluster.run(&["cluster", "transfer-leader", "--shard", "0", "--to", "99"]);
     assert_eq!(refused.code, 4, "{refused:?}");
+    assert_eq!(cluster.run(&["cluster", "transfer-leader", "--to", "0"]).code, 3);
     // As the table of exit codes has it.
     cluster.run(&["cluster", "remove", "99"]).ok();
     assert_eq!(cluster.run(&["journal", "read", "nobody"]).ok(), "");
