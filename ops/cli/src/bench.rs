@@ -39,13 +39,13 @@ pub struct BenchArguments {
     #[arg(long, value_name = "COUNT", conflicts_with = "only", value_parser = clap::value_parser!(u32).range(1..))]
     writers: Option<u32>,
     /// Of your own point: payload of one event, in bytes.
-    #[arg(long, default_value_t = 256, requires = "writers", value_parser = within(0, ATOMIC_WRITE_BYTES_MAX))]
+    #[arg(long, default_value_t = 256, requires = "writers", conflicts_with = "only", value_parser = within(0, ATOMIC_WRITE_BYTES_MAX))]
     payload_bytes: usize,
     /// Of your own point: events in each atomic write.
-    #[arg(long, default_value_t = 1, requires = "writers", value_parser = within(1, ATOMIC_WRITE_EVENTS_MAX))]
+    #[arg(long, default_value_t = 1, requires = "writers", conflicts_with = "only", value_parser = within(1, ATOMIC_WRITE_EVENTS_MAX))]
     batch: usize,
     /// Of your own point: tags of each event, the same for all.
-    #[arg(long, default_value_t = 0, requires = "writers")]
+    #[arg(long, default_value_t = 0, requires = "writers", conflicts_with = "only")]
     tags: u8,
     /// Leave the events that were written. Else they are deleted at the end of a whole run, which keeps the nodes busy for a while: a run
     /// right after this one shows that.

@@ -140,9 +140,9 @@ fn a_tail_shows_what_is_there_and_what_comes() {
 }
 
 #[test]
-fn a_tail_is_not_told_where_to_resume_in_the_terms_of_the_other_kind() {
-    for wrong in [&["journal", "tail", "t", "--after", "2"][..], &["journal", "tail", "--shard", "0", "--from", "2"]] {
-        let ended = support::run(wrong);
+fn an_option_that_would_be_passed_over_is_refused() {
+    for wrong in ["journal tail t --after 2", "journal tail --shard 0 --from 2", "bench --only highest --batch 5"] {
+        let ended = support::run(&Vec::from_iter(wrong.split(' ')));
         assert!(ended.code == 2 && ended.err.contains("cannot be used with"), "{ended:?}");
     }
 }
