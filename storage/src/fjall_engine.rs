@@ -131,10 +131,14 @@ impl Shared {
         move |error| {
             // What stopped a merge in the background fjall does not say; one that filled the disk leaves there what it wrote.
             let is_full = is_full_disk(&error) || matches!(error, fjall::Error::Poisoned) && self.is_room_short();
-            if !is_full {
-                self.suspicion.raise();
+            if is_full {
+                return EngineError::Failed { operation, reason: error.to_string() };
             }
-            EngineError::Failed { operation, reason: error.to_string() }
+            self.suspicion.raise();
+            let reason = format!(
+                "{error}; start the node again: it checks every file of its tables then, and if one is wrong gets them anew from another node, if there is one"
+            );
+            EngineError::Failed { operation, reason }
         }
     }
 
