@@ -224,12 +224,12 @@ impl Course {
         self.progress.advance(self.tally.line());
         let is_broken = summary.broken.is_some();
         // Kept first: nobody may read what is printed.
-        (self.keep)(job, is_broken)?;
+        let kept = (self.keep)(job, is_broken);
         if is_broken {
             self.progress.print(&summary.describe(&job.replay_command()));
             self.broken.push(job.clone());
         }
-        Ok(())
+        kept
     }
 }
 
