@@ -137,6 +137,8 @@ pub(crate) struct HarnessArguments {
 
 /// Whether nothing broke.
 pub(crate) fn run(command: Command) -> anyhow::Result<bool> {
+    // Else it would be told as something that a world has broken.
+    tempfile::tempdir().context("worlds need a temporary folder")?;
     match command {
         Command::Run(arguments) => run_many(arguments),
         Command::Scenarios(arguments) => run_scenarios(&arguments),
@@ -162,14 +164,15 @@ fn run_many(RunArguments { seeds, from, shape, failures }: RunArguments) -> anyh
 }
 
 fn run_scenarios(arguments: &ScenariosArguments) -> anyhow::Result<bool> {
-    let mut jobs = Vec::new();
     for scenario in scenarios::ALL {
         println!("{}: {}", scenario.name, scenario.steps);
-        let shape = Shape { scenario: Some(scenario.name.to_owned()), ..Shape::default() };
-        jobs.extend((1..=arguments.seeds).map(|seed| Job { seed, shape: shape.clone() }));
     }
+    let jobs = scenarios::ALL.iter().flat_map(|scenario| {
+        let shape = Shape { scenario: Some(scenario.name.to_owned()), ..Shape::default() };
+        (1..=arguments.seeds).map(move |seed| Job { seed, shape: shape.clone() })
+    });
     // The same worlds each time: none has to be kept.
-    Course::new(Progress::new(Some(jobs.len() as u64))?, Box::new(|_, _| Ok(()))).run(jobs.into_iter())
+    Course::new(Progress::new(Some(scenarios::ALL.len() as u64 * arguments.seeds))?, Box::new(|_, _| Ok(()))).run(jobs)
 }
 
 fn soak(SoakArguments { minutes, from, shape, failures }: SoakArguments) -> anyhow::Result<bool> {

@@ -38,12 +38,14 @@ fn main() -> ExitCode {
     }
 }
 
-/// Ends the process in silence once nobody reads what it prints, as behind `| head`: the standard library panics then, wherever it is.
+/// Ends the process once it cannot print, in silence if nobody reads, as behind `| head`: the standard library panics then, wherever it is.
 fn end_when_nobody_reads() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |what| {
-        let text = what.payload().downcast_ref::<String>();
-        if text.is_some_and(|text| text.starts_with("failed printing to stdout") && text.contains("Broken pipe")) {
+        if let Some(text) = what.payload().downcast_ref::<String>().filter(|text| text.starts_with("failed printing to stdout")) {
+            if !text.contains("Broken pipe") {
+                eprintln!("error: {text}");
+            }
             process::exit(2);
         }
         print(what);
