@@ -170,7 +170,12 @@ impl Changes {
             };
             let mut steps = Steps::begin();
             for shard in shards {
-                if let Some(leader) = shard.group.leader().filter(|leader| to == Some(leader.node_id)) {
+                let leading_already = || shard.group.leader().filter(|leader| to == Some(leader.node_id));
+                if leading_already().is_some() {
+                    // A node that was removed, or is cut off, still knows the leader of its time.
+                    see_members(&core, std::slice::from_ref(shard)).await.map_err(|failure| steps.broken_off(failure))?;
+                }
+                if let Some(leader) = leading_already() {
                     steps.did(format!("shard {} is led by node {} already", shard.id, leader.node_id));
                     continue;
                 }

@@ -322,6 +322,15 @@ async fn nodes_that_do_not_fit_are_not_added() {
 }
 
 #[tokio::test]
+async fn a_removed_node_does_not_say_that_the_leader_of_its_time_leads_already() {
+    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let (gone, leader) = (cluster.follower(0).await, cluster.leader(0).await);
+    cluster.admin(leader).remove(v1::RemoveRequest { node_id: gone }).await.expect("is removed");
+    let asked = cluster.admin(gone).transfer_leader(v1::TransferLeaderRequest { shard: Some(0), node_id: leader }).await;
+    assert!(asked.as_ref().is_err_and(|status| status.message().contains("was removed")), "{asked:?}");
+}
+
+#[tokio::test]
 async fn a_removed_node_id_is_never_used_again() {
     let mut cluster = Cluster::of_founders(3, 1).await;
     with_events(&cluster).await;
