@@ -7,6 +7,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use cairn_client::{Appended, Error, Journal, JournalWriter, NewEvent, Payload, SequenceNumber, check_atomic_write};
 use clap::Args;
+use futures::StreamExt;
 use serde::Serialize;
 use uuid::Uuid;
 
@@ -111,8 +112,9 @@ async fn append_each(writer: &mut JournalWriter, events: Vec<NewEvent>) -> anyho
             }
         }
     }
-    // What was sent has an outcome of its own, also if a later event was not taken.
-    let outcomes = futures::future::join_all(submitted).await;
+    // What was sent has an outcome of its own, also if a later event was not taken. One after the other: joined, all that are ready would be
+    // polled anew each time that tokio has the task take a pause.
+    let outcomes: Vec<_> = futures::stream::iter(submitted).then(|sent| sent).collect().await;
     let (mut stored, mut failed) = (Vec::with_capacity(count), Vec::new());
     for outcome in outcomes.into_iter().chain(not_taken.map(Err)) {
         match outcome {
