@@ -65,7 +65,7 @@ fn begin_upload<V: View>(view: &V, known: Option<Head>, chunk: &SnapshotChunk, m
     if known.is_none() {
         changes.push(Change::Head { persistence_id: chunk.persistence_id.clone(), head: super::new_head(view.shard()) });
     }
-    changes.extend(idle_uploads(view.shard(), moment).flat_map(|(save_id, idle)| drop_upload(save_id, idle)));
+    changes.extend(drop_idle_uploads(view.shard(), moment, None));
     let upload = Upload { journal, chunks: 1, bytes_total: chunk.bytes.len() as u64, timestamp: moment };
     changes.extend(put_chunk(chunk, upload));
     Decision { reply: Reply::SnapshotChunk(Ok(1)), changes }
@@ -93,10 +93,16 @@ fn idle_uploads(shard: &ShardState, moment: Timestamp) -> impl Iterator<Item = (
     uploads.filter(move |(_, upload)| moment.0.saturating_sub(upload.timestamp.0) > UPLOAD_IDLE_MICROS_MAX)
 }
 
+/// Drops those, but for one that the command ends by itself.
+fn drop_idle_uploads(shard: &ShardState, moment: Timestamp, own: Option<SaveId>) -> impl Iterator<Item = Change> {
+    let others = idle_uploads(shard, moment).filter(move |(save_id, _)| Some(*save_id) != own);
+    others.flat_map(|(save_id, idle)| drop_upload(save_id, idle))
+}
+
 /// A deletion that deletes something takes idle uploads along: on a nearly full disk nothing else is admitted that would.
 pub(super) fn with_idle_uploads_dropped(shard: &ShardState, mut deletion: Decision, moment: Timestamp) -> Decision {
     if !deletion.changes.is_empty() {
-        deletion.changes.extend(idle_uploads(shard, moment).flat_map(|(save_id, idle)| drop_upload(save_id, idle)));
+        deletion.changes.extend(drop_idle_uploads(shard, moment, None));
     }
     deletion
 }
@@ -149,8 +155,7 @@ pub(super) fn decide_save<V: View>(view: &V, save: &SaveSnapshot, moment: Timest
     changes.extend(replaced.as_ref().map(drop_chunks));
     changes.extend(settle_data(save, &record, upload));
     changes.push(Change::PutSnapshot(record));
-    let idle = idle_uploads(view.shard(), moment).filter(|(save_id, _)| *save_id != save.save_id);
-    changes.extend(idle.flat_map(|(save_id, idle)| drop_upload(save_id, idle)));
+    changes.extend(drop_idle_uploads(view.shard(), moment, Some(save.save_id)));
     Ok(Decision { reply: Reply::SaveSnapshot(Ok(reply)), changes })
 }
 
