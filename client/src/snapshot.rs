@@ -128,13 +128,12 @@ impl Journal {
             return Err(Refusal::Fenced { epoch, writer, highest }.into());
         }
         save.saves_read = saves;
-        let withdrawal = turn.map(|turn| Withdrawal::of(&self, save.save_id, turn));
-        let save_deadline = if is_large { Withdrawal::leaving_time(deadline) } else { deadline };
-        let saved = self.upload_and_save(save, &bytes, save_deadline).await;
-        match (withdrawal, &saved) {
-            (Some(withdrawal), Ok(_)) => withdrawal.call_off(),
-            (Some(withdrawal), Err(_)) => withdrawal.make(deadline).await,
-            (None, _) => {}
+        let Some(turn) = turn else { return self.upload_and_save(save, &bytes, deadline).await };
+        let withdrawal = Withdrawal::of(&self, save.save_id, turn);
+        let saved = self.upload_and_save(save, &bytes, Withdrawal::leaving_time(deadline)).await;
+        match saved {
+            Ok(_) => withdrawal.call_off(),
+            Err(_) => withdrawal.make(deadline).await,
         }
         saved
     }
