@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::io;
 
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX};
-use cairn_machine::{AtomicWrite, Event, Invalid, PersistenceId, SequenceNumber, check_event};
+use cairn_machine::{AtomicWrite, Event, Invalid, PersistenceId, SequenceNumber, check_event, check_size};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt};
 
 use crate::lines::{Line, LineError};
@@ -142,14 +142,8 @@ impl Open {
         check_event(&event)?;
         self.payload_bytes += event.payload.bytes.len();
         self.events.push(event);
-        let counted = [
-            ("events of an atomic write", self.events.len(), ATOMIC_WRITE_EVENTS_MAX),
-            ("bytes of an atomic write", self.payload_bytes, ATOMIC_WRITE_BYTES_MAX),
-        ];
-        match counted.into_iter().find(|(_, found, limit)| found > limit) {
-            Some((what, found, limit)) => Err(Invalid::TooLarge { what, found: found as u64, limit: limit as u64 }),
-            None => Ok(()),
-        }
+        check_size("events of an atomic write", self.events.len(), ATOMIC_WRITE_EVENTS_MAX)?;
+        check_size("bytes of an atomic write", self.payload_bytes, ATOMIC_WRITE_BYTES_MAX)
     }
 }
 
