@@ -137,8 +137,10 @@ pub(crate) struct HarnessArguments {
 
 /// Whether nothing broke.
 pub(crate) fn run(command: Command) -> anyhow::Result<bool> {
-    // Else it would be told as something that a world has broken.
-    tempfile::tempdir().context("worlds need a temporary folder")?;
+    // Else it would be told as something that a world has broken. For a worker whoever starts it has looked.
+    if !matches!(command, Command::Worker) {
+        tempfile::tempdir().context("worlds need a temporary folder")?;
+    }
     match command {
         Command::Run(arguments) => run_many(arguments),
         Command::Scenarios(arguments) => run_scenarios(&arguments),
