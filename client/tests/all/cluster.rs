@@ -50,6 +50,13 @@ fn client_of_a_late_node(lateness: Duration) -> Cairn {
     client_of_late_nodes(&cluster, move |_| (node.clone(), lateness))
 }
 
+/// A client of three nodes, of which the first endpoint answers so late and the others at once.
+fn client_of_three_whose_first_is_late(lateness: Duration) -> Cairn {
+    let cluster = MemoryCairn::with_nodes(3);
+    let (nodes, first) = (cluster.clone(), cluster.addresses().remove(0));
+    client_of_late_nodes(&cluster, move |address| (nodes.clone(), if address == first { lateness } else { Duration::ZERO }))
+}
+
 /// `way` says of each address who answers there, and how late.
 fn client_of_late_nodes(cluster: &MemoryCairn, way: impl Fn(&str) -> (MemoryCairn, Duration) + Send + Sync + 'static) -> Cairn {
     let connector = move |address: String| {
@@ -214,10 +221,7 @@ async fn a_change_is_not_sent_to_a_node_that_says_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn what_any_node_can_answer_is_asked_of_another_one_within_a_second_where_the_first_hangs() {
-    let cluster = MemoryCairn::with_nodes(3);
-    let (nodes, first) = (cluster.clone(), cluster.addresses()[0].clone());
-    let lateness = move |address: &str| Duration::from_secs(if address == first { 3_600 } else { 0 });
-    let cairn = client_of_late_nodes(&cluster, move |address| (nodes.clone(), lateness(address)));
+    let cairn = client_of_three_whose_first_is_late(Duration::from_secs(3_600));
     let begun = Instant::now();
     cairn.shards().await.unwrap();
     cairn.cluster().status().await.unwrap();
@@ -226,10 +230,7 @@ async fn what_any_node_can_answer_is_asked_of_another_one_within_a_second_where_
 
 #[tokio::test(start_paused = true)]
 async fn a_first_endpoint_that_is_only_a_little_slower_than_the_others_is_stayed_with() {
-    let cluster = MemoryCairn::with_nodes(3);
-    let (nodes, first) = (cluster.clone(), cluster.addresses()[0].clone());
-    let lateness = move |address: &str| Duration::from_millis(if address == first { 10 } else { 0 });
-    let cairn = client_of_late_nodes(&cluster, move |address| (nodes.clone(), lateness(address)));
+    let cairn = client_of_three_whose_first_is_late(Duration::from_millis(10));
     cairn.shards().await.unwrap();
     assert_eq!(cairn.cluster().status().await.unwrap().node_id, 1);
 }

@@ -52,9 +52,7 @@ impl Drop for Folder {
 
 /// Three nodes as processes of their own in `dir`, laid out and not started.
 fn laid_out(dir: &Path) -> Cluster {
-    let laid_out = Cluster::dev(dir, &["--shards", "2"]);
-    let endpoints = laid_out.endpoints.clone();
-    assert_eq!(laid_out.stop(), 0);
+    let endpoints = Cluster::lay_out(dir, &["--shards", "2"]);
     Cluster::at_rest(dir, &endpoints, 3)
 }
 

@@ -42,9 +42,7 @@ fn every_imported_event_is_exported_once_though_two_leaders_and_then_all_nodes_a
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("cluster");
     // Laid out by `cairn dev`, then run as single nodes, so that each can be killed.
-    let laid_out = Cluster::dev(&dir, &[]);
-    let endpoints = laid_out.endpoints.clone();
-    assert_eq!(laid_out.stop(), 0);
+    let endpoints = Cluster::lay_out(&dir, &[]);
     let mut cluster = Cluster::nodes_of(&dir, &endpoints, 3);
     cluster.ready();
 

@@ -35,9 +35,7 @@ fn voters(status: &serde_json::Value) -> Vec<u64> {
 fn a_node_is_added_serves_everything_and_is_put_in_the_place_of_a_lost_one() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path();
-    let laid_out = Cluster::dev(&dir.join("cluster"), &["--shards", "2"]);
-    let endpoints = laid_out.endpoints.clone();
-    assert_eq!(laid_out.stop(), 0);
+    let endpoints = Cluster::lay_out(&dir.join("cluster"), &["--shards", "2"]);
     let mut cluster = Cluster::nodes_of(&dir.join("cluster"), &endpoints, 3);
     cluster.ready();
     let text: String = include_str!("../../data/sample.jsonl").lines().take(300).flat_map(|line| [line, "\n"]).collect();
@@ -78,9 +76,7 @@ fn a_node_is_added_serves_everything_and_is_put_in_the_place_of_a_lost_one() {
 #[test]
 fn changes_and_the_status_get_past_a_first_endpoint_that_hangs_or_was_removed() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
-    let laid_out = Cluster::dev(temporary.path(), &[]);
-    let endpoints = laid_out.endpoints.clone();
-    assert_eq!(laid_out.stop(), 0);
+    let endpoints = Cluster::lay_out(temporary.path(), &[]);
     let cluster = Cluster::nodes_of(temporary.path(), &endpoints, 3);
     cluster.ready();
     // Less than the first endpoint would hold a command up.
@@ -100,9 +96,7 @@ fn changes_and_the_status_get_past_a_first_endpoint_that_hangs_or_was_removed() 
 fn a_node_that_has_another_secret_is_left_out_and_its_log_says_why() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("cluster");
-    let laid_out = Cluster::dev(&dir, &[]);
-    let endpoints = laid_out.endpoints.clone();
-    assert_eq!(laid_out.stop(), 0);
+    let endpoints = Cluster::lay_out(&dir, &[]);
     let know = |node: usize, secret: &str| {
         let settings = dir.join(format!("node-{node}.toml"));
         let text = std::fs::read_to_string(&settings).expect("dev wrote it");
@@ -126,9 +120,7 @@ fn a_node_that_has_another_secret_is_left_out_and_its_log_says_why() {
 #[test]
 fn a_load_is_measured_without_a_node_that_is_down() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
-    let laid_out = Cluster::dev(temporary.path(), &[]);
-    let endpoints = laid_out.endpoints.clone();
-    assert_eq!(laid_out.stop(), 0);
+    let endpoints = Cluster::lay_out(temporary.path(), &[]);
     let mut cluster = Cluster::nodes_of(temporary.path(), &endpoints, 3);
     cluster.ready();
     cluster.kill_node(3);

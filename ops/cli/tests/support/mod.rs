@@ -129,6 +129,14 @@ impl Cluster {
         Self { dir: dir.to_owned(), endpoints, dev: Some(dev), nodes: Vec::new(), _temporary: None }
     }
 
+    /// Has `cairn dev` lay out a cluster and stop in good order; gives its endpoints.
+    pub fn lay_out(dir: &Path, more: &[&str]) -> String {
+        let laid_out = Self::dev(dir, more);
+        let endpoints = laid_out.endpoints.clone();
+        assert_eq!(laid_out.stop(), 0);
+        endpoints
+    }
+
     /// The nodes of a cluster that was laid out before, as processes of their own.
     pub fn nodes_of(dir: &Path, endpoints: &str, count: usize) -> Self {
         let mut cluster = Self::at_rest(dir, endpoints, count);
