@@ -29,6 +29,7 @@ pub mod memory;
 mod node;
 mod pipeline;
 mod prefetch;
+mod read_turns;
 mod recover;
 mod replay;
 mod request;

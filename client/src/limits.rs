@@ -14,8 +14,10 @@ pub(crate) const PIPELINED_SAVE_BYTES_MAX: usize = 16 * 1024;
 pub(crate) const IN_FLIGHT_REQUEST_BYTES_MIN: usize = 1024;
 /// Requests without an answer on one pipeline before it is given up, as their callers gave up long ago.
 pub(crate) const PIPELINE_WAITING_MAX: usize = 256 * 1024;
-/// Short reads that wait for one node; more are calls. Their answers come one behind the other, and the last must be there within a try.
+/// Short reads that wait for one node's answer; more wait for a turn. Their answers come one behind the other, and the last must be there within a try.
 pub(crate) const SHORT_READS_MAX: usize = 128;
+/// Where none of those has made way for so long, the others are calls: they may be for another shard, or the node is far away.
+pub(crate) const SHORT_READS_STILL_MAX: Duration = Duration::from_millis(100);
 /// How often a pipeline looks for requests that wait too long for an answer.
 pub(crate) const PIPELINE_WATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// A leader that has said nothing for so long is asked after at the other nodes: it may be gone without its connections having ended.

@@ -14,7 +14,6 @@ use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::pipeline_response::response;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_api::v1::{Reason, ShortAnswer};
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::service::interceptor::InterceptedService;
@@ -25,9 +24,10 @@ use crate::connector::{Calls, Connector, OfCluster, connect};
 use crate::error::Error;
 use crate::limits::{
     CONNECT_TIMEOUT, CONNECTION_WINDOW_BYTES, FOLLOW_WINDOW_BYTES, FOLLOWS_CONNECTION_WINDOW_BYTES, FRAME_BYTES,
-    KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, SHORT_READS_MAX, STREAM_WINDOW_BYTES,
+    KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES,
 };
 use crate::pipeline::{Answer, IsDeposed, Pipeline, RequestKind};
+use crate::read_turns::ReadTurns;
 
 /// A node's connections.
 pub(crate) struct Node {
@@ -38,7 +38,7 @@ pub(crate) struct Node {
     follows: Calls,
     pipeline: Mutex<Option<Pipeline>>,
     short_reads: Mutex<Option<Pipeline>>,
-    short_read_turns: Semaphore,
+    short_read_turns: ReadTurns,
     attempt_timeout: Duration,
     is_deposed: IsDeposed,
     /// Ends with the runtime on which the connections' tasks run.
@@ -79,7 +79,7 @@ impl Node {
             follows: channel(FOLLOW_WINDOW_BYTES, FOLLOWS_CONNECTION_WINDOW_BYTES),
             pipeline: Mutex::new(None),
             short_reads: Mutex::new(None),
-            short_read_turns: Semaphore::new(SHORT_READS_MAX),
+            short_read_turns: ReadTurns::new(),
             attempt_timeout,
             is_deposed,
             witness: AbortOnDropHandle::new(tokio::spawn(std::future::pending())),
@@ -104,9 +104,15 @@ impl Node {
         self.with_open(&self.pipeline, &self.calls, action)
     }
 
-    /// Asks for the whole of a replay or a recovery in one answer, which may be declined.
-    pub(crate) async fn read_short(&self, kind: RequestKind, request: &impl prost::Message) -> Result<ShortAnswer, Failed> {
-        let Ok(_turn) = self.short_read_turns.try_acquire() else { return Ok(ShortAnswer::default()) };
+    /// Asks for the whole of a replay or a recovery in one answer, which may be declined. Its call has `call_deadline` in all.
+    pub(crate) async fn read_short(
+        &self,
+        kind: RequestKind,
+        request: &impl prost::Message,
+        call_deadline: Duration,
+    ) -> Result<ShortAnswer, Failed> {
+        let try_time = self.attempt_timeout.min(call_deadline);
+        let Some(_turn) = self.short_read_turns.take(try_time).await else { return Ok(ShortAnswer::default()) };
         let body = request.encode_to_vec().into();
         short_answer(self.with_open(&self.short_reads, &self.streams, |pipeline| pipeline.call(kind, body)).await)
     }

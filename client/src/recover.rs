@@ -141,8 +141,9 @@ impl RecoverRequest {
         };
         let kind = if writer.is_some() { RequestKind::Recover } else { RequestKind::RecoverWithoutClaim };
         let request = v1::RecoverRequest::from(request);
+        let call_deadline = self.journal.client().call_deadline();
         async move {
-            let short = if is_first { node.read_short(kind, &request).await? } else { v1::ShortAnswer::default() };
+            let short = if is_first { node.read_short(kind, &request, call_deadline).await? } else { v1::ShortAnswer::default() };
             let has_claimed = short.claimed;
             if let Some(messages) = short.into_messages() {
                 return Ok(futures::stream::iter(messages).boxed());

@@ -212,8 +212,11 @@ impl Cursor for ReplayCursor {
             whole_writes: true,
         };
         let (request, was_tried) = (v1::ReplayRequest::from(request), std::mem::replace(&mut self.was_tried, true));
+        let call_deadline = self.client().call_deadline();
         Box::pin(async move {
-            if !was_tried && let Some(messages) = node.read_short(RequestKind::Replay, &request).await?.into_messages() {
+            if !was_tried
+                && let Some(messages) = node.read_short(RequestKind::Replay, &request, call_deadline).await?.into_messages()
+            {
                 return Ok(futures::stream::iter(messages).boxed());
             }
             let replayed = node.journal_streams().replay(node.request(request)).await;
