@@ -4,6 +4,7 @@
 //! - The lines of one atomic write follow one another, in either order, so that an export can be imported.
 //! - They are handed on together: an export that breaks off never ends within an atomic write, which an import would take for a whole one.
 //! - Deletions do not end an export: what is deleted before its turn is left out, and [`Losses::lacking`] tells of it.
+//! - By id no deletion leaves the beginning of an atomic write without its end. By position one that overtakes the reader can.
 //! - A journal that has events all the while is in the export.
 
 use std::collections::BTreeSet;
@@ -29,6 +30,7 @@ pub enum Order {
     #[default]
     Id,
     /// Shard by shard, in commit order; last come journals all of whose events gave way to newer ones meanwhile. Keeps all ids in memory.
+    /// Of an atomic write that is deleted while it is read the beginning may stay.
     Position,
 }
 
@@ -104,10 +106,10 @@ async fn by_id<W: Write, P: Fn(u64)>(source: &Source, prefix: &str, writer: &mut
         Ok::<_, Error>((first, events))
     };
     let mut begun = std::pin::pin!(journals.map_ok(begin).try_buffered(REPLAYS_AHEAD));
-    while let Some((mut next, mut events)) = begun.try_next().await? {
-        while let Some(event) = next {
-            writer.write(&Line::of(&events.persistence_id, event))?;
-            next = events.next().await?;
+    while let Some((first, events)) = begun.try_next().await? {
+        if let Some(first) = first {
+            writer.write(&Line::of(&events.persistence_id, first))?;
+            events.write_rest(writer).await?;
         }
     }
     Ok(())
@@ -120,15 +122,30 @@ struct Events<'a> {
     replay: Replay,
     /// The number after that of the last event.
     from: SequenceNumber,
+    /// Whether a deletion came between the last event and the one before it, or the end.
+    was_overtaken: bool,
 }
 
 impl<'a> Events<'a> {
     fn new(source: &'a Source, persistence_id: PersistenceId) -> Self {
         let replay = source.replay(&persistence_id, Range::ALL);
-        Self { source, persistence_id, replay, from: Range::ALL.from }
+        Self { source, persistence_id, replay, from: Range::ALL.from, was_overtaken: false }
+    }
+
+    async fn write_rest<W: Write, P: Fn(u64)>(mut self, writer: &mut LineWriter<'_, W, P>) -> Result<()> {
+        loop {
+            let next = self.next().await?;
+            if self.was_overtaken {
+                // Nothing tells whether it had more events. Whole or not, it is deleted by now.
+                writer.take_back_last_write_of(&self.persistence_id);
+            }
+            let Some(event) = next else { return Ok(()) };
+            writer.write(&Line::of(&self.persistence_id, event))?;
+        }
     }
 
     async fn next(&mut self) -> Result<Option<StoredEvent>, Error> {
+        self.was_overtaken = false;
         loop {
             match self.replay.next().await {
                 Ok(Some(event)) => {
@@ -137,6 +154,7 @@ impl<'a> Events<'a> {
                 }
                 // A deletion was faster than the replay. The next one begins behind it, and ends so only by another deletion.
                 Err(Error::Gone { .. }) => {
+                    self.was_overtaken = true;
                     self.replay = self.source.replay(&self.persistence_id, Range { from: self.from, ..Range::ALL });
                 }
                 ended => return ended,
@@ -170,10 +188,7 @@ async fn overtaken<W: Write, P: Fn(u64)>(
     let mut journals = source.journals(prefix);
     while let Some(Listing { persistence_id, known, .. }) = journals.next().await? {
         if (1..known.highest.0).contains(&known.deleted_to.0) && !exported.contains(&persistence_id) {
-            let mut events = Events::new(source, persistence_id);
-            while let Some(event) = events.next().await? {
-                writer.write(&Line::of(&events.persistence_id, event))?;
-            }
+            Events::new(source, persistence_id).write_rest(writer).await?;
         }
     }
     Ok(())
@@ -182,10 +197,19 @@ async fn overtaken<W: Write, P: Fn(u64)>(
 struct LineWriter<'a, W, P> {
     out: &'a mut W,
     buffer: Vec<u8>,
-    /// The atomic write of the last line.
-    last: Option<(PersistenceId, SequenceNumber)>,
+    last: Option<LastWrite>,
     count: u64,
     progress: P,
+}
+
+/// The atomic write of the last line; all its lines are in the buffer.
+struct LastWrite {
+    persistence_id: PersistenceId,
+    first: SequenceNumber,
+    /// Of the buffer.
+    bytes_before: usize,
+    /// Of the whole export.
+    lines_before: u64,
 }
 
 impl<'a, W: Write, P: Fn(u64)> LineWriter<'a, W, P> {
@@ -194,16 +218,24 @@ impl<'a, W: Write, P: Fn(u64)> LineWriter<'a, W, P> {
     }
 
     fn write(&mut self, line: &Line) -> Result<()> {
-        let atomic_write = (line.persistence_id.clone(), line.write);
-        if self.last.as_ref() != Some(&atomic_write) {
+        if self.last.as_ref().is_none_or(|last| (&last.persistence_id, last.first) != (&line.persistence_id, line.write)) {
             if self.buffer.len() >= BUFFER_BYTES {
                 self.flush()?;
             }
-            self.last = Some(atomic_write);
+            let (bytes_before, lines_before) = (self.buffer.len(), self.count);
+            self.last =
+                Some(LastWrite { persistence_id: line.persistence_id.clone(), first: line.write, bytes_before, lines_before });
         }
         line.render(&mut self.buffer);
         self.count += 1;
         Ok(())
+    }
+
+    fn take_back_last_write_of(&mut self, persistence_id: &PersistenceId) {
+        if let Some(last) = self.last.take_if(|last| last.persistence_id == *persistence_id) {
+            self.buffer.truncate(last.bytes_before);
+            self.count = last.lines_before;
+        }
     }
 
     fn flush(&mut self) -> Result<()> {
@@ -270,12 +302,11 @@ mod tests {
     /// The lines of an export of a long journal and of others, which are changed when it has begun.
     async fn exported_under(cluster: &MemoryCairn, order: Order, change: impl Future<Output = ()>) -> Vec<Line> {
         let mut out = Meddling { change: Some(change), lines: Vec::new() };
-        export(&Source::cluster(cluster.client()), "", order, &mut out, |_| {}).await.expect("a deletion is no failure");
-        String::from_utf8(out.lines)
-            .expect("lines are text")
-            .lines()
-            .map(|line| Line::parse(line).expect("a good line"))
-            .collect()
+        let count =
+            export(&Source::cluster(cluster.client()), "", order, &mut out, |_| {}).await.expect("a deletion is no failure");
+        let text = String::from_utf8(out.lines).expect("lines are text");
+        assert_eq!(text.lines().count() as u64, count);
+        text.lines().map(|line| Line::parse(line).expect("a good line")).collect()
     }
 
     async fn long_journal(cluster: &MemoryCairn) -> Journal {
@@ -312,6 +343,24 @@ mod tests {
         let read_before = numbers.iter().take_while(|number| **number <= 500).count() as u64;
         assert!(read_before < 500, "all were read before they were deleted");
         assert!(numbers.into_iter().eq((1..=read_before).chain(501..=1_000)));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_export_has_nothing_of_an_atomic_write_whose_end_is_deleted_before_it_is_read() {
+        for (deleted_to, left) in [(1_001, vec![1, 1_002]), (1_002, vec![1])] {
+            let cluster = MemoryCairn::new();
+            let mut writer = cluster.client().journal("a").expect("a good id").claim().await.expect("nobody else is there");
+            // Fills the buffer: it is handed on, and the deletion comes, when the long write begins.
+            writer.append(vec![0_u8; BUFFER_BYTES]).await.expect("it is stored");
+            writer.append_all(vec![vec![0_u8; 2_048]; 1_000]).await.expect("they are stored");
+            writer.append("last").await.expect("it is stored");
+            cluster.break_streams_after(Some(1));
+            let deleting = async {
+                writer.journal().delete_to(SequenceNumber(deleted_to), Deletion::Permanent).await.expect("it is answered");
+            };
+            let lines = exported_under(&cluster, Order::Id, deleting).await;
+            assert_eq!(Vec::from_iter(lines.iter().map(|line| line.event.sequence_number.0)), left);
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]
