@@ -126,6 +126,17 @@ pub async fn run(arguments: &BenchArguments, shared: &Shared) -> anyhow::Result<
     let cairn = connect(shared).await?;
     let nodes = Nodes::find(shared).await?;
     let report = cairn_bench::run(&cairn, &nodes, &arguments.plan(), &Telling).await?;
+    let told = tell(&report, json, shared);
+    // Also where nobody reads the figures any more.
+    if !arguments.keep_events {
+        let journals = cairn_bench::delete_events(&cairn, &report.run).await.context("delete the events that were written")?;
+        remark(format_args!("the events of {journals} journal(s) are deleted"));
+    }
+    told
+}
+
+/// Gives the figures out; as JSON too where that is asked for, to a file or in place of the table.
+fn tell(report: &cairn_bench::Report, json: Option<Option<Destination>>, shared: &Shared) -> anyhow::Result<()> {
     for ActorShare { point, of_same_events, of_bare_payload, standard_error } in &report.actor_shares {
         remark(format_args!(
             "{point}: {of_same_events:.3} of the client's rate with the same events, {of_bare_payload:.3} with bare ones \
@@ -134,18 +145,13 @@ pub async fn run(arguments: &BenchArguments, shared: &Shared) -> anyhow::Result<
     }
     let output = if matches!(json, Some(None)) { Output { format: Format::Json } } else { shared.output() };
     if let Some(mut json) = json.flatten() {
-        json.write_all(&serde_json::to_vec_pretty(&report)?).context("write the report as JSON")?;
+        json.write_all(&serde_json::to_vec_pretty(report)?).context("write the report as JSON")?;
         json.finish()?;
     }
     match output.format {
-        Format::Json => output.record(&report)?,
-        Format::Table => output.rows(&report.points)?,
+        Format::Json => output.record(report),
+        Format::Table => output.rows(&report.points),
     }
-    if !arguments.keep_events {
-        let journals = cairn_bench::delete_events(&cairn, &report.run).await.context("delete the events that were written")?;
-        remark(format_args!("the events of {journals} journal(s) are deleted"));
-    }
-    Ok(())
 }
 
 /// Tells on standard error how it goes: a run takes minutes.

@@ -283,6 +283,11 @@ fn a_load_is_measured_in_events_latency_and_what_the_nodes_use() {
     assert_eq!(persist["point"], serde_json::json!({"kind": "persist", "actors": 1, "payload_bytes": 256, "commands": "asked"}));
     assert!(persist["operations"].as_u64() > Some(0), "{report}");
     assert_eq!(report["points"].as_array().map(Vec::len), Some(7), "{report}");
+    let (reader, closed) = std::io::pipe().expect("a pipe");
+    drop(reader);
+    let unread =
+        cluster.command(&["bench", "--writers", "2", "--seconds", "0.2", "--warm-up-seconds", "0.2"]).stdout(closed).output();
+    assert!(unread.as_ref().is_ok_and(|ended| ended.status.success()), "{unread:?}");
 
     let left = cluster.run(&["-o", "json", "journal", "ls", "bench-"]).ok();
     let left: Vec<serde_json::Value> = left.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
