@@ -8,7 +8,7 @@
 //! whoever starts the cluster to be measured.
 //!
 //! Invariants
-//! - Only what was acknowledged within the measured time counts.
+//! - Only what was acknowledged within the measured time counts in a rate; among latencies also what was under way at its end.
 //! - Every run writes to journals of its own name, so that runs never meet and nobody else's journal is touched.
 
 mod actors;

@@ -137,10 +137,15 @@ impl Meter {
         Instant::now() >= self.shared.end
     }
 
-    /// One operation is done.
+    /// One operation is done. Of one that was under way when the measured time ended the latency alone counts: else a stall that outlasts
+    /// that time would show nowhere.
     pub fn done(&self, begun: Instant, events: u64) {
         let now = Instant::now();
-        self.count(now, now - begun, events);
+        if begun < self.shared.end && now >= self.shared.end {
+            self.record(now - begun, 0, 0);
+        } else {
+            self.count(now, now - begun, events);
+        }
     }
 
     /// One operation is done that was due at a moment. It counts if that was within the measured time, however late it has ended.
@@ -149,12 +154,15 @@ impl Meter {
     }
 
     fn count(&self, moment: Instant, latency: Duration, events: u64) {
-        if moment < self.shared.begin || moment >= self.shared.end {
-            return;
+        if (self.shared.begin..self.shared.end).contains(&moment) {
+            self.record(latency, 1, events);
         }
+    }
+
+    fn record(&self, latency: Duration, operations: u64, events: u64) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         let mut counts = self.shared.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        counts.operations += 1;
+        counts.operations += operations;
         counts.events += events;
         counts.latency_micros.saturating_record(micros);
     }
@@ -229,6 +237,20 @@ mod tests {
         for (before, after) in [(&[(1, 5)][..], &[][..]), (&[(1, 5)], &[(1, 4)]), (&[(1, 5)], &[(2, 9)]), (&[], &[])] {
             assert_eq!(between(before, after), None);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_outlasts_the_measured_time_shows_in_the_latencies_and_not_in_the_rate() {
+        let meter = Meter::start(Duration::ZERO, Duration::from_secs(1));
+        // The last one begins behind the end.
+        for millis in [10, 3_000, 9_000] {
+            let begun = Instant::now();
+            tokio::time::sleep(Duration::from_millis(millis)).await;
+            meter.done(begun, 7);
+        }
+        let Counts { operations, events, latency_micros } = meter.counts();
+        assert_eq!((operations, events, latency_micros.len()), (1, 7, 2));
+        assert!(latency_micros.equivalent(latency_micros.max(), 3_000_000));
     }
 
     struct TwoNodes;

@@ -11,7 +11,7 @@
 //! - The runner knows no system, and a system knows no point.
 //! - The loop is closed: each writer waits for its acknowledgement before it sends the next. Where writes are due at a pace, one
 //!   that is late for that is timed from when it was due.
-//! - Only what was acknowledged within the measured time counts; of writes at a pace, all that was due within it.
+//! - Only what was acknowledged within the measured time counts in a rate; of writes at a pace, all that was due within it.
 //! - A server's process ends with its handle, in whatever way the run ends.
 
 mod comparison;
