@@ -86,10 +86,14 @@ pub async fn run(arguments: &DemoArguments) -> anyhow::Result<()> {
         if failure::exit_of(&error) == Exit::Interrupted {
             return error;
         }
-        // For whoever wants to know why: the nodes' logs are there.
-        let _ = temporary.map(TempDir::keep);
+        let mut files = String::new();
+        if dir.join(CLUSTER_FILE).exists() {
+            // For whoever wants to know why: the nodes' logs are there.
+            let _ = temporary.map(TempDir::keep);
+            files = format!("; the nodes' files are in {}", dir.display());
+        }
         // One code, whatever the cause: what failed is the demo.
-        let message = format!("demo: failed; the nodes' files are in {}: {}", dir.display(), failure::text(&error));
+        let message = format!("demo: failed{files}: {}", failure::text(&error));
         anyhow!(Stop::new(Exit::Failed, message))
     })
 }

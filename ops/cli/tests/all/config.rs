@@ -219,6 +219,13 @@ fn a_command_line_that_cannot_be_understood_ends_with_code_2() {
     assert_eq!(run(&["journal", "export", "--from-node", "127.0.0.1:1", "--local", "--order", "position"]).code, 2);
 }
 
+#[test]
+fn a_demo_that_fails_before_it_has_nodes_names_no_files() {
+    let ended = run(&["demo", "--shards", "3"]);
+    assert_eq!(ended.code, 1, "{ended:?}");
+    assert!(ended.err.contains("demo: failed: ") && ended.err.contains("power of two"), "{}", ended.err);
+}
+
 /// Every command that writes a file, from a cluster at an address.
 fn writing(file: &str, address: &str) -> [Vec<String>; 3] {
     let export = ["journal", "export", file, "--from-node", address];
