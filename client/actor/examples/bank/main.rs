@@ -128,8 +128,8 @@ async fn pay(
     seeing: &Mutex<Seeing>,
 ) -> anyhow::Result<()> {
     let payer = accounts.get(account_name(from))?;
-    // A cluster that is there may know payments of an earlier run: whoever paid then has more events now.
-    let run = look(accounts, from).await?.events;
+    // A cluster that is there may know payments of other runs, also of one at this very time.
+    let run = format!("{}-{}", std::process::id(), look(accounts, from).await?.events);
     for payment in 0..count {
         let (name, to) = (format!("{from}/{run}/{payment}"), account_name((from + payment) % others + 1));
         let amount = payment % 7 + 1;
@@ -150,7 +150,10 @@ async fn pay(
 
 async fn look(accounts: &Entities<account::Account>, number: u64) -> anyhow::Result<Seen> {
     let account = accounts.get(account_name(number))?;
-    account.ask(PATIENCE, |reply_to| Command::Look { reply_to }).await.with_context(|| format!("look at account {number}"))
+    account
+        .ask(PATIENCE, |reply_to| Command::Look { reply_to })
+        .await
+        .with_context(|| format!("look at account {number}; has another bank on this cluster taken it over?"))
 }
 
 /// What all accounts have, once nothing is on its way between them.
