@@ -241,6 +241,9 @@ fn shards_of<'a>(core: &Core, shards: &'a [Shard], node_id: NodeId) -> Vec<&'a S
 
 /// What the node at an address says of itself.
 async fn hello_at(core: &Core, peer_address: &str) -> Result<Hello, Failure> {
+    if !cairn_api::is_address(peer_address) {
+        return Err(Failure::new(Reason::Invalid, format!("peer_address: {peer_address:?} is not host:port")));
+    }
     answer(|| core.peers.hello(peer_address, &[])).await.map_err(|status| match status.code() {
         tonic::Code::PermissionDenied => unsafe_change(format!("the node at {peer_address}: {}", status.message())),
         tonic::Code::Unimplemented => {

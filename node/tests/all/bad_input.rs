@@ -106,6 +106,15 @@ async fn names_are_held_to_their_limits_and_otherwise_taken_as_they_are() {
 }
 
 #[tokio::test]
+async fn a_peer_address_that_is_none_is_invalid_and_not_unavailable() {
+    let cluster = node().await;
+    for peer_address in ["x", "127.0.0.1:99999"] {
+        let added = cluster.admin(1).add(v1::AddRequest { peer_address: peer_address.to_owned() }).await;
+        assert_eq!(reason(added), Reason::Invalid, "{peer_address}");
+    }
+}
+
+#[tokio::test]
 async fn empty_and_giant_writes_are_answered() {
     let cluster = node().await;
     let none = v1::WriteRequest { atomic_writes: vec![v1::AtomicWrite::default()], ..write_request("account-1", 1, b"") };
