@@ -37,14 +37,19 @@ Exit codes:
     3  a setting, a file or a value is wrong; it was not applied
     4  refused by the rules or by a safety check; it was not applied, and trying again is no use
     5  the cluster did not take it in time; it was not applied, try again
-    6  nobody knows whether it was applied: read first, or run it again, which is safe for all but
-       `journal append` without `--after`, and deletions: by now there may be more to delete, so
-       repeat them with the number that the message names
+    6  nobody knows whether it was applied, or still will be: run it again, see below
     7  there is no such snapshot or shard
     8  stored data is damaged, or was removed while it was read
   130  stopped by Ctrl-C; also by SIGTERM or SIGHUP, where work may take long: `demo`, `bench`,
        `snapshot load`, `journal import`, `export` and `tail`. Others end by it as any program does
        (143 in a shell). `node` and `dev` are meant to be stopped by any of them, and end with 0
+
+What ends with 6 may arrive late, also after a read has not shown it. Repeat `journal append` with
+`--after` and the highest number from before it, and a deletion with the number that its message
+names: by now there may be more to delete. A snapshot that was saved at that very number meanwhile
+goes too, unless `--until` spares it. A late `snapshot save` replaces what was saved at its number
+since, or comes back after a deletion; a late `cluster remove` takes out a node that has got that id
+since. Where a command was sent twice within one run, it tells what the last try found left to do.
 
 A journal that nobody has written to is an empty one, and removing a node that is not there does
 nothing: both end with 0.
