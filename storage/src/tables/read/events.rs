@@ -74,6 +74,8 @@ pub struct ReplayPage<Events = Vec<StoredEvent>> {
     pub events: Events,
     /// Where the next page begins; none: there is nothing more up to `to` and to the captured highest number.
     pub next: Option<SequenceNumber>,
+    /// Whether that is within the atomic write of the last event.
+    pub is_cut: bool,
     /// To be handed in with the next page.
     pub watermarks: Watermarks,
 }
@@ -146,7 +148,8 @@ impl Inner {
             }
         };
         let Some(head) = head else {
-            return Ok(ReplayPage { events: expecting(0), next: None, watermarks: replay.captured.unwrap_or_default() });
+            let watermarks = replay.captured.unwrap_or_default();
+            return Ok(ReplayPage { events: expecting(0), next: None, is_cut: false, watermarks });
         };
         *removed_to = head.removed_to;
         let watermarks = replay.captured.unwrap_or_else(|| Watermarks::from(&head));
@@ -155,7 +158,7 @@ impl Inner {
         }
         let mut page = Page::new(replay, watermarks, expecting);
         if page.start > page.end || replay.events_max == 0 {
-            return Ok(page.finish_empty());
+            return Ok(page.going_on_at(None));
         }
         let engine_to = memory.previous.unwrap_or(SequenceNumber::MAX);
         if page.start <= engine_to {
@@ -253,6 +256,7 @@ struct Page<Events> {
     bytes: usize,
     has_whole_write: bool,
     next: Option<SequenceNumber>,
+    is_cut: bool,
     is_done: bool,
 }
 
@@ -272,6 +276,7 @@ impl<Events: ReplaySink> Page<Events> {
             bytes: 0,
             has_whole_write: false,
             next: None,
+            is_cut: false,
             is_done: false,
         }
     }
@@ -352,6 +357,7 @@ impl<Events: ReplaySink> Page<Events> {
             }
             if self.is_full() {
                 self.next = Some(event.event.sequence_number);
+                self.is_cut = event.event.sequence_number > write.first;
                 break;
             }
             self.bytes += weight(event);
@@ -365,21 +371,20 @@ impl<Events: ReplaySink> Page<Events> {
         self.count >= self.replay.events_max || self.bytes >= self.replay.bytes_max.max(1)
     }
 
-    fn finish_empty(self) -> ReplayPage<Events> {
-        ReplayPage { events: self.events, next: None, watermarks: self.watermarks }
+    fn going_on_at(self, next: Option<SequenceNumber>) -> ReplayPage<Events> {
+        ReplayPage { events: self.events, next, is_cut: self.is_cut, watermarks: self.watermarks }
     }
 
     /// The page, if what was seen reaches to where it ends.
     fn finish(self) -> Result<ReplayPage<Events>, TablesError> {
         let is_whole = self.is_done || self.linked_to == Some(self.watermarks.highest);
         if is_whole {
-            return Ok(ReplayPage { events: self.events, next: self.next, watermarks: self.watermarks });
+            let next = self.next;
+            return Ok(self.going_on_at(next));
         }
         // The limits may have cut memory's part short; what was taken is linked, and the next page goes on behind it.
         match self.linked_to {
-            Some(linked_to) if self.count > 0 => {
-                Ok(ReplayPage { events: self.events, next: Some(after(linked_to)), watermarks: self.watermarks })
-            }
+            Some(linked_to) if self.count > 0 => Ok(self.going_on_at(Some(after(linked_to)))),
             _ => Err(TablesError::damaged(format!("the writes from {} to {} are missing", self.start, self.end))),
         }
     }
@@ -416,6 +421,18 @@ mod tests {
         assert_eq!(read(Replay { events_max: 9, ..replay_from(21) }).await, (9, 0, Some(30)));
         assert_eq!(read(Replay { events_max: 19, to: SequenceNumber(29), ..replay_from(11) }).await, (19, 1, None));
         assert_eq!(read(Replay { bytes_max: 1, ..replay_from(11) }).await, (1, 0, Some(12)));
+    }
+
+    #[tokio::test]
+    async fn a_page_says_whether_it_ends_within_a_write() {
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        for first in [1, 4] {
+            world.write("a", &Vec::from_iter((first..first + 3).map(|number| event(number, &[])))).await;
+        }
+        for (events_max, is_cut) in [(1, true), (2, true), (3, false), (4, true), (6, false)] {
+            let page = world.tables().read_events(&id("a"), Replay { events_max, ..replay_from(1) }).await.expect("reads");
+            assert_eq!(page.is_cut, is_cut, "after {events_max}");
+        }
     }
 
     #[tokio::test]

@@ -75,6 +75,8 @@ pub struct PositionsPage<Events = Vec<PositionedEvent>> {
     pub next: Position,
     /// Whether everything there was is answered, up to the last position that was asked for.
     pub is_at_end: bool,
+    /// Whether the atomic write of the last event has more to show: the first of that is at `next`.
+    pub is_cut: bool,
 }
 
 /// Takes the events of a page, each with the name of its journal.
@@ -112,8 +114,8 @@ impl Tables {
     }
 
     async fn read_kept(&self, tag: Option<&str>, read: PositionsRead) -> Result<PositionsPage, TablesError> {
-        let PositionsPage { events: Kept(events), next, is_at_end } = self.read_positions_into(tag, read).await?;
-        Ok(PositionsPage { events, next, is_at_end })
+        let PositionsPage { events: Kept(events), next, is_at_end, is_cut } = self.read_positions_into(tag, read).await?;
+        Ok(PositionsPage { events, next, is_at_end, is_cut })
     }
 
     /// One page of all events, or of those with a tag. Each is shown to `Events` on the thread that has read it.
@@ -149,7 +151,7 @@ impl Inner {
     ) -> Result<Option<PositionsPage<Events>>, TablesError> {
         let state = self.state();
         let end = state.shard().next_position;
-        let mut page = Page::new(read, end);
+        let mut page = Page::new(index, read, end);
         let Some(mut step) = index.step_in_memory(&state, page.next()) else { return Ok(None) };
         if step.wanted.first().is_some_and(|first| end.0 - first.position.0 > STEP_ROWS as u64) {
             return Ok(None);
@@ -169,7 +171,7 @@ impl Inner {
         read: PositionsRead,
     ) -> Result<PositionsPage<Events>, TablesError> {
         let table = self.table();
-        let mut page = Page::new(read, self.state().shard().next_position);
+        let mut page = Page::new(index, read, self.state().shard().next_position);
         let mut finder = Finder::new(self, &*table, index, read.include_deleted);
         let mut looked_at = 0;
         while !page.is_done() && looked_at < LOOKED_AT_MAX {
@@ -186,6 +188,7 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::keys::position::WriteRef;
     use crate::tables::tests::world::{Place, World, delete, event, positions_all, small};
 
     /// Writes of a megabyte, each with one small event that has a tag.
@@ -208,6 +211,46 @@ mod tests {
             world.tables().inner.read_newest::<Kept>(Index::Tag("small"), read).expect("reads").is_some()
         };
         assert_eq!([2, 3].map(is_read_at_once), [false, true]);
+    }
+
+    #[tokio::test]
+    async fn a_page_says_where_it_has_cut_a_write_and_no_step_cuts_one() {
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        // The odd ones have the tag: one more of them than a step has rows.
+        let (tagged, count) = (STEP_ROWS + 1, 2 * (STEP_ROWS as u64 + 1));
+        let events = (1..=count).map(|number| event(number, if number % 2 == 1 { &["odd"] } else { &[] }));
+        world.write("a", &Vec::from_iter(events)).await;
+        world.append("a", 1).await;
+        for _in_memory_and_in_the_engine in 0..2 {
+            let read = async |tag, events_max| {
+                let page =
+                    world.tables().read_kept(tag, PositionsRead { events_max, ..PositionsRead::ALL }).await.expect("reads");
+                (page.events.len(), page.is_cut.then_some(page.next.0))
+            };
+            assert_eq!(read(None, 3).await, (3, Some(4)));
+            assert_eq!(read(None, 2 * tagged).await, (2 * tagged, None));
+            assert_eq!(read(Some("odd"), 3).await, (3, Some(7)));
+            assert_eq!(read(Some("odd"), STEP_ROWS).await, (STEP_ROWS, Some(count - 1)));
+            assert_eq!(read(Some("odd"), tagged).await, (tagged, None), "what is left of the write has no tag");
+            world.flush().await;
+        }
+    }
+
+    #[tokio::test]
+    async fn an_index_that_does_not_agree_with_its_write_is_damage() {
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        world.write("a", &[event(1, &["odd"]), event(2, &[]), event(3, &["odd"])]).await;
+        let state = world.tables().inner.state();
+        let is_damage = |index: Index<'_>, change: fn(&mut [WriteRef])| {
+            let mut step = index.step_in_memory(&state, Position(1)).expect("nothing is flushed");
+            change(&mut step.wanted);
+            let mut page = Page::<Kept>::new(index, PositionsRead::ALL, Position(10));
+            matches!(page.fill(&step, |wanted| find_in_memory(&state, wanted).map(Some)), Err(TablesError::Damaged { .. }))
+        };
+        assert!(!is_damage(Index::Positions, |_| {}) && !is_damage(Index::Tag("odd"), |_| {}));
+        assert!(is_damage(Index::Positions, |rows| rows[0].count = 2) && is_damage(Index::Positions, |rows| rows[0].count = 5));
+        assert!(is_damage(Index::Tag("odd"), |rows| rows[1].first.0 = 2));
+        assert!(is_damage(Index::Tag("odd"), |rows| (rows[1].first.0, rows[1].position.0) = (2, 2)), "it has no tag");
     }
 
     #[tokio::test]

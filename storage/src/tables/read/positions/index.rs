@@ -1,6 +1,6 @@
 //! Which events come next: by the position records, or by a tag.
 
-use cairn_machine::Position;
+use cairn_machine::{Event, Position};
 
 use crate::engine::{Scan, Table};
 use crate::keys::position::{self, WriteRef};
@@ -38,6 +38,13 @@ impl Step {
 impl<'a> Index<'a> {
     pub(super) fn of(tag: Option<&'a str>) -> Self {
         tag.map_or(Self::Positions, Self::Tag)
+    }
+
+    pub(super) fn has(self, event: &Event) -> bool {
+        match self {
+            Self::Positions => true,
+            Self::Tag(name) => event.tags.iter().any(|tag| tag == name),
+        }
     }
 
     /// None if the position is in the engine.

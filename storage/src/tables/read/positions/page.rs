@@ -1,9 +1,11 @@
 //! A page while it is filled. Each event is read to one place and shown there: none is kept.
+//!
+//! Invariant: what a page shows of one atomic write is of one state of its journal. Where it has no room for the rest it says so.
 
 use cairn_machine::{Position, SequenceNumber, StoredEvent};
 
 use super::finding::{Found, missing};
-use super::index::Step;
+use super::index::{Index, Step};
 use super::{PositionedEvents, PositionsPage, PositionsRead};
 use crate::keys::position::WriteRef;
 use crate::tables::TablesError;
@@ -13,7 +15,8 @@ use crate::tables::read::weight;
 const FOUND_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// See the module.
-pub(super) struct Page<Events> {
+pub(super) struct Page<'a, Events> {
+    index: Index<'a>,
     read: PositionsRead,
     /// All before it is shown, or passed over.
     next: Position,
@@ -24,14 +27,16 @@ pub(super) struct Page<Events> {
     count: usize,
     bytes: usize,
     found_bytes: usize,
+    is_cut: bool,
 }
 
-impl<Events: PositionedEvents> Page<Events> {
+impl<'a, Events: PositionedEvents> Page<'a, Events> {
     /// Of a shard whose next event will have the position `shard_end`.
-    pub(super) fn new(read: PositionsRead, shard_end: Position) -> Self {
+    pub(super) fn new(index: Index<'a>, read: PositionsRead, shard_end: Position) -> Self {
         let next = read.from.max(Position(1));
         let end = shard_end.min(Position(read.to.0.saturating_add(1))).max(next);
-        Self { read, next, end, at_hand: StoredEvent::default(), events: Events::default(), count: 0, bytes: 0, found_bytes: 0 }
+        let (at_hand, events) = Default::default();
+        Self { index, read, next, end, at_hand, events, count: 0, bytes: 0, found_bytes: 0, is_cut: false }
     }
 
     pub(super) fn next(&self) -> Position {
@@ -46,7 +51,7 @@ impl<Events: PositionedEvents> Page<Events> {
     }
 
     pub(super) fn finish(self) -> PositionsPage<Events> {
-        PositionsPage { events: self.events, next: self.next, is_at_end: self.next == self.end }
+        PositionsPage { events: self.events, next: self.next, is_at_end: self.next == self.end, is_cut: self.is_cut }
     }
 
     /// Shows what a step wants, until the page is done. Where `find` finds nothing, nothing is to be shown.
@@ -55,18 +60,22 @@ impl<Events: PositionedEvents> Page<Events> {
         step: &Step,
         mut find: impl FnMut(&WriteRef) -> Result<Option<Found>, TablesError>,
     ) -> Result<(), TablesError> {
-        let mut wanted = step.wanted.as_slice();
-        while let [first, rest @ ..] = wanted {
-            self.move_to(first.position);
+        for (row, wanted) in step.wanted.iter().enumerate() {
+            // It came with an earlier event of its write.
+            if wanted.end() <= self.next {
+                continue;
+            }
+            self.move_to(wanted.position);
             if self.is_done() {
                 return Ok(());
             }
-            let found = find(first)?;
-            wanted = match &found {
-                Some(found) => self.take_write(found, wanted)?,
-                None => rest,
-            };
-            self.found_bytes += found.map_or(0, |found| found.write.body.len());
+            if let Some(found) = find(wanted)? {
+                self.take_write(&found, &step.wanted[row..])?;
+                self.found_bytes += found.write.body.len();
+            }
+            if self.is_cut {
+                return Ok(());
+            }
         }
         self.move_to(step.end);
         Ok(())
@@ -76,38 +85,43 @@ impl<Events: PositionedEvents> Page<Events> {
         self.next = position.clamp(self.next, self.end);
     }
 
-    /// Goes once through the write that holds the first of what is wanted, for all that is wanted of it. Gives what is left.
-    fn take_write<'a>(&mut self, found: &Found, mut wanted: &'a [WriteRef]) -> Result<&'a [WriteRef], TablesError> {
-        let write_end = WriteRef::from(&found.write).end();
+    /// Goes through a write from the first row to its end, also beyond the step: the next one might find the rest deleted. What the rows say
+    /// of it must be so.
+    fn take_write(&mut self, found: &Found, rows: &[WriteRef]) -> Result<(), TablesError> {
+        let (wanted, write) = (rows[0], WriteRef::from(&found.write));
+        if matches!(self.index, Index::Positions) && write != wanted {
+            return Err(missing(wanted.journal, wanted.first));
+        }
+        let (end, mut rows) = (write.end().min(self.end), rows.iter().peekable());
         // Numbers rise at least as positions do.
-        let from = SequenceNumber(wanted[0].first.0.saturating_add(self.next.0 - wanted[0].position.0));
+        let from = SequenceNumber(wanted.first.0.saturating_add(self.next.0 - wanted.position.0));
         let mut reading = found.write.read_from(from, found.watermarks.deleted_to)?;
-        while !self.is_done() {
-            let first = wanted[0];
-            if !reading.next_into(&mut self.at_hand)? {
-                return Err(missing(first.journal, first.first));
-            }
+        while reading.next_into(&mut self.at_hand)? {
             if self.at_hand.position != self.next {
                 continue;
             }
-            let number = self.at_hand.event.sequence_number;
-            if self.next == first.position && (found.write.journal, number) != (first.journal, first.first) {
-                return Err(missing(first.journal, first.first));
+            let event = &self.at_hand.event;
+            if let Some(row) = rows.next_if(|row| row.position == self.next)
+                && ((write.journal, event.sequence_number) != (row.journal, row.first) || !self.index.has(event))
+            {
+                return Err(missing(row.journal, row.first));
             }
             self.take_event(found);
-            if self.next == first.end() {
-                wanted = &wanted[1..];
-                match wanted.first() {
-                    Some(next) if next.position < write_end => self.move_to(next.position),
-                    _ => break,
-                }
+            if self.is_cut || self.next == end {
+                return Ok(());
             }
         }
-        Ok(wanted)
+        Err(missing(wanted.journal, wanted.first))
     }
 
+    /// Shows the event at hand or passes it over, unless the page has no room for it.
     fn take_event(&mut self, found: &Found) {
-        if self.at_hand.event.sequence_number > found.watermarks.hidden_to(self.read.include_deleted) {
+        let event = &self.at_hand.event;
+        if event.sequence_number > found.watermarks.hidden_to(self.read.include_deleted) && self.index.has(event) {
+            if self.is_done() {
+                self.is_cut = true;
+                return;
+            }
             self.count += 1;
             self.bytes += weight(&self.at_hand) + found.persistence_id.as_bytes().len();
             self.events.extend(Some((&found.persistence_id, &self.at_hand)));
