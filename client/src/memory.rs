@@ -14,6 +14,7 @@
 
 mod answers;
 mod cluster_service;
+mod following;
 mod journal_service;
 mod network;
 mod snapshot_service;

@@ -34,6 +34,9 @@ pub struct FollowShardResponse {
     /// Only with `beginnings`.
     #[prost(message, repeated, tag = "5")]
     pub beginnings: Vec<Beginning>,
+    /// Only where the atomic write of the last event has more to show: the position of the first of that.
+    #[prost(int64, optional, tag = "6")]
+    pub write_goes_on_at: Option<i64>,
 }
 
 impl FollowShardResponse {

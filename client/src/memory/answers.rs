@@ -3,12 +3,18 @@
 use std::pin::Pin;
 
 use bytes::Bytes;
+use cairn_api::event_codec::event_len;
 use cairn_api::v1::ShortAnswer;
+use cairn_machine::StoredEvent;
 use futures::{Stream, StreamExt};
 use tonic::{Response, Status};
 
 use super::world::{StreamEnd, Trouble, World};
 
+/// Events in one message.
+pub(super) const MESSAGE_EVENTS_MAX: usize = 256;
+/// A message ends with the event with which it reaches so many bytes: far below what a receiver takes, with the largest event too.
+const MESSAGE_BYTES_TARGET: usize = 1024 * 1024;
 /// Bytes of a snapshot in one message.
 const MESSAGE_BYTES: usize = 256 * 1024;
 
@@ -55,6 +61,19 @@ pub(super) async fn answered<T>(answer: Result<T, Trouble>) -> Result<Response<T
         Err(Trouble::Break) => Err(broken()),
         Err(Trouble::Silence) => std::future::pending().await,
     }
+}
+
+/// Keeps of some events those that fit one message; whether these are all.
+pub(super) fn cut<T>(events: &mut Vec<T>, stored: impl Fn(&T) -> &StoredEvent) -> bool {
+    let mut bytes = 0;
+    let past_target = events.iter().position(|event| {
+        bytes += event_len(&stored(event).event);
+        bytes >= MESSAGE_BYTES_TARGET
+    });
+    let kept = past_target.map_or(events.len(), |last| last + 1);
+    let is_whole = kept == events.len();
+    events.truncate(kept);
+    is_whole
 }
 
 /// A snapshot's bytes in pieces for messages.

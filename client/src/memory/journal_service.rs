@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use cairn_api::event_codec::event_len;
 use cairn_api::v1::journal_server::Journal;
 use cairn_api::v1::pipeline_request::request;
 use cairn_api::v1::pipeline_response::{Response as Answer, response};
@@ -11,23 +10,18 @@ use cairn_api::{
     FOLLOW_PROGRESS_INTERVAL, Follow, FollowShard, Freshness, HighestReply, List, Listing, ReadHighest, Recover, Replay,
     SnapshotInfo, reply,
 };
-use cairn_machine::{
-    Claim, Command, DeleteTo, Invalid, PersistenceId, Position, Reply, SequenceNumber, ShardId, Slice, StoredEvent, View, Write,
-};
+use cairn_machine::{Claim, Command, DeleteTo, Invalid, PersistenceId, Position, Reply, SequenceNumber, ShardId, View, Write};
 use futures::{Stream, StreamExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::answers::{Messages, answered, broken, data_messages, short_answer, until_broken};
+use super::answers::{MESSAGE_EVENTS_MAX, Messages, answered, broken, cut, data_messages, short_answer, until_broken};
+use super::following::{journal_events, journal_message, shard_beginnings, shard_events, shard_message};
 use super::snapshot_service::SnapshotService;
 use super::world::{Trouble, World};
 
-/// Events in one message.
-const MESSAGE_EVENTS_MAX: usize = 256;
-/// A message ends with the event with which it reaches so many bytes: far below what a receiver takes, with the largest event too.
-const MESSAGE_BYTES_TARGET: usize = 1024 * 1024;
 /// Messages that a stream holds ready.
 const MESSAGES_READY_MAX: usize = 4;
 
@@ -77,29 +71,13 @@ impl Journal for JournalService {
         let messages = futures::stream::unfold(start, |(world, mut wait, mut follow)| async move {
             let message = loop {
                 wait.changes.mark_unchanged();
-                let (events, highest) = world.look(&follow.persistence_id, |store| {
-                    let highest = store.journal(&follow.persistence_id).map_or(SequenceNumber(0), |head| head.highest);
-                    let events = store.replay(&follow.persistence_id, follow.from, SequenceNumber::MAX, MESSAGE_EVENTS_MAX);
-                    (events, highest)
-                });
-                match events {
+                match world.look(&follow.persistence_id.clone(), |store| journal_events(store, &mut follow)) {
                     Err(error) => break Err(damaged(&error)),
-                    // All that there is from there on is deleted.
-                    Ok(events) if events.is_empty() && highest >= follow.from => {
-                        follow.from = SequenceNumber(highest.0 + 1);
-                        break Ok(v1::FollowResponse { events: Vec::new(), followed_to: highest.to_wire() });
-                    }
-                    Ok(events) if events.is_empty() => {
+                    Ok(Some(shown)) => break Ok(journal_message(shown, &follow)),
+                    Ok(None) => {
                         if !wait.is_changed().await? {
-                            let followed_to = SequenceNumber(follow.from.0 - 1).to_wire();
-                            break Ok(v1::FollowResponse { events: Vec::new(), followed_to });
+                            break Ok(journal_message(v1::FollowResponse::default(), &follow));
                         }
-                    }
-                    Ok(mut events) => {
-                        cut(&mut events, |stored| stored);
-                        let last = events.last().expect("not empty").event.sequence_number;
-                        follow.from = SequenceNumber(last.0 + 1);
-                        break Ok(v1::FollowResponse { events: wire(events), followed_to: last.to_wire() });
                     }
                 }
             };
@@ -117,12 +95,12 @@ impl Journal for JournalService {
             let (world, mut wait, mut follow) = following?;
             let message = loop {
                 wait.changes.mark_unchanged();
-                let shown = match follow.beginnings {
-                    true => shard_beginnings(&world, &mut follow, state_to),
-                    false => shard_events(&world, &mut follow, state_to),
-                };
-                match shown {
-                    Err(failure) => break Err(failure.into()),
+                let shown = world.look_at_shard(follow.shard, |store| match follow.beginnings {
+                    true => Ok(shard_beginnings(store, &mut follow, state_to)),
+                    false => shard_events(store, &mut follow, state_to),
+                });
+                match shown.map_err(Status::from).and_then(|shown| shown.map_err(|error| damaged(&error))) {
+                    Err(status) => break Err(status),
                     Ok(Some(shown)) => break Ok(shard_message(shown, &follow, state_to)),
                     Ok(None) if follow.current => {
                         let last = v1::FollowShardResponse { end: true, ..Default::default() };
@@ -327,69 +305,6 @@ fn highest_of(world: &World, persistence_id: &PersistenceId) -> HighestReply {
 
 fn damaged(error: &cairn_machine::DecodeError) -> Status {
     Failure::new(Reason::Damaged, error.to_string()).into()
-}
-
-fn wire(events: Vec<StoredEvent>) -> Vec<v1::StoredEvent> {
-    events.into_iter().map(v1::StoredEvent::from).collect()
-}
-
-/// Keeps of some events those that fit one message; whether these are all.
-fn cut<T>(events: &mut Vec<T>, stored: impl Fn(&T) -> &StoredEvent) -> bool {
-    let mut bytes = 0;
-    let past_target = events.iter().position(|event| {
-        bytes += event_len(&stored(event).event);
-        bytes >= MESSAGE_BYTES_TARGET
-    });
-    let kept = past_target.map_or(events.len(), |last| last + 1);
-    let is_whole = kept == events.len();
-    events.truncate(kept);
-    is_whole
-}
-
-/// The next events of a shard that match, up to a position if there is one; none if there is nothing new.
-fn shard_events(
-    world: &World,
-    follow: &mut FollowShard,
-    state_to: Option<Position>,
-) -> Result<Option<v1::FollowShardResponse>, Failure> {
-    let from = Position(follow.after.0 + 1);
-    let mut events = world
-        .look_at_shard(follow.shard, |store| store.events_from_position(from, MESSAGE_EVENTS_MAX))?
-        .map_err(|error| Failure::new(Reason::Damaged, error.to_string()))?;
-    events.retain(|(_, stored)| state_to.is_none_or(|to| stored.position <= to));
-    cut(&mut events, |(_, stored)| stored);
-    let Some((_, last)) = events.last() else { return Ok(None) };
-    follow.after = last.position;
-    let matches = |persistence_id: &PersistenceId, stored: &StoredEvent| {
-        let has_tag = follow.tag.as_ref().is_none_or(|tag| stored.event.tags.contains(tag));
-        let slice = Slice::of(persistence_id).number();
-        !stored.deleted && has_tag && follow.slices.is_none_or(|(min, max)| (min..=max).contains(&slice))
-    };
-    let mut shown = v1::EncodedShardEvents::default();
-    shown.extend(events.iter().map(|(name, stored)| (name, stored)).filter(|(name, stored)| matches(name, stored)));
-    Ok(Some(shown.into()))
-}
-
-/// The next journals that begin in a shard, up to a position if there is one; none if there is nothing new.
-fn shard_beginnings(
-    world: &World,
-    follow: &mut FollowShard,
-    state_to: Option<Position>,
-) -> Result<Option<v1::FollowShardResponse>, Failure> {
-    let from = Position(follow.after.0 + 1);
-    let (mut beginnings, newest) = world.look_at_shard(follow.shard, |store| {
-        (store.beginnings(from, MESSAGE_EVENTS_MAX), Position(store.shard().next_position.0 - 1))
-    })?;
-    beginnings.retain(|beginning| state_to.is_none_or(|to| beginning.position <= to));
-    let reached = beginnings.last().map_or(state_to.unwrap_or(newest), |last| last.position);
-    follow.after = follow.after.max(reached);
-    let beginnings: Vec<_> = beginnings.into_iter().map(Into::into).collect();
-    Ok((!beginnings.is_empty()).then(|| v1::FollowShardResponse { beginnings, ..Default::default() }))
-}
-
-/// Says with what is shown how far the follower is.
-fn shard_message(shown: v1::FollowShardResponse, follow: &FollowShard, state_to: Option<Position>) -> v1::FollowShardResponse {
-    v1::FollowShardResponse { followed_to: follow.after.to_wire(), state_to: state_to.map(Position::to_wire), ..shown }
 }
 
 /// What a follower waits for where there is nothing to show.

@@ -3,6 +3,7 @@
 //! Invariants
 //! - Events come in order, each once, none left out but deleted ones and those that were not asked for. So do beginnings of journals, of
 //!   which none is ever left out.
+//! - A message that ends within an atomic write says where that goes on, so that a client can tell if a deletion has taken the rest.
 //! - A follower hears how far it has come, also where there was nothing to show: as soon as it has caught up, and then at intervals. Only
 //!   from a replica that hears of what is committed: one that was removed, or is cut off, would stand still for ever and look as if nothing
 //!   happened; it sends its followers elsewhere.
@@ -69,7 +70,7 @@ async fn journal(core: &Core, shard: &Shard, follow: Follow, sink: &Sink<v1::Fol
             is_open = subscription.wait_above(followed_to) => if !is_open { return Ok(()) },
             in_touch = still_in_touch(shard, due) => {
                 in_touch?;
-                sink.send(v1::FollowResponse { events: Vec::new(), followed_to: followed_to.to_wire() }).await?;
+                sink.send(v1::FollowResponse { followed_to: followed_to.to_wire(), ..Default::default() }).await?;
                 due = next_progress(core.started, Instant::now());
             }
         }
@@ -130,8 +131,10 @@ async fn journal_pages(
         if !page.events.is_empty() || reached > followed_to {
             followed_to = reached;
             core.metrics.replayed_events.inc_by(page.events.len() as u64);
+            let cut_behind = page.events.last().filter(|_| page.is_cut);
+            let write_goes_on_at = cut_behind.map(|last| Position(last.position.0 + 1).to_wire());
             let events = page.events.into_iter().map(Into::into).collect();
-            sink.send(v1::FollowResponse { events, followed_to: followed_to.to_wire() }).await?;
+            sink.send(v1::FollowResponse { events, followed_to: followed_to.to_wire(), write_goes_on_at }).await?;
         }
         if page.next.is_none() {
             return Ok(followed_to);
@@ -262,7 +265,8 @@ impl Cursor<'_> {
         let (tag, slices) = (self.follow.tag.as_deref(), self.follow.slices);
         let read = PositionsRead { from, to, events_max: SHARD_PAGE_EVENTS_MAX, bytes_max, include_deleted: false, slices };
         let page = tables.read_positions_into::<v1::EncodedShardEvents>(tag, read).await.map_err(failed)?;
-        Ok((page.events.into(), page.next, page.is_at_end))
+        let write_goes_on_at = page.is_cut.then(|| page.next.to_wire());
+        Ok((Shown { write_goes_on_at, ..page.events.into() }, page.next, page.is_at_end))
     }
 
     fn response(&self, shown: Shown) -> v1::FollowShardResponse {

@@ -1,0 +1,85 @@
+//! What followers are shown in memory: each message is of one look at the store.
+
+use cairn_api::{Follow, FollowShard, v1};
+use cairn_machine::{DecodeError, MemoryStore, PersistenceId, Position, SequenceNumber, Slice, StoredEvent, View};
+
+use super::answers::{MESSAGE_EVENTS_MAX, cut};
+
+/// The next events of a journal; none if there is nothing new.
+pub(super) fn journal_events(store: &MemoryStore, follow: &mut Follow) -> Result<Option<v1::FollowResponse>, DecodeError> {
+    let highest = store.journal(&follow.persistence_id).map_or(SequenceNumber(0), |head| head.highest);
+    if highest < follow.from {
+        return Ok(None);
+    }
+    let mut events = store.replay(&follow.persistence_id, follow.from, SequenceNumber::MAX, MESSAGE_EVENTS_MAX)?;
+    cut(&mut events, |stored| stored);
+    // Without any, all that there is from there on is deleted.
+    follow.from = SequenceNumber(events.last().map_or(highest, |last| last.event.sequence_number).0 + 1);
+    let goes_on_at = events.last().and_then(|last| write_goes_on_at(store, &follow.persistence_id, last, |_| true));
+    let (events, write_goes_on_at) = (events.into_iter().map(Into::into).collect(), goes_on_at.map(Position::to_wire));
+    Ok(Some(v1::FollowResponse { events, write_goes_on_at, ..Default::default() }))
+}
+
+/// Says with what is shown how far the follower is.
+pub(super) fn journal_message(shown: v1::FollowResponse, follow: &Follow) -> v1::FollowResponse {
+    v1::FollowResponse { followed_to: SequenceNumber(follow.from.0 - 1).to_wire(), ..shown }
+}
+
+/// The next events of a shard that match, up to a position if there is one; none if there is nothing new.
+pub(super) fn shard_events(
+    store: &MemoryStore,
+    follow: &mut FollowShard,
+    state_to: Option<Position>,
+) -> Result<Option<v1::FollowShardResponse>, DecodeError> {
+    let mut events = store.events_from_position(Position(follow.after.0 + 1), MESSAGE_EVENTS_MAX)?;
+    events.retain(|(_, stored)| state_to.is_none_or(|to| stored.position <= to));
+    cut(&mut events, |(_, stored)| stored);
+    let Some(reached) = events.last().map(|(_, last)| last.position) else { return Ok(None) };
+    let has_tag = |stored: &StoredEvent| follow.tag.as_ref().is_none_or(|tag| stored.event.tags.contains(tag));
+    let is_in_slices =
+        |name: &PersistenceId| follow.slices.is_none_or(|(min, max)| (min..=max).contains(&Slice::of(name).number()));
+    events.retain(|(name, stored)| !stored.deleted && has_tag(stored) && is_in_slices(name));
+    let goes_on_at = events.last().and_then(|(name, last)| write_goes_on_at(store, name, last, has_tag));
+    follow.after = goes_on_at.map_or(reached, |next| Position(next.0 - 1));
+    let mut shown = v1::EncodedShardEvents::default();
+    shown.extend(events.iter().map(|(name, stored)| (name, stored)));
+    Ok(Some(v1::FollowShardResponse { write_goes_on_at: goes_on_at.map(Position::to_wire), ..shown.into() }))
+}
+
+/// The position of the next event of the same atomic write that is shown.
+fn write_goes_on_at(
+    store: &MemoryStore,
+    persistence_id: &PersistenceId,
+    last: &StoredEvent,
+    is_shown: impl Fn(&StoredEvent) -> bool,
+) -> Option<Position> {
+    let head = store.journal(persistence_id)?;
+    let Ok(write) = store.stored_write(head.journal, last.write_first);
+    let rest = write?.events_from(SequenceNumber(last.event.sequence_number.0 + 1), head.deleted_to);
+    // What is malformed is for the next message to tell.
+    rest.map_while(Result::ok).find(is_shown).map(|next| next.position)
+}
+
+/// The next journals that begin in a shard, up to a position if there is one; none if there is nothing new.
+pub(super) fn shard_beginnings(
+    store: &MemoryStore,
+    follow: &mut FollowShard,
+    state_to: Option<Position>,
+) -> Option<v1::FollowShardResponse> {
+    let mut beginnings = store.beginnings(Position(follow.after.0 + 1), MESSAGE_EVENTS_MAX);
+    beginnings.retain(|beginning| state_to.is_none_or(|to| beginning.position <= to));
+    let newest = Position(store.shard().next_position.0 - 1);
+    let reached = beginnings.last().map_or(state_to.unwrap_or(newest), |last| last.position);
+    follow.after = follow.after.max(reached);
+    let beginnings: Vec<_> = beginnings.into_iter().map(Into::into).collect();
+    (!beginnings.is_empty()).then(|| v1::FollowShardResponse { beginnings, ..Default::default() })
+}
+
+/// Says with what is shown how far the follower is.
+pub(super) fn shard_message(
+    shown: v1::FollowShardResponse,
+    follow: &FollowShard,
+    state_to: Option<Position>,
+) -> v1::FollowShardResponse {
+    v1::FollowShardResponse { followed_to: follow.after.to_wire(), state_to: state_to.map(Position::to_wire), ..shown }
+}
