@@ -1,7 +1,8 @@
 //! Following: the events that are there, and then those to come.
 
+mod held_back;
+
 use std::future::ready;
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,10 +20,13 @@ use crate::limits::FOLLOW_SILENCE_MAX;
 use crate::node::Node;
 use crate::replay::number;
 use crate::router::Target;
+use held_back::HeldBack;
 
 /// The events of a journal from a number on, and then those to come; goes on by itself after a broken connection, and elsewhere if its node
 /// hears no more of what is written. An outage that is longer than the client's deadline ends it with an error. So does a quorum that is
 /// lost for so long, also where nothing is written: the nodes that are left cannot know what comes, and say so within ten seconds.
+///
+/// What is deleted before it is read is passed over. The beginning of an atomic write is handed out only when its end is here, too.
 pub struct Follow {
     flow: Flow<JournalCursor>,
 }
@@ -32,7 +36,8 @@ stream_of!(Follow, StoredEvent);
 impl Follow {
     pub(crate) fn new(journal: Journal, from: u64) -> Self {
         let from = SequenceNumber(from.clamp(1, SequenceNumber::MAX.0 + 1));
-        Self { flow: Flow::new(JournalCursor { target: journal.read_target(), journal, from }) }
+        let held_back = HeldBack::<StoredEvent>::new(|event| event.position, |one, other| one.write_first == other.write_first);
+        Self { flow: Flow::new(JournalCursor { target: journal.read_target(), journal, from, held_back }) }
     }
 
     /// How far it has come with what it has handed out, also where there was nothing to show.
@@ -46,6 +51,7 @@ struct JournalCursor {
     journal: Journal,
     target: Target,
     from: SequenceNumber,
+    held_back: HeldBack<StoredEvent>,
 }
 
 impl Cursor for JournalCursor {
@@ -81,8 +87,11 @@ impl Cursor for JournalCursor {
         }
         let last = events.last().map_or(SequenceNumber(0), |last| last.event.sequence_number);
         let followed_to = number(message.followed_to)?.max(last);
-        self.from = self.from.max(SequenceNumber(followed_to.0 + 1));
-        Ok(events)
+        if followed_to < self.from {
+            return Ok(Vec::new());
+        }
+        self.from = SequenceNumber(followed_to.0 + 1);
+        Ok(self.held_back.pass(events, message.write_goes_on_at.map(position).transpose()?))
     }
 
     fn is_done(&self) -> bool {
@@ -90,7 +99,7 @@ impl Cursor for JournalCursor {
     }
 
     fn mark(&self) -> SequenceNumber {
-        SequenceNumber(self.from.0 - 1)
+        SequenceNumber(self.held_back.first().map_or(self.from, |held| held.event.sequence_number).0 - 1)
     }
 
     fn mark_behind(event: &StoredEvent) -> Option<SequenceNumber> {
@@ -112,7 +121,7 @@ pub struct ShardEvent {
 }
 
 /// What a follower of a shard is shown, each at its position: events, or the beginnings of journals.
-pub trait InShard: Sized + Send + 'static {
+pub trait InShard: Sized + Send + Sync + 'static {
     /// Whether beginnings are asked for.
     const IS_BEGINNING: bool;
 
@@ -124,6 +133,9 @@ pub trait InShard: Sized + Send + 'static {
 
     /// Where it stands.
     fn position(&self) -> Position;
+
+    /// Whether both are events of the same atomic write.
+    fn is_of_one_write(&self, other: &Self) -> bool;
 }
 
 impl InShard for ShardEvent {
@@ -141,6 +153,10 @@ impl InShard for ShardEvent {
     fn position(&self) -> Position {
         self.stored.position
     }
+
+    fn is_of_one_write(&self, other: &Self) -> bool {
+        self.stored.write_first == other.stored.write_first && self.persistence_id == other.persistence_id
+    }
 }
 
 impl InShard for Beginning {
@@ -154,10 +170,14 @@ impl InShard for Beginning {
     fn position(&self) -> Position {
         self.position
     }
+
+    fn is_of_one_write(&self, _: &Self) -> bool {
+        false
+    }
 }
 
 /// The events of a shard, or the journals that begin there, in commit order, without gap or duplicate; goes on by itself as [`Follow`]
-/// does.
+/// does, and as that hands out no beginning of an atomic write without its end.
 pub struct FollowShard<T: InShard = ShardEvent> {
     flow: Flow<ShardCursor<T>>,
 }
@@ -197,7 +217,8 @@ impl<T: InShard> FollowShardRequest<T> {
     pub(crate) fn new(client: Cairn, shard: ShardId, after: Position) -> Self {
         let (target, beginnings) = (Target::Shard(shard), T::IS_BEGINNING);
         let request = cairn_api::FollowShard { shard, after, tag: None, slices: None, current: false, beginnings };
-        Self { cursor: ShardCursor { client, target, request, state_to: None, is_done: false, shows: PhantomData } }
+        let held_back = HeldBack::new(T::position, T::is_of_one_write);
+        Self { cursor: ShardCursor { client, target, request, state_to: None, is_done: false, held_back } }
     }
 
     /// Ends at the state of the shard when the stream is opened, instead of waiting for more, however often its connection breaks.
@@ -229,7 +250,7 @@ struct ShardCursor<T> {
     /// The newest position of the state that is asked for, as the first stream says: one that is opened anew is of a later state.
     state_to: Option<Position>,
     is_done: bool,
-    shows: PhantomData<fn() -> T>,
+    held_back: HeldBack<T>,
 }
 
 impl<T: InShard> Cursor for ShardCursor<T> {
@@ -264,6 +285,7 @@ impl<T: InShard> Cursor for ShardCursor<T> {
         }
         let mut followed_to = position(message.followed_to)?;
         self.is_done = message.end && self.request.current;
+        let goes_on_at = message.write_goes_on_at.map(position).transpose()?;
         let mut shown = T::read(message)?;
         if shown.first().is_some_and(|first| first.position() <= self.request.after) {
             return Err(Error::protocol("events that were not asked for"));
@@ -274,8 +296,12 @@ impl<T: InShard> Cursor for ShardCursor<T> {
             self.is_done |= followed_to >= state_to;
             followed_to = followed_to.min(state_to);
         }
-        self.request.after = self.request.after.max(followed_to);
-        Ok(shown)
+        if followed_to <= self.request.after {
+            return Ok(Vec::new());
+        }
+        self.request.after = followed_to;
+        // A state ends with a write: one that is cut behind it is not shown.
+        Ok(self.held_back.pass(shown, goes_on_at.filter(|_| !self.is_done)))
     }
 
     fn is_done(&self) -> bool {
@@ -283,7 +309,7 @@ impl<T: InShard> Cursor for ShardCursor<T> {
     }
 
     fn mark(&self) -> Position {
-        self.request.after
+        self.held_back.first().map_or(self.request.after, |held| Position(held.position().0 - 1))
     }
 
     fn mark_behind(item: &T) -> Option<Position> {

@@ -4,6 +4,7 @@ mod cluster;
 mod common;
 mod deadlines;
 mod hanging;
+mod overtaken;
 mod reading;
 mod recovering;
 mod resuming;

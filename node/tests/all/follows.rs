@@ -466,3 +466,27 @@ async fn a_follower_of_what_seldom_happens_hears_how_far_it_is_while_much_else_h
         ((), (), ()) = async { tokio::join!(writing("a"), writing("b"), writing("c")) } => unreachable!("it goes on for ever"),
     }
 }
+
+#[tokio::test]
+async fn a_message_that_ends_within_an_atomic_write_says_where_that_goes_on() {
+    let cluster = Cluster::of_calm_founders(1, 1).await;
+    cluster.write("other", 1, b"so that positions are not numbers").await;
+    let mut write = write_request("long", 1, b"");
+    write.atomic_writes[0].events = (1..=2_500).map(|number| event(number, b"x")).collect();
+    cluster.journal(1).write(write).await.expect("is stored");
+
+    let request = v1::FollowRequest { persistence_id: "long".into(), from: 1_501 };
+    let mut stream = cluster.journal(1).follow(request).await.expect("opens").into_inner();
+    for told in [(2_012, Some(2_014)), (2_500, None)] {
+        let message = stream.message().await.expect("goes on").expect("is not over");
+        assert_eq!((message.followed_to, message.write_goes_on_at), told);
+    }
+    let mut stream = cluster.journal(1).follow_shard(v1::FollowShardRequest::default()).await.expect("opens").into_inner();
+    let mut followed_to = 0;
+    while followed_to < 2_501 {
+        let message = next_events(&mut stream).await.expect("goes on");
+        assert!(followed_to > 0 || message.followed_to < 2_501, "it takes more than one message");
+        followed_to = message.followed_to;
+        assert_eq!(message.write_goes_on_at, (followed_to < 2_501).then_some(followed_to + 1));
+    }
+}

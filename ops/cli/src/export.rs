@@ -2,9 +2,10 @@
 //!
 //! Invariants
 //! - The lines of one atomic write follow one another, in either order, so that an export can be imported.
-//! - They are handed on together: an export that breaks off never ends within an atomic write, which an import would take for a whole one.
+//! - They are handed on together: an export whose source fails never ends within an atomic write, which an import would take for a whole one.
+//!   One that is stopped while a pipe takes nothing may end anywhere, which only its exit code tells.
 //! - Deletions do not end an export: what is deleted before its turn is left out, and [`Losses::lacking`] tells of it.
-//! - By id no deletion leaves the beginning of an atomic write without its end. By position one that overtakes the reader can.
+//! - No deletion leaves the beginning of an atomic write without its end.
 //! - A journal that has events all the while is in the export.
 
 use std::collections::BTreeSet;
@@ -30,7 +31,6 @@ pub enum Order {
     #[default]
     Id,
     /// Shard by shard, in commit order; last come journals all of whose events gave way to newer ones meanwhile. Keeps all ids in memory.
-    /// Of an atomic write that is deleted while it is read the beginning may stay.
     Position,
 }
 

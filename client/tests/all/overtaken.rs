@@ -1,0 +1,61 @@
+//! Followers that a deletion overtakes within an atomic write.
+
+use cairn_client::memory::MemoryCairn;
+use cairn_client::{Deletion, Journal, NewEvent, Position, SequenceNumber};
+use futures::StreamExt;
+
+/// How far a journal is deleted while its long write is read, and the numbers that a follower sees after 1.
+fn deletions() -> [(u64, Vec<u64>); 4] {
+    [(2, (2..=1_002).collect()), (900, (901..=1_002).collect()), (1_001, vec![1_002]), (1_002, vec![])]
+}
+
+/// Three atomic writes: 1, 2 to 1,001, and 1,002; even numbers have a tag, and so has 1. No stream brings more than a message.
+async fn journal_with_a_long_write(cluster: &MemoryCairn) -> Journal {
+    let mut writer = cluster.client().journal("account").unwrap().claim().await.unwrap();
+    let event = |number| if is_tagged(&number) { NewEvent::from("tagged").tagged("tag") } else { "plain".into() };
+    for numbers in [1..=1, 2..=1_001, 1_002..=1_002] {
+        writer.append_all(numbers.map(event)).await.unwrap();
+    }
+    cluster.break_streams_after(Some(1));
+    writer.journal().clone()
+}
+
+fn is_tagged(number: &u64) -> bool {
+    *number == 1 || number.is_multiple_of(2)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_of_a_journal_sees_no_beginning_of_a_write_whose_end_is_deleted() {
+    for (deleted_to, mut left) in deletions() {
+        let cluster = MemoryCairn::new();
+        let journal = journal_with_a_long_write(&cluster).await;
+        let mut follow = journal.follow(1);
+        assert_eq!(follow.next().await.unwrap().unwrap().event.sequence_number.0, 1);
+        assert_eq!(follow.followed_to().0, 1, "what is held back is not followed yet");
+        journal.delete_to(SequenceNumber(deleted_to), Deletion::Logical).await.unwrap();
+        journal.claim().await.unwrap().append("last").await.unwrap();
+        left.push(1_003);
+        let seen = follow.take(left.len()).map(|stored| stored.unwrap().event.sequence_number.0);
+        assert_eq!(seen.collect::<Vec<_>>().await, left, "deleted to {deleted_to}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_of_a_shard_sees_none_either_with_a_tag_or_without() {
+    for is_by_tag in [false, true] {
+        for (deleted_to, mut left) in deletions() {
+            let cluster = MemoryCairn::new();
+            let (journal, cairn) = (journal_with_a_long_write(&cluster).await, cluster.client());
+            let shard = cairn_client::Slice::of(journal.persistence_id()).shard(cairn.shards().await.unwrap());
+            let request = cairn.follow_shard(shard, Position(0)).current();
+            let mut follow = if is_by_tag { request.tag("tag") } else { request }.start();
+            assert_eq!(follow.next().await.unwrap().unwrap().stored.position.0, 1);
+            assert_eq!(follow.followed_to().0, 1, "what is held back is not followed yet");
+            journal.delete_to(SequenceNumber(deleted_to), Deletion::Logical).await.unwrap();
+            left.retain(|number| !is_by_tag || is_tagged(number));
+            let seen = follow.by_ref().map(|event| event.unwrap().stored.event.sequence_number.0);
+            assert_eq!(seen.collect::<Vec<_>>().await, left, "deleted to {deleted_to}, by tag: {is_by_tag}");
+            assert_eq!(follow.followed_to().0, 1_002);
+        }
+    }
+}
