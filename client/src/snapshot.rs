@@ -23,6 +23,7 @@ use crate::journal::Journal;
 use crate::limits::{PIPELINED_SAVE_BYTES_MAX, UPLOAD_TRIES_MAX};
 use crate::node::Node;
 use crate::pipeline::RequestKind;
+use crate::retry::Retry;
 use crate::router::Effect;
 use crate::save_turns::Place;
 use withdrawal::Withdrawal;
@@ -71,7 +72,7 @@ impl Journal {
     /// four at a time to a shard, and the others wait for their turn, for half of their time at most.
     ///
     /// A client saves those of one journal one after the other, in the order of the calls: of several at one number the last one stays. One
-    /// that was dropped, or whose outcome is [`Error::Unknown`], may still come behind those after it. The chunks of a large one that fails or
+    /// that was dropped, or whose outcome is [`Error::Unknown`], may still come behind those after it, but replaces none of them. The chunks of a large one that fails or
     /// is dropped are withdrawn; where that does not arrive, as when the process ends first, they keep one of their shard's 64 places for two minutes.
     ///
     /// # Errors
@@ -139,7 +140,8 @@ impl Journal {
     }
 
     async fn upload_and_save(&self, mut save: SaveSnapshot, bytes: &Bytes, deadline: Instant) -> Result<SaveReply, Error> {
-        let (mut chunks_there, mut uploads, mut may_be_saved) = (0, 0, false);
+        let (mut chunks_there, mut uploads, mut may_be_saved, mut read_before) = (0, 0, false, None);
+        let mut retry = None;
         loop {
             if matches!(save.data, SnapshotData::Uploaded { .. }) {
                 chunks_there = self.upload(&save, bytes, chunks_there, &mut may_be_saved, deadline).await?;
@@ -152,6 +154,22 @@ impl Journal {
                 }
                 // So many were saved meanwhile that this could be a late try of one that is forgotten. It is the first try of its own.
                 Err(Error::Forgotten) if !may_be_saved => save.saves_read = self.saves(deadline).await?,
+                Err(conflict @ Error::Conflict { .. }) => {
+                    if let Some(saves) = read_before.take() {
+                        save.saves_read = saves;
+                        continue;
+                    }
+                    retry.get_or_insert_with(|| Retry::new(self.client().router().random_u64())).pause(deadline).await;
+                    match self.saves(deadline).await {
+                        // Nothing was saved at its number meanwhile: its id names another save.
+                        Ok(saves) if saves == save.saves_read => return Err(conflict),
+                        // A try without an answer may have been stored just now. Only a refusal after this read shows that it was not.
+                        Ok(saves) if may_be_saved => read_before = Some(saves),
+                        Ok(saves) => save.saves_read = saves,
+                        Err(error) if may_be_saved => return Err(Error::Unknown { message: error.to_string() }),
+                        Err(error) => return Err(error),
+                    }
+                }
                 outcome => return outcome,
             }
         }

@@ -414,3 +414,48 @@ async fn a_snapshot_over_the_limits_is_refused_by_name() {
     let error = journal.save_snapshot(NewSnapshot { metadata, ..NewSnapshot::default() }).await.unwrap_err();
     assert!(matches!(&error, Error::Invalid { message } if message.contains("metadata")), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn saves_of_many_clients_at_one_number_all_succeed_and_the_last_one_stays() {
+    let cluster = MemoryCairn::new();
+    let journals = Vec::from_iter((0..20).map(|_| cluster.client().journal("account").unwrap()));
+    let saving = journals.iter().zip(0..).map(|(journal, client)| journal.save_snapshot(snapshot(1, vec![client])));
+    let numbers = Vec::from_iter(futures::future::try_join_all(saving).await.unwrap().iter().map(|saved| saved.save_number.0));
+    assert_eq!(BTreeSet::from_iter(numbers.iter().copied()), (1..=20).collect());
+    let stays = journals[0].load_snapshot(Criteria::LATEST).await.unwrap().unwrap();
+    assert_eq!(numbers[usize::from(stays.bytes[0])], 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_save_that_is_overtaken_while_its_tries_are_lost_is_stored_once_behind_the_other() {
+    let cluster = MemoryCairn::new();
+    let (is_due, mut first) = (Arc::new(AtomicBool::new(false)), None);
+    let may_arrive = is_due.clone();
+    cluster.inject(move |command| match command {
+        Command::SaveSnapshot(save)
+            if *first.get_or_insert(save.save_id) == save.save_id && !may_arrive.load(Ordering::Relaxed) =>
+        {
+            Fault::LoseRequest
+        }
+        _ => Fault::None,
+    });
+    let [early, later] = [(); 2].map(|()| cluster.client().journal("account").unwrap());
+    let overtaking = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        later.save_snapshot(snapshot(1, b"later".to_vec())).await.unwrap();
+        is_due.store(true, Ordering::Relaxed);
+    };
+    let (outcome, ()) = tokio::join!(early.save_snapshot(snapshot(1, b"early".to_vec())), overtaking);
+    assert_eq!(outcome.unwrap().save_number.0, 2);
+    assert_eq!(later.load_snapshot(Criteria::LATEST).await.unwrap().unwrap().bytes, "early");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_save_whose_id_names_another_one_is_refused_at_once() {
+    let cluster = MemoryCairn::new();
+    // With one seed they draw the same ids.
+    let [first, second] = [(); 2].map(|()| cluster.builder().seed(7).build().unwrap().journal("account").unwrap());
+    first.save_snapshot(snapshot(1, vec![1])).await.unwrap();
+    let refused = second.save_snapshot(snapshot(2, vec![2])).await;
+    assert!(matches!(refused, Err(Error::Conflict { .. })), "{refused:?}");
+}

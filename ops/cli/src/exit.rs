@@ -37,7 +37,8 @@ Exit codes:
     3  a setting, a file or a value is wrong; it was not applied
     4  refused by the rules or by a safety check; it was not applied, and trying again is no use
     5  the cluster did not take it in time; it was not applied, try again
-    6  nobody knows whether it was applied, or still will be: run it again, see below
+    6  nobody knows whether it was applied, or still will be: run it again; for `journal append`,
+       deletions and `cluster remove` see below first
     7  there is no such snapshot or shard
     8  stored data is damaged, or was removed while it was read
   130  stopped by Ctrl-C; also by SIGTERM or SIGHUP, where work may take long: `demo`, `bench`,
@@ -47,9 +48,9 @@ Exit codes:
 What ends with 6 may arrive late, also after a read has not shown it. Repeat `journal append` with
 `--after` and the highest number from before it, and a deletion with the number that its message
 names: by now there may be more to delete. A snapshot that was saved at that very number meanwhile
-goes too, unless `--until` spares it. A late `snapshot save` replaces what was saved at its number
-since, or comes back after a deletion; a late `cluster remove` takes out a node that has got that id
-since. Where a command was sent twice within one run, it tells what the last try found left to do.
+goes too, unless `--until` spares it. A late `snapshot save` replaces nothing that was saved since,
+but may come after a deletion; a late `cluster remove` takes out a node that has got that id since.
+Where a command was sent twice within one run, it tells what the last try found left to do.
 
 A journal that nobody has written to is an empty one, and removing a node that is not there does
 nothing: both end with 0.

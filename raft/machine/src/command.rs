@@ -200,7 +200,7 @@ pub struct SaveSnapshot {
     pub timestamp: Option<i64>,
     /// Names this save: a retry carries the same.
     pub save_id: SaveId,
-    /// How many saves the journal had when the sender read it: tells a new save from one forgotten.
+    /// How many saves the journal had when the sender read it: tells a new save from one forgotten, and no later one is replaced.
     pub saves_read: SaveNumber,
     /// Serializer id and manifest; its bytes are empty, the data stands in `data`.
     pub payload: Payload,

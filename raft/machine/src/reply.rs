@@ -53,8 +53,8 @@ pub enum WriteOutcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The numbers are taken by another write, the highest number is not the one expected by `after`, or the save id names another
-    /// save.
+    /// The numbers are taken by another write, the highest number is not the one expected by `after`, the save id names another
+    /// save, or a snapshot was saved at its number since the save began.
     Conflict {
         /// The journal's highest number.
         highest: SequenceNumber,

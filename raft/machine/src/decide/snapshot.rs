@@ -2,7 +2,8 @@
 //!
 //! Chunks lie under their save's id and are seen by nobody until the save makes its record; a save at a number that has a
 //! snapshot replaces it in the same step. So a snapshot is there whole or not at all, and a save that fails leaves the one before
-//! it as it was. An upload that its sender neither saves nor withdraws goes with the next upload, save or deletion in its shard.
+//! it as it was. Only a snapshot that was there when the save began is replaced: one that comes late takes no later one away.
+//! An upload that its sender neither saves nor withdraws goes with the next upload, save or deletion in its shard.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -172,6 +173,9 @@ fn admit_save(
         return Err(Refusal::Forgotten);
     }
     fence_upkeep(head, &save.writer, save.epoch)?;
+    if replaced.is_some_and(|replaced| replaced.save_number > save.saves_read) {
+        return Err(conflict(head));
+    }
     if replaced.is_none() && head.snapshots as usize >= SNAPSHOTS_MAX {
         return Err(Refusal::TooMany { what: TooMany::Snapshots });
     }

@@ -4,7 +4,8 @@
 use bytes::Bytes;
 use cairn_machine::{
     AtomicWrite, Batch, Change, Command, Criteria, DeleteSnapshot, DeleteSnapshots, Event, Head, MemoryStore, Payload, Refusal,
-    Reply, SequenceNumber, SnapshotChunk, SnapshotData, Store, Timestamp, TooMany, Upload, View, Write, WriteOutcome, limits,
+    Reply, SaveNumber, SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData, Store, Timestamp, TooMany, Upload, View, Write,
+    WriteOutcome, limits,
 };
 
 use crate::build::{
@@ -180,11 +181,28 @@ fn delete_snapshot(number: u64, timestamp: Option<i64>) -> Command {
     })
 }
 
+/// A save that began when there were so many.
+fn after_saves(count: u64, save: SaveSnapshot) -> Command {
+    Command::SaveSnapshot(Box::new(SaveSnapshot { saves_read: SaveNumber(count), ..save }))
+}
+
+#[test]
+fn save_that_comes_late_takes_no_later_snapshot_away() {
+    let mut store = MemoryStore::new();
+    send(&mut store, after_saves(0, save("cart", 3, 2, "acknowledged")));
+    let late = send(&mut store, after_saves(0, save("cart", 3, 1, "given up")));
+    assert!(matches!(late, Reply::SaveSnapshot(Err(Refusal::Conflict { .. }))), "{late:?}");
+    let kept = store.latest_snapshot(&name("cart"), &Criteria::LATEST).expect("a snapshot is there");
+    assert_eq!(store.snapshot_bytes(kept).as_deref(), Some("acknowledged".as_bytes()));
+    let elsewhere = send(&mut store, after_saves(0, save("cart", 2, 3, "at another number")));
+    assert!(matches!(elsewhere, Reply::SaveSnapshot(Ok(_))), "{elsewhere:?}");
+}
+
 // Number 15.
 #[test]
 fn last_of_several_saves_at_one_number_wins() {
     let mut store = MemoryStore::new();
-    let saves = (0..4).map(|id| Command::SaveSnapshot(Box::new(save("cart", 3, id, &format!("state {id}"))))).collect();
+    let saves = (0..4).map(|id| after_saves(id, save("cart", 3, id, &format!("state {id}")))).collect();
     store.apply(&Batch { moment: Timestamp(1), commands: saves });
     let latest = store.latest_snapshot(&name("cart"), &Criteria::LATEST).expect("a snapshot is there");
     assert_eq!(store.snapshot_bytes(latest).as_deref(), Some("state 3".as_bytes()));
@@ -239,7 +257,7 @@ fn failed_save_leaves_the_earlier_snapshot_at_its_number() {
     send(&mut store, chunk("cart", 2, 0, b"half"));
     let mut late = save("cart", 3, 2, "");
     late.data = SnapshotData::Uploaded { chunks: 2, bytes_total: 8 };
-    let refused = send(&mut store, Command::SaveSnapshot(Box::new(late)));
+    let refused = send(&mut store, after_saves(1, late));
     assert_eq!(refused, Reply::SaveSnapshot(Err(Refusal::UploadIncomplete { chunks: 1 })));
     let kept = store.latest_snapshot(&name("cart"), &Criteria::LATEST).expect("the good one is there");
     assert_eq!(store.snapshot_bytes(kept).as_deref(), Some("good".as_bytes()));
@@ -328,7 +346,7 @@ fn journal_full_of_snapshots_takes_only_replacements() {
     store.change(Change::Head { persistence_id: name("cart"), head }).expect("memory does not fail");
     let refused = Reply::SaveSnapshot(Err(Refusal::TooMany { what: TooMany::Snapshots }));
     assert_eq!(send(&mut store, Command::SaveSnapshot(Box::new(save("cart", 4, 2, "state")))), refused);
-    assert!(matches!(send(&mut store, Command::SaveSnapshot(Box::new(save("cart", 3, 3, "state")))), Reply::SaveSnapshot(Ok(_))));
+    assert!(matches!(send(&mut store, after_saves(1, save("cart", 3, 3, "state"))), Reply::SaveSnapshot(Ok(_))));
 }
 
 #[test]

@@ -402,6 +402,9 @@ impl World {
             return Err(Refusal::Forgotten);
         }
         journal.pass_upkeep(&save.writer, save.epoch)?;
+        if journal.snapshots.get(&save.sequence_number.0).is_some_and(|there| there.number > save.saves_read.0) {
+            return Err(journal.conflict());
+        }
         let uploaded = self.uploads.get(&save.save_id).filter(|upload| upload.owner == name).map(|upload| upload.chunks.clone());
         let bytes = match &save.data {
             SnapshotData::Inline(bytes) => bytes.clone(),
