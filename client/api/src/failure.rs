@@ -213,7 +213,12 @@ impl From<Refusal> for Failure {
             ),
             Refusal::UploadIncomplete { chunks } => Self {
                 chunks,
-                ..Self::new(Reason::UploadIncomplete, format!("the upload is incomplete: {chunks} chunks in order are there"))
+                ..Self::new(
+                    Reason::UploadIncomplete,
+                    format!(
+                        "the upload is incomplete, or not as `chunks` and `bytes_total` say: {chunks} chunks in order are there"
+                    ),
+                )
             },
             Refusal::TooMany { what } => {
                 let (what, message, retry_after_millis) = match what {
