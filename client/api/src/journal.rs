@@ -7,7 +7,7 @@ use cairn_machine::{
 };
 
 use crate::event::{persistence_id, writer_id};
-use crate::number::{epoch, position, save_number, signed, unsigned};
+use crate::number::{epoch, position, save_number, sequence_number, signed, unsigned};
 use crate::v1;
 
 /// How fresh the answer to a read must be.
@@ -151,8 +151,8 @@ impl TryFrom<v1::ReplayRequest> for Replay {
     fn try_from(wire: v1::ReplayRequest) -> Result<Self, Invalid> {
         Ok(Self {
             persistence_id: persistence_id(wire.persistence_id)?,
-            from: SequenceNumber::from_wire(wire.from)?.max(SequenceNumber(1)),
-            to: SequenceNumber::from_wire(wire.to)?,
+            from: sequence_number("from", wire.from)?.max(SequenceNumber(1)),
+            to: sequence_number("to", wire.to)?,
             max: unsigned("max", wire.max)?,
             include_deleted: wire.include_deleted,
             freshness: wire.freshness.try_into()?,
@@ -199,7 +199,7 @@ impl TryFrom<v1::RecoverRequest> for Recover {
 
     fn try_from(wire: v1::RecoverRequest) -> Result<Self, Invalid> {
         let writer = writer_id(wire.writer_id)?;
-        let to = SequenceNumber::from_wire(wire.to)?;
+        let to = sequence_number("to", wire.to)?;
         let mut criteria = wire.criteria.map(Criteria::try_from).transpose()?;
         if let Some(criteria) = &mut criteria {
             // A later snapshot would bring what was not asked for (contract 3.7).
@@ -246,7 +246,7 @@ impl TryFrom<v1::FollowRequest> for Follow {
     fn try_from(wire: v1::FollowRequest) -> Result<Self, Invalid> {
         Ok(Self {
             persistence_id: persistence_id(wire.persistence_id)?,
-            from: SequenceNumber::from_wire(wire.from)?.max(SequenceNumber(1)),
+            from: sequence_number("from", wire.from)?.max(SequenceNumber(1)),
         })
     }
 }

@@ -1,6 +1,6 @@
-//! Numbers: signed on the wire, unsigned in the vocabulary, never negative. Sequence numbers and positions convert themselves.
+//! Numbers: signed on the wire, unsigned in the vocabulary, never negative. In a request the field that is wrong is named.
 
-use cairn_machine::{Invalid, Position, SaveNumber, WriterEpoch};
+use cairn_machine::{Invalid, Position, SaveNumber, SequenceNumber, WriterEpoch};
 
 /// A number as it goes over the wire.
 ///
@@ -16,6 +16,10 @@ pub(crate) fn unsigned(field: &'static str, number: i64) -> Result<u64, Invalid>
 
 pub(crate) fn epoch(field: &'static str, number: i64) -> Result<WriterEpoch, Invalid> {
     unsigned(field, number).map(WriterEpoch)
+}
+
+pub(crate) fn sequence_number(field: &'static str, number: i64) -> Result<SequenceNumber, Invalid> {
+    unsigned(field, number).map(SequenceNumber)
 }
 
 pub(crate) fn position(field: &'static str, number: i64) -> Result<Position, Invalid> {

@@ -13,7 +13,7 @@ use crate::MESSAGE_BYTES_MAX;
 use crate::event::{check_metadata, persistence_id, writer_id};
 use crate::event_codec::length_delimited_len;
 use crate::journal::Freshness;
-use crate::number::{epoch, save_number, signed};
+use crate::number::{epoch, save_number, sequence_number, signed};
 use crate::v1;
 
 fn save_id(bytes: &Bytes) -> Result<SaveId, Invalid> {
@@ -115,7 +115,7 @@ impl TryFrom<v1::SaveRequest> for SaveSnapshot {
         check_metadata(metadata.as_ref())?;
         Ok(Self {
             persistence_id: persistence_id(wire.persistence_id)?,
-            sequence_number: SequenceNumber::from_wire(wire.sequence_number)?,
+            sequence_number: sequence_number("sequence_number", wire.sequence_number)?,
             timestamp: wire.timestamp,
             save_id: save_id(&wire.save_id)?,
             saves_read: save_number("saves_read", wire.saves_read)?,
@@ -151,8 +151,8 @@ impl TryFrom<v1::SnapshotCriteria> for Criteria {
 
     fn try_from(wire: v1::SnapshotCriteria) -> Result<Self, Invalid> {
         Ok(Self {
-            sequence_number_min: SequenceNumber::from_wire(wire.sequence_number_min)?,
-            sequence_number_max: SequenceNumber::from_wire(wire.sequence_number_max)?,
+            sequence_number_min: sequence_number("sequence_number_min", wire.sequence_number_min)?,
+            sequence_number_max: sequence_number("sequence_number_max", wire.sequence_number_max)?,
             timestamp_min: wire.timestamp_min,
             timestamp_max: wire.timestamp_max,
         })
@@ -181,7 +181,7 @@ impl TryFrom<v1::DeleteSnapshotRequest> for DeleteSnapshot {
     fn try_from(wire: v1::DeleteSnapshotRequest) -> Result<Self, Invalid> {
         Ok(Self {
             persistence_id: persistence_id(wire.persistence_id)?,
-            sequence_number: SequenceNumber::from_wire(wire.sequence_number)?,
+            sequence_number: sequence_number("sequence_number", wire.sequence_number)?,
             // 0 = any (contract 3.7).
             timestamp: (wire.timestamp != 0).then_some(wire.timestamp),
             saves_read: wire.saves_read.map(|number| save_number("saves_read", number)).transpose()?,
@@ -376,7 +376,7 @@ impl TryFrom<v1::SnapshotInfo> for SnapshotInfo {
     fn try_from(wire: v1::SnapshotInfo) -> Result<Self, Invalid> {
         Ok(Self {
             persistence_id: persistence_id(wire.persistence_id)?,
-            sequence_number: SequenceNumber::from_wire(wire.sequence_number)?,
+            sequence_number: sequence_number("sequence_number", wire.sequence_number)?,
             timestamp: wire.timestamp,
             serializer_id: wire.serializer_id,
             manifest: wire.manifest,

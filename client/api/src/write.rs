@@ -5,7 +5,7 @@ use cairn_machine::{AtomicWrite, Claim, DeleteTo, Invalid, SequenceNumber, Write
 
 use crate::event::{persistence_id, writer_id};
 use crate::event_codec::take_events;
-use crate::number::{epoch, signed};
+use crate::number::{epoch, sequence_number, signed};
 use crate::pipeline::PipelinedWrite;
 use crate::v1;
 
@@ -27,7 +27,7 @@ impl TryFrom<PipelinedWrite> for Write {
         let persistence_id = persistence_id(wire.persistence_id)?;
         let writer = writer_id(wire.writer_id)?;
         let epoch = wire.epoch.map(|number| epoch("epoch", number)).transpose()?;
-        let after = wire.after.map(SequenceNumber::from_wire).transpose()?;
+        let after = wire.after.map(|after| sequence_number("after", after)).transpose()?;
         let mut atomic_writes = Vec::with_capacity(wire.atomic_writes.len());
         let mut bytes = persistence_id.as_bytes().len() + writer.as_bytes().len();
         let mut last = SequenceNumber(0);
@@ -84,7 +84,7 @@ impl TryFrom<v1::DeleteToRequest> for DeleteTo {
     fn try_from(wire: v1::DeleteToRequest) -> Result<Self, Invalid> {
         Ok(Self {
             persistence_id: persistence_id(wire.persistence_id)?,
-            to: SequenceNumber::from_wire(wire.to)?,
+            to: sequence_number("to", wire.to)?,
             permanent: wire.permanent,
             writer: writer_id(wire.writer_id)?,
             epoch: wire.epoch.map(|number| epoch("epoch", number)).transpose()?,

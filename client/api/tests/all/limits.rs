@@ -158,7 +158,8 @@ fn numbers_rise_strictly_over_a_whole_write_and_are_never_negative() {
         let refused = of_numbers(numbers).expect_err(&format!("{numbers:?}"));
         assert!(matches!(refused, Invalid::SequenceNumber { .. }), "{numbers:?}: {refused}");
     }
-    assert!(Write::try_from(v1::WriteRequest { after: Some(-1), ..write(Vec::new()) }).is_err());
+    let after = Write::try_from(v1::WriteRequest { after: Some(-1), ..write(Vec::new()) });
+    assert_eq!(after, Err(Invalid::Field { field: "after", reason: "negative" }));
     assert!(Write::try_from(v1::WriteRequest { epoch: Some(-1), ..write(Vec::new()) }).is_err());
     let replay = |from, to, max| {
         Replay::try_from(v1::ReplayRequest { persistence_id: "p".to_owned(), from, to, max, ..Default::default() })
