@@ -4,7 +4,7 @@
 //! and throughput is not bought with a queue. Load and cluster may share a machine; CPU time per thousand events is the figure
 //! that travels best between machines.
 //!
-//! Where to start reading: [`Plan`] says what is measured, [`run`] measures it, [`Report`] is what comes out. [`free_ports`] and [`listen_to_hangup`] are for
+//! Where to start reading: [`Plan`] says what is measured, [`run`] measures it, [`Report`] is what comes out. [`free_ports`] and [`asked_to_stop`] are for
 //! whoever starts the cluster to be measured.
 //!
 //! Invariants
@@ -14,20 +14,20 @@
 mod actors;
 mod append;
 mod comparison;
-mod hangup;
 mod measure;
 mod plan;
 mod ports;
 mod query;
 mod read;
 mod report;
+mod signals;
 
 pub use append::{journal_name, payload};
-pub use hangup::listen_to_hangup;
 pub use measure::{Counts, Gauge, Meter, NodeUsage, finish};
 pub use plan::{Commands, Comparison, Plan, Point, Readers, Scope};
 pub use ports::free_ports;
 pub use report::{ActorShare, Latency, PointReport, Report};
+pub use signals::asked_to_stop;
 
 use std::time::Duration;
 

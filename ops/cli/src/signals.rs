@@ -4,7 +4,6 @@ use std::future::Future;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
 use crate::exit::{Exit, Stop};
@@ -17,16 +16,7 @@ const NOTICE_MAX: Duration = Duration::from_secs(2);
 /// # Errors
 /// If the system does not let us listen.
 pub async fn stop() -> anyhow::Result<()> {
-    let mut interrupt = signal(SignalKind::interrupt()).context("listen to SIGINT")?;
-    let mut terminate = signal(SignalKind::terminate()).context("listen to SIGTERM")?;
-    let hangup = cairn_bench::listen_to_hangup().context("listen to SIGHUP")?;
-    tokio::select! {
-        biased;
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
-        Some(()) = async { hangup?.recv().await } => {}
-    }
-    Ok(())
+    cairn_bench::asked_to_stop().await.context("listen to signals")
 }
 
 /// Does work until it is done or somebody asks the process to stop. Then the work is dropped where it waits, so that it can clear away

@@ -14,7 +14,6 @@ use cairn_bench_peers::{
     Measure, Observer, Plan, Point, RealDisk, Report, Sample, figures_markdown, figures_text, number, replace_figures,
 };
 use clap::Parser;
-use tokio::signal::unix::{SignalKind, signal};
 
 fn main() -> ExitCode {
     match start(&Arguments::parse()) {
@@ -64,15 +63,13 @@ fn start(arguments: &Arguments) -> Result<()> {
 
 async fn until_signal(arguments: &Arguments, plan: &Plan, cairn: Option<PathBuf>, dir: &Path) -> Result<Report> {
     let contenders: Vec<_> = arguments.systems().into_iter().map(|name| name.contender(cairn.clone())).collect();
-    let mut interrupt = signal(SignalKind::interrupt()).context("listen to SIGINT")?;
-    let mut terminate = signal(SignalKind::terminate()).context("listen to SIGTERM")?;
-    // The servers are in groups of their own, which a terminal that is closed does not end.
-    let hangup = cairn_bench::listen_to_hangup().context("listen to SIGHUP")?;
     tokio::select! {
         biased;
-        Some(()) = async { hangup?.recv().await } => bail!("hung up; every server was stopped"),
-        _ = interrupt.recv() => bail!("interrupted; every server was stopped"),
-        _ = terminate.recv() => bail!("terminated; every server was stopped"),
+        // The servers are in groups of their own, which no signal to this one ends.
+        asked = cairn_bench::asked_to_stop() => {
+            asked.context("listen to signals")?;
+            bail!("interrupted; every server was stopped")
+        }
         report = cairn_bench_peers::run(&contenders, plan, dir, &Telling) => report,
     }
 }
