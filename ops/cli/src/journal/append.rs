@@ -19,6 +19,8 @@ use super::view::time;
 
 /// How often an append is tried whose place others take at the same moment.
 const TRIES_MAX: usize = 16;
+/// Of an append whose outcome is unknown some events may be stored, unless it is atomic.
+const REST: &str = "if that is refused, see what came after that number, and append what is missing";
 
 /// `cairn journal append ..`
 #[derive(Debug, Args)]
@@ -154,6 +156,9 @@ impl AppendArguments {
             match appended.as_ref().err().and_then(|error| error.downcast_ref::<Error>()) {
                 // Others were faster: nothing is stored, and it may come behind theirs.
                 Some(Error::Conflict { highest: theirs, .. }) if self.after.is_none() && tries < TRIES_MAX => highest = *theirs,
+                Some(error) if !error.is_definite() => {
+                    return appended.context(format!("to store nothing twice, repeat it with `--after {highest}`; {REST}"));
+                }
                 _ => return appended,
             }
             tries += 1;
@@ -270,5 +275,16 @@ mod tests {
         let error = append_each(&mut writer, events.into()).await.expect_err("the third is too large");
         assert_eq!(failure::exit_of(&error), Exit::Failed, "not `nothing was done`, and not `try again`");
         assert!(error.to_string().contains("2 of 4 events are stored, up to number 2"), "{error}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_append_of_unknown_outcome_names_the_number_to_repeat_it_after() {
+        let cluster = MemoryCairn::new();
+        cluster.inject(|_| Fault::Silence);
+        let journal = cluster.client().journal("silent").expect("a good id");
+        let error =
+            arguments(false, None).append(&journal, SequenceNumber(7), vec!["one".into()]).await.expect_err("nobody answers");
+        assert_eq!(failure::exit_of(&error), Exit::Unknown);
+        assert!(failure::text(&error).contains("`--after 7`"), "{error}");
     }
 }
