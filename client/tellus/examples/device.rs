@@ -9,6 +9,7 @@ use std::time::Duration;
 use cairn_client::Cairn;
 use cairn_node::Node;
 use cairn_tellus::CairnStore;
+use clap::Parser;
 use serde::{Deserialize, Serialize};
 use tellus::{
     ActorContext, ActorSystem, Effect, EventSourced, Incoming, Nothing, Persistence, PersistenceId, ReplyTo, SchemaVersion,
@@ -70,9 +71,16 @@ impl EventSourced for Device {
     }
 }
 
+/// A tellus actor on an embedded node, in two lives.
+#[derive(Parser)]
+struct Arguments {
+    /// Where the node keeps its files; without one all is in memory.
+    folder: Option<PathBuf>,
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let node = Node::embedded(std::env::args_os().nth(1).map(PathBuf::from)).await?;
+    let node = Node::embedded(Arguments::parse().folder).await?;
     let cairn = Cairn::builder().endpoints([node.addresses().client.clone()]).connector(node.connector());
     let store = CairnStore::new(cairn.build()?);
     for (life, degrees) in [("first", 21.5), ("second", 22.0)] {
