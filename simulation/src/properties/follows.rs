@@ -2,13 +2,13 @@
 //!
 //! Contract 4.2, the live queries of one journal, and of a shard by its positions: all of it, or the events with a tag, or those of some
 //! slices; and of persistence ids, each once. One that asks for what is there now ends behind all that was acknowledged before it began, and
-//! shows nothing that was deleted by then.
+//! shows nothing that was deleted by then. Whatever is deleted meanwhile, none sees the beginning of an atomic write without its end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::evidence::{Attempt, Evidence, Fate, Followable, Followed, Journal, reached_before, slice_of};
-use crate::history::{Answer, Call, Filter, Outcome};
+use crate::evidence::{Attempt, Evidence, Fate, Followable, Followed, Journal, by_stamp, reached_before, slice_of};
+use crate::history::{Answer, Call, Filter, Outcome, ReadEvent};
 use crate::stamp::Stamp;
 
 use super::positions::{self, Known};
@@ -102,6 +102,7 @@ fn check_nothing_deleted(evidence: &Evidence<'_>, followed: &Followed<'_>) -> Re
 fn check_journal(evidence: &Evidence<'_>, followed: &Followed<'_>, persistence_id: &str, from: u64) -> Result<(), String> {
     let numbers: Vec<u64> = followed.events.iter().map(|(_, event)| event.number).collect();
     check_order(&numbers, from, followed.to)?;
+    check_writes_go_on(evidence, followed, |_, number, _, _| number <= followed.to)?;
     let Some(journal) = evidence.journals.get(persistence_id).filter(|_| from <= followed.to) else { return Ok(()) };
     let stored = journal.stored();
     let skipped = stored
@@ -130,6 +131,7 @@ fn check_shard(
     if let Some((foreign, event)) = followed.events.iter().find(|(id, event)| is_foreign(id, event.stamp)) {
         return Err(format!("shows event {} of {foreign:?}, for which it did not ask", event.number));
     }
+    check_writes_go_on(evidence, followed, |id, _, position, stamp| position <= to && is_asked_for(id, stamp))?;
     for (position, (persistence_id, number, stamp)) in known.into_iter().flat_map(|known| known.range(after + 1..to + 1)) {
         let may_be_deleted = || evidence.journals[persistence_id].may_be_deleted(*number, followed.ended, false);
         if positions.binary_search(position).is_err() && is_asked_for(persistence_id, *stamp) && !may_be_deleted() {
@@ -139,6 +141,29 @@ fn check_shard(
     if followed.is_complete {
         check_end(evidence, shard, followed.began, to)?;
         check_nothing_deleted(evidence, followed)?;
+    }
+    Ok(())
+}
+
+/// Behind each event comes the next one of its atomic write that is due, by its journal, number, position and stamp.
+fn check_writes_go_on(
+    evidence: &Evidence<'_>,
+    followed: &Followed<'_>,
+    is_due: impl Fn(&str, u64, u64, Stamp) -> bool,
+) -> Result<(), String> {
+    let mut sent = BTreeMap::new();
+    for (index, (persistence_id, event)) in followed.events.iter().enumerate() {
+        let ReadEvent { number, position, stamp, .. } = *event;
+        let attempts = sent.entry(persistence_id).or_insert_with(|| by_stamp(&evidence.journals[persistence_id.as_str()]));
+        // That nobody wrote it is for J2 to say.
+        let Some(write) = attempts.get(&stamp).and_then(|attempts| attempts.first()) else { continue };
+        let mut rest = write.events.iter().filter(|(later, _)| *later > number).zip(position + 1..);
+        let Some(((due, _), at)) = rest.find(|((later, stamp), at)| is_due(persistence_id, *later, *at, *stamp)) else {
+            continue;
+        };
+        if followed.events.get(index + 1).is_none_or(|(_, next)| next.position != at) {
+            return Err(format!("shows event {number} of {persistence_id:?} and not event {due} of the same atomic write"));
+        }
     }
     Ok(())
 }
@@ -157,7 +182,7 @@ fn check_order(shown: &[u64], from: u64, to: u64) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{Operation, ReadEvent, Written};
+    use crate::history::{Operation, Written};
 
     use super::*;
 
@@ -247,6 +272,30 @@ mod tests {
         assert!(holds(1, &[1, 2], 2), "it has not come to the third yet");
         assert!(!holds(1, &[1, 3], 3));
         assert!(!holds(1, &[1, 2], 3));
+    }
+
+    #[test]
+    fn a_deletion_excuses_no_beginning_of_an_atomic_write_without_its_end() {
+        let stamps = [0, 1, 2].map(|index| Stamp { index, ..STAMP });
+        let atomic_writes = vec![(1..).zip(stamps).collect()];
+        let write = Call::Write { writer: "writer".to_owned(), epoch: None, after: None, atomic_writes };
+        let stored = Answer::Written(vec![Written::Stored { previous: 0, position: 1, timestamp: 0 }]);
+        let deletion = Call::DeleteTo { to: 3, permanent: false, epoch: None };
+        let before = [
+            Operation::of_test((1, 2), write, Some(stored)),
+            Operation::of_test((7, 8), deletion, Some(Answer::Deleted { to: 3 })),
+        ];
+        for call in [Call::Follow { from: 1 }, Call::FollowShard { shard: 0, after: 0, filter: Filter::default() }] {
+            let sees = |shown: &[u64], to| {
+                may_be_told(
+                    before.to_vec(),
+                    call.clone(),
+                    Answer::Followed { events: read(stamps, shown), to, is_complete: false },
+                )
+            };
+            assert!(sees(&[1, 2, 3], 3) && sees(&[], 3) && sees(&[3], 3) && sees(&[1], 1));
+            assert!(!sees(&[1, 2], 3) && !sees(&[1, 3], 3));
+        }
     }
 
     #[test]
