@@ -223,6 +223,15 @@ impl Cairn {
         }
     }
 
+    /// Waits until the uploads of large snapshots that have begun are over, and the chunks of those that were dropped are withdrawn, which is tried
+    /// for five seconds. For a program that has dropped its saves and is about to end: else they keep their places in the shard for two minutes.
+    pub async fn uploads_ended(&self) {
+        let shards: Vec<_> = self.inner.uploads.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
+        for turns in shards {
+            drop(turns.acquire_many(u32::try_from(UPLOADS_MAX).expect("they are few")).await);
+        }
+    }
+
     pub(crate) fn save_turns(&self) -> &SaveTurns {
         &self.inner.save_turns
     }

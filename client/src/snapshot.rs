@@ -73,7 +73,7 @@ impl Journal {
     ///
     /// A client saves those of one journal one after the other, in the order of the calls: of several at one number the last one stays. One
     /// that was dropped, or whose outcome is [`Error::Unknown`], may still come behind those after it, but replaces none of them. The chunks of a large one that fails or
-    /// is dropped are withdrawn; where that does not arrive, as when the process ends first, they keep one of their shard's 64 places for two minutes.
+    /// is dropped are withdrawn; where that does not arrive, as when the process ends before [`uploads_ended`](crate::Cairn::uploads_ended), they keep one of their shard's 64 places for two minutes.
     ///
     /// # Errors
     /// See [`Error`].

@@ -459,3 +459,18 @@ async fn a_save_whose_id_names_another_one_is_refused_at_once() {
     let refused = second.save_snapshot(snapshot(2, vec![2])).await;
     assert!(matches!(refused, Err(Error::Conflict { .. })), "{refused:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_program_can_wait_for_the_withdrawal_of_a_save_that_it_has_dropped() {
+    let cluster = MemoryCairn::new();
+    let is_withdrawn = noting_withdrawals(&cluster, |command| match command {
+        Command::SaveSnapshot(_) => Fault::Silence,
+        _ => Fault::None,
+    });
+    let cairn = cluster.client();
+    let journal = cairn.journal("account").unwrap();
+    tokio::time::timeout(Duration::from_millis(100), journal.save_snapshot(snapshot(1, vec![1; 600_000]))).await.unwrap_err();
+    assert!(!is_withdrawn.load(Ordering::Relaxed));
+    cairn.uploads_ended().await;
+    assert!(is_withdrawn.load(Ordering::Relaxed));
+}

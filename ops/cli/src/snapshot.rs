@@ -5,15 +5,17 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
-use cairn_client::{Journal, NewSnapshot, SnapshotInfo};
+use cairn_client::{Cairn, Journal, NewSnapshot, SnapshotInfo};
 use cairn_machine::limits::SNAPSHOT_BYTES_MAX;
 use cairn_machine::{Criteria, Payload, SequenceNumber};
 use clap::{Args, Subcommand};
+use futures::FutureExt;
 use serde::Serialize;
 
 use crate::connect::connect;
 use crate::destination::Destination;
 use crate::exit::{Exit, Stop};
+use crate::failure;
 use crate::output::Row;
 use crate::progress;
 use crate::shared::Shared;
@@ -176,7 +178,7 @@ struct DeletedView {
 /// What the cluster refused, or why it could not answer.
 pub async fn run(command: &SnapshotCommand, shared: &Shared) -> anyhow::Result<()> {
     match command {
-        SnapshotCommand::Save(arguments) => save(arguments, shared).await,
+        SnapshotCommand::Save(arguments) => save_or_withdraw(arguments, shared).await,
         SnapshotCommand::Load { persistence_id, file, bounds } => {
             signals::unless_stopped(load(persistence_id, file, bounds, shared)).await
         }
@@ -185,10 +187,25 @@ pub async fn run(command: &SnapshotCommand, shared: &Shared) -> anyhow::Result<(
     }
 }
 
-async fn save(arguments: &SaveArguments, shared: &Shared) -> anyhow::Result<()> {
-    let bytes = read(&arguments.file)?;
+/// Where it is stopped it withdraws its chunks first, unless a second signal gives that up, too.
+async fn save_or_withdraw(arguments: &SaveArguments, shared: &Shared) -> anyhow::Result<()> {
+    let mut connected = None;
+    let saving = async {
+        let bytes = read(&arguments.file)?;
+        save(connected.insert(connect(shared).await?), bytes, arguments, shared).await
+    };
+    let saved = signals::unless_stopped(saving).await;
+    if let (Some(cairn), Err(error)) = (connected, &saved)
+        && failure::exit_of(error) == Exit::Interrupted
+    {
+        signals::unless_stopped(cairn.uploads_ended().map(Ok)).await?;
+    }
+    saved
+}
+
+async fn save(cairn: &Cairn, bytes: Vec<u8>, arguments: &SaveArguments, shared: &Shared) -> anyhow::Result<()> {
     let bytes_total = bytes.len();
-    let journal = connect(shared).await?.journal(arguments.persistence_id.as_str())?;
+    let journal = cairn.journal(arguments.persistence_id.as_str())?;
     let snapshot = NewSnapshot {
         sequence_number: SequenceNumber(arguments.sequence_number),
         payload: Payload { serializer_id: arguments.serializer_id, manifest: arguments.manifest.clone(), bytes: bytes.into() },
