@@ -17,13 +17,10 @@ use tonic::Status;
 use crate::attempt::Failed;
 use crate::cairn::Cairn;
 use crate::error::Error;
+use crate::limits::UNATTENDED_MIN;
 use crate::node::Node;
 use crate::retry::Retry;
 use crate::router::{Effect, Target};
-
-/// A stream that learns so late that its time for opening is over was not polled meanwhile, as happens in a `select!` or among buffered
-/// futures. That says nothing of the cluster: it gets its time anew.
-const UNATTENDED_MIN: Duration = Duration::from_secs(1);
 
 /// Messages from a server.
 pub(crate) type Messages<M> = BoxStream<'static, Result<M, Status>>;

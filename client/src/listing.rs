@@ -7,7 +7,7 @@ use futures::{Stream, TryStreamExt, stream};
 
 use crate::cairn::Cairn;
 use crate::error::Error;
-use crate::limits::LIST_PAGE_JOURNALS;
+use crate::limits::{LIST_PAGE_JOURNALS, UNATTENDED_MIN};
 use crate::node::Node;
 use crate::router::{Effect, Target};
 
@@ -111,7 +111,13 @@ impl Journals {
                 Ok(listed?.into_inner())
             }
         };
-        let page = self.client.router().call(&self.target, Effect::Read, self.client.deadline(), attempt).await?;
+        let page = loop {
+            let deadline = self.client.deadline();
+            match self.client.router().call(&self.target, Effect::Read, deadline, attempt).await {
+                Err(Error::Unavailable { .. }) if deadline.elapsed() > UNATTENDED_MIN => {}
+                answered => break answered?,
+            }
+        };
         let listings: Result<Vec<_>, _> = page.journals.into_iter().map(Listing::try_from).collect();
         let listings = listings.map_err(Error::unreadable)?;
         match listings.last() {

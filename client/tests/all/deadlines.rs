@@ -250,3 +250,18 @@ async fn an_address_at_which_nobody_is_is_named_with_the_reason() {
     let expected = format!("cannot connect to {}: there is no node at this address", cluster.addresses()[0]);
     assert!(error.to_string().ends_with(&expected), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_that_nobody_polls_beyond_its_deadline_gets_its_time_anew() {
+    let cluster = MemoryCairn::with_nodes(3);
+    cluster.client().journal("account").unwrap().claim().await.unwrap().append("x").await.unwrap();
+    let mut journals = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap().journals("");
+    let mut next = std::pin::pin!(journals.next());
+    (0..3).for_each(|node| cluster.stop(node));
+    for _ in 0..2 {
+        assert!(tokio::time::timeout(Duration::from_millis(100), next.as_mut()).await.is_err());
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    }
+    (0..3).for_each(|node| cluster.start(node));
+    assert_eq!(next.await.unwrap().unwrap().persistence_id.as_str(), "account");
+}
