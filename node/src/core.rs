@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
 use cairn_api::{Freshness, ReadHighest};
-use cairn_machine::{Command, Head, PersistenceId, Position, Refusal, Reply, SequenceNumber, ShardId, Slice, TooMany};
+use cairn_machine::{Command, Head, NodeId, PersistenceId, Position, Refusal, Reply, SequenceNumber, ShardId, Slice, TooMany};
 use cairn_raft::{Group, GroupStatus, Groups, Identity, NodeInfo, Peers};
 use cairn_storage::Tables;
 use tokio::sync::watch;
@@ -100,6 +100,28 @@ impl Shard {
     /// Waits until this replica has applied everything that was acknowledged before the call.
     pub(crate) async fn barrier(&self, deadline: Instant) -> Result<(), Failure> {
         self.group.read_barrier(time_until(deadline)).await.map(|_| ()).map_err(failure::of_read)
+    }
+
+    /// The same for what clients ask of any node that they know. One that was removed hears of no commit: it says so soon, and another is asked.
+    pub(crate) async fn barrier_of_member(&self, own: NodeId, deadline: Instant) -> Result<(), Failure> {
+        let found_removed = async {
+            loop {
+                tokio::time::sleep(self.group.silent_max()).await;
+                if self.is_removed().await {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            seen = self.barrier(deadline) => seen,
+            () = found_removed => Err(Failure::new(Reason::Unavailable, format!("node {own} was removed from shard {}", self.id))),
+        }
+    }
+
+    /// Whether this node was removed from the shard, by what it has applied or what the members say.
+    pub(crate) async fn is_removed(&self) -> bool {
+        self.group.was_removed() || self.group.ask_whether_removed().await
     }
 
     async fn wait_for_number(&self, persistence_id: &PersistenceId, number: u64, deadline: Instant) -> Result<(), Failure> {

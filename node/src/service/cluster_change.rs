@@ -222,7 +222,7 @@ async fn shards_left(core: &Core, old: NodeId, new: &NodeInfo, steps: &mut Steps
     for shard in &core.shards {
         let members = shard.group.status().members;
         let has_made_way = old == core.own.node_id && members.get(old).is_none() && members.get(new.node_id) == Some(new);
-        if has_made_way && is_removed(shard).await {
+        if has_made_way && shard.is_removed().await {
             steps.did(format!("{new} has the place of node {old} in shard {} already", shard.id));
         } else {
             left.push(shard.clone());
@@ -295,29 +295,9 @@ where
 /// What this node has applied may be old: who was added a moment ago must be seen. One that votes already would be told to clear its data.
 async fn see_members(core: &Core, shards: &[Shard]) -> Result<(), Failure> {
     for shard in shards {
-        tokio::select! {
-            biased;
-            seen = shard.barrier(Instant::now() + core.settings.request_deadline()) => seen?,
-            () = found_removed(shard) => {
-                return Err(Failure::new(Reason::Unavailable, format!("node {} was removed from shard {}", core.own.node_id, shard.id)));
-            }
-        }
+        shard.barrier_of_member(core.own.node_id, Instant::now() + core.settings.request_deadline()).await?;
     }
     Ok(())
-}
-
-/// Ends if this node is no member of a shard any more: no leader answers it then, and another node is to be asked.
-async fn found_removed(shard: &Shard) {
-    loop {
-        tokio::time::sleep(shard.group.silent_max()).await;
-        if is_removed(shard).await {
-            return;
-        }
-    }
-}
-
-async fn is_removed(shard: &Shard) -> bool {
-    shard.group.was_removed() || shard.group.ask_whether_removed().await
 }
 
 fn check_waiting(core: &Core, peer_address: &str, hello: &Hello) -> Result<(), Failure> {

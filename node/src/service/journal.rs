@@ -118,7 +118,7 @@ async fn list(core: &Core, list: List, deadline: tokio::time::Instant) -> Result
     match list.freshness {
         Freshness::Local => {}
         Freshness::Strong => {
-            try_join_all(core.shards.iter().map(|shard| shard.barrier(deadline))).await?;
+            try_join_all(core.shards.iter().map(|shard| shard.barrier_of_member(core.own.node_id, deadline))).await?;
         }
         Freshness::AtLeast(_) => {
             let reason = "at_least is a journal's or a shard's number; a listing spans all shards: ask for strong or local";

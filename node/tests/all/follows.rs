@@ -490,3 +490,14 @@ async fn a_message_that_ends_within_an_atomic_write_says_where_that_goes_on() {
         assert_eq!(message.write_goes_on_at, (followed_to < 2_501).then_some(followed_to + 1));
     }
 }
+
+#[tokio::test]
+async fn a_node_that_was_removed_says_so_to_who_lists_there() {
+    let cluster = Cluster::of_founders(3, 1).await;
+    let (leader, gone) = (cluster.leader(0).await, cluster.follower(0).await);
+    cluster.admin(leader).remove(v1::RemoveRequest { node_id: gone }).await.expect("is removed");
+    cluster.write("account-1", 1, b"x").await;
+    let request = v1::ListRequest { limit: 10, freshness: Some(strong()), ..v1::ListRequest::default() };
+    let refused = cluster.journal(gone).list(request).await.expect_err("it has not heard of the write");
+    assert!(refused.message().contains("was removed"), "{refused}");
+}
