@@ -14,7 +14,7 @@ use crate::stamp::Stamp;
 
 mod snapshots;
 
-pub(crate) use snapshots::{Snapshots, UNTOLD};
+pub(crate) use snapshots::{Save, Snapshots, UNTOLD};
 
 /// What an atomic write is told of which nobody knows any more whether it was stored.
 pub(crate) const FORGOTTEN: &str = "Forgotten";

@@ -3,18 +3,41 @@
 //! Contract 2.3, case S10. Nobody can save the same twice, so that from the first moment by which a save was certainly done to the last
 //! one at which somebody who found it asked, nothing else stood at its number. Two such spans that overlap break it, and so does a save
 //! that came and was found within the span of another one (Gibbons and Korach, "Testing shared memories").
+//!
+//! A save that was given up may come late, but takes the place of none that began after that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::evidence::{Evidence, Snapshots};
+use crate::evidence::{Evidence, Save, Snapshots};
 use crate::stamp::Stamp;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
+        none_comes_over_a_later_one(&journal.snapshots).map_err(|what| format!("{persistence_id:?}: {what}"))?;
         for (number, mut stays) in stays(&journal.snapshots) {
             stays.sort_unstable_by_key(|stay| stay.known);
             one_at_a_time(&stays).map_err(|what| format!("{persistence_id:?}: snapshots at {number}: {what}"))?;
+        }
+    }
+    Ok(())
+}
+
+fn none_comes_over_a_later_one(snapshots: &Snapshots<'_>) -> Result<(), String> {
+    for given_up in snapshots.saves.iter().filter(|save| save.told.is_none()) {
+        let Save { number, stamp, ended: Some(ended), .. } = *given_up else { continue };
+        for load in snapshots.loads.iter().filter(|load| load.found.is_some_and(|found| found.stamp == stamp)) {
+            let may_be_deleted = |save: &Save| {
+                let mut removals = snapshots.removals.iter().filter(|removal| removal.bounds.admit_number(number));
+                removals.any(|removal| removal.began <= load.ended && removal.ended.is_none_or(|ended| ended >= save.began))
+            };
+            let mut later = snapshots.saves.iter().filter(|save| save.number == number && save.began > ended);
+            if let Some(later) = later.find(|save| save.is_done_by(load.began) && !may_be_deleted(save)) {
+                return Err(format!(
+                    "load {} finds {stamp} at {number}, which was given up before {} began",
+                    load.operation, later.stamp
+                ));
+            }
         }
     }
     Ok(())
@@ -108,6 +131,14 @@ mod tests {
         let unknown = [save((0, 5), 1, true), save((0, 5), 2, false)];
         assert!(holds(&unknown, &[1, 2, 2]), "it came late");
         assert!(!holds(&unknown, &[1, 2, 1]));
+    }
+
+    #[test]
+    fn a_save_that_was_given_up_is_not_found_behind_a_later_one_unless_that_may_be_deleted() {
+        let mut history = vec![save((0, 1), 1, false), save((2, 3), 2, true)];
+        assert!(holds(&history, &[2, 2]) && !holds(&history, &[2, 1]));
+        history.push(Operation::of_test((12, 13), Call::DeleteSnapshot { number: 3, timestamp: 0 }, None));
+        assert!(holds(&history, &[2, 1]));
     }
 
     #[test]
