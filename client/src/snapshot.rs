@@ -1,5 +1,6 @@
 //! Snapshots of one persistence id.
 
+mod conflicts;
 mod withdrawal;
 
 use std::sync::Arc;
@@ -23,9 +24,9 @@ use crate::journal::Journal;
 use crate::limits::{PIPELINED_SAVE_BYTES_MAX, UPLOAD_TRIES_MAX};
 use crate::node::Node;
 use crate::pipeline::RequestKind;
-use crate::retry::Retry;
 use crate::router::Effect;
 use crate::save_turns::Place;
+use conflicts::Conflicts;
 use withdrawal::Withdrawal;
 
 /// A state to be saved.
@@ -72,8 +73,9 @@ impl Journal {
     /// four at a time to a shard, and the others wait for their turn, for half of their time at most.
     ///
     /// A client saves those of one journal one after the other, in the order of the calls: of several at one number the last one stays. One
-    /// that was dropped, or whose outcome is [`Error::Unknown`], may still come behind those after it, but replaces none of them. The chunks of a large one that fails or
-    /// is dropped are withdrawn; where that does not arrive, as when the process ends before [`uploads_ended`](crate::Cairn::uploads_ended), they keep one of their shard's 64 places for two minutes.
+    /// that was dropped, or whose outcome is [`Error::Unknown`], may still come behind those after it, but replaces none of them. The chunks of a
+    /// large one that fails or is dropped are withdrawn; where that does not arrive, as when the process ends before
+    /// [`uploads_ended`](crate::Cairn::uploads_ended), they keep one of their shard's 64 places for two minutes.
     ///
     /// # Errors
     /// See [`Error`].
@@ -140,8 +142,8 @@ impl Journal {
     }
 
     async fn upload_and_save(&self, mut save: SaveSnapshot, bytes: &Bytes, deadline: Instant) -> Result<SaveReply, Error> {
-        let (mut chunks_there, mut uploads, mut may_be_saved, mut read_before) = (0, 0, false, None);
-        let mut retry = None;
+        let (mut chunks_there, mut uploads, mut may_be_saved) = (0, 0, false);
+        let mut conflicts = Conflicts::default();
         loop {
             if matches!(save.data, SnapshotData::Uploaded { .. }) {
                 chunks_there = self.upload(&save, bytes, chunks_there, &mut may_be_saved, deadline).await?;
@@ -155,20 +157,8 @@ impl Journal {
                 // So many were saved meanwhile that this could be a late try of one that is forgotten. It is the first try of its own.
                 Err(Error::Forgotten) if !may_be_saved => save.saves_read = self.saves(deadline).await?,
                 Err(conflict @ Error::Conflict { .. }) => {
-                    if let Some(saves) = read_before.take() {
-                        save.saves_read = saves;
-                        continue;
-                    }
-                    retry.get_or_insert_with(|| Retry::new(self.client().router().random_u64())).pause(deadline).await;
-                    match self.saves(deadline).await {
-                        // Nothing was saved at its number meanwhile: its id names another save.
-                        Ok(saves) if saves == save.saves_read => return Err(conflict),
-                        // A try without an answer may have been stored just now. Only a refusal after this read shows that it was not.
-                        Ok(saves) if may_be_saved => read_before = Some(saves),
-                        Ok(saves) => save.saves_read = saves,
-                        Err(error) if may_be_saved => return Err(Error::Unknown { message: error.to_string() }),
-                        Err(error) => return Err(error),
-                    }
+                    let saves = conflicts.saves_to_go_on_with(self, save.saves_read, may_be_saved, deadline).await?;
+                    save.saves_read = saves.ok_or(conflict)?;
                 }
                 outcome => return outcome,
             }
