@@ -4,7 +4,7 @@
 //! effect and never will: that is a promise.
 
 use cairn_api::v1::{Failure, Reason};
-use cairn_machine::{Invalid, Refusal, SequenceNumber, TooMany, WriterEpoch, WriterId};
+use cairn_machine::{Invalid, Refusal, SaveNumber, SequenceNumber, TooMany, WriterEpoch, WriterId};
 
 /// Why a call gave no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,6 +42,12 @@ pub enum Error {
     /// The command may have been executed by an earlier try; what became of it can no longer be known. Read to find out.
     #[error("what became of an earlier try can no longer be known; nothing was executed now")]
     Forgotten,
+    /// Others saved a snapshot at this number before each of many tries of this save.
+    #[error("others saved a snapshot at this number again and again meanwhile")]
+    Overtaken {
+        /// How many saves the journal has.
+        saves: SaveNumber,
+    },
     /// Chunks of a snapshot are missing on the server, even after they were sent again.
     #[error("the upload of the snapshot is incomplete: {chunks} chunks are there")]
     UploadIncomplete {
@@ -165,6 +171,7 @@ impl From<Refusal> for Error {
             Refusal::Fenced { epoch, writer, highest } => Self::Fenced { epoch, writer, highest },
             Refusal::EpochMoved { epoch, writer } => Self::EpochMoved { epoch, writer },
             Refusal::Forgotten => Self::Forgotten,
+            Refusal::Overtaken { saves } => Self::Overtaken { saves },
             Refusal::UploadIncomplete { chunks } => Self::UploadIncomplete { chunks },
             Refusal::TooMany { what } => Self::TooMany { what },
             Refusal::Invalid(invalid) => invalid.into(),

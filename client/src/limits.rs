@@ -83,6 +83,8 @@ pub(crate) const LIST_PAGE_JOURNALS: u32 = 1_000;
 pub(crate) const UPLOADS_MAX: usize = 4;
 /// Times an upload of a snapshot is begun anew because the server lost it.
 pub(crate) const UPLOAD_TRIES_MAX: u32 = 8;
+/// Times a save goes on behind one that has overtaken it: so many clients may save at one number at once.
+pub(crate) const OVERTAKEN_TRIES_MAX: u32 = 256;
 /// How long the withdrawal of an upload is tried: through an election. After that the shard drops it by itself, later.
 pub(crate) const WITHDRAWAL_TIME_MAX: Duration = Duration::from_secs(5);
 /// So much of a large save's time is kept for that, or an eighth if that is less.

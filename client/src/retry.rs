@@ -45,11 +45,6 @@ impl Retry {
         next(&mut self.delays).max(asked)
     }
 
-    /// Lets others go first who want the same.
-    pub(crate) async fn pause(&mut self, deadline: Instant) {
-        tokio::time::sleep_until(deadline.min(Instant::now() + next(&mut self.delays))).await;
-    }
-
     /// Waits before the next try; false if the deadline leaves no time for one.
     pub(crate) async fn wait(&mut self, failed: &Failed, deadline: Instant) -> bool {
         let next_try = Instant::now() + self.delay(failed);

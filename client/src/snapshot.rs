@@ -1,6 +1,5 @@
 //! Snapshots of one persistence id.
 
-mod conflicts;
 mod withdrawal;
 
 use std::sync::Arc;
@@ -21,12 +20,11 @@ use crate::attempt::Failed;
 use crate::error::Error;
 use crate::incoming::{Incoming, Incomplete};
 use crate::journal::Journal;
-use crate::limits::{PIPELINED_SAVE_BYTES_MAX, UPLOAD_TRIES_MAX};
+use crate::limits::{OVERTAKEN_TRIES_MAX, PIPELINED_SAVE_BYTES_MAX, UPLOAD_TRIES_MAX};
 use crate::node::Node;
 use crate::pipeline::RequestKind;
 use crate::router::Effect;
 use crate::save_turns::Place;
-use conflicts::Conflicts;
 use withdrawal::Withdrawal;
 
 /// A state to be saved.
@@ -142,8 +140,7 @@ impl Journal {
     }
 
     async fn upload_and_save(&self, mut save: SaveSnapshot, bytes: &Bytes, deadline: Instant) -> Result<SaveReply, Error> {
-        let (mut chunks_there, mut uploads, mut may_be_saved) = (0, 0, false);
-        let mut conflicts = Conflicts::default();
+        let (mut chunks_there, mut uploads, mut overtaken, mut may_be_saved) = (0, 0, 0, false);
         loop {
             if matches!(save.data, SnapshotData::Uploaded { .. }) {
                 chunks_there = self.upload(&save, bytes, chunks_there, &mut may_be_saved, deadline).await?;
@@ -156,9 +153,14 @@ impl Journal {
                 }
                 // So many were saved meanwhile that this could be a late try of one that is forgotten. It is the first try of its own.
                 Err(Error::Forgotten) if !may_be_saved => save.saves_read = self.saves(deadline).await?,
-                Err(conflict @ Error::Conflict { .. }) => {
-                    let saves = conflicts.saves_to_go_on_with(self, save.saves_read, may_be_saved, deadline).await?;
-                    save.saves_read = saves.ok_or(conflict)?;
+                // No try is among those saves, and one that is stored later gets a number above them: it is never stored twice.
+                Err(Error::Overtaken { saves }) if overtaken < OVERTAKEN_TRIES_MAX => {
+                    overtaken += 1;
+                    save.saves_read = saves;
+                }
+                // A try without an answer may still find the number free.
+                Err(error @ Error::Overtaken { .. }) if may_be_saved => {
+                    return Err(Error::Unknown { message: error.to_string() });
                 }
                 outcome => return outcome,
             }

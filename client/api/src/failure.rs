@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use cairn_machine::{Invalid, NodeId, Refusal, SequenceNumber, TooMany, WriterEpoch};
+use cairn_machine::{Invalid, NodeId, Refusal, SaveNumber, SequenceNumber, TooMany, WriterEpoch};
 use prost::{Message, Name};
 use tonic::{Code, Status};
 use tonic_types::pb;
@@ -32,7 +32,7 @@ pub fn code_of(reason: Reason) -> Code {
     match reason {
         Reason::Unspecified => Code::Unknown,
         // The caller must read again and decide anew.
-        Reason::Conflict | Reason::EpochMoved => Code::Aborted,
+        Reason::Conflict | Reason::EpochMoved | Reason::Overtaken => Code::Aborted,
         // Trying again changes nothing.
         Reason::Fenced | Reason::Forgotten | Reason::UploadIncomplete | Reason::Unsafe => Code::FailedPrecondition,
         Reason::TooMany | Reason::Overloaded | Reason::ReadOnly => Code::ResourceExhausted,
@@ -52,7 +52,7 @@ impl Reason {
         match self {
             Self::Unspecified | Self::Unknown | Self::Damaged => false,
             // Refused by the rules. `Forgotten` was not executed now, but may have been before.
-            Self::Conflict | Self::Fenced | Self::EpochMoved | Self::UploadIncomplete | Self::TooMany => true,
+            Self::Conflict | Self::Fenced | Self::EpochMoved | Self::Overtaken | Self::UploadIncomplete | Self::TooMany => true,
             Self::Forgotten => false,
             Self::Invalid | Self::TooLarge => true,
             Self::NotLeader | Self::NoLeader | Self::Overloaded | Self::ReadOnly | Self::Unavailable | Self::Behind => true,
@@ -117,6 +117,7 @@ impl Failure {
             Reason::Fenced => Refusal::Fenced { epoch, writer, highest },
             Reason::EpochMoved => Refusal::EpochMoved { epoch, writer },
             Reason::Forgotten => Refusal::Forgotten,
+            Reason::Overtaken => Refusal::Overtaken { saves: SaveNumber(number(self.saves)) },
             Reason::UploadIncomplete => Refusal::UploadIncomplete { chunks: self.chunks },
             Reason::TooMany => match self.too_many() {
                 v1::TooMany::Uploads => Refusal::TooMany { what: TooMany::Uploads },
@@ -211,6 +212,13 @@ impl From<Refusal> for Failure {
                 Reason::Forgotten,
                 "it may have been executed before, which is no longer known; it was not executed now",
             ),
+            Refusal::Overtaken { saves } => Self {
+                saves: signed(saves.0),
+                ..Self::new(
+                    Reason::Overtaken,
+                    format!("a snapshot was saved at this number after `saves_read`, which is {saves} by now"),
+                )
+            },
             Refusal::UploadIncomplete { chunks } => Self {
                 chunks,
                 ..Self::new(

@@ -69,18 +69,6 @@ pub fn answer<Reply, Wire: From<Reply>>(reply: Result<Reply, Refusal>) -> Result
     Ok(reply?.into())
 }
 
-/// As [`answer`], for a save: what is in conflict there is not the journal's numbers.
-///
-/// # Errors
-/// As [`answer`].
-pub fn save_response(reply: Result<SaveReply, Refusal>) -> Result<v1::SaveResponse, Failure> {
-    const CAUSES: &str = "conflict: a snapshot was saved at this number after `saves_read`, or `save_id` names another save";
-    answer(reply).map_err(|failure| match failure.reason() {
-        v1::Reason::Conflict => Failure { message: CAUSES.to_owned(), ..failure },
-        _ => failure,
-    })
-}
-
 impl From<ClaimReply> for v1::ClaimResponse {
     fn from(reply: ClaimReply) -> Self {
         Self { epoch: signed(reply.epoch.0), highest: reply.highest.to_wire() }

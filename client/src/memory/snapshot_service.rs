@@ -89,7 +89,7 @@ impl SnapshotService {
     pub(super) fn execute_save(&self, request: v1::SaveRequest) -> Result<v1::SaveResponse, Trouble> {
         let save = SaveSnapshot::try_from(request).map_err(Failure::from)?;
         match self.world.execute(self.node, Command::SaveSnapshot(Box::new(save)))? {
-            Reply::SaveSnapshot(reply) => Ok(reply::save_response(reply)?),
+            Reply::SaveSnapshot(reply) => Ok(reply::answer(reply)?),
             _ => unreachable!("a reply is of its command's kind"),
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_api::v1::Failure;
 use cairn_client::memory::{Fault, MemoryCairn};
-use cairn_client::{Cairn, Criteria, Error, Freshness, Journal, NewSnapshot, Payload, SequenceNumber};
+use cairn_client::{Cairn, Criteria, Error, Freshness, Journal, NewSnapshot, Payload, SaveNumber, SequenceNumber};
 use cairn_machine::limits::UPLOADS_MAX;
 use cairn_machine::{Command, Refusal, Slice, TooMany};
 
@@ -457,7 +457,7 @@ async fn a_save_whose_id_names_another_one_is_refused_at_once() {
     let [first, second] = [(); 2].map(|()| cluster.builder().seed(7).build().unwrap().journal("account").unwrap());
     first.save_snapshot(snapshot(1, vec![1])).await.unwrap();
     let refused = second.save_snapshot(snapshot(2, vec![2])).await;
-    assert!(matches!(refused, Err(Error::Conflict { .. })), "{refused:?}");
+    assert_eq!(refused, Err(Error::Invalid { message: "save_id: it names another save".to_owned() }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -473,4 +473,17 @@ async fn a_program_can_wait_for_the_withdrawal_of_a_save_that_it_has_dropped() {
     assert!(!is_withdrawn.load(Ordering::Relaxed));
     cairn.uploads_ended().await;
     assert!(is_withdrawn.load(Ordering::Relaxed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_save_that_is_overtaken_again_and_again_has_failed_unless_a_try_of_it_was_lost() {
+    let saves = SaveNumber(1);
+    let saved_after = async |first: Option<Fault>| {
+        let (cluster, mut first) = (MemoryCairn::new(), first);
+        cluster.inject(move |_| first.take().unwrap_or(Fault::Refuse(Box::new(Refusal::Overtaken { saves }.into()))));
+        cluster.client().journal("account").unwrap().save_snapshot(snapshot(1, vec![1])).await
+    };
+    assert_eq!(saved_after(None).await, Err(Error::Overtaken { saves }));
+    let lost = saved_after(Some(Fault::LoseRequest)).await;
+    assert!(matches!(lost, Err(Error::Unknown { .. })), "{lost:?}");
 }

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use cairn_api::reply::{answer, save_response, write_response};
+use cairn_api::reply::{answer, write_response};
 use cairn_api::v1::{self, Failure, Reason, pipeline_request, pipeline_response};
 use cairn_api::{Freshness, HighestReply, PIPELINE_MESSAGE_REQUESTS_MAX, ReadHighest};
 use cairn_machine::{Claim, Command, Invalid, Reply, ShardId, Write};
@@ -441,7 +441,7 @@ fn kind_of(reply: Reply) -> Result<ResponseKind, Failure> {
         Reply::Write(reply) => Ok(ResponseKind::Write(write_response(reply)?)),
         Reply::Claim(reply) => Ok(ResponseKind::Claim(answer(reply)?)),
         Reply::DeleteTo(reply) => Ok(ResponseKind::DeleteTo(answer(reply)?)),
-        Reply::SaveSnapshot(reply) => Ok(ResponseKind::Save(save_response(reply)?)),
+        Reply::SaveSnapshot(reply) => Ok(ResponseKind::Save(answer(reply)?)),
         Reply::DeleteSnapshots(reply) => Ok(ResponseKind::DeleteSnapshots(answer(reply)?)),
         other @ (Reply::SnapshotChunk(_) | Reply::WithdrawUpload) => Err(unexpected(&other)),
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_api::reply::{answer, save_response};
+use cairn_api::reply::answer;
 use cairn_api::v1::snapshots_server::Snapshots;
 use cairn_api::v1::{self, Failure, load_response};
 use cairn_api::{ListSnapshots, LoadSnapshot, SnapshotInfo, SnapshotList};
@@ -48,7 +48,7 @@ impl Snapshots for SnapshotsService {
     async fn save(&self, request: Request<v1::SaveRequest>) -> Result<Response<v1::SaveResponse>, Status> {
         let wrap = |save| Command::SaveSnapshot(Box::new(save));
         command(&self.core, "Snapshots/Save", request, wrap, |reply| match reply {
-            Reply::SaveSnapshot(reply) => save_response(reply),
+            Reply::SaveSnapshot(reply) => answer(reply),
             other => Err(unexpected(&other)),
         })
         .await

@@ -74,6 +74,7 @@ fn exit_of_client(error: &Error) -> Exit {
         Error::Conflict { .. }
         | Error::Fenced { .. }
         | Error::EpochMoved { .. }
+        | Error::Overtaken { .. }
         | Error::UploadIncomplete { .. }
         | Error::TooMany { .. }
         | Error::Unsafe { .. } => Exit::Refused,

@@ -53,8 +53,7 @@ pub enum WriteOutcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The numbers are taken by another write, the highest number is not the one expected by `after`, the save id names another
-    /// save, or a snapshot was saved at its number since the save began.
+    /// The numbers are taken by another write, or the highest number is not the one expected by `after`.
     Conflict {
         /// The journal's highest number.
         highest: SequenceNumber,
@@ -81,6 +80,11 @@ pub enum Refusal {
     },
     /// The command may be one that was executed before; what became of it can no longer be known. It was not executed now.
     Forgotten,
+    /// A snapshot was saved at this number since the save began.
+    Overtaken {
+        /// How many saves the journal has. No try of this one is among them: it may go on as one that began now.
+        saves: SaveNumber,
+    },
     /// Chunks of a snapshot are missing or do not add up: `chunks` of them are there.
     UploadIncomplete {
         /// How many chunks are there.
@@ -91,7 +95,8 @@ pub enum Refusal {
         /// What there is too much of.
         what: TooMany,
     },
-    /// No journal could store it. The rules are never asked then: a client answers so for an atomic write beside others that it sends.
+    /// The sender's mistake. The rules answer so for a save whose id names another one; a client for an atomic write that no journal
+    /// could store, beside others that it sends.
     Invalid(Invalid),
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_api::code_of;
 use cairn_api::v1::{Failure, Reason};
-use cairn_machine::{NodeId, Refusal, SequenceNumber, TooMany, WriterEpoch, WriterId};
+use cairn_machine::{NodeId, Refusal, SaveNumber, SequenceNumber, TooMany, WriterEpoch, WriterId};
 use prost::Message;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
@@ -20,6 +20,7 @@ fn refusals() -> Vec<Refusal> {
         Refusal::Fenced { epoch, writer: writer.clone(), highest },
         Refusal::EpochMoved { epoch, writer },
         Refusal::Forgotten,
+        Refusal::Overtaken { saves: SaveNumber(5) },
         Refusal::UploadIncomplete { chunks: 12 },
         Refusal::TooMany { what: TooMany::Uploads },
         Refusal::TooMany { what: TooMany::Snapshots },
@@ -29,7 +30,7 @@ fn refusals() -> Vec<Refusal> {
 
 #[test]
 fn every_reason_has_a_code_and_comes_back_from_a_status() {
-    assert_eq!(reasons().len(), 20, "19 and the unspecified one");
+    assert_eq!(reasons().len(), 21, "20 and the unspecified one");
     for reason in reasons() {
         assert_ne!(code_of(reason), Code::Ok, "{reason:?}");
         let failure = Failure::new(reason, format!("what {reason:?} says"));

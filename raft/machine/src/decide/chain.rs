@@ -133,8 +133,12 @@ fn put_refusal(out: &mut impl Sink, refusal: &Refusal) {
                 TooMany::SnapshotBytes => 2,
             });
         }
-        // An answer that the rules do not give.
+        // Its words are for people, and may change.
         Refusal::Invalid(_) => out.put_byte(6),
+        Refusal::Overtaken { saves } => {
+            out.put_byte(7);
+            varint(out, saves.0);
+        }
     }
 }
 

@@ -7,11 +7,12 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::fencing::{conflict, fence_upkeep};
+use super::fencing::fence_upkeep;
 use super::{head_or_new, unchanged};
 use crate::change::{Change, Decision, Head, RecentSave, ShardState, SnapshotRecord, Upload};
 use crate::codec::{bytes_field, option, put_payload, signed, varint};
 use crate::command::{DeleteSnapshot, DeleteSnapshots, SaveSnapshot, SnapshotChunk, SnapshotData, WithdrawUpload};
+use crate::event::Invalid;
 use crate::ids::{PersistenceId, SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
 use crate::limits::{RECENT_SAVES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOTS_MAX, UPLOAD_IDLE_MICROS_MAX, UPLOADS_MAX};
 use crate::reply::{DeleteSnapshotsReply, Refusal, Reply, SaveReply, TooMany};
@@ -136,7 +137,8 @@ pub(super) fn decide_save<V: View>(view: &V, save: &SaveSnapshot, moment: Timest
     let mut head = head_or_new(view, &save.persistence_id)?;
     if let Some(earlier) = recent(&head, save.save_id) {
         if earlier.digest != digest(save) {
-            return Ok(unchanged(Reply::SaveSnapshot(Err(conflict(&head)))));
+            let taken = Invalid::Field { field: "save_id", reason: "it names another save" };
+            return Ok(unchanged(Reply::SaveSnapshot(Err(Refusal::Invalid(taken)))));
         }
         let reply = SaveReply { timestamp: earlier.timestamp, save_number: earlier.number };
         return Ok(unchanged(Reply::SaveSnapshot(Ok(reply))));
@@ -174,7 +176,7 @@ fn admit_save(
     }
     fence_upkeep(head, &save.writer, save.epoch)?;
     if replaced.is_some_and(|replaced| replaced.save_number > save.saves_read) {
-        return Err(conflict(head));
+        return Err(Refusal::Overtaken { saves: head.saves });
     }
     if replaced.is_none() && head.snapshots as usize >= SNAPSHOTS_MAX {
         return Err(Refusal::TooMany { what: TooMany::Snapshots });

@@ -191,7 +191,7 @@ fn save_that_comes_late_takes_no_later_snapshot_away() {
     let mut store = MemoryStore::new();
     send(&mut store, after_saves(0, save("cart", 3, 2, "acknowledged")));
     let late = send(&mut store, after_saves(0, save("cart", 3, 1, "given up")));
-    assert!(matches!(late, Reply::SaveSnapshot(Err(Refusal::Conflict { .. }))), "{late:?}");
+    assert_eq!(late, Reply::SaveSnapshot(Err(Refusal::Overtaken { saves: SaveNumber(1) })));
     let kept = store.latest_snapshot(&name("cart"), &Criteria::LATEST).expect("a snapshot is there");
     assert_eq!(store.snapshot_bytes(kept).as_deref(), Some("acknowledged".as_bytes()));
     let elsewhere = send(&mut store, after_saves(0, save("cart", 2, 3, "at another number")));

@@ -49,6 +49,8 @@ fn refusal(refusal: &Refusal) -> String {
         }
         Refusal::EpochMoved { epoch, writer } => format!("refused: epoch is {epoch}, writer {}", named(writer)),
         Refusal::Forgotten => "refused: forgotten".to_owned(),
+        Refusal::Overtaken { saves } => format!("refused: overtaken, {saves} saves"),
+        Refusal::Invalid(invalid) => format!("refused: {invalid}"),
         Refusal::UploadIncomplete { chunks } => format!("refused: upload incomplete, {chunks} chunks there"),
         Refusal::TooMany { what } => format!("refused: too many, {what:?}"),
         other => panic!("describe this refusal: {other:?}"),

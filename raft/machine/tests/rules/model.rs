@@ -44,6 +44,7 @@ fn random_conversations_go_as_in_the_model() {
         "fenced",
         "epoch moved",
         "forgotten",
+        "overtaken",
         "granted",
         "deleted",
         "saved",

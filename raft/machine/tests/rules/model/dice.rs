@@ -183,7 +183,7 @@ impl Roll {
             save_id: save_id(id),
             saves_read: SaveNumber(saves.saturating_sub(match self.one {
                 15 => 17,
-                13 | 14 => 2,
+                11..=14 => 2,
                 _ => 0,
             })),
             payload: Payload::default(),

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cairn_machine::{
-    AtomicWrite, Claim, ClaimReply, Command, Criteria, DeleteReply, DeleteSnapshotsReply, DeleteTo, Event, PersistenceId,
-    Position, Refusal, Reply, SaveId, SaveNumber, SaveReply, SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData,
-    Timestamp, WithdrawUpload, Write, WriteOutcome, WriteReply, WriterEpoch, WriterId,
+    AtomicWrite, Claim, ClaimReply, Command, Criteria, DeleteReply, DeleteSnapshotsReply, DeleteTo, Event, Invalid,
+    PersistenceId, Position, Refusal, Reply, SaveId, SaveNumber, SaveReply, SaveSnapshot, SequenceNumber, SnapshotChunk,
+    SnapshotData, Timestamp, WithdrawUpload, Write, WriteOutcome, WriteReply, WriterEpoch, WriterId,
 };
 
 use crate::build::{save_id, writer};
@@ -388,7 +388,7 @@ impl World {
             if sent.save_id == save.save_id {
                 let again = SaveSnapshot { saves_read: sent.saves_read, epoch: sent.epoch, ..save.clone() };
                 if again != *sent {
-                    return Err(journal.conflict());
+                    return Err(Refusal::Invalid(Invalid::Field { field: "save_id", reason: "it names another save" }));
                 }
                 return Ok(SaveReply { timestamp: *timestamp, save_number: SaveNumber(index as u64 + 1) });
             }
@@ -403,7 +403,7 @@ impl World {
         }
         journal.pass_upkeep(&save.writer, save.epoch)?;
         if journal.snapshots.get(&save.sequence_number.0).is_some_and(|there| there.number > save.saves_read.0) {
-            return Err(journal.conflict());
+            return Err(Refusal::Overtaken { saves: SaveNumber(journal.saves.len() as u64) });
         }
         let uploaded = self.uploads.get(&save.save_id).filter(|upload| upload.owner == name).map(|upload| upload.chunks.clone());
         let bytes = match &save.data {
@@ -565,6 +565,8 @@ fn refusal_kind(refusal: &Refusal) -> &'static str {
         Refusal::Fenced { .. } => "fenced",
         Refusal::EpochMoved { .. } => "epoch moved",
         Refusal::Forgotten => "forgotten",
+        Refusal::Overtaken { .. } => "overtaken",
+        Refusal::Invalid(_) => "save id taken",
         Refusal::UploadIncomplete { .. } => "incomplete",
         _ => "too many",
     }
