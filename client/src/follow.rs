@@ -86,7 +86,7 @@ impl Cursor for JournalCursor {
             return Err(Error::protocol("events that were not asked for"));
         }
         let last = events.last().map_or(SequenceNumber(0), |last| last.event.sequence_number);
-        let followed_to = number(message.followed_to)?.max(last);
+        let followed_to = number("followed_to", message.followed_to)?.max(last);
         if followed_to < self.from {
             return Ok(Vec::new());
         }

@@ -227,8 +227,9 @@ impl Cursor for ReplayCursor {
     fn take(&mut self, message: v1::ReplayResponse) -> Result<Vec<StoredEvent>, Error> {
         if self.is_opening {
             let state = message.state.ok_or_else(|| Error::protocol("a replay that does not say of which state it is"))?;
-            let end = ReplayEnd { highest: number(state.highest)?, deleted_to: number(state.deleted_to)? };
-            self.opened(State { end, removed_to: number(state.removed_to)? })?;
+            let end =
+                ReplayEnd { highest: number("highest", state.highest)?, deleted_to: number("deleted_to", state.deleted_to)? };
+            self.opened(State { end, removed_to: number("removed_to", state.removed_to)? })?;
         }
         let mut events = message.events.decode().map_err(Error::unreadable)?;
         for stored in &mut events {
@@ -274,8 +275,8 @@ impl Cursor for ReplayCursor {
     }
 }
 
-pub(crate) fn number(number: i64) -> Result<SequenceNumber, Error> {
-    SequenceNumber::from_wire(number).map_err(Error::unreadable)
+pub(crate) fn number(field: &'static str, number: i64) -> Result<SequenceNumber, Error> {
+    cairn_api::sequence_number(field, number).map_err(Error::unreadable)
 }
 
 #[cfg(test)]

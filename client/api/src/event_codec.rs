@@ -6,8 +6,10 @@
 
 use bytes::{BufMut, Bytes};
 use cairn_machine::limits::{ATOMIC_WRITE_EVENTS_MAX, TAGS_MAX};
-use cairn_machine::{Event, Gathered, Invalid, Payload, SequenceNumber, Sink, check_size};
+use cairn_machine::{Event, Gathered, Invalid, Payload, Sink, check_size};
 use prost::encoding::{DecodeContext, WireType, decode_varint, encoded_len_varint, skip_field};
+
+use crate::number::sequence_number;
 
 // Numbers of fields, as the schema has them: of an atomic write, of an event and of a payload.
 const EVENTS: u32 = 1;
@@ -127,7 +129,7 @@ pub(crate) fn take_event(event: &mut Event, message: &Bytes, fields: &[u8]) -> R
     let mut rest = fields;
     while !rest.is_empty() {
         match field(&mut rest)? {
-            Field::Number(SEQUENCE_NUMBER, number) => event.sequence_number = SequenceNumber::from_wire(number)?,
+            Field::Number(SEQUENCE_NUMBER, number) => event.sequence_number = sequence_number("sequence_number", number)?,
             Field::Bytes(PAYLOAD, payload) => take_payload(&mut event.payload, message, payload)?,
             Field::Bytes(ADAPTER_MANIFEST, manifest) => event.adapter_manifest = text("adapter_manifest", manifest)?,
             Field::Bytes(METADATA, metadata) => take_payload(event.metadata.get_or_insert_default(), message, metadata)?,

@@ -116,9 +116,9 @@ impl TryFrom<v1::HighestResponse> for HighestReply {
 
     fn try_from(wire: v1::HighestResponse) -> Result<Self, Invalid> {
         Ok(Self {
-            highest: SequenceNumber::from_wire(wire.highest)?,
-            deleted_to: SequenceNumber::from_wire(wire.deleted_to)?,
-            removed_to: SequenceNumber::from_wire(wire.removed_to)?,
+            highest: sequence_number("highest", wire.highest)?,
+            deleted_to: sequence_number("deleted_to", wire.deleted_to)?,
+            removed_to: sequence_number("removed_to", wire.removed_to)?,
             epoch: epoch("epoch", wire.epoch)?,
             writer: writer_id(wire.writer_id)?,
             saves: save_number("saves", wire.saves)?,
@@ -421,9 +421,9 @@ impl TryFrom<v1::JournalInfo> for Listing {
         Ok(Self {
             persistence_id: persistence_id(wire.persistence_id)?,
             known: HighestReply {
-                highest: SequenceNumber::from_wire(wire.highest)?,
-                deleted_to: SequenceNumber::from_wire(wire.deleted_to)?,
-                removed_to: SequenceNumber::from_wire(wire.removed_to)?,
+                highest: sequence_number("highest", wire.highest)?,
+                deleted_to: sequence_number("deleted_to", wire.deleted_to)?,
+                removed_to: sequence_number("removed_to", wire.removed_to)?,
                 epoch: epoch("epoch", wire.epoch)?,
                 writer: writer_id(wire.writer_id)?,
                 saves: save_number("saves", wire.saves)?,

@@ -32,6 +32,7 @@ pub mod write;
 pub use cairn_machine::limits::{MESSAGE_BYTES_MAX, PIPELINE_MESSAGE_REQUESTS_MAX};
 pub use failure::code_of;
 pub use journal::{Follow, FollowShard, Freshness, HighestReply, List, Listing, ReadHighest, Recover, Replay};
+pub use number::sequence_number;
 pub use short_answer::{SHORT_ANSWER_BYTES_MAX, TooLong};
 pub use snapshot::{ListSnapshots, LoadSnapshot, SnapshotInfo, SnapshotList};
 pub use tcp::connect_tcp;

@@ -1,4 +1,4 @@
-//! Numbers: signed on the wire, unsigned in the vocabulary, never negative. In a request the field that is wrong is named.
+//! Numbers: signed on the wire, unsigned in the vocabulary, never negative. The field that is wrong is named.
 
 use cairn_machine::{Invalid, Position, SaveNumber, SequenceNumber, WriterEpoch};
 
@@ -11,14 +11,18 @@ pub(crate) fn signed(number: u64) -> i64 {
 
 /// A number as it comes from the wire.
 pub(crate) fn unsigned(field: &'static str, number: i64) -> Result<u64, Invalid> {
-    u64::try_from(number).map_err(|_| Invalid::Field { field, reason: "negative" })
+    u64::try_from(number).map_err(|_| Invalid::Negative { field, found: number })
 }
 
 pub(crate) fn epoch(field: &'static str, number: i64) -> Result<WriterEpoch, Invalid> {
     unsigned(field, number).map(WriterEpoch)
 }
 
-pub(crate) fn sequence_number(field: &'static str, number: i64) -> Result<SequenceNumber, Invalid> {
+/// A sequence number, or a bound of a range of them, as it comes in a field of the wire.
+///
+/// # Errors
+/// [`Invalid::Negative`].
+pub fn sequence_number(field: &'static str, number: i64) -> Result<SequenceNumber, Invalid> {
     unsigned(field, number).map(SequenceNumber)
 }
 

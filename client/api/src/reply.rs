@@ -1,11 +1,10 @@
 //! Answers of the rules: as they leave the server, and as they reach the client.
 
 use cairn_machine::{
-    ClaimReply, DeleteReply, DeleteSnapshotsReply, Invalid, Refusal, SaveReply, SequenceNumber, Timestamp, WriteOutcome,
-    WriteReply,
+    ClaimReply, DeleteReply, DeleteSnapshotsReply, Invalid, Refusal, SaveReply, Timestamp, WriteOutcome, WriteReply,
 };
 
-use crate::number::{epoch, position, save_number, signed};
+use crate::number::{epoch, position, save_number, sequence_number, signed};
 use crate::v1::{self, Failure, write_outcome};
 
 /// The answer to a write as it goes over the wire: a failure only if the write as a whole was refused.
@@ -40,7 +39,7 @@ impl TryFrom<v1::WriteOutcome> for WriteOutcome {
     fn try_from(wire: v1::WriteOutcome) -> Result<Self, Invalid> {
         match wire.kind.ok_or(Invalid::Field { field: "outcomes", reason: "neither stored nor refused" })? {
             write_outcome::Kind::Stored(stored) => Ok(Self::Stored {
-                previous: SequenceNumber::from_wire(stored.previous)?,
+                previous: sequence_number("previous", stored.previous)?,
                 position: position("position", stored.position)?,
                 timestamp: Timestamp(stored.timestamp_micros),
             }),
@@ -57,7 +56,7 @@ impl TryFrom<v1::WriteResponse> for WriteReply {
 
     fn try_from(wire: v1::WriteResponse) -> Result<Self, Invalid> {
         let outcomes = wire.outcomes.into_iter().map(WriteOutcome::try_from).collect::<Result<Vec<_>, _>>()?;
-        Ok(Self { highest: SequenceNumber::from_wire(wire.highest)?, check: None, outcomes })
+        Ok(Self { highest: sequence_number("highest", wire.highest)?, check: None, outcomes })
     }
 }
 
@@ -79,7 +78,7 @@ impl TryFrom<v1::ClaimResponse> for ClaimReply {
     type Error = Invalid;
 
     fn try_from(wire: v1::ClaimResponse) -> Result<Self, Invalid> {
-        Ok(Self { epoch: epoch("epoch", wire.epoch)?, highest: SequenceNumber::from_wire(wire.highest)? })
+        Ok(Self { epoch: epoch("epoch", wire.epoch)?, highest: sequence_number("highest", wire.highest)? })
     }
 }
 
@@ -93,7 +92,10 @@ impl TryFrom<v1::DeleteToResponse> for DeleteReply {
     type Error = Invalid;
 
     fn try_from(wire: v1::DeleteToResponse) -> Result<Self, Invalid> {
-        Ok(Self { deleted_to: SequenceNumber::from_wire(wire.deleted_to)?, highest: SequenceNumber::from_wire(wire.highest)? })
+        Ok(Self {
+            deleted_to: sequence_number("deleted_to", wire.deleted_to)?,
+            highest: sequence_number("highest", wire.highest)?,
+        })
     }
 }
 

@@ -10,7 +10,7 @@
 //! - What is not a legal event is told when the event is taken out, with the field's name; nothing is guessed.
 
 use bytes::{Buf, BufMut, Bytes};
-use cairn_machine::{Gathered, Invalid, SequenceNumber, Sink, StoredEvent as Stored, Timestamp};
+use cairn_machine::{Gathered, Invalid, Sink, StoredEvent as Stored, Timestamp};
 use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, int64, skip_field};
 
@@ -19,7 +19,7 @@ use crate::event_codec::{
     Field, MALFORMED, bytes_len, event_len, field, length_delimited_len, number_len, put_bytes, put_event, put_length,
     put_number, take_event,
 };
-use crate::number::position;
+use crate::number::{position, sequence_number};
 
 /// An event as it is stored, on its way.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -112,7 +112,7 @@ fn take_field(stored: &mut Stored, message: &Bytes, field: Field<'_>) -> Result<
         Field::Number(POSITION, number) => stored.position = position("position", number)?,
         Field::Number(TIMESTAMP, number) => stored.timestamp = Timestamp(number),
         Field::Bytes(WRITER, writer) => stored.writer = writer_id(writer)?,
-        Field::Number(WRITE_FIRST, number) => stored.write_first = SequenceNumber::from_wire(number)?,
+        Field::Number(WRITE_FIRST, number) => stored.write_first = sequence_number("write_first", number)?,
         Field::Number(DELETED, number) => stored.deleted = number != 0,
         Field::Number(EVENT..=DELETED, _) | Field::Bytes(EVENT..=DELETED, _) | Field::Other(EVENT..=DELETED) => {
             return Err(MALFORMED);

@@ -9,7 +9,7 @@ use crate::event::writer_id;
 use crate::event_codec::{
     Field, MALFORMED, bytes_len, field, length_delimited_len, number_len, put_bytes, put_length, put_number,
 };
-use crate::number::position;
+use crate::number::{position, sequence_number};
 
 // Numbers of fields, as the schema has them.
 const FIRST: u32 = 1;
@@ -64,7 +64,7 @@ pub(crate) fn take_whole_write(
     let mut body: &[u8] = &[];
     while !fields.is_empty() {
         match field(&mut fields)? {
-            Field::Number(FIRST, number) => first = SequenceNumber::from_wire(number)?,
+            Field::Number(FIRST, number) => first = sequence_number("first", number)?,
             Field::Number(COUNT, number) => count = u32::try_from(number).map_err(|_| NOT_ITS_EVENTS)?,
             Field::Number(POSITION, number) => begin = position("position", number)?,
             Field::Number(TIMESTAMP, number) => timestamp = Timestamp(number),

@@ -376,6 +376,14 @@ pub enum Invalid {
         /// What is wrong with it.
         reason: &'static str,
     },
+    /// A number of the wire is below 0.
+    #[error("{field}: {found} is negative")]
+    Negative {
+        /// The field's name on the wire.
+        field: &'static str,
+        /// The number as it came.
+        found: i64,
+    },
     /// An atomic write holds no event.
     #[error("an atomic write holds at least one event")]
     Empty,

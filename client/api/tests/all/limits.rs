@@ -153,13 +153,16 @@ fn numbers_rise_strictly_over_a_whole_write_and_are_never_negative() {
     for numbers in good {
         assert!(of_numbers(numbers).is_ok(), "{numbers:?}");
     }
-    let bad: [&[&[i64]]; 7] = [&[&[0]], &[&[-1]], &[&[2, 1]], &[&[1, 1]], &[&[1], &[1]], &[&[3], &[2]], &[&[i64::MIN]]];
+    let bad: [&[&[i64]]; 5] = [&[&[0]], &[&[2, 1]], &[&[1, 1]], &[&[1], &[1]], &[&[3], &[2]]];
     for numbers in bad {
         let refused = of_numbers(numbers).expect_err(&format!("{numbers:?}"));
         assert!(matches!(refused, Invalid::SequenceNumber { .. }), "{numbers:?}: {refused}");
     }
+    for found in [-1, i64::MIN] {
+        assert_eq!(of_numbers(&[&[found]]), Err(Invalid::Negative { field: "sequence_number", found }));
+    }
     let after = Write::try_from(v1::WriteRequest { after: Some(-1), ..write(Vec::new()) });
-    assert_eq!(after, Err(Invalid::Field { field: "after", reason: "negative" }));
+    assert_eq!(after, Err(Invalid::Negative { field: "after", found: -1 }));
     assert!(Write::try_from(v1::WriteRequest { epoch: Some(-1), ..write(Vec::new()) }).is_err());
     let replay = |from, to, max| {
         Replay::try_from(v1::ReplayRequest { persistence_id: "p".to_owned(), from, to, max, ..Default::default() })

@@ -229,7 +229,7 @@ fn what_no_event_of_ours_has_is_named() {
     assert!(read(good().encode_to_vec()).is_ok());
     assert_eq!(refused(|wire| wire.event = None), Invalid::Field { field: "event", reason: "missing" }.to_string());
     assert!(refused(|wire| wire.position = -1).contains("position"));
-    assert!(refused(|wire| wire.write_first = -1).contains("sequence number -1"));
+    assert!(refused(|wire| wire.write_first = -1).contains("write_first: -1 is negative"));
     assert!(refused(|wire| wire.writer_id = "w".repeat(1000)).contains("writer_id bytes"));
     let negative = v1::Event { sequence_number: -7, ..event(&mut good()) };
     assert!(read(Generated { event: Some(negative), ..good() }.encode_to_vec()).unwrap_err().contains("-7"));

@@ -502,12 +502,7 @@ fn each_limit_of_an_atomic_write_has_its_own_error() {
 }
 
 #[test]
-fn bounds_of_ranges_are_not_negative() {
-    assert_eq!(SequenceNumber::from_wire(0), Ok(SequenceNumber(0)));
-    assert_eq!(SequenceNumber::from_wire(i64::MAX), Ok(SequenceNumber::MAX));
-    for found in [-1, i64::MIN] {
-        assert_eq!(SequenceNumber::from_wire(found), Err(Invalid::SequenceNumber { found, reason: "negative" }));
-    }
+fn the_greatest_number_fits_the_wire() {
     assert_eq!(SequenceNumber::MAX.to_wire(), i64::MAX);
 }
 
