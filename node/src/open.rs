@@ -167,6 +167,8 @@ async fn open_shard(
 /// Followers that are behind hold a shard's log until it has this many times the bytes that it keeps otherwise, and at least these.
 const BEHIND_KEEP_FACTOR: u64 = 8;
 const BEHIND_BYTES_MIN: u64 = 64 * 1024 * 1024;
+/// While a shard fills one segment its log is looked over so often: a purge takes two looks.
+const UPKEEPS_PER_SEGMENT: u64 = 4;
 
 fn group_settings(settings: &Settings, shard: ShardId, known_peers: &BTreeSet<String>) -> GroupSettings {
     let own = settings.peer_address();
@@ -183,6 +185,7 @@ fn group_settings(settings: &Settings, shard: ShardId, known_peers: &BTreeSet<St
         log_keep_entries: settings.raft.log_keep_entries,
         log_keep_bytes: settings.raft.log_keep_bytes,
         log_behind_bytes_max: settings.raft.log_keep_bytes.saturating_mul(BEHIND_KEEP_FACTOR).max(BEHIND_BYTES_MIN),
+        upkeep_bytes: u64::from(settings.storage.segment_bytes) / UPKEEPS_PER_SEGMENT,
         recovery_peers: recovery_peers.into_iter().collect(),
         ..GroupSettings::new(shard)
     }

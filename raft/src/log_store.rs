@@ -18,6 +18,7 @@ use cairn_storage::reads::Reads;
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
+use tokio::sync::Notify;
 
 use crate::entry::{decode_ballot, decode_payload, encode_ballot, encode_payload};
 use crate::limits::APPEND_BYTES_TARGET;
@@ -223,6 +224,9 @@ impl LogFloor {
 #[derive(Default)]
 pub(crate) struct LogMeter {
     marks: Mutex<Marks>,
+    /// Each time that so many bytes were appended the log has `grown`; 0: never.
+    step_bytes: u64,
+    grown: Notify,
 }
 
 /// Every mark says how many bytes were appended before its index.
@@ -246,15 +250,24 @@ impl Marks {
 
 impl LogMeter {
     /// Of a log with what earlier lives left in it.
-    pub fn of(log: &ShardLog) -> Self {
+    pub fn of(log: &ShardLog, step_bytes: u64) -> Self {
         let mut marks = Marks::default();
         log.for_each_length(|index, bytes| marks.append(index, bytes));
-        Self { marks: Mutex::new(marks) }
+        Self { marks: Mutex::new(marks), step_bytes, grown: Notify::new() }
     }
 
     pub fn appended(&self, entries: &[LogEntry]) {
         let mut marks = self.marks.lock().expect("no one panics while holding it");
+        let steps_before = marks.bytes_total.checked_div(self.step_bytes);
         entries.iter().for_each(|entry| marks.append(entry.id.index, entry.payload.len()));
+        if marks.bytes_total.checked_div(self.step_bytes) > steps_before {
+            self.grown.notify_one();
+        }
+    }
+
+    /// Waits until the log has grown by a step since this returned last.
+    pub async fn grown(&self) {
+        self.grown.notified().await;
     }
 
     fn truncated(&self, last_kept: Option<u64>) {

@@ -55,6 +55,8 @@ pub struct GroupSettings {
     pub log_entries_max: usize,
     /// How often the log is looked over for entries that can go.
     pub upkeep_interval: Duration,
+    /// It is also looked over each time that it has grown by so many bytes.
+    pub upkeep_bytes: u64,
     /// Peer addresses that are asked for a checkpoint if the tables are lost.
     pub recovery_peers: Vec<String>,
     /// How long peers are asked for it before the start fails; the time of the first few transfers does not count.
@@ -76,6 +78,7 @@ impl GroupSettings {
             log_segments_max: 2_048,
             log_entries_max: 8_000_000,
             upkeep_interval: Duration::from_millis(1_000),
+            upkeep_bytes: 4 * 1024 * 1024,
             recovery_peers: Vec::new(),
             recovery_deadline: Duration::from_secs(60),
         }

@@ -82,7 +82,7 @@ impl Group {
         let broken = |reason: String| StartError::Broken { shard, reason };
         let config = config(&settings)?;
         checkpoint::make_good(&settings, &log, &tables, &peers).await?;
-        let meter = Arc::new(LogMeter::of(&log));
+        let meter = Arc::new(LogMeter::of(&log, settings.upkeep_bytes));
         let state_machine = StateMachine::new(tables.clone()).map_err(|error| broken(format!("members: {error}")))?;
         let shared = state_machine.shared();
         let receivers = Arc::new(Receivers::new(&settings, meter.clone()));

@@ -11,6 +11,7 @@
 //!   checkpoint. Of what is older the log keeps no more than the tables weigh, as a checkpoint is the shorter way then: so deleted events
 //!   leave the log too.
 
+use std::pin::pin;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -37,27 +38,38 @@ const COMPACT_LOOK: Duration = Duration::from_millis(20);
 /// How long leaving a joint membership is waited for.
 const LEAVE_JOINT_MAX: Duration = Duration::from_secs(1);
 
-/// Looks every interval until the group ends.
+/// Looks every interval until the group ends; in between it trims a log that grows.
 pub(super) async fn run(group: Weak<Inner>) {
     let mut joint_before = None;
     let mut disk_progress = DiskProgress::default();
     let mut lately = Lately::default();
     loop {
         let Some(inner) = group.upgrade() else { return };
-        let (stop, interval) = (inner.stop.clone(), inner.settings.upkeep_interval);
+        let (stop, meter, interval) = (inner.stop.clone(), inner.meter.clone(), inner.settings.upkeep_interval);
         disk_progress.attend(&inner).await;
-        note_checkpoint(&inner).await;
         lately.look(&inner);
-        look_what_all_hold(&inner);
-        purge(&inner, &lately).await;
+        trim(&inner, &lately).await;
         joint_before = end_joint(&inner, joint_before).await;
         drop(inner);
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            () = runtime::sleep(interval) => {}
+        let mut next_look = pin!(runtime::sleep(interval));
+        loop {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                () = &mut next_look => break,
+                () = meter.grown() => {}
+            }
+            let Some(inner) = group.upgrade() else { return };
+            trim(&inner, &lately).await;
         }
     }
+}
+
+/// Lets entries leave the log. The core notes a checkpoint in its own time, so what that frees goes the next time.
+async fn trim(inner: &Inner, lately: &Lately) {
+    note_checkpoint(inner).await;
+    look_what_all_hold(inner);
+    purge(inner, lately).await;
 }
 
 /// Tells the core that the tables are flushed further than it knows.

@@ -58,6 +58,21 @@ async fn few_entries_that_are_large_leave_the_log_too() {
     until("most of them left", || (world.nodes[0].group().status().purged > Some(30)).then_some(())).await;
 }
 
+#[tokio::test]
+async fn a_log_that_grows_fast_is_purged_between_two_looks() {
+    let mut world = bounded(1, 256 * KILOBYTE);
+    world.nodes[0].settings.upkeep_interval = Duration::from_secs(3600);
+    world.nodes[0].settings.upkeep_bytes = 256 * 1024;
+    world.start_all().await;
+    for number in 1..ENTRIES_MAX as u64 {
+        world.write_bytes("a", number, vec![b'x'; 100 * KILOBYTE].into()).await;
+        if world.nodes[0].group().status().purged > Some(30) {
+            return;
+        }
+    }
+    panic!("the log holds all that was written");
+}
+
 /// None of the lives writes as much as the log may hold.
 #[tokio::test]
 async fn what_earlier_lives_wrote_leaves_the_log_too() {
@@ -98,6 +113,7 @@ async fn sending_a_checkpoint(log_segments_max: usize) -> (World, [usize; 3]) {
     throttle(&world, leader, behind, Some(20_000));
     // It purges nothing by itself: its log begins where its last checkpoint ends.
     world.nodes[behind].settings.upkeep_interval = Duration::from_secs(3600);
+    world.nodes[behind].settings.upkeep_bytes = u64::MAX;
     world.start(behind).await;
     until("the checkpoint is on its way", || world.nodes[leader].group().is_sending_checkpoint().then_some(())).await;
     (world, [leader, behind, (leader + 2) % 3])
