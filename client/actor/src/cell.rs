@@ -117,6 +117,8 @@ enum Input<B: Behavior> {
     Signal(Origin, Signal<B::State>),
     /// A delivery may be overdue.
     Redeliver,
+    /// It is the turn of the deliveries whose time was over then.
+    GiveUp(Instant),
     Command(B::Command),
     Asked(Asked),
     Idle,
@@ -270,6 +272,9 @@ impl<B: Behavior> Cell<B> {
         if self.pending.keeps_commands_back() || self.pending.len() >= PENDING_MAX {
             return Poll::Pending;
         }
+        if let Some(turn) = self.poll_giving_up() {
+            return turn.map(Input::GiveUp);
+        }
         match self.stash.poll_take_beside(&mut self.context.timers, cx) {
             Poll::Ready(Taken::Command(command)) => Poll::Ready(Input::Command(command)),
             Poll::Ready(Taken::Asked(asked)) if self.can_obey(asked) => Poll::Ready(Input::Asked(asked)),
@@ -308,13 +313,14 @@ impl<B: Behavior> Cell<B> {
     }
 
     fn on_input(&mut self, input: Input<B>) {
-        if self.kind.shared().passivate_after.is_some() && !matches!(input, Input::Redeliver) {
+        if self.kind.shared().passivate_after.is_some() && !matches!(input, Input::Redeliver | Input::GiveUp(_)) {
             self.idle.since = Instant::now();
         }
         match input {
             Input::Written(answer, last) => self.on_written(answer, last),
             Input::Signal(origin, signal) => self.on_signal(origin, signal),
             Input::Redeliver => self.redeliver(),
+            Input::GiveUp(moment) => self.give_up(moment),
             Input::Command(command) => {
                 let effect = self.behavior.handle(&self.state, command, &mut self.context);
                 self.carry_out(effect);

@@ -267,9 +267,31 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         self.next_tick
     }
 
-    /// Sends again what is overdue, if it is time.
+    /// Sends again what is overdue, or gives it up, if it is time. An [outbox](crate::outbox) makes two steps of that: confirmations may wait in
+    /// its actor's mailbox.
     pub fn tick(&mut self, now: Instant) -> Tick<D, M> {
-        if self.next_tick.is_none_or(|at| now < at) {
+        let given_up = if self.is_due(now) { self.give_up(now) } else { Vec::new() };
+        Tick { given_up, ..self.send_again(now) }
+    }
+
+    /// Whether a message has had its last attempt, and the interval after it.
+    pub(crate) fn has_exhausted(&self, now: Instant) -> bool {
+        self.exhausted(now).next().is_some()
+    }
+
+    /// Gives up what [was exhausted](Self::has_exhausted) at a moment, and is not confirmed by now.
+    pub(crate) fn give_up(&mut self, moment: Instant) -> Vec<UnconfirmedDelivery<D, M>> {
+        let given_up: Vec<_> = self.exhausted(moment).map(|(id, waiting)| waiting.delivery(*id)).collect();
+        for delivery in &given_up {
+            self.given_up.extend(self.waiting.remove_entry(&delivery.id));
+        }
+        self.rest_if_idle();
+        given_up
+    }
+
+    /// A [tick](Self::tick) that gives nothing up: what is exhausted is not sent, and can still be confirmed.
+    pub(crate) fn send_again(&mut self, now: Instant) -> Tick<D, M> {
+        if !self.is_due(now) {
             return Tick::default();
         }
         let tick = self.redeliver_overdue(now);
@@ -324,27 +346,33 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         self.is_recovering
     }
 
+    fn is_due(&self, now: Instant) -> bool {
+        self.next_tick.is_some_and(|at| at <= now)
+    }
+
+    fn overdue(&self, now: Instant) -> impl Iterator<Item = (&DeliveryId, &Waiting<D, M>)> {
+        let is_overdue = move |sent_at| now.saturating_duration_since(sent_at) >= self.settings.redeliver_interval;
+        self.waiting.iter().filter(move |(_, waiting)| waiting.sent_at.is_none_or(is_overdue))
+    }
+
+    fn exhausted(&self, now: Instant) -> impl Iterator<Item = (&DeliveryId, &Waiting<D, M>)> {
+        // Without a limit there is nothing to look for.
+        let overdue = self.settings.redeliveries_max.map(|_| self.overdue(now)).into_iter().flatten();
+        overdue.filter(|(_, waiting)| !self.has_attempts_left(waiting))
+    }
+
+    fn has_attempts_left(&self, waiting: &Waiting<D, M>) -> bool {
+        // The first attempt is no redelivery.
+        self.settings.redeliveries_max.is_none_or(|limit| waiting.attempts <= limit)
+    }
+
     fn redeliver_overdue(&mut self, now: Instant) -> Tick<D, M> {
         let mut tick = Tick::default();
-        let DeliverySettings { redeliver_interval, warn_after_attempts, redeliveries_max, .. } = self.settings;
-        let mut overdue = Vec::new();
-        for (&id, waiting) in &self.waiting {
-            if waiting.sent_at.is_some_and(|at| now.saturating_duration_since(at) < redeliver_interval) {
-                continue;
-            }
-            // The first attempt is no redelivery.
-            if redeliveries_max.is_some_and(|limit| waiting.attempts > limit) {
-                tick.given_up.push(waiting.delivery(id));
-            } else {
-                overdue.push((waiting.sent_at, id));
-            }
-        }
-        for delivery in &tick.given_up {
-            self.given_up.extend(self.waiting.remove_entry(&delivery.id));
-        }
+        let overdue = self.overdue(now).filter(|(_, waiting)| self.has_attempts_left(waiting));
+        let overdue = overdue.map(|(id, waiting)| (waiting.sent_at, *id)).collect();
         for id in self.first_in_turn(overdue) {
             let Some(waiting) = self.waiting.get_mut(&id) else { continue };
-            if waiting.attempts == warn_after_attempts {
+            if waiting.attempts == self.settings.warn_after_attempts {
                 tick.warnings.push(waiting.delivery(id));
             }
             tick.sends.push(waiting.send(id, now));

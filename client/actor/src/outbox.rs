@@ -24,11 +24,17 @@ pub trait Redelivery<C> {
     /// Recovery has ended: sends what is not confirmed. Gives the commands that the actor shall handle.
     fn recovered(&mut self, now: Instant) -> Vec<C>;
 
-    /// When [`tick`](Self::tick) is due; none while nothing waits for confirmation.
+    /// When it is time to [send again](Self::send_again); none while nothing waits for confirmation.
     fn next_tick(&self) -> Option<Instant>;
 
     /// Sends again what is overdue. Gives the commands that the actor shall handle.
-    fn tick(&mut self, now: Instant) -> Vec<C>;
+    fn send_again(&mut self, now: Instant) -> Vec<C>;
+
+    /// Whether a message has had its last attempt, and the interval after it. It can be confirmed until it is [given up](Self::give_up).
+    fn has_exhausted(&self, now: Instant) -> bool;
+
+    /// Gives up what was exhausted at a moment, and is not confirmed by now. Gives the commands that the actor shall handle.
+    fn give_up(&mut self, moment: Instant) -> Vec<C>;
 
     /// Whether any message was ever given an id: from then on a snapshot of the actor must hold the deliveries.
     fn has_delivered(&self) -> bool;
@@ -78,6 +84,9 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
 
     /// Makes a command of messages that are given up; else there is a line in the log. The actor persists that it gave them up,
     /// and confirms them in [`applied`](crate::behavior::Behavior::applied): until then snapshots hold them, and a restart sends them again.
+    /// It holds none whose confirmation was in the mailbox in time, however long that waits there or for the store, unless the actor puts it
+    /// aside, or persists it only behind many handlers that persist. For that, commands wait until the events before it are stored, also behind
+    /// `persist_async`.
     #[must_use]
     pub fn on_given_up(mut self, tell: impl FnMut(Vec<UnconfirmedDelivery<D, M>>) -> C + Send + 'static) -> Self {
         self.on_given_up = Some(Box::new(tell));
@@ -184,9 +193,18 @@ impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
         self.delivery.next_tick()
     }
 
-    fn tick(&mut self, now: Instant) -> Vec<C> {
-        let tick = self.delivery.tick(now);
+    fn send_again(&mut self, now: Instant) -> Vec<C> {
+        let tick = self.delivery.send_again(now);
         self.carry_out(tick)
+    }
+
+    fn has_exhausted(&self, now: Instant) -> bool {
+        self.delivery.has_exhausted(now)
+    }
+
+    fn give_up(&mut self, moment: Instant) -> Vec<C> {
+        let given_up = self.delivery.give_up(moment);
+        self.carry_out(Tick { given_up, ..Tick::default() })
     }
 
     fn has_delivered(&self) -> bool {
@@ -209,7 +227,7 @@ mod tests {
         for (mut outbox, kept) in [(new(), 0), (new().on_given_up(drop), 1)] {
             outbox.recovered(Instant::now());
             outbox.deliver("payee", |id| id).unwrap();
-            let commands = outbox.tick(Instant::now() + settings.redeliver_interval);
+            let commands = outbox.give_up(Instant::now() + settings.redeliver_interval);
             assert_eq!((commands.len(), outbox.snapshot().unconfirmed.len()), (kept, kept));
         }
     }

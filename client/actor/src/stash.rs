@@ -84,11 +84,16 @@ pub(crate) struct Stash<C> {
     piped: u64,
     /// Whether the one that is handled is among them.
     handles_piped: bool,
+    taken: MailboxPlace,
 }
+
+/// So many commands were taken from the mailbox by one incarnation.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MailboxPlace(u64);
 
 impl<C> Stash<C> {
     pub(crate) fn new(mailbox: Arc<Mailbox<C>>) -> Self {
-        Self { stashed: Stashed::new(), mailbox, piped: 0, handles_piped: false }
+        Self { stashed: Stashed::new(), mailbox, piped: 0, handles_piped: false, taken: MailboxPlace::default() }
     }
 
     /// Puts a command aside, or gives it back if as many are there as have room.
@@ -113,6 +118,16 @@ impl<C> Stash<C> {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.stashed.front.is_empty() && self.stashed.aside.is_empty()
+    }
+
+    /// The place behind all commands that wait now; none if the actor was asked to stop.
+    pub(crate) fn place_behind_all(&self) -> Option<MailboxPlace> {
+        self.mailbox.waiting_count().map(|waiting| MailboxPlace(self.taken.0 + waiting as u64))
+    }
+
+    /// Whether all commands before a place were handed out, and all that were brought back.
+    pub(crate) fn has_reached(&self, place: MailboxPlace) -> bool {
+        self.taken >= place && self.stashed.front.is_empty()
     }
 
     /// Whether the incarnation is through with any command but what it has piped to itself: if not, all that came goes to the next one.
@@ -146,7 +161,11 @@ impl<C> Stash<C> {
         }
         let taken = match timers.poll(|| self.mailbox.waiting_count(), cx) {
             Poll::Ready(command) => Taken::Command(Queued { command, is_piped: true }),
-            Poll::Pending => ready!(self.mailbox.poll_take(cx)),
+            Poll::Pending => {
+                let taken = ready!(self.mailbox.poll_take(cx));
+                self.taken.0 += u64::from(matches!(taken, Taken::Command(_)));
+                taken
+            }
         };
         Poll::Ready(match taken {
             Taken::Command(Queued { command, is_piped }) => {

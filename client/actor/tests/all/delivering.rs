@@ -1,5 +1,7 @@
 //! At-least-once delivery from actor to actor (contract 3.3), through crashes and losses.
 
+mod giving_up;
+
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -312,19 +314,6 @@ async fn actor_is_warned_once_of_messages_that_are_not_confirmed() {
     let warned: Vec<_> = world.notes.all().into_iter().filter(|note| note.ends_with("not confirmed")).collect();
     assert_eq!(warned, ["2 not confirmed"]);
     assert!(actor.try_tell(Command::Save).is_ok());
-}
-
-#[tokio::test(start_paused = true)]
-async fn message_is_given_up_after_so_many_redeliveries_and_stays_so_after_a_restart() {
-    let world = World::new();
-    let actor = world.spawn(1, DeliverySettings { redeliveries_max: Some(2), ..UNWARNED });
-    world.is_deaf.store(true, Ordering::Relaxed);
-    send(&actor, "a").await;
-    seconds(60.0).await;
-    actor.tell(Command::Crash).await.unwrap_or_else(|_| panic!("it runs"));
-    seconds(60.0).await;
-    assert_eq!(unconfirmed(&actor).await, 0);
-    assert_eq!(world.notes.all(), ["a 1 after 0 s", "a 1 after 5 s", "a 1 after 10 s", "[1] given up"]);
 }
 
 #[tokio::test(start_paused = true)]
