@@ -247,6 +247,11 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         self.last_id > 0
     }
 
+    /// Whether the next incarnation would have to send anything: also what was given up, until an event says so.
+    pub(crate) fn owes(&self) -> bool {
+        !self.waiting.is_empty() || !self.given_up.is_empty()
+    }
+
     /// Whether a message waits for confirmation.
     #[must_use]
     pub fn is_waiting(&self, id: DeliveryId) -> bool {

@@ -36,6 +36,9 @@ pub trait Redelivery<C> {
     /// Gives up what was exhausted at a moment, and is not confirmed by now. Gives the commands that the actor shall handle.
     fn give_up(&mut self, moment: Instant) -> Vec<C>;
 
+    /// Whether the next incarnation would have to send anything: also what was given up, until an event says so.
+    fn owes(&self) -> bool;
+
     /// Whether any message was ever given an id: from then on a snapshot of the actor must hold the deliveries.
     fn has_delivered(&self) -> bool;
 
@@ -205,6 +208,10 @@ impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
     fn give_up(&mut self, moment: Instant) -> Vec<C> {
         let given_up = self.delivery.give_up(moment);
         self.carry_out(Tick { given_up, ..Tick::default() })
+    }
+
+    fn owes(&self) -> bool {
+        self.delivery.owes()
     }
 
     fn has_delivered(&self) -> bool {

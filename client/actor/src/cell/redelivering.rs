@@ -138,7 +138,7 @@ impl<B: Behavior> Cell<B> {
     /// what is stored behind a snapshot that is waited for.
     pub(super) fn note_owed(&mut self) {
         if let Some(outbox) = self.behavior.outbox() {
-            self.context.set_owes(self.write.is_some() || self.pending.keeps_outcomes() || outbox.next_tick().is_some());
+            self.context.set_owes(self.write.is_some() || self.pending.keeps_outcomes() || outbox.owes());
         }
     }
 }

@@ -85,3 +85,18 @@ async fn message_is_given_up_although_commands_and_events_never_end() {
     }
     assert!(is_any_given_up(&world), "{:?}", world.notes.all());
 }
+
+#[tokio::test(start_paused = true)]
+async fn entity_that_could_not_store_that_it_gave_up_does_so_after_the_outage() {
+    let world = World::new();
+    let store = FaultyStore::new(world.cluster.client());
+    let actor = world.spawn_on(store.clone(), 1, TWICE_AGAIN);
+    world.is_deaf.store(true, Ordering::Relaxed);
+    send(&actor, "a").await;
+    take_away(&store, Fault::Fail(Error::Unavailable { message: "away".to_owned() }));
+    seconds(600.0).await;
+    assert!(is_any_given_up(&world) && world.stored().await == 1);
+    store.heal();
+    seconds(60.0).await;
+    assert_eq!(world.stored().await, 2, "nobody had to ask for it");
+}
