@@ -11,7 +11,7 @@
 //! - Every event is applied once and in order to a state, and none is left out: after a failure the view goes on after the last one, after
 //!   a restart after its snapshot. Events that are deleted before it comes to them it never sees: the log tells of the first such gap.
 //! - Events and messages are handled one at a time.
-//! - A failing journal does not stop a view: it tries again.
+//! - A failing journal does not stop a view: it tries again. Only one that [does not update itself](AutoUpdate::Off) fails with its first update.
 //!
 //! ```
 //! use std::time::Duration;
@@ -111,8 +111,8 @@ pub trait View: Sized + Send + 'static {
     }
 
     /// Told that an update failed, the first one or another, or that the journal does not push any more. The view goes on with what it has,
-    /// and tries again as it updates itself. Told also that its snapshot could not be loaded: then it has nothing yet, and is made anew after its
-    /// supervision's back-off. Logs unless it is overridden.
+    /// and tries again as it updates itself. Where it does not, and the update is the first one, it is made anew after its supervision's back-off.
+    /// So it is where its snapshot could not be loaded, of which it is told too. Logs unless it is overridden.
     ///
     /// Akka: `PersistentView.onReplayError`, `OnReplayError`
     fn update_failed(&mut self, failure: &UpdateFailure, context: &mut ViewContext<Self::Message>) {

@@ -41,6 +41,12 @@ enum Ending {
     Unreached(String),
 }
 
+impl From<&UpdateFailure> for Ending {
+    fn from(failure: &UpdateFailure) -> Self {
+        if failure.is_outage() { Self::Unreached(failure.to_string()) } else { Self::Failed(failure.to_string()) }
+    }
+}
+
 pub(super) struct Cell<V: View> {
     kind: Arc<Shared<V>>,
     view: V,
@@ -122,13 +128,7 @@ impl<V: View> Cell<V> {
     fn fail_to_start(view: &mut V, view_ref: &ViewRef<V::Message>, failure: &UpdateFailure) -> Ending {
         let mut context = ViewContext::new(view_ref.clone());
         view.update_failed(failure, &mut context);
-        if context.steps.iter().any(|step| matches!(step, Step::Stop)) {
-            Ending::Stopped
-        } else if failure.is_outage() {
-            Ending::Unreached(failure.to_string())
-        } else {
-            Ending::Failed(failure.to_string())
-        }
+        if context.steps.iter().any(|step| matches!(step, Step::Stop)) { Ending::Stopped } else { failure.into() }
     }
 
     /// Takes the newest snapshot that can be used, as soon as one more may recover, and begins the first update.
@@ -338,16 +338,26 @@ impl<V: View> Cell<V> {
     /// Ends the incarnation if a snapshot that cannot be used stands for these numbers, which no events have: the state would have a hole.
     fn is_snapshot_needed(&mut self, missing: impl RangeBounds<u64>) -> bool {
         let Some(needed) = self.unusable.needed_for(missing, !self.has_applied) else { return false };
-        let failure = UpdateFailure::from(needed);
-        self.ending = Some(Ending::Failed(failure.to_string()));
-        self.on_failed(failure);
-        if self.is_stopping {
-            self.ending = Some(Ending::Stopped);
-        }
+        self.end_for(needed.into());
         true
     }
 
     fn on_failed(&mut self, failure: UpdateFailure) {
+        // Nothing else would bring it to its bounds, and nobody can wait for the first update to hear that it has failed.
+        if self.context.is_recovering && self.kind.auto_update == AutoUpdate::Off {
+            self.end_for(failure);
+        } else {
+            self.give_update_up(failure);
+        }
+    }
+
+    fn end_for(&mut self, failure: UpdateFailure) {
+        let ending = Ending::from(&failure);
+        self.give_update_up(failure);
+        self.ending = (!self.is_stopping).then_some(ending);
+    }
+
+    fn give_update_up(&mut self, failure: UpdateFailure) {
         // A store that cannot push says so after each look at the journal.
         let is_news =
             !matches!(self.feed, Feed::Follow(_)) || self.not_pushed.replace(failure.clone()).as_ref() != Some(&failure);

@@ -21,7 +21,7 @@ const INTERVAL_DEFAULT: Duration = Duration::from_secs(5);
 /// Akka: `view.auto-update`, `PersistentView.autoUpdate`, `IsAutoUpdate`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoUpdate {
-    /// Not: only at start, and when it is told to.
+    /// Not: only at start, and when it is told to. Where the update at start fails, the view is started again, and messages wait.
     Off,
     /// It looks for new events again and again.
     Every {

@@ -1,5 +1,6 @@
 //! The cases of contract section 3.8, and what a view adds to them, over a cluster in memory with simulated time.
 
+mod bounded;
 mod busy;
 mod pushed;
 mod snapshots;
@@ -470,11 +471,12 @@ async fn events_out_of_order_fail_the_update_and_are_not_applied() {
 #[tokio::test(start_paused = true)]
 async fn an_event_that_does_not_read_fails_the_update_before_it_is_applied() {
     let mut world = World::new(&["a"]).await;
-    world.actor.append("no JSON").await.unwrap();
     let view = world.view(AutoUpdate::Off);
+    assert_eq!(state(&view).await, ["a"]);
+    world.actor.append("no JSON").await.unwrap();
+    assert!(matches!(update(&view, Update::AWAITED).await, Err(UpdateError::Failed(UpdateFailure::Format { .. }))));
     assert_eq!(world.next().await, "a-1 at start");
     assert!(world.next().await.starts_with("failed: event 2: "));
-    assert!(matches!(update(&view, Update::AWAITED).await, Err(UpdateError::Failed(UpdateFailure::Format { .. }))));
     assert_eq!(state(&view).await, ["a"]);
 }
 
@@ -517,25 +519,6 @@ async fn a_number_that_an_error_may_have_cut_short_is_left_to_the_next_update() 
     let events = [Ok(stored(1, "old", "a")), Ok(stored(2, "old", "b")), Err(away())];
     let numbers: Vec<_> = by_number(futures::stream::iter(events).boxed(), 9).collect().await;
     assert_eq!(numbers, [Ok(Together { first: stored(1, "old", "a"), rest: Vec::new() }), Err(away())]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_first_update_has_the_bounds_of_the_recovery_and_later_ones_have_not() {
-    let mut world = World::new(&["a", "b", "c", "d"]).await;
-    let bounded = |recovery| world.kind().recovery(recovery).auto_update(AutoUpdate::Off);
-    let to = bounded(Recovery { to: SequenceNumber(2), ..Recovery::default() });
-    let max = bounded(Recovery { max: 1, ..Recovery::default() });
-    let none = bounded(Recovery::none());
-    let view = world.spawn(&to);
-    world.expect(&["a-1 at start", "b-2 at start"]).await;
-    assert_eq!(update(&view, Update::AWAITED).await, Ok(4));
-    world.expect(&["c-3", "d-4"]).await;
-    let view = world.spawn(&max);
-    world.expect(&["a-1 at start"]).await;
-    assert_eq!(state(&view).await, ["a"]);
-    let view = world.spawn(&none);
-    assert_eq!(state(&view).await, [""; 0]);
-    assert_eq!(update(&view, Update { max: 1, ..Update::AWAITED }).await, Ok(1));
 }
 
 #[tokio::test(start_paused = true)]
