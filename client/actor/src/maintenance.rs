@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Each request ends, so that whoever is to stop does, also where a store never answers.
-//! - There is a bound on how many wait: one more is refused, without a wait for the others.
+//! - There is a bound on how many wait: one more is refused, without a wait for the others. So there is on the bytes of their snapshots.
 //! - Refusals, and requests that end at once, take turns with all else that comes to the actor: neither keeps the other waiting for ever.
 //! - An actor's deletion is not made where a save fails of which it had not heard: what it deletes may be all that is left of the state.
 
@@ -15,6 +15,7 @@ use std::time::Duration;
 use cairn_client::{Criteria, Deletion, Error, NewSnapshot, Payload, PersistenceId, SequenceNumber};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use crate::format::Codec;
@@ -23,6 +24,9 @@ use crate::store::{Claim, Store};
 
 /// Requests that may have no answer, the one under way included.
 const REQUESTS_MAX: usize = 256;
+
+/// Bytes of the snapshots among them. None counts for more than half: there is room for two of any size.
+const UNSAVED_BYTES_MAX: u32 = 128 * 1024 * 1024;
 
 /// Signals that may be kept back from the behavior, as by handlers that persist again and again: as many as Akka stashes.
 const HELD_MAX: usize = 4096;
@@ -72,12 +76,31 @@ struct Requests<S> {
     ends_at: Option<Instant>,
     /// Tells the deletions that wait now of the next save that fails.
     has_save_failed: Option<Arc<AtomicBool>>,
+    /// One permit a byte of a snapshot.
+    snapshot_room: Arc<Semaphore>,
 }
 
 impl<S: Send + 'static> Requests<S> {
     fn new() -> Box<Self> {
         let (waiting, refused, held) = Default::default();
-        Box::new(Self { under_way: None, waiting, refused, refusals_due: 0, held, ends_at: None, has_save_failed: None })
+        let snapshot_room = Arc::new(Semaphore::new(UNSAVED_BYTES_MAX as usize));
+        Box::new(Self {
+            under_way: None,
+            waiting,
+            refused,
+            refusals_due: 0,
+            held,
+            ends_at: None,
+            has_save_failed: None,
+            snapshot_room,
+        })
+    }
+
+    fn room_for(&self, snapshot: &Payload) -> Result<OwnedSemaphorePermit, Error> {
+        let bytes = u32::try_from(snapshot.bytes.len()).unwrap_or(u32::MAX).min(UNSAVED_BYTES_MAX / 2);
+        self.snapshot_room.clone().try_acquire_many_owned(bytes).map_err(|_| Error::Unavailable {
+            message: format!("the snapshots of this actor that are not saved yet may have {UNSAVED_BYTES_MAX} bytes"),
+        })
     }
 
     fn is_empty(&self) -> bool {
@@ -222,8 +245,11 @@ impl<S: Send + 'static> Maintenance<S> {
         payload: Result<Payload, SnapshotError>,
     ) {
         let failed = move |error: SnapshotError| Signal::SnapshotNotSaved { number, error };
+        let requests = self.0.get_or_insert_with(Requests::new);
+        let admitted = payload.and_then(|payload| Ok((requests.room_for(&payload)?, payload)));
         self.push(origin, failed, async move {
-            let snapshot = NewSnapshot { sequence_number: number, payload: payload?, ..NewSnapshot::default() };
+            let (_room, payload) = admitted?;
+            let snapshot = NewSnapshot { sequence_number: number, payload, ..NewSnapshot::default() };
             let timestamp = stores.store.save(&stores.persistence_id, snapshot, stores.claim.as_ref()).await?;
             Ok(Signal::SnapshotSaved { number, timestamp })
         });
@@ -291,4 +317,32 @@ impl<S: Send + 'static> Maintenance<S> {
 
 fn keep_snapshots_if(has_save_failed: bool) -> Result<(), Error> {
     if has_save_failed { Err(Error::Unavailable { message: DeleteError::BehindFailedSave.to_string() }) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use cairn_client::memory::MemoryCairn;
+
+    use super::*;
+    use crate::testing::faulty::{Call, Fault, FaultyStore};
+
+    #[tokio::test]
+    async fn snapshots_that_wait_have_a_bound_in_bytes_with_room_for_two_of_any_size() {
+        let store = FaultyStore::new(MemoryCairn::new().client());
+        store.inject(|_, _| Fault::Fail(Error::Forgotten));
+        let stores = Stores { store: Arc::new(store.clone()), persistence_id: PersistenceId::new("a").unwrap(), claim: None };
+        let (mut maintenance, most) = (Maintenance::<()>::new(), UNSAVED_BYTES_MAX as usize);
+        for (bytes, admitted) in [(most / 8, 8), (most, 2)] {
+            let (snapshot, before) =
+                (Payload { bytes: Bytes::from(vec![0; bytes]), ..Payload::default() }, store.calls(Call::Save));
+            for _ in 0..10 {
+                maintenance.save(Origin::Actor, stores.clone(), SequenceNumber(1), Ok(snapshot.clone()));
+            }
+            for _ in 0..10 {
+                std::future::poll_fn(|cx| maintenance.poll(cx)).await;
+            }
+            assert_eq!(store.calls(Call::Save) - before, admitted);
+        }
+    }
 }
