@@ -7,6 +7,9 @@
 //! A large block that another thread has freed is taken back by its own thread only at every hundredth allocation that finds no block ready.
 //! A thread that reads hands each of its buffers on, so it would hold a hundred, megabytes each, and fill memory that is in no cache. Here
 //! a thread takes them back by bytes.
+//!
+//! Freed memory goes back to the system after a while, unless a thread has taken it for its own by then: that one keeps it, used or not. The
+//! threads of a node begin just when it has read its log, in blocks of a segment each. So huge blocks go back at once.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -17,6 +20,8 @@ use mimalloc::MiMalloc;
 const LARGE_BYTES: usize = 16 * 1024;
 /// A thread takes back what others have freed each time that it has asked for so many bytes in large blocks.
 const COLLECT_EACH_BYTES: usize = 1024 * 1024;
+/// A block of so many bytes goes back to the system when it is freed: a segment of the usual size, and twice the largest message.
+const HUGE_BYTES: usize = 16 * 1024 * 1024;
 
 #[global_allocator]
 static ALLOCATOR: Collecting = Collecting;
@@ -52,7 +57,10 @@ unsafe impl GlobalAlloc for Collecting {
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        unsafe { MiMalloc.dealloc(block, layout) }
+        unsafe { MiMalloc.dealloc(block, layout) };
+        if layout.size() >= HUGE_BYTES {
+            collect(true);
+        }
     }
 }
 
@@ -64,14 +72,20 @@ fn collect_before(bytes: usize) {
 }
 
 #[cold]
-#[expect(unsafe_code, reason = "the safe crate does not offer this call")]
 fn count_large(bytes: usize) {
     ASKED_BYTES.set(ASKED_BYTES.get().saturating_add(bytes));
     if ASKED_BYTES.get() >= COLLECT_EACH_BYTES {
         ASKED_BYTES.set(0);
-        // SAFETY: it may be called at any time from outside of mimalloc, and touches only blocks that were freed.
-        unsafe { libmimalloc_sys::mi_collect(false) };
+        collect(false);
     }
+}
+
+/// Takes back what other threads have freed; with `gives_back`, all that is free goes to the system now.
+#[cold]
+#[expect(unsafe_code, reason = "the safe crate does not offer this call")]
+fn collect(gives_back: bool) {
+    // SAFETY: it may be called at any time from outside of mimalloc, and touches only blocks that were freed.
+    unsafe { libmimalloc_sys::mi_collect(gives_back) };
 }
 
 #[cfg(test)]

@@ -372,7 +372,8 @@ impl Scan<'_> {
 
     /// The segment behind the end holds no frame of this log: it is the spare, or an opening that was torn.
     async fn adopt_spare(&self, number: u32, files: Arc<SegmentFiles>) -> Result<(Option<Spare>, Option<TornTail>), LogError> {
-        let read = files.reading.read_at(0, files.bytes as usize).await;
+        // Not as readers do: a thread of theirs would keep the memory of a whole segment.
+        let read = files.writing.read_at(0, files.bytes as usize).await;
         let bytes = read.map_err(|error| LogError::io("read", &files.path, error))?;
         let stale = matches!(look(&bytes, number, None, 0), Found::Stale);
         let torn = if stale { None } else { self.cut_opening(&files, &bytes).await? };

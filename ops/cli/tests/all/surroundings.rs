@@ -58,6 +58,21 @@ fn a_command_that_waits_for_its_reader_ends_on_a_signal() {
     assert_eq!(code_after_sigterm(export), Some(130));
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_node_at_rest_gives_back_the_memory_in_which_it_has_read_its_log() {
+    const SEGMENT_KILOBYTES: u64 = 16 * 1024;
+    let (_dir, cluster) = at_rest();
+    let node = cairn().args(["node", "--config"]).arg(cluster.dir.join("node-1.toml")).stderr(Stdio::null()).spawn();
+    let node = Process(node.expect("the binary runs"));
+    cluster.ready();
+    wait_for("it holds less than a segment", || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", node.0.id())).expect("it runs");
+        let kilobytes = status.split("RssAnon:").nth(1).and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
+        (kilobytes.expect("Linux tells it") < SEGMENT_KILOBYTES).then_some(())
+    });
+}
+
 /// The only process whose parent this is.
 #[cfg(target_os = "linux")]
 fn child_of(parent: &Process) -> Pid {
