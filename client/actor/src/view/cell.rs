@@ -108,7 +108,7 @@ impl<V: View> Cell<V> {
         }
     }
 
-    /// Tells also when it had its snapshot.
+    /// Tells also when its first update was over.
     async fn incarnation(
         system: &ActorSystem,
         kind: &ViewKind<V>,
@@ -116,10 +116,7 @@ impl<V: View> Cell<V> {
         recovered: &mut Option<Instant>,
     ) -> Ending {
         match Self::start(system, kind, view).await {
-            Ok(cell) => {
-                *recovered = Some(Instant::now());
-                cell.run().await
-            }
+            Ok(cell) => cell.run(recovered).await,
             Err(ending) => ending,
         }
     }
@@ -197,10 +194,13 @@ impl<V: View> Cell<V> {
         self.unusable = found.unusable;
     }
 
-    async fn run(mut self: Box<Self>) -> Ending {
+    async fn run(mut self: Box<Self>, recovered: &mut Option<Instant>) -> Ending {
         loop {
             if let Some(ending) = self.ending.take() {
                 return ending;
+            }
+            if !self.context.is_recovering {
+                recovered.get_or_insert_with(Instant::now);
             }
             if self.is_stopping && self.maintenance.lets_stop() {
                 return Ending::Stopped;

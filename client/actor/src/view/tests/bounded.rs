@@ -37,3 +37,12 @@ async fn a_view_of_the_past_fails_at_an_event_that_does_not_read() {
     let stopped = timeout(seconds(60), world.view(AutoUpdate::Off).stopped()).await;
     assert!(matches!(&stopped, Ok(StopReason::Failed(reason)) if reason.starts_with("event 2: ")), "{stopped:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_first_update_that_takes_long_and_fails_is_not_taken_for_a_stable_view() {
+    let mut world = World::new(&["a"]).await;
+    world.actor.append("no JSON").await.unwrap();
+    world.store.next(vec![Trouble::Delay(Supervision::default().stable_after + seconds(1)); 100]);
+    let stopped = timeout(seconds(100), world.view(AutoUpdate::Off).stopped()).await;
+    assert!(matches!(stopped, Ok(StopReason::Failed(_))), "{stopped:?}");
+}
