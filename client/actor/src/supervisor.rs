@@ -74,7 +74,7 @@ impl<B: Behavior> Supervisor<B> {
     }
 
     async fn run(self, mailbox: Arc<Mailbox<B::Command>>, start: Start) {
-        let recovery = match start {
+        let mut recovery = match start {
             Start::AtOnce => self.kind.shared().recovery,
             Start::Waiting(started) => {
                 let started = tokio::select! {
@@ -92,6 +92,10 @@ impl<B: Behavior> Supervisor<B> {
             let incarnation = self.incarnation(&mailbox, recovery, &mut recovered);
             let ending = AssertUnwindSafe(incarnation).catch_unwind().await;
             let ending = ending.unwrap_or_else(|panic| Ending::Failed(panic_message(panic.as_ref())));
+            if recovered.is_some() {
+                // The owner's bounds would leave out what was persisted since.
+                recovery = self.kind.shared().recovery;
+            }
             if self.kind.shared().supervision.is_stable(recovered) {
                 failures = Failures::default();
             }

@@ -189,7 +189,7 @@ pub struct ManualRecovery {
 }
 
 impl ManualRecovery {
-    /// Starts the actor's recovery.
+    /// Starts the actor's recovery. These bounds hold until it has recovered once: after a later failure it comes back as its kind says.
     pub fn start(self, recovery: Recovery) {
         // An actor that is gone needs none.
         let _ = self.start.send(recovery);

@@ -119,3 +119,15 @@ async fn actor_that_stops_itself_when_its_manual_recovery_is_completed_ends_and_
     assert_eq!(tokio::time::timeout(PATIENCE, actor.stopped()).await, Ok(StopReason::Done));
     assert_eq!(answer.await.unwrap(), Err(AskError::NoAnswer));
 }
+
+#[tokio::test(start_paused = true)]
+async fn bounds_of_a_manual_recovery_do_not_come_back_with_a_restart() {
+    let system = system(MemoryCairn::new().client(), 1);
+    let (actor, recovery) = system.spawn_waiting(&scripted(&Notes::default()), "actor").unwrap();
+    recovery.start(Recovery { max: 1, ..Recovery::default() });
+    for event in ["a", "b"] {
+        persist(&actor, event).await.unwrap();
+    }
+    make(&actor, |_, _| Effect::fail("crash")).await;
+    assert_eq!(state(&actor).await.unwrap(), ["a", "b"]);
+}
