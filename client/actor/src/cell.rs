@@ -34,10 +34,10 @@ use crate::recovery::{Recovery, RecoveryFailure, Restored, recover};
 use crate::retention::{RetentionCycle, SnapshotDue};
 use crate::signal::Signal;
 use crate::stash::Stash;
-use crate::store::{Claim, is_outage};
+use crate::store::Claim;
 use crate::supervisor::panic_message;
 use crate::system::ActorSystem;
-use crate::writing::{WriteFailure, Writing};
+use crate::writing::{WriteFailure, Writing, may_pass};
 
 use encoding::{Encoded, encode};
 use pending::{Entry, Front, Pending, Persisted, Storing, Work};
@@ -60,7 +60,7 @@ pub(crate) enum Ending {
     /// Another incarnation has taken the journal.
     Superseded,
     Failed(String),
-    /// The store was not reached, for as long as was waited for it.
+    /// The store was not reached, or took no writes, for as long as was waited for it.
     Unreached(String),
 }
 
@@ -554,6 +554,6 @@ impl<B: Behavior> Cell<B> {
             self.behavior.on_persist_failure(&PersistFailure { error: &failure.error, atomic_writes }, &mut self.context);
         }
         let reason = failure.error.to_string();
-        self.end(if is_outage(&failure.error) { Ending::Unreached(reason) } else { Ending::Failed(reason) });
+        self.end(if may_pass(&failure.error) { Ending::Unreached(reason) } else { Ending::Failed(reason) });
     }
 }

@@ -114,7 +114,7 @@ async fn write_again(
     loop {
         may_be_stored |= !error.is_definite();
         let next = Instant::now().checked_add(backoff.delay(tries, random.rotate_left(tries)));
-        let next = next.filter(|next| is_worth_a_try(&error) && deadline.is_none_or(|deadline| *next < deadline));
+        let next = next.filter(|next| may_pass(&error) && deadline.is_none_or(|deadline| *next < deadline));
         let Some(next) = next else {
             let failure = WriteFailure::from(error);
             // That a later try was not carried out says nothing about an earlier one; that others have taken the journal does.
@@ -131,6 +131,7 @@ async fn write_again(
     }
 }
 
-fn is_worth_a_try(error: &Error) -> bool {
+/// Whether a write has met a condition of the store that may pass, and that says nothing of its actor.
+pub(crate) fn may_pass(error: &Error) -> bool {
     matches!(error, Error::Unknown { .. } | Error::Unavailable { .. } | Error::ReadOnly { .. })
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 use cairn_actor::Setup;
 use cairn_actor::actor_ref::{AskError, StopReason};
 use cairn_actor::effect::Effect;
-use cairn_actor::kind::WriteRetry;
+use cairn_actor::kind::{Supervision, WriteRetry};
 use cairn_actor::recovery::Recovery;
+use cairn_client::Error;
 use cairn_client::memory::MemoryCairn;
 use tokio::sync::Notify;
 
@@ -130,4 +131,18 @@ async fn bounds_of_a_manual_recovery_do_not_come_back_with_a_restart() {
     }
     make(&actor, |_, _| Effect::fail("crash")).await;
     assert_eq!(state(&actor).await.unwrap(), ["a", "b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn actor_is_not_stopped_for_good_by_a_store_that_is_full() {
+    let store = Meddled::new(MemoryCairn::new().client());
+    let hasty = WriteRetry { time: Duration::from_secs(1), ..WriteRetry::default() };
+    let actor = system(store.clone(), 1).spawn(&scripted(&Notes::default()).write_retry(hasty), "actor").unwrap();
+    store.on_write(|_| Fate::Fail(Error::ReadOnly { message: "full".to_owned() }));
+    for _ in 0..2 * Supervision::default().restarts_max {
+        assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
+    }
+    store.on_write(|_| Fate::Pass);
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(persist(&actor, "a").await, Ok(()));
 }
