@@ -265,8 +265,10 @@ impl<B: Behavior> ActorKind<B> {
         self.with(|shared| shared.retention = retention)
     }
 
-    /// Filters what is recovered: for events that were imported from journals in which writers could overlap. A journal of Cairn
-    /// needs none, and by default there is none.
+    /// Filters what is recovered: for other stores, in which writers can overlap; by default there is none. Leave it so on Cairn, also after
+    /// an import: there a writer that comes back, as the import does, is no old one, and a repair would drop its events.
+    ///
+    /// The filter holds a window of events back: [`recovery_idle`](Self::recovery_idle) is the time for so many.
     ///
     /// Akka: `replay-filter`
     #[must_use]

@@ -1,7 +1,7 @@
 //! The replay filter: finds where several incarnations of an actor wrote over each other, and repairs what they left if it can.
 //!
-//! A journal of Cairn holds no such places: it fences the older writer, and takes no number twice. They come with events that were
-//! imported from journals that let them happen, and with other stores.
+//! A journal of Cairn holds no such places: it fences the older writer, and takes no number twice. Nor does an import bring any. They
+//! come with other stores.
 //!
 //! The filter holds back a window of events, as a newer writer proves the numbers of an older one wrong only afterwards. What has
 //! left the window cannot be repaired any more.

@@ -162,7 +162,8 @@ impl<V: View> ViewKind<V> {
 
     /// Filters what updates replay, where journals are followed that several writers may have written to at the same time. What is
     /// pushed is not filtered: nothing may be held back there. Each update has a filter of its own, and begins behind the last event that was
-    /// applied: what a filter has left out behind that one comes again.
+    /// applied: what a filter has left out behind that one comes again, and an update that begins where writers overlap may take the older one
+    /// for the newer. As for [actors](crate::ActorKind::replay_filter), it is not for journals of Cairn.
     ///
     /// Akka: `replay-filter`
     #[must_use]
