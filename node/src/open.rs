@@ -176,6 +176,7 @@ fn group_settings(settings: &Settings, shard: ShardId, known_peers: &BTreeSet<St
     recovery_peers.extend(settings.cluster.founders.iter().map(|founder| founder.peer_address.clone()));
     recovery_peers.remove(own);
     GroupSettings {
+        shards: settings.cluster.shards,
         timing: Timing {
             heartbeat: Duration::from_millis(settings.raft.heartbeat_interval_ms),
             election_min: Duration::from_millis(settings.raft.election_timeout_ms_min),

@@ -41,9 +41,9 @@ pub(crate) const UNREACHABLE_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// Replication to an unreachable peer is tried again at least this often.
 pub(crate) const BACKOFF_MAX: Duration = Duration::from_millis(400);
-/// Opening a stream to a peer takes at most this long.
+/// Opening a stream to a peer takes at most this long, beside the time that its first request may travel.
 pub(crate) const STREAM_OPEN_MAX: Duration = Duration::from_millis(1_000);
-/// A stream on which something is in flight and nothing came back for this long is given up (checked once in this time).
+/// A stream on which something is in flight and nothing came back for this long, beside the time that it may travel, is given up.
 pub(crate) const STREAM_STALL_MAX: Duration = Duration::from_millis(1_000);
 /// The slowest link between nodes that is waited for, in bytes a second: 8 Mbit/s.
 const LINK_BYTES_PER_SECOND_MIN: usize = 1024 * 1024;
@@ -69,4 +69,9 @@ pub(crate) const BEAT_MESSAGES_QUEUED_MAX: usize = 64;
 /// How long so many bytes may take on the way to a peer, beside the times above.
 pub(crate) fn travel_time(bytes: usize) -> Duration {
     Duration::from_micros(bytes as u64 * 1_000_000 / LINK_BYTES_PER_SECOND_MIN as u64)
+}
+
+/// The same for entries of one shard while all others send theirs: the transport lets them take turns, so that all arrive late.
+pub(crate) fn shared_travel_time(bytes: usize, shards: u16) -> Duration {
+    travel_time(bytes) * u32::from(shards)
 }

@@ -4,7 +4,8 @@
 //! - The first request of an append stream is taken before anything is called: openraft's back-off sits there, and a transport
 //!   that connects first is retried in a hot loop.
 //! - An append stream on which something is in flight and nothing comes back fails within twice [`STREAM_STALL_MAX`], and twice the time
-//!   that its largest request may take on the way: one that is given up too early is sent again, and never comes through.
+//!   that its largest request may take on the way beside those of all other shards: one that is given up too early is sent again, and never comes through.
+//!   One that holds more of the log than is kept for it fails within the first of these times.
 //! - A stream that ends early is an error, so that the next one waits for the back-off.
 //! - Of a peer's append streams one takes requests at a time: the last one.
 
@@ -32,7 +33,7 @@ use crate::group::Silence;
 use crate::held_by_all::HeldByAll;
 use crate::identity::{NodeInfo, Party};
 use crate::lent::{Lender, lend};
-use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, STREAM_OPEN_MAX, STREAM_STALL_MAX, TERM_LEAP_MAX, travel_time};
+use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, STREAM_OPEN_MAX, STREAM_STALL_MAX, TERM_LEAP_MAX, shared_travel_time};
 use crate::log_store::LogFloor;
 use crate::peers::{NOT_NOW, PeerLink, Peers};
 use crate::proto;
@@ -62,6 +63,8 @@ const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(300);
 pub(crate) struct PeerNetworks {
     pub peers: Arc<Peers>,
     pub shard: ShardId,
+    /// How many shards share a link.
+    pub shards: u16,
     pub receivers: Arc<Receivers>,
     pub acknowledged: Arc<Acknowledged>,
     pub held_by_all: Arc<HeldByAll>,
@@ -174,7 +177,7 @@ impl PeerNetwork {
         link.check_open()?;
         let times = Arc::new(SendTimes::default());
         let (shard, to, ballot) = (self.shared.shard, self.party(), first.vote);
-        let first_bytes = entry_bytes(&first);
+        let (first_bytes, stored_index) = (entry_bytes(&first), first.prev_log_id.map_or(0, |id| id.index));
         times.sent(first_bytes);
         let silence = self.shared.silence.clone();
         let rest = times.made(rest).take_while(move |request| std::future::ready(!silence.covers(&request.vote)));
@@ -189,8 +192,9 @@ impl PeerNetwork {
         });
         let mut client = link.client();
         // It is open when the first request has come as a whole.
-        let patience = STREAM_OPEN_MAX + travel_time(first_bytes);
-        let replies = match tokio::time::timeout(patience, client.append(self.request(lent))).await {
+        let patience = STREAM_OPEN_MAX + shared_travel_time(first_bytes, self.shared.shards);
+        let opening = tokio::time::timeout(patience, client.append(self.request(lent)));
+        let replies = match above_floor(&self.shared.log_floor, stored_index, opening).await? {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => {
                 link.note(&status);
@@ -206,6 +210,8 @@ impl PeerNetwork {
             times,
             answers,
             has_answered: false,
+            shards: self.shared.shards,
+            stored_index,
             to,
             ballot,
             acknowledged,
@@ -261,6 +267,10 @@ struct AppendSession {
     answers: Answers,
     /// Whether an answer was given out that openraft may not have taken in yet.
     has_answered: bool,
+    /// How many shards share its link.
+    shards: u16,
+    /// Behind which entry it reads.
+    stored_index: u64,
     to: Party,
     /// Of every request on the stream.
     ballot: Ballot,
@@ -277,8 +287,9 @@ impl AppendSession {
         }
         let mut was_in_flight = false;
         loop {
-            let patience = STREAM_STALL_MAX + travel_time(self.times.largest_bytes());
-            match tokio::time::timeout(patience, self.replies.message()).await {
+            let patience = STREAM_STALL_MAX + shared_travel_time(self.times.largest_bytes(), self.shards);
+            let reply = tokio::time::timeout(patience, self.replies.message());
+            match above_floor(&self.log_floor, self.stored_index, reply).await? {
                 Ok(Ok(Some(reply))) => {
                     if !self.times.is_waiting() {
                         return Err(Status::internal("the peer answers what it was not asked"));
@@ -289,10 +300,8 @@ impl AppendSession {
                     if let Ok(Some(stored)) = &result {
                         self.acknowledged.note(self.to, self.ballot, *stored);
                         self.answers.stored(stored.index);
-                        // openraft purges nothing that a stream reads, however slowly: it must end, for a checkpoint.
-                        if self.log_floor.is_above(stored.index) {
-                            return Err(Status::unavailable("the peer is so far behind that it needs a checkpoint"));
-                        }
+                        self.stored_index = stored.index;
+                        check_floor(&self.log_floor, stored.index)?;
                     }
                     return Ok(Some(result));
                 }
@@ -304,6 +313,25 @@ impl AppendSession {
                 Err(_) if was_in_flight => return Err(Status::unavailable("the peer does not answer appends")),
                 Err(_) => was_in_flight = self.times.is_waiting(),
             }
+        }
+    }
+}
+
+/// openraft purges nothing that a stream reads, however slowly: it must end, for a checkpoint.
+fn check_floor(log_floor: &LogFloor, stored_index: u64) -> Result<(), Status> {
+    if log_floor.is_above(stored_index) {
+        return Err(Status::unavailable("the peer is so far behind that it needs a checkpoint"));
+    }
+    Ok(())
+}
+
+/// Waits for a peer only as long as the log is kept for it: large entries of many shards are waited for a long time.
+async fn above_floor<T>(log_floor: &LogFloor, stored_index: u64, answer: impl Future<Output = T>) -> Result<T, Status> {
+    let mut answer = std::pin::pin!(answer);
+    loop {
+        match tokio::time::timeout(STREAM_STALL_MAX, &mut answer).await {
+            Ok(answer) => return Ok(answer),
+            Err(_) => check_floor(log_floor, stored_index)?,
         }
     }
 }

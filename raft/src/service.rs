@@ -30,7 +30,7 @@ use crate::identity::Party;
 use crate::limits::{
     BEAT_MESSAGES_QUEUED_MAX, BEATS_IN_FLIGHT_MAX, BEATS_PER_MESSAGE_MAX, PEER_CONNECTION_WINDOW_BYTES, PEER_FRAME_BYTES,
     PEER_HEADERS_BYTES_MAX, PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT, PEER_MESSAGE_BYTES_MAX, PEER_STREAM_WINDOW_BYTES,
-    PEER_STREAMS_MAX, STREAM_OPEN_MAX, STREAM_STALL_MAX, TERM_LEAP_MAX, travel_time,
+    PEER_STREAMS_MAX, STREAM_OPEN_MAX, STREAM_STALL_MAX, TERM_LEAP_MAX, shared_travel_time,
 };
 use crate::peers::{Behind, CLUSTER_KEY, FROM_KEY, NOT_NOW, TO_KEY, put_hello};
 use crate::proto;
@@ -154,7 +154,7 @@ impl Peer for PeerService {
     async fn append(&self, request: Request<Streaming<proto::AppendRequest>>) -> Result<Response<Self::AppendStream>, Status> {
         let from = self.admit(request.metadata())?;
         let mut incoming = request.into_inner();
-        let first = first_append(&mut incoming).await?;
+        let first = first_append(&mut incoming, self.groups.card().shards).await?;
         let shard = first.shard;
         let group = self.group(shard)?;
         let first = admit_append(&group, first, from)?;
@@ -349,9 +349,10 @@ async fn answer_beat(service: &PeerService, from: Party, beat: proto::Beat) -> p
     proto::BeatReply { ticket: beat.ticket, append, held_end: held_end.unwrap_or(0) }
 }
 
-/// A stream that brings nothing holds nothing.
-async fn first_append(incoming: &mut Streaming<proto::AppendRequest>) -> Result<proto::AppendRequest, Status> {
-    let first = tokio::time::timeout(STREAM_OPEN_MAX + travel_time(PEER_MESSAGE_BYTES_MAX), incoming.message()).await;
+/// A stream that brings nothing is held no longer than the largest request may travel.
+async fn first_append(incoming: &mut Streaming<proto::AppendRequest>, shards: u16) -> Result<proto::AppendRequest, Status> {
+    let patience = STREAM_OPEN_MAX + shared_travel_time(PEER_MESSAGE_BYTES_MAX, shards);
+    let first = tokio::time::timeout(patience, incoming.message()).await;
     let first = first.map_err(|_| Status::deadline_exceeded("nothing came on the append stream"))??;
     first.ok_or_else(|| Status::invalid_argument("an append stream without an append"))
 }

@@ -34,6 +34,8 @@ impl Default for Timing {
 pub struct GroupSettings {
     /// Which shard.
     pub shard: ShardId,
+    /// How many shards there are: they share the link to each peer.
+    pub shards: u16,
     /// How long nodes wait for each other.
     pub timing: Timing,
     /// For so long at most entries are gathered for a follower that no commit waits for, while commits take less than a quarter of it; heartbeats
@@ -69,6 +71,7 @@ impl GroupSettings {
     pub fn new(shard: ShardId) -> Self {
         Self {
             shard,
+            shards: 1,
             timing: Timing::default(),
             trailing_max: Duration::from_millis(8),
             log_keep_entries: 20_000,

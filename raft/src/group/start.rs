@@ -97,6 +97,7 @@ impl Group {
         let networks = PeerNetworks {
             peers: peers.clone(),
             shard,
+            shards: settings.shards,
             receivers: receivers.clone(),
             acknowledged: Arc::default(),
             held_by_all: held_by_all.clone(),

@@ -413,3 +413,18 @@ async fn an_entry_that_takes_seconds_on_the_links_is_stored_all_the_same() {
     world.write_bytes("a", 1, vec![b'x'; 3_500_000].into()).await;
     world.write("a", 2).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_catches_up_over_its_shards_share_of_a_slow_link() {
+    const SHARDS: u16 = 8;
+    let mut world = World::founders(3, 8);
+    for node in &mut world.nodes {
+        (node.segment_bytes, node.settings.shards) = (8 << 20, SHARDS);
+    }
+    world.start_all_here().await;
+    let leader = world.leader().await;
+    let address = |index: usize| &world.nodes[index].info.peer_address;
+    world.network.throttle(address(leader), address((leader + 1) % 3), Some(1_200_000 / u32::from(SHARDS)));
+    world.write_bytes("a", 1, vec![b'x'; 600_000].into()).await;
+    world.converge("a", &[1]).await;
+}

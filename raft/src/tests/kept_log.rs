@@ -73,6 +73,34 @@ async fn a_log_that_grows_fast_is_purged_between_two_looks() {
     panic!("the log holds all that was written");
 }
 
+/// Among so many shards its entries are waited for a long time: on a stream that is open, and on one that they open.
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_answers_nothing_holds_no_more_of_the_log_than_a_slow_one() {
+    for is_open in [true, false] {
+        let mut world = bounded(3, 256 * KILOBYTE);
+        world.nodes.iter_mut().for_each(|node| node.settings.shards = 64);
+        world.start_all_here().await;
+        let leader = world.leader().await;
+        let behind = (leader + 1) % 3;
+        let write = async |number| world.write_among(&[leader], "a", number, vec![b'x'; 100 * KILOBYTE].into()).await;
+        write(1).await;
+        if is_open {
+            world.nodes[behind].hold_syncs(true);
+        } else {
+            world.network.isolate(&world.nodes[behind].info.peer_address);
+            world.write_among(&[leader], "b", 1, vec![b'x'; 500 * KILOBYTE].into()).await;
+            throttle(&world, leader, behind, Some(20_000));
+            world.network.heal();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        for number in 2..=60 {
+            write(number).await;
+        }
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        assert!(world.nodes[leader].group().status().purged > Some(30), "{is_open}");
+    }
+}
+
 /// None of the lives writes as much as the log may hold.
 #[tokio::test]
 async fn what_earlier_lives_wrote_leaves_the_log_too() {

@@ -217,6 +217,7 @@ impl Node {
     /// As openraft calls another node.
     pub async fn network_to(&self, other: &NodeInfo) -> PeerNetwork {
         let mut networks = PeerNetworks {
+            shards: 1,
             peers: self.peers().clone(),
             shard: SHARD,
             receivers: Arc::default(),
