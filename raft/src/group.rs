@@ -339,6 +339,11 @@ impl Group {
         self.inner.is_room_short.store(is_short, Ordering::Relaxed);
     }
 
+    /// Whether the node's log is short of room, files or memory.
+    pub(crate) fn is_log_short(&self) -> bool {
+        upkeep::is_short(&self.inner)
+    }
+
     /// Whether the disk hangs in something that this shard waits for.
     #[must_use]
     pub fn is_disk_hung(&self) -> bool {

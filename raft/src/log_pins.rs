@@ -4,7 +4,7 @@
 //! flushed, and of its entries leaves what no follower needs; what is still live is copied forward.
 //!
 //! Invariants
-//! - At most half of the segments that are held, and a few, hold nothing that is live, except while much is written: so what left the log
+//! - At most half of the segments that are held, and a few, hold nothing that is live, except while much is written and there is room: so what left the log
 //!   gives its space back, and what a follower reads, or needs behind its checkpoint, does not hold what other shards wrote.
 //! - No more is copied than is written: a shard that was copied holds twice what is live again only when so much was written since.
 //! - A log that nobody writes to shrinks to the current segment and the spare, as far as its entries are [held by all](crate::held_by_all).
@@ -28,7 +28,7 @@ const LOOKS_AT_REST: u32 = 5;
 /// One that has written nothing at all for so many looks is idle.
 const LOOKS_IDLE: u32 = 2;
 
-/// Frees segments for as long as it runs; the node spawns it. Before the log is at rest a shard is acted upon only when it holds more than
+/// Frees segments for as long as it runs; the node spawns it. Unless the log is at rest, or short of room, files or memory, a shard is acted upon only when it holds more than
 /// `segments_max` segments behind the current one: more than all shards together keep for their followers, or busy shards would be flushed
 /// all the time.
 pub async fn release_log_pins(log: Log, groups: Arc<Groups>, segments_max: u32, interval: Duration) {
@@ -39,7 +39,8 @@ pub async fn release_log_pins(log: Log, groups: Arc<Groups>, segments_max: u32, 
         if idle.looks(log.operations()) >= LOOKS_IDLE {
             shrink(&log, &groups, &mut flushed_at).await;
         }
-        let segments_min = if at_rest.looks(log.current_segment().into()) < LOOKS_AT_REST { segments_max } else { 0 };
+        let is_at_rest = at_rest.looks(log.current_segment().into()) >= LOOKS_AT_REST;
+        let segments_min = if is_at_rest || groups.all().iter().any(Group::is_log_short) { 0 } else { segments_max };
         for Pin { shard, segments_behind, .. } in log.pins() {
             let twice_what_is_live = log.segments_filled().saturating_mul(2).saturating_add(SEGMENTS_EMPTY_MAX);
             if segments_behind > twice_what_is_live.max(segments_min) {

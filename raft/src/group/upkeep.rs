@@ -153,7 +153,7 @@ async fn tell_to_purge(inner: &Inner, purge_to: u64) -> Result<u64, Fatal<Types>
 }
 
 /// Whether the node's log, that of all shards, takes more than it may for single followers.
-fn is_short(inner: &Inner) -> bool {
+pub(super) fn is_short(inner: &Inner) -> bool {
     let Inner { log, settings, is_room_short, .. } = inner;
     is_room_short.load(Ordering::Relaxed)
         || log.segment_count() > settings.log_segments_max

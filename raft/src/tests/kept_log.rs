@@ -240,6 +240,23 @@ async fn a_checkpoint_that_takes_long_does_not_hold_the_log_of_other_shards() {
     world.converge("a", &(1..=601).collect::<Vec<_>>()).await;
 }
 
+/// After one look the log is not at rest.
+#[tokio::test(start_paused = true)]
+async fn a_busy_log_that_is_short_of_room_is_not_held_by_an_idle_shard() {
+    let interval = Duration::from_secs(10);
+    for is_short in [false, true] {
+        let mut world = World::founders(1, 1);
+        world.start_all_here().await;
+        world.write("a", 1).await;
+        let (node, log) = (&world.nodes[0], world.nodes[0].log());
+        append_and_purge(&log.shard(ShardId(1)), 80).await;
+        node.group().set_room_short(is_short);
+        tokio::spawn(release_log_pins(log.clone(), node.groups().clone(), u32::MAX, interval));
+        tokio::time::sleep(interval + interval / 2).await;
+        assert_eq!(log.segment_count() <= 3, is_short, "{}", log.segment_count());
+    }
+}
+
 /// What it keeps for followers takes more segments than a shard may hold behind the current one, and fills them.
 #[tokio::test]
 async fn a_shard_that_fills_the_segments_that_it_holds_is_not_copied() {
