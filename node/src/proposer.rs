@@ -10,7 +10,7 @@
 //! - Each command is answered exactly once, also if its caller is gone; the answer is awaited for a bounded time.
 //! - What waits too long for a batch is refused while its caller still listens, however slowly batches are answered.
 //! - A batch keeps its place in flight until the target answers, also when nobody waits for it any more: it is still in memory. While such batches
-//!   take all places, what comes is refused at once.
+//!   take all places, or two, what comes is refused at once.
 //! - A command is proposed in the term in which it was taken in, or never, and its intake is kept until the target answers (decision 57).
 //! - What was never proposed is never answered as unknown, and what was proposed and has no reply always is.
 
@@ -43,6 +43,8 @@ const LARGE_BYTES: usize = BATCH_BYTES_TARGET / 4;
 /// A command that has waited so long for a batch is refused. Our client gives a try 5 s and then sends the same again: behind a longer queue it
 /// would hear no answer at all, and every write would be proposed once for each try.
 const WAITING_MAX: Duration = Duration::from_secs(2);
+/// A shard with so many batches whose answers are overdue is stuck. They have given back their room in the node, and are in memory still.
+const OVERDUE_MAX: usize = 2;
 /// While no place in flight is free, what waits is looked at so often.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -311,7 +313,7 @@ impl Gatherer {
             while let Ok(submission) = self.submissions.try_recv() {
                 self.waiting.push_back(submission);
             }
-            let is_stuck = overdue.len() >= self.settings.in_flight_max;
+            let is_stuck = overdue.len() >= self.settings.in_flight_max.min(OVERDUE_MAX);
             self.refuse_stale(is_stuck);
             self.refuse_earlier_terms();
             let room = in_flight.len() + overdue.len() < self.settings.in_flight_max;

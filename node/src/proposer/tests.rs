@@ -298,6 +298,16 @@ async fn a_target_that_never_answers_is_handed_no_more_batches_than_may_be_in_fl
 }
 
 #[tokio::test(start_paused = true)]
+async fn batches_that_are_overdue_do_not_pile_up_where_many_may_be_in_flight() {
+    let mut world = world(1024);
+    for number in 0..10 {
+        world.submit(number..number + 1, 10);
+        world.answers.recv().await.expect("is answered");
+    }
+    assert_eq!(world.target.waiting(), OVERDUE_MAX);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_command_whose_caller_is_gone_is_still_proposed() {
     let world = world(1);
     let admitted = world.admission.admit(1, 10).expect("there is room");
