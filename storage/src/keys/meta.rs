@@ -64,7 +64,8 @@ pub fn encode(meta: &Meta) -> Bytes {
 /// Malformed, or of a layout that this build does not know.
 pub fn decode(value: &Bytes) -> Result<Meta, DecodeError> {
     const WHAT: &str = "meta row";
-    let mut rest = value.clone();
+    // A copy: the members are kept for long, and must not keep a checkpoint's frame in memory.
+    let mut rest = Bytes::copy_from_slice(value);
     check_version(&mut rest, "layout of the tables", LAYOUT_VERSION)?;
     let applied = take_entry(&mut rest)?;
     let membership = if take_flag(&mut rest)? {
@@ -118,6 +119,13 @@ mod tests {
 
     fn entries() -> impl Strategy<Value = Option<EntryId>> {
         proptest::option::of(any::<(u64, u64, u64)>().prop_map(|(term, leader, index)| EntryId { term, leader, index }))
+    }
+
+    #[test]
+    fn a_meta_does_not_hold_what_it_was_read_from() {
+        let value = Bytes::from(encode(&Meta { seen_nodes: Bytes::from_static(b"nodes"), ..Meta::default() }).to_vec());
+        let meta = decode(&value).expect("was encoded");
+        assert!(value.is_unique() && meta.seen_nodes == "nodes");
     }
 
     proptest! {
