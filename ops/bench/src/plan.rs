@@ -247,6 +247,9 @@ impl fmt::Display for Point {
             Self::Append { writers, payload_bytes, batch: 1, tags: 0 } => {
                 write!(f, "append, {writers} writers, {payload_bytes} B")
             }
+            Self::Append { writers: 1, payload_bytes, batch, tags: 0 } => {
+                write!(f, "append, one writer x {batch} events, {payload_bytes} B")
+            }
             Self::Append { writers, payload_bytes, batch, tags: 0 } => {
                 write!(f, "append, {writers} writers x {batch} events, {payload_bytes} B")
             }
