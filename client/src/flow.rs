@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::stream::{BoxStream, StreamExt};
+use futures::stream::BoxStream;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -21,6 +21,7 @@ use crate::limits::UNATTENDED_MIN;
 use crate::node::Node;
 use crate::retry::Retry;
 use crate::router::{Effect, Target};
+use crate::silence::next_unless_silent;
 
 /// Messages from a server.
 pub(crate) type Messages<M> = BoxStream<'static, Result<M, Status>>;
@@ -67,7 +68,7 @@ impl<C: Cursor> Running<C> {
         while !self.cursor.is_done() {
             let silence_max = self.cursor.silence_max();
             let (messages, address) = self.opened().await?;
-            let failed = match tokio::time::timeout(silence_max, messages.next()).await {
+            let failed = match next_unless_silent(messages, address, silence_max).await {
                 Ok(Some(Ok(message))) => {
                     self.retry = None;
                     self.outage_end = None;
@@ -75,7 +76,7 @@ impl<C: Cursor> Running<C> {
                 }
                 Ok(Some(Err(status))) => Failed::from(status),
                 Ok(None) => Failed::Lost("the node ended the stream".to_owned()),
-                Err(_) => Failed::Lost(format!("{address} has said nothing for {silence_max:?}")),
+                Err(silent) => silent,
             };
             let address = address.clone();
             self.open = None;
@@ -247,6 +248,8 @@ impl<C: Cursor> Unpin for Flow<C> {}
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures::StreamExt;
 
     use super::*;
     use crate::memory::MemoryCairn;

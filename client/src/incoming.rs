@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::Reason;
-use futures::StreamExt;
 use tokio::time::Instant;
 
 use crate::attempt::Failed;
@@ -13,6 +12,7 @@ use crate::flow::Messages;
 use crate::node::Node;
 use crate::retry::Retry;
 use crate::router::{Effect, Router, Target};
+use crate::silence::next_unless_silent;
 
 /// A stream that is being read.
 pub(crate) struct Incoming<M> {
@@ -44,10 +44,7 @@ impl From<Error> for Incomplete {
 impl<M> Incoming<M> {
     /// The next message; none at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<M>, Failed> {
-        match tokio::time::timeout(self.silence_max, self.messages.next()).await {
-            Ok(message) => Ok(message.transpose()?),
-            Err(_) => Err(Failed::Lost(format!("{} has said nothing for {:?}", self.address, self.silence_max))),
-        }
+        Ok(next_unless_silent(&mut self.messages, &self.address, self.silence_max).await?.transpose()?)
     }
 }
 

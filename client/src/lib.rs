@@ -37,6 +37,7 @@ mod retry;
 mod router;
 mod save_turns;
 mod shard_map;
+mod silence;
 mod snapshot;
 mod write;
 mod writer;

@@ -18,5 +18,6 @@ mod other_cluster;
 mod pipeline;
 mod serving;
 mod short_reads;
+mod slow_links;
 mod streams;
 mod stress;

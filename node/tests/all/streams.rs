@@ -5,10 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_api::v1::{self, Reason, pipeline_request};
 use cairn_machine::{Command, Criteria, Decision, Refusal, Reply, Timestamp, WriterEpoch};
-use cairn_node::{Applying, CairnRules, Network, Node, Parts, Rules, Settings};
+use cairn_node::{Applying, CairnRules, Node, Parts, Rules, Settings};
 use cairn_storage::TablesError;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{Semaphore, watch};
 
 use crate::common::{self, Cluster, at_least, eventually, node_here, reason, replay_request, stored, strong, write_request};
 use crate::pipeline::{Answer, Kind, Pipeline, request};
@@ -338,54 +336,6 @@ async fn a_recovery_up_to_a_number_begins_with_no_snapshot_above_it() {
     let recover = v1::RecoverRequest { criteria: Some(latest()), to: 6, ..recovery("") };
     let (_, snapshot_bytes, numbers, highest) = recovered(&cluster, 1, recover).await;
     assert_eq!((snapshot_bytes, numbers, highest), (40, vec![5, 6], 10));
-}
-
-/// A client to which its connections bring no more bytes than there are permits.
-async fn client_with_room_for(bytes: &Arc<Semaphore>, cluster: &Cluster) -> cairn_client::Cairn {
-    let (network, bytes) = (cluster.network.clone(), Arc::clone(bytes));
-    let connector = move |address: String| {
-        let (network, bytes) = (network.clone(), Arc::clone(&bytes));
-        async move {
-            let (mut from_node, mut to_node) = tokio::io::split(network.connect(&address).await?);
-            let (near, far) = tokio::io::duplex(16 * 1024);
-            let (mut from_client, mut to_client) = tokio::io::split(far);
-            tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_node).await });
-            tokio::spawn(async move {
-                let mut piece = vec![0; 16 * 1024];
-                while let Ok(len @ 1..) = from_node.read(&mut piece).await {
-                    bytes.acquire_many(len as u32).await.expect("is never closed").forget();
-                    if to_client.write_all(&piece[..len]).await.is_err() {
-                        return;
-                    }
-                }
-            });
-            Ok::<_, std::io::Error>(near)
-        }
-    };
-    let endpoints = [common::client_address(1)];
-    cairn_client::Cairn::builder().endpoints(endpoints).connector(connector).connect().await.expect("connects")
-}
-
-#[tokio::test]
-async fn a_snapshot_that_is_replaced_while_it_is_loaded_gives_way_to_the_newer_one() {
-    let cluster = Cluster::of_founders(1, 1).await;
-    let journal = common::client_of(cluster.node(1)).await.journal("account-1").expect("a name");
-    let snapshot = |bytes: usize| cairn_client::NewSnapshot {
-        sequence_number: cairn_machine::SequenceNumber(5),
-        payload: cairn_client::Payload { bytes: vec![1; bytes].into(), ..Default::default() },
-        ..Default::default()
-    };
-    journal.save_snapshot(snapshot(8 << 20)).await.expect("is saved");
-    // Enough for the first chunk, and not for half of them.
-    let room = Arc::new(Semaphore::new(1 << 20));
-    let (told, mut transfers) = watch::channel(cairn_client::Transfer::default());
-    let slow = client_with_room_for(&room, &cluster).await.journal("account-1").expect("a name").with_transfers_told(told);
-    let loading = tokio::spawn(async move { slow.load_snapshot(Criteria::LATEST).await });
-    transfers.changed().await.expect("it has begun");
-    journal.save_snapshot(snapshot(3)).await.expect("is saved");
-    room.add_permits(Semaphore::MAX_PERMITS / 2);
-    let loaded = loading.await.expect("does not panic").expect("is loaded").expect("there is one");
-    assert_eq!(loaded.bytes.len(), 3);
 }
 
 #[tokio::test]
