@@ -327,7 +327,8 @@ impl Builder {
     }
 
     /// How long one try may take before the call is tried again, perhaps elsewhere; 5 s by default,
-    /// an hour at most.
+    /// an hour at most. That includes the time to send it, behind or beside all else that this client sends: on a slow link, large writes or many
+    /// snapshots at once need more, or each try is in vain.
     #[must_use]
     pub fn attempt_timeout(mut self, attempt_timeout: Duration) -> Self {
         self.attempt_timeout = attempt_timeout.min(ATTEMPT_TIMEOUT_MAX);

@@ -284,7 +284,7 @@ impl<B: Behavior> ActorKind<B> {
 
     /// How long recovery may be silent before it has failed; 30 s by default. The claim and the snapshot, with all tries of older ones where it
     /// cannot be used, come within this time as a whole, and each answer within the [deadline](cairn_client::Builder::deadline) of the client:
-    /// raise both for large snapshots on a slow link.
+    /// raise both for large snapshots on a slow link, which [all that recover at once](crate::system::Builder::recoveries_max) share.
     ///
     /// Akka: `recovery-event-timeout`, `recovery-timeout`
     #[must_use]
