@@ -102,8 +102,12 @@ impl Shard {
         self.group.read_barrier(time_until(deadline)).await.map(|_| ()).map_err(failure::of_read)
     }
 
-    /// The same for what clients ask of any node that they know. One that was removed hears of no commit: it says so soon, and another is asked.
+    /// The same for what clients ask of any node that they know. One that was removed, or waits to be taken in, hears of no commit: it says
+    /// so soon, and another is asked.
     pub(crate) async fn barrier_of_member(&self, own: NodeId, deadline: Instant) -> Result<(), Failure> {
+        if !self.group.is_initialized() {
+            return Err(Failure::new(Reason::Unavailable, format!("node {own} is no member of shard {} yet", self.id)));
+        }
         let found_removed = async {
             loop {
                 tokio::time::sleep(self.group.silent_max()).await;

@@ -81,6 +81,16 @@ async fn a_waiting_node_is_added_and_serves_and_asking_again_changes_nothing() {
 }
 
 #[tokio::test]
+async fn a_waiting_node_that_is_asked_for_a_change_says_so_and_waits_for_no_leader() {
+    let mut cluster = Cluster::of_founders(1, 1).await;
+    cluster.enlist(joining_settings(2, 1), Disk::memory());
+    cluster.start(2).await;
+    let refused = cluster.admin(2).add(add(2)).await.expect_err("it knows no members");
+    assert_eq!(refused.message(), "node 2 is no member of shard 0 yet");
+    assert_eq!(reason::<()>(Err(refused)), Reason::Unavailable);
+}
+
+#[tokio::test]
 async fn a_node_is_removed_also_when_it_leads_and_the_rest_goes_on() {
     let mut cluster = Cluster::of_founders(3, 2).await;
     with_events(&cluster).await;
