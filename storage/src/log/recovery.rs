@@ -161,7 +161,7 @@ impl Scan<'_> {
     async fn read_segments(&mut self, numbers: &[u32]) -> Result<(), LogError> {
         for (at, number) in numbers.iter().enumerate() {
             let bytes = self.read_segment(*number).await?;
-            match self.begin_segment(*number, bytes.clone())? {
+            match self.begin_segment(*number, bytes)? {
                 true => self.read_frames()?,
                 false => return self.check_behind(&numbers[at..]).await,
             }
