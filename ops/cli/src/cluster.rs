@@ -38,7 +38,7 @@ pub enum ClusterCommand {
         #[arg(value_name = "PEER HOST:PORT")]
         peer_address: String,
     },
-    /// Hand leadership over. Within seconds leaders spread over the nodes again, unless `raft.spread_leaders` is false.
+    /// Hand leadership over. Leaders spread over the nodes again, a shard every two seconds, unless `raft.spread_leaders` is false.
     TransferLeader {
         /// To whom [default: any other voter].
         #[arg(long, value_name = "NODE ID")]
