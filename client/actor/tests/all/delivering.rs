@@ -227,6 +227,16 @@ async fn send(actor: &ActorRef<Command>, text: &str) {
     actor.ask(PATIENCE, |reply_to| Command::Send(text, reply_to)).await.unwrap();
 }
 
+/// An entity that has sent "a" to a deaf receiver, on a store that fails on request.
+async fn owing(settings: DeliverySettings) -> (World, FaultyStore<Cairn>, ActorRef<Command>) {
+    let world = World::new();
+    let store = FaultyStore::new(world.cluster.client());
+    let actor = world.spawn_on(store.clone(), 1, settings);
+    world.is_deaf.store(true, Ordering::Relaxed);
+    send(&actor, "a").await;
+    (world, store, actor)
+}
+
 async fn unconfirmed(actor: &ActorRef<Command>) -> usize {
     actor.ask(PATIENCE, Command::Unconfirmed).await.unwrap()
 }
@@ -354,11 +364,7 @@ async fn entity_with_messages_that_are_not_confirmed_goes_on_sending() {
 
 #[tokio::test(start_paused = true)]
 async fn entity_that_owes_messages_sends_them_after_an_outage_that_outlasts_its_restarts() {
-    let world = World::new();
-    let store = FaultyStore::new(world.cluster.client());
-    world.is_deaf.store(true, Ordering::Relaxed);
-    let actor = world.spawn_on(store.clone(), 1, DeliverySettings::default());
-    send(&actor, "a").await;
+    let (world, store, actor) = owing(DeliverySettings::default()).await;
     take_away(&store, Fault::None);
     actor.tell(Command::Crash).await.unwrap_or_else(|_| panic!("it runs"));
     seconds(600.0).await;
@@ -446,11 +452,7 @@ async fn entity_whose_message_was_not_stored_owes_nothing_and_is_given_up() {
 
 #[tokio::test(start_paused = true)]
 async fn entity_that_owes_messages_stops_during_an_outage_if_its_owner_says_so() {
-    let world = World::new();
-    let store = FaultyStore::new(world.cluster.client());
-    world.is_deaf.store(true, Ordering::Relaxed);
-    let actor = world.spawn_on(store.clone(), 1, DeliverySettings::default());
-    send(&actor, "a").await;
+    let (_world, store, actor) = owing(DeliverySettings::default()).await;
     take_away(&store, Fault::None);
     actor.tell(Command::Crash).await.unwrap_or_else(|_| panic!("it runs"));
     seconds(600.0).await;
@@ -478,11 +480,7 @@ async fn incarnation_that_only_sends_again_is_told_and_ends_when_another_has_the
 
 #[tokio::test(start_paused = true)]
 async fn store_that_does_not_say_whose_the_journal_is_holds_no_message_back() {
-    let world = World::new();
-    let store = FaultyStore::new(world.cluster.client());
-    let actor = world.spawn_on(store.clone(), 1, UNWARNED);
-    world.is_deaf.store(true, Ordering::Relaxed);
-    send(&actor, "a").await;
+    let (world, store, _actor) = owing(UNWARNED).await;
     take_away(&store, Fault::None);
     seconds(22.0).await;
     store.inject(|_, _| Fault::Silence);
@@ -494,11 +492,7 @@ async fn store_that_does_not_say_whose_the_journal_is_holds_no_message_back() {
 
 #[tokio::test(start_paused = true)]
 async fn event_of_its_own_is_never_taken_for_one_of_another_incarnation() {
-    let world = World::new();
-    let store = FaultyStore::new(world.cluster.client());
-    let actor = world.spawn_on(store.clone(), 1, UNWARNED);
-    world.is_deaf.store(true, Ordering::Relaxed);
-    send(&actor, "a").await;
+    let (world, store, actor) = owing(UNWARNED).await;
     // It is asked after 20 s, and answers for the time after the next event.
     store.next(Call::Highest, Fault::Delay(Duration::from_secs(2)));
     seconds(20.5).await;

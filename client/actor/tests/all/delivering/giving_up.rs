@@ -40,11 +40,7 @@ async fn message_that_was_confirmed_in_time_is_not_given_up_while_a_write_is_slo
         vec![Command::Do(other), Command::Do(confirms_async)],
     ];
     for (case, commands) in cases.into_iter().enumerate() {
-        let world = World::new();
-        let store = FaultyStore::new(world.cluster.client());
-        let actor = world.spawn_on(store.clone(), 1, TWICE_AGAIN);
-        world.is_deaf.store(true, Ordering::Relaxed);
-        send(&actor, "a").await;
+        let (world, store, actor) = owing(TWICE_AGAIN).await;
         answer_writes_after(&store, 20);
         assert!(commands.into_iter().all(|command| actor.try_tell(command).is_ok()));
         seconds(120.0).await;
@@ -58,11 +54,7 @@ async fn message_is_given_up_although_handlers_persist_without_end() {
     fn again() -> Effect<Sender> {
         Effect::persist_async(Event::Confirmed(7)).then(|_, _| again())
     }
-    let world = World::new();
-    let store = FaultyStore::new(world.cluster.client());
-    let actor = world.spawn_on(store.clone(), 1, TWICE_AGAIN);
-    world.is_deaf.store(true, Ordering::Relaxed);
-    send(&actor, "a").await;
+    let (world, store, actor) = owing(TWICE_AGAIN).await;
     answer_writes_after(&store, 1);
     assert!(actor.try_tell(Command::Do(again)).is_ok());
     seconds(60.0).await;
@@ -71,11 +63,7 @@ async fn message_is_given_up_although_handlers_persist_without_end() {
 
 #[tokio::test(start_paused = true)]
 async fn message_is_given_up_although_commands_and_events_never_end() {
-    let world = World::new();
-    let store = FaultyStore::new(world.cluster.client());
-    let actor = world.spawn_on(store.clone(), 1, TWICE_AGAIN);
-    world.is_deaf.store(true, Ordering::Relaxed);
-    send(&actor, "a").await;
+    let (world, store, actor) = owing(TWICE_AGAIN).await;
     answer_writes_after(&store, 1);
     // More come than are stored, and events are pending whenever a command is handled.
     for _ in 0..60 {
@@ -88,11 +76,7 @@ async fn message_is_given_up_although_commands_and_events_never_end() {
 
 #[tokio::test(start_paused = true)]
 async fn entity_that_could_not_store_that_it_gave_up_does_so_after_the_outage() {
-    let world = World::new();
-    let store = FaultyStore::new(world.cluster.client());
-    let actor = world.spawn_on(store.clone(), 1, TWICE_AGAIN);
-    world.is_deaf.store(true, Ordering::Relaxed);
-    send(&actor, "a").await;
+    let (world, store, _actor) = owing(TWICE_AGAIN).await;
     take_away(&store, Fault::Fail(Error::Unavailable { message: "away".to_owned() }));
     seconds(600.0).await;
     assert!(is_any_given_up(&world) && world.stored().await == 1);
