@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::kept_log::throttle;
 use super::network::Network;
 use super::world::{SHARD, World, until};
 use crate::{ProposeError, ReadError, Timing};
@@ -407,8 +408,7 @@ async fn an_entry_that_takes_seconds_on_the_links_is_stored_all_the_same() {
     world.start_all_here().await;
     let leader = world.leader().await;
     for follower in [(leader + 1) % 3, (leader + 2) % 3] {
-        let address = |index: usize| &world.nodes[index].info.peer_address;
-        world.network.throttle(address(leader), address(follower), Some(1_200_000));
+        throttle(&world, leader, follower, Some(1_200_000));
     }
     world.write_bytes("a", 1, vec![b'x'; 3_500_000].into()).await;
     world.write("a", 2).await;
@@ -423,8 +423,7 @@ async fn a_follower_catches_up_over_its_shards_share_of_a_slow_link() {
     }
     world.start_all_here().await;
     let leader = world.leader().await;
-    let address = |index: usize| &world.nodes[index].info.peer_address;
-    world.network.throttle(address(leader), address((leader + 1) % 3), Some(1_200_000 / u32::from(SHARDS)));
+    throttle(&world, leader, (leader + 1) % 3, Some(1_200_000 / u32::from(SHARDS)));
     world.write_bytes("a", 1, vec![b'x'; 600_000].into()).await;
     world.converge("a", &[1]).await;
 }

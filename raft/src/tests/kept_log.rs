@@ -147,7 +147,8 @@ async fn sending_a_checkpoint(log_segments_max: usize) -> (World, [usize; 3]) {
     (world, [leader, behind, (leader + 2) % 3])
 }
 
-fn throttle(world: &World, from: usize, to: usize, bytes_per_second: Option<u32>) {
+/// Slows the link from one node to another, or frees it.
+pub fn throttle(world: &World, from: usize, to: usize, bytes_per_second: Option<u32>) {
     let address = |index: usize| &world.nodes[index].info.peer_address;
     world.network.throttle(address(from), address(to), bytes_per_second);
 }
