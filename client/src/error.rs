@@ -60,7 +60,7 @@ pub enum Error {
         /// What there is too much of.
         what: TooMany,
     },
-    /// Input that no server will take; the message names the field, and the limit if there is one. Nothing was sent or applied.
+    /// Input that no server will take; the message names the field, and the limit if there is one. Nothing was applied.
     #[error("invalid: {message}")]
     Invalid {
         /// What is wrong.

@@ -31,7 +31,7 @@ const UPLOADS_RETRY_AFTER_MILLIS: u64 = 1_000;
 pub fn code_of(reason: Reason) -> Code {
     match reason {
         Reason::Unspecified => Code::Unknown,
-        // The caller must read again and decide anew.
+        // The caller must decide anew, on what is there by now.
         Reason::Conflict | Reason::EpochMoved | Reason::Overtaken => Code::Aborted,
         // Trying again changes nothing.
         Reason::Fenced | Reason::Forgotten | Reason::UploadIncomplete | Reason::Unsafe => Code::FailedPrecondition,

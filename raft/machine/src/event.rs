@@ -352,7 +352,7 @@ fn too_large(what: &'static str, found: usize, limit: usize) -> Invalid {
     Invalid::TooLarge { what, found: found as u64, limit: limit as u64 }
 }
 
-/// What is wrong with an input, found before anything is proposed.
+/// What is wrong with an input, found before anything is proposed; only that a save id names another save is for the rules to find.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Invalid {
