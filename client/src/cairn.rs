@@ -327,7 +327,7 @@ impl Builder {
     }
 
     /// How long one try may take before the call is tried again, perhaps elsewhere; 5 s by default,
-    /// an hour at most. That includes the time to send it, behind or beside all else that this client sends: on a slow link, large writes or many
+    /// an hour at most. That includes the time to send it, beside what else this client has on the way: on a slow link, large writes or many
     /// snapshots at once need more, or each try is in vain.
     #[must_use]
     pub fn attempt_timeout(mut self, attempt_timeout: Duration) -> Self {
