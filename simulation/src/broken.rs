@@ -130,6 +130,10 @@ bugs! {
         "A second save at a number is acknowledged and not done.",
     SaveMadeTwice "save-made-twice" ["J10" "S2" "S3" "S6"]
         "A save that is sent again is made again, and gets the first answer all the same.",
+    LateSaveWins "late-save-wins" ["S2"]
+        "A save that was given up, and comes behind a later one at its number, replaces that.",
+    LateDeletionTakesLater "late-deletion-takes-later" ["S1" "S5"]
+        "A deletion that was given up, and comes behind a later save, deletes that.",
     LocalSaveTimestamps "save-timestamps-from-the-local-clock" ["R14" "R17"]
         "A replica takes a snapshot's time from its own clock.",
     CriteriaIgnoreTime "criteria-ignore-time" ["S1" "S5"]

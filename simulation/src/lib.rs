@@ -29,6 +29,7 @@ mod evidence;
 mod fault;
 mod fjall;
 mod fold;
+mod gate;
 mod history;
 mod links;
 mod machine;

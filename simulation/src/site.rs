@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use cairn_client::Cairn;
+use cairn_client::{Cairn, Connector};
 
 use crate::broken::{self, Bug};
 use crate::dice::Dice;
+use crate::gate::Gate;
 use crate::machine::client_address;
 use crate::network;
 use crate::plan::Plan;
@@ -33,16 +34,30 @@ impl Site {
 
     /// A client that knows all nodes of the plan.
     pub(crate) fn connect(&self, plan: &Plan, dice: &mut Dice) -> Cairn {
+        self.connect_over(self.connector(plan), plan, dice)
+    }
+
+    /// The same, behind a gate.
+    pub(crate) fn connect_behind(&self, gate: &Gate, plan: &Plan, dice: &mut Dice) -> Cairn {
+        self.connect_over(gate.clone().before(self.connector(plan)), plan, dice)
+    }
+
+    fn connect_over(&self, connector: impl Connector, plan: &Plan, dice: &mut Dice) -> Cairn {
         let builder = Cairn::builder()
             .endpoints((1..=plan.nodes).map(|node| self.address(node)))
+            .connector(connector)
             .seed(dice.any())
             .deadline(plan.load.deadline)
             .attempt_timeout(plan.load.attempt_timeout);
-        let builder = match (self, plan.bug) {
-            (Self::World, Some(Bug::WireDamages)) => builder.connector(broken::connect_over_bad_wire),
-            (Self::World, _) => builder.connector(network::connect),
-            (Self::Outside(_), _) => builder,
-        };
         builder.build().expect("the addresses are well formed")
+    }
+
+    fn connector(&self, plan: &Plan) -> impl Connector + use<> {
+        let connector: Box<dyn Connector> = match (self, plan.bug) {
+            (Self::World, Some(Bug::WireDamages)) => Box::new(broken::connect_over_bad_wire),
+            (Self::World, _) => Box::new(network::connect),
+            (Self::Outside(_), _) => Box::new(cairn_client::connect_tcp),
+        };
+        move |address| connector.connect(address)
     }
 }

@@ -18,6 +18,7 @@ use cairn_machine::{PersistenceId, SequenceNumber, WriterId};
 
 use crate::broken::Bug;
 use crate::dice::Dice;
+use crate::gate::Gate;
 use crate::history::History;
 use crate::plan::{Load, Plan};
 use crate::site::Site;
@@ -60,6 +61,8 @@ impl Until {
 pub(crate) struct Session {
     pub client: u16,
     pub cairn: Cairn,
+    /// Another client of the same process, whose requests can be held at its gate.
+    pub gated: (Cairn, Gate),
     pub recorder: Recorder,
     pub dice: Dice,
     pub load: Load,
@@ -83,9 +86,11 @@ pub(crate) async fn run(client: u16, plan: &Plan, site: &Site, history: History,
         let mut dice = dice.stream(&format!("session-{number}"));
         let own = site.connect(plan, &mut dice);
         let shares = dice.stream("shares").chance(SHARES_CHANCE);
+        let gate = Gate::default();
         let session = Session {
             client,
             cairn: if shares { shared.clone() } else { own },
+            gated: (site.connect_behind(&gate, plan, &mut dice.stream("gated")), gate),
             recorder: Recorder::new(client, history.clone(), plan.bug),
             dice,
             load: plan.load.clone(),

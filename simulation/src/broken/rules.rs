@@ -7,8 +7,8 @@ mod writes;
 use std::sync::Arc;
 
 use cairn_machine::{
-    Command, Decision, DeleteTo, Head, JournalId, PersistenceId, SaveId, SaveSnapshot, SequenceNumber, ShardState,
-    SnapshotRecord, StoredWrite, Timestamp, View, WriterId,
+    Command, Decision, DeleteSnapshot, DeleteTo, Head, JournalId, PersistenceId, SaveId, SaveSnapshot, SequenceNumber,
+    ShardState, SnapshotRecord, StoredWrite, Timestamp, View, WriterId,
 };
 use cairn_node::Clock;
 use cairn_storage::TablesError;
@@ -75,6 +75,10 @@ impl Rules for BrokenRules {
             (Bug::SaveLost, Command::SaveSnapshot(_)) => Ok(without_changes(decided)),
             (Bug::FirstSaveWins, Command::SaveSnapshot(save)) => snapshots::keep_first(view, save, decided),
             (Bug::SaveMadeTwice, Command::SaveSnapshot(save)) => snapshots::save_again(view, save, moment, decided),
+            (Bug::LateSaveWins, Command::SaveSnapshot(save)) => snapshots::overtake(view, save, moment, decided),
+            (Bug::LateDeletionTakesLater, Command::DeleteSnapshot(delete)) => {
+                self.real.decide(view, &Command::DeleteSnapshot(DeleteSnapshot { saves_read: None, ..delete.clone() }), moment)
+            }
             (Bug::LocalSaveTimestamps, Command::SaveSnapshot(_)) => self.real.decide(view, command, self.clock.now()),
             (Bug::CriteriaIgnoreTime, Command::DeleteSnapshots(delete)) => {
                 self.real.decide(view, &snapshots::at_any_time(delete), moment)

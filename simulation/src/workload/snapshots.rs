@@ -1,20 +1,29 @@
-//! Snapshots: saved, loaded by all bounds, deleted by one and by many.
+//! Snapshots: saved, loaded by all bounds, deleted by one and by many; and saved once more where a save or a deletion was given up, which comes then.
+
+use std::time::Duration;
 
 use cairn_client::{Criteria, Journal, WriterEpoch};
 use cairn_machine::SequenceNumber;
 
 use super::{Session, recorder};
 use crate::fold::Fold;
-use crate::history::{Answer, Call};
+use crate::history::{Answer, Call, Fresh};
 use crate::stamp::Stamp;
 
 /// Bytes of a large snapshot at most: several chunks.
 const LARGE_BYTES_MAX: u64 = 1_500_000;
+/// How likely it is that a command comes late.
+const LATE_CHANCE: f64 = 0.1;
+/// When its sender gives it up.
+const LATE_DEADLINE: Duration = Duration::from_millis(300);
 
 pub(super) async fn run(session: &mut Session) {
     let persistence_id = session.pick_journal();
     let journal = session.cairn.journal_of(persistence_id);
     let number = SequenceNumber(session.dice.number(0, 40));
+    if session.dice.aside("late").chance(LATE_CHANCE) {
+        return save_before_a_late_command(session, &journal, number).await;
+    }
     match *session.dice.weighted(&[(3, "save"), (4, "load"), (1, "delete"), (1, "delete many")]) {
         "save" => save(session, &journal, number, None, None).await,
         "load" => {
@@ -24,6 +33,27 @@ pub(super) async fn run(session: &mut Session) {
         "delete" => delete(session, &journal, number).await,
         _ => delete_many(session, &journal).await,
     }
+}
+
+/// A save or a deletion reads how many saves there were, is held, and given up. It comes behind the next save at its number, which must stay.
+async fn save_before_a_late_command(session: &mut Session, journal: &Journal, number: SequenceNumber) {
+    let (gated, gate) = session.gated.clone();
+    let late = gated.journal_of(journal.persistence_id().clone()).with_deadline(LATE_DEADLINE);
+    // So that it has found the leader, and its next request is the first of the command.
+    if session.recorder.highest(&late, Fresh::Strong, None).await.is_err() {
+        return;
+    }
+    gate.close_behind_the_next();
+    if session.dice.chance(0.5) {
+        save(session, &late, number, None, None).await;
+    } else {
+        delete_at(session, &late, number, None).await;
+    }
+    // What begins at the moment at which another ends is not behind it.
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    save(session, journal, number, None, None).await;
+    gate.open().await;
+    session.recorder.load(journal, Criteria { sequence_number_max: number, ..Criteria::LATEST }).await;
 }
 
 pub(super) async fn save(
@@ -57,6 +87,10 @@ async fn delete(session: &mut Session, journal: &Journal, number: SequenceNumber
         }
         None => (journal, number, None),
     };
+    delete_at(session, journal, number, timestamp).await;
+}
+
+async fn delete_at(session: &Session, journal: &Journal, number: SequenceNumber, timestamp: Option<i64>) {
     let call = Call::DeleteSnapshot { number: number.0, timestamp: timestamp.unwrap_or_default() };
     let id = session.recorder.begin(journal.persistence_id().as_str(), call);
     let outcome = journal.delete_snapshot(number, timestamp).await;

@@ -1,6 +1,8 @@
 //! Snapshots, decided wrongly.
 
-use cairn_machine::{Change, Command, Criteria, Decision, DeleteSnapshots, Reply, SaveId, SaveSnapshot, Timestamp, View};
+use cairn_machine::{
+    Change, Command, Criteria, Decision, DeleteSnapshots, Refusal, Reply, SaveId, SaveSnapshot, Timestamp, View,
+};
 use cairn_storage::tables::Applying;
 use uuid::Uuid;
 
@@ -20,6 +22,11 @@ pub(super) fn save_again(view: &Applying<'_>, save: &SaveSnapshot, moment: Times
     let save_id = SaveId(Uuid::from_u128(!save.save_id.0.as_u128()));
     let again = Command::SaveSnapshot(Box::new(SaveSnapshot { save_id, saves_read: head.saves, ..save.clone() }));
     Ok(Decision { changes: cairn_machine::decide(view, &again, moment)?.changes, ..decided })
+}
+
+pub(super) fn overtake(view: &Applying<'_>, save: &SaveSnapshot, moment: Timestamp, decided: Decision) -> Decided {
+    let Reply::SaveSnapshot(Err(Refusal::Overtaken { saves })) = decided.reply else { return Ok(decided) };
+    cairn_machine::decide(view, &Command::SaveSnapshot(Box::new(SaveSnapshot { saves_read: saves, ..save.clone() })), moment)
 }
 
 pub(super) fn at_any_time(delete: &DeleteSnapshots) -> Command {
