@@ -146,6 +146,7 @@ async fn open_shard(
     let tables_settings = TablesSettings {
         memtable_bytes_max: settings.storage.memtable_bytes,
         cached_heads_max: settings.storage.heads_cached_max,
+        chunk_cache_bytes_max: defaults.chunk_cache_bytes_max.min(CHUNK_CACHES_BYTES / usize::from(settings.cluster.shards)),
         mass_deletion_events_min: settings.storage.mass_deletion_events_min / u64::from(settings.cluster.shards),
         // Of what is reserved a checkpoint may take half: the rest is for what goes on beside it.
         install_free_bytes_min: (settings.disk.read_only_below_bytes / 2).max(defaults.install_free_bytes_min),
@@ -164,6 +165,8 @@ async fn open_shard(
     Ok(Group::start(group_settings, parts).await?)
 }
 
+/// Memory for what readers by position come back to, in bytes: the shards share it, as they do the journals.
+const CHUNK_CACHES_BYTES: usize = 32 * 1024 * 1024;
 /// Followers that are behind hold a shard's log until it has this many times the bytes that it keeps otherwise, and at least these.
 const BEHIND_KEEP_FACTOR: u64 = 8;
 const BEHIND_BYTES_MIN: u64 = 64 * 1024 * 1024;

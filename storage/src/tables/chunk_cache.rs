@@ -63,11 +63,12 @@ impl ChunkCache {
         let write = rest.first()?.clone();
         if is_needed_again(rest) {
             chunk.shrink_to_fit();
-            let mut kept = self.kept();
-            kept.put(write.journal, chunk);
-            while kept.bytes > self.bytes_max {
+            let (mut kept, bytes) = (self.kept(), bytes_of(&chunk));
+            // One that is larger than all may be is kept alone: else each page of a large write would read all of it.
+            while kept.bytes > 0 && kept.bytes + bytes > self.bytes_max {
                 kept.evict();
             }
+            kept.put(write.journal, chunk);
         }
         Some(write)
     }
@@ -167,5 +168,14 @@ mod tests {
         assert_eq!(found(), 3);
         cache.clear();
         assert_eq!(found(), 0);
+    }
+
+    #[test]
+    fn a_chunk_beyond_the_bound_is_kept_alone() {
+        let cache = ChunkCache::new(Seeded(1), 999);
+        for journal in [1, 2] {
+            cache.take_from(chunk(journal, 5), SequenceNumber(5));
+        }
+        assert_eq!([1, 2].map(|journal| cache.take(JournalId(journal), SequenceNumber(5)).is_some()), [false, true]);
     }
 }
