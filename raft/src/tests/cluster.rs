@@ -347,7 +347,7 @@ async fn the_largest_writes_reach_every_node_also_one_that_lags() {
     world.found();
     for node in &mut world.nodes {
         node.settings.timing = node.settings.timing.slower(4);
-        node.segment_bytes = 8 << 20;
+        node.log_settings.segment_bytes = 8 << 20;
     }
     world.start_all().await;
     let large = Bytes::from(vec![b'x'; 4 * 1024 * 1024 - 1024]);
@@ -403,7 +403,7 @@ async fn an_entry_that_cannot_be_applied_is_told_as_fatal_and_never_acknowledged
 async fn an_entry_that_takes_seconds_on_the_links_is_stored_all_the_same() {
     let mut world = World::founders(3, 8);
     for node in &mut world.nodes {
-        node.segment_bytes = 8 << 20;
+        node.log_settings.segment_bytes = 8 << 20;
     }
     world.start_all_here().await;
     let leader = world.leader().await;
@@ -419,7 +419,7 @@ async fn a_follower_catches_up_over_its_shards_share_of_a_slow_link() {
     const SHARDS: u16 = 8;
     let mut world = World::founders(3, 8);
     for node in &mut world.nodes {
-        (node.segment_bytes, node.settings.shards) = (8 << 20, SHARDS);
+        (node.log_settings.segment_bytes, node.settings.shards) = (8 << 20, SHARDS);
     }
     world.start_all_here().await;
     let leader = world.leader().await;

@@ -3,8 +3,6 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use cairn_machine::ShardId;
-
 use super::members::learner;
 use super::world::{Node, World, until};
 use crate::release_log_pins;
@@ -33,10 +31,6 @@ async fn write(world: &World, numbers: RangeInclusive<u64>) {
 
 async fn until_all_know_of(world: &World, index: u64) {
     let running = || world.nodes.iter().filter(|node| node.is_running());
-    for node in running() {
-        // What is committed reaches the disk with the next batch, of whichever shard.
-        node.log().shard(ShardId(1)).save_vote("any".into()).await.expect("it is written");
-    }
     until("all have heard", || running().all(|node| node.group().held_by_all().end() > index).then_some(())).await;
 }
 
@@ -107,10 +101,14 @@ async fn one_of_two_that_has_purged_all_it_may_and_lost_its_tables_is_served_aft
     let mut world = World::born_calm(2).await;
     write(&world, 1..=10).await;
     until_all_know_of(&world, 10).await;
+    // So that the power is cut before the last commit reaches the other one's disk.
+    world.nodes[1].kill();
+    world.nodes[1].log_settings.idle_close_after = Duration::from_secs(3600);
+    world.start(1).await;
     write(&world, 11..=11).await;
     tokio::time::sleep(2 * world.nodes[0].settings.timing.heartbeat).await;
     world.nodes[0].group().compact_log().await.expect("it is compacted");
-    until("its purge is on disk", || (world.nodes[0].group().held_end() > 12).then_some(())).await;
+    world.nodes[0].group().log().synced().await.expect("its purge is on disk");
     world.nodes.iter_mut().for_each(Node::kill);
     world.nodes[0].lose_tables();
     world.nodes[0].settings.recovery_peers = vec![world.nodes[1].info.peer_address.clone()];

@@ -47,7 +47,7 @@ pub struct Node {
     pub held_tables: HeldTables,
     pub settings: GroupSettings,
     pub memtable_bytes_max: usize,
-    pub segment_bytes: u32,
+    pub log_settings: LogSettings,
     pub pace: Option<Arc<dyn Pace>>,
     pub seed: [u8; 32],
     running: Option<Running>,
@@ -92,7 +92,7 @@ impl Node {
             held_tables: HeldTables::default(),
             settings,
             memtable_bytes_max: TablesSettings::default().memtable_bytes_max,
-            segment_bytes: 1 << 20,
+            log_settings: LogSettings { segment_bytes: 1 << 20, ..LogSettings::default() },
             pace: None,
             seed: [u8::try_from(id).unwrap(); 32],
             running: None,
@@ -135,7 +135,7 @@ impl Node {
             held_tables: self.held_tables.clone(),
             settings: self.settings.clone(),
             memtable_bytes_max: self.memtable_bytes_max,
-            segment_bytes: self.segment_bytes,
+            log_settings: self.log_settings.clone(),
             pace: self.pace.clone(),
             seed: self.seed,
             network: network.clone(),
@@ -265,7 +265,7 @@ struct Start {
     held_tables: HeldTables,
     settings: GroupSettings,
     memtable_bytes_max: usize,
-    segment_bytes: u32,
+    log_settings: LogSettings,
     pace: Option<Arc<dyn Pace>>,
     seed: [u8; 32],
     network: Network,
@@ -273,7 +273,7 @@ struct Start {
 
 impl Start {
     async fn run(self) -> Result<(Arc<Groups>, Group, Arc<Peers>, Log), StartError> {
-        let log_settings = LogSettings { segment_bytes: self.segment_bytes, ..LogSettings::default() };
+        let log_settings = self.log_settings.clone();
         let dir = PathBuf::from("/log");
         if !self.fs.exists(&dir).await.expect("look") {
             Log::create(&self.fs, &dir).await.expect("the log is made");

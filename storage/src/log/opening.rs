@@ -42,6 +42,11 @@ pub(super) const fn opening_bytes_max(shards: u16) -> usize {
 }
 
 impl WrittenShard {
+    /// Whether it reaches as far as an entry.
+    pub fn holds(&self, entry: &EntryId) -> bool {
+        self.last.is_some_and(|last| last.index >= entry.index)
+    }
+
     pub fn append(&mut self, id: EntryId) {
         self.last = Some(id);
         self.first.get_or_insert(id.index);

@@ -192,14 +192,17 @@ impl ShardLog {
         durable(answer)
     }
 
-    /// Notes the last committed entry. It goes to disk with the next batch, once the log holds that entry: a restart may see
-    /// an earlier one, never a later one.
+    /// Notes the last committed entry. It goes to disk with the next batch, or when the log is idle, once that holds the entry:
+    /// a restart may see an earlier one, never a later one.
     pub fn save_committed(&self, committed: Option<EntryId>) {
         let mut state = self.shared.lock();
         let shard = state.shard(self.shard);
         if committed.is_some() && shard.committed != committed {
             shard.committed = committed;
             shard.committed_waits = true;
+            if state.may_sleep {
+                self.shared.work.notify_one();
+            }
         }
     }
 

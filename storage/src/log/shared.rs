@@ -84,6 +84,8 @@ pub(super) struct State {
     /// What ended this log.
     pub broken: Option<LogError>,
     pub stopping: bool,
+    /// The writer has no batch to close, and does not look again unless it is woken.
+    pub may_sleep: bool,
     /// The last task of the preparer found no room.
     pub disk_full: bool,
     /// No freed segment is kept as long as this one is the current one: see [`super::Log::shrink`].
@@ -240,6 +242,7 @@ impl State {
             freed: VecDeque::new(),
             broken: None,
             stopping: false,
+            may_sleep: false,
             disk_full: false,
             shrunk_at: None,
             next_serial: 0,

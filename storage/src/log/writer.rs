@@ -135,12 +135,22 @@ impl WritingLoop {
                 self.write_batch().await?;
             } else if stopping {
                 return self.close().await;
-            } else if self.position.closed {
+            } else if self.is_closed() {
                 self.shared.work.notified().await;
             } else if timeout(self.shared.settings.idle_close_after, self.shared.work.notified()).await.is_err() {
-                self.close().await?;
+                // The last batch was committed meanwhile, which wakes nobody.
+                self.take_waiting()?;
+                if self.backlog.is_empty() {
+                    self.close().await?;
+                }
             }
         }
+    }
+
+    /// Whether the last batch is proved, and no commit waits that could be written.
+    fn is_closed(&self) -> bool {
+        let is_held = |(shard, committed)| self.written.get(shard).is_some_and(|written| written.holds(committed));
+        self.position.closed && !self.committed_waiting.iter().any(is_held)
     }
 
     /// Takes over what waits. Says whether the log is to stop.
@@ -154,6 +164,7 @@ impl WritingLoop {
             shard.committed_waits = false;
             self.committed_waiting.extend(shard.committed.map(|committed| (*id, committed)));
         }
+        state.may_sleep = self.position.closed;
         let stopping = state.stopping;
         drop(state);
         if self.backlog.is_empty() {
@@ -240,10 +251,7 @@ impl WritingLoop {
         let mut added = 0;
         let (written, buffer) = (&mut self.written, &mut self.buffer);
         self.committed_waiting.retain(|shard, committed| {
-            let Some(state) = written.get_mut(shard) else { return true };
-            if state.last.is_none_or(|last| last.index < committed.index) {
-                return true;
-            }
+            let Some(state) = written.get_mut(shard).filter(|state| state.holds(committed)) else { return true };
             record::encode(buffer, RecordKind::Committed, *shard, Some(*committed), &[]);
             state.committed = Some(*committed);
             added += 1;
@@ -376,14 +384,14 @@ impl WritingLoop {
         }
     }
 
-    /// Proves that the last batch was synced.
+    /// Proves that the last batch was synced, and notes what is committed.
     async fn close(&mut self) -> Result<(), LogError> {
-        if self.position.closed {
-            return Ok(());
+        if !self.is_closed() && !self.has_room(self.committed_waiting.len() * RECORD_HEADER_BYTES) {
+            // An opening frame proves the same, but notes no new commit.
+            self.roll().await?;
         }
-        if !self.has_room(self.committed_waiting.len() * RECORD_HEADER_BYTES) {
-            // An opening frame proves the same.
-            return self.roll().await;
+        if self.is_closed() {
+            return Ok(());
         }
         self.buffer.clear();
         self.buffer.resize(HEADER_BYTES, 0);

@@ -188,6 +188,13 @@ async fn a_shutdown_writes_what_waits_and_closes_the_log() {
     assert_eq!((state.last, state.committed), (Some(id(1, 2)), Some(id(1, 2))));
 }
 
+/// What is synced of files that stay in use.
+fn after_a_power_cut(fs: &MemoryFs) -> MemoryFs {
+    let cut = fs.duplicate();
+    cut.crash(|| false);
+    cut
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_commit_is_not_said_to_be_on_disk_before_it_is_synced() {
     let fs = MemoryFs::new();
@@ -199,10 +206,23 @@ async fn a_commit_is_not_said_to_be_on_disk_before_it_is_synced() {
         fs.hold_syncs(is_held);
         a.append(entries(1, next..next + 1, 30), Box::new(|_| {}));
         tokio::time::sleep(2 * small().idle_close_after).await;
-        let cut = fs.duplicate();
-        cut.crash(|| false);
-        let (restarted, _writer, _) = open(&cut, small()).await.expect("it opens");
+        let (restarted, _writer, _) = open(&after_a_power_cut(&fs), small()).await.expect("it opens");
         assert_eq!([a.committed_on_disk_end(), restarted.shard(A).committed_on_disk_end()], [expected; 2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_that_no_batch_follows_reaches_the_disk_whether_the_last_one_was_closed_or_not() {
+    let fs = MemoryFs::new();
+    let running = start(&fs, small()).await;
+    let a = running.log.shard(A);
+    append(&a, entries(1, 0..3, 30)).await.expect("append");
+    for committed in 1..=2 {
+        tokio::time::sleep(small().idle_close_after / 2).await;
+        a.save_committed(Some(id(1, committed)));
+        tokio::time::sleep(2 * small().idle_close_after).await;
+        let (restarted, _writer, report) = open(&after_a_power_cut(&fs), small()).await.expect("it opens");
+        assert_eq!((restarted.shard(A).state().committed, report.closed), (Some(id(1, committed)), true));
     }
 }
 
