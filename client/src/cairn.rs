@@ -100,6 +100,8 @@ impl Cairn {
     }
 
     /// The events of a whole shard after a position, in commit order, and then those to come.
+    ///
+    /// From a position that the shard has not given out, as after the cluster went back to a copy, the stream brings [`Error::Invalid`].
     pub fn follow_shard(&self, shard: ShardId, after: Position) -> FollowShardRequest {
         FollowShardRequest::new(self.clone(), shard, after)
     }

@@ -222,8 +222,6 @@ impl<T: InShard> FollowShardRequest<T> {
     }
 
     /// Ends at the state of the shard when the stream is opened, instead of waiting for more, however often its connection breaks.
-    ///
-    /// From a position that the shard has not given out, as after the cluster went back to a copy, the stream brings [`Error::Invalid`].
     pub fn current(mut self) -> Self {
         self.cursor.request.current = true;
         self

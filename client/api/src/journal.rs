@@ -272,10 +272,10 @@ impl FollowShard {
     /// Where a current follow ends, in a shard whose newest position is this for certain; none if it has no end.
     ///
     /// # Errors
-    /// [`Invalid`] if it begins beyond: its position is of another cluster, or of before this one went back to a copy. An empty answer
-    /// would hide that from a reader who is about to miss events.
+    /// [`Invalid`] if it begins beyond: its position is of another cluster, or of before this one went back to a copy. An empty answer,
+    /// or waiting, would hide that from a reader who is about to miss events.
     pub fn end(&self, newest: Position) -> Result<Option<Position>, Invalid> {
-        if self.current && self.after > newest {
+        if self.after > newest {
             return Err(Invalid::Field { field: "after", reason: "a position that this shard has not given out" });
         }
         Ok(self.current.then_some(newest))

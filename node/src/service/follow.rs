@@ -1,6 +1,7 @@
 //! Following a journal, or a shard: what is there, and then what is to come.
 //!
 //! Invariants
+//! - A follow begins behind all that was acknowledged before it was asked for: it shows nothing that was deleted by then.
 //! - Events come in order, each once, none left out but deleted ones and those that were not asked for. So do beginnings of journals, of
 //!   which none is ever left out.
 //! - A message that ends within an atomic write says where that goes on, so that a client can tell if a deletion has taken the rest.
@@ -39,9 +40,14 @@ const LOOK_PAUSE: Duration = Duration::from_millis(1);
 const PROGRESS_INTERVAL: Duration = cairn_api::FOLLOW_PROGRESS_INTERVAL;
 
 /// Opens the following of a journal.
-pub(super) async fn open(core: &Arc<Core>, follow: Follow) -> Result<ResponseStream<v1::FollowResponse>, Failure> {
+pub(super) async fn open(
+    core: &Arc<Core>,
+    follow: Follow,
+    deadline: Instant,
+) -> Result<ResponseStream<v1::FollowResponse>, Failure> {
     let shard = core.shard_of(&follow.persistence_id).clone();
     let place = core.follow_place(&shard)?;
+    shard.barrier(deadline).await?;
     let shared = Arc::clone(core);
     Ok(produce(core, place, |sink| async move {
         let stopping = shared.stopping.clone();
@@ -57,13 +63,12 @@ async fn journal(core: &Core, shard: &Shard, follow: Follow, sink: &Sink<v1::Fol
     let failed = |error| failure::of_tables(&error);
     let mut subscription = shard.tables().subscribe(&follow.persistence_id).await.map_err(failed)?;
     let mut followed_to = SequenceNumber(follow.from.0 - 1);
-    // At once: whoever lost a connection shall know that all is well again, also where nothing happens.
-    let mut due = Instant::now();
+    let mut due = Due::AtOnce;
     loop {
         let reached = journal_pages(core, shard, &follow.persistence_id, followed_to, sink).await?;
         if reached > followed_to {
             followed_to = reached;
-            due = next_progress(core.started, Instant::now());
+            due = Due::next(core);
         }
         tokio::select! {
             biased;
@@ -71,14 +76,34 @@ async fn journal(core: &Core, shard: &Shard, follow: Follow, sink: &Sink<v1::Fol
             in_touch = still_in_touch(shard, due) => {
                 in_touch?;
                 sink.send(v1::FollowResponse { followed_to: followed_to.to_wire(), ..Default::default() }).await?;
-                due = next_progress(core.started, Instant::now());
+                due = Due::next(core);
             }
         }
     }
 }
 
+/// When a follower must hear how far it is, whether there is something to show or not.
+#[derive(Clone, Copy)]
+enum Due {
+    /// It has heard nothing yet: whoever lost a connection shall know that all is well again. The opening has shown that the replica is in touch.
+    AtOnce,
+    At(Instant),
+}
+
+impl Due {
+    /// For one that is told something now.
+    fn next(core: &Core) -> Self {
+        Self::At(next_progress(core.started, Instant::now()))
+    }
+
+    fn is_now(self) -> bool {
+        !matches!(self, Self::At(due) if Instant::now() < due)
+    }
+}
+
 /// Waits until it is time to tell a follower how far it is, and until this replica has shown that it still hears of what is committed.
-async fn still_in_touch(shard: &Shard, due: Instant) -> Result<(), Failure> {
+async fn still_in_touch(shard: &Shard, due: Due) -> Result<(), Failure> {
+    let Due::At(due) = due else { return Ok(()) };
     tokio::time::sleep_until(due).await;
     let applied = shard.tables().applied();
     match shard.barrier(Instant::now() + PROGRESS_INTERVAL).await {
@@ -150,17 +175,12 @@ pub(super) async fn open_shard(
 ) -> Result<ResponseStream<v1::FollowShardResponse>, Failure> {
     let shard = core.shard(follow.shard)?.clone();
     let place = core.follow_place(&shard)?;
-    // Everything acknowledged before the call belongs to the state at which it ends.
-    if follow.current {
-        shard.barrier(deadline).await?;
-    } else {
-        wait_for_cursor(&shard, follow.after, deadline).await?;
-    }
+    shard.barrier(deadline).await?;
     let end = follow.end(shard.newest_position())?;
     let shared = Arc::clone(core);
     Ok(produce(core, place, |sink| async move {
         let stopping = shared.stopping.clone();
-        let due = Instant::now();
+        let due = Due::AtOnce;
         let mut cursor = Cursor { core: &shared, shard: &shard, follow: &follow, end, followed_to: follow.after, due };
         tokio::select! {
             biased;
@@ -168,19 +188,6 @@ pub(super) async fn open_shard(
             outcome = cursor.run(&sink) => outcome,
         }
     }))
-}
-
-/// Waits until this replica has come as far as the cursor: until then it would look as if nothing had happened since.
-async fn wait_for_cursor(shard: &Shard, after: Position, deadline: Instant) -> Result<(), Failure> {
-    let mut newest = shard.tables().newest_position();
-    match tokio::time::timeout_at(deadline, newest.wait_for(|newest| *newest >= after)).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(_)) => Err(Failure::new(Reason::Unavailable, "the node is stopping")),
-        Err(_) => {
-            let reason = format!("the replica has not reached position {} within the deadline", after.0);
-            Err(Failure::new(Reason::Behind, reason))
-        }
-    }
 }
 
 /// What a follower of a shard is shown: events or beginnings, as it has asked.
@@ -194,9 +201,7 @@ struct Cursor<'a> {
     /// The last position to show, inclusive; none = there is no end.
     end: Option<Position>,
     followed_to: Position,
-    /// When the follower must hear how far it is, whether there is something to show or not: at once, as that of a journal, and then an
-    /// interval after what it was told last.
-    due: Instant,
+    due: Due,
 }
 
 impl Cursor<'_> {
@@ -234,7 +239,7 @@ impl Cursor<'_> {
             let reached = Position(next.0.saturating_sub(1));
             self.followed_to = self.end.map_or(reached, |end| reached.min(end)).max(self.followed_to);
             self.core.metrics.replayed_events.inc_by(shown.events.len() as u64);
-            if !is_vain || Instant::now() >= self.due {
+            if !is_vain || self.due.is_now() {
                 self.tell(shown, sink).await?;
             }
             if is_at_end {
@@ -248,7 +253,7 @@ impl Cursor<'_> {
 
     async fn tell(&mut self, shown: Shown, sink: &Sink<v1::FollowShardResponse>) -> Result<(), End> {
         sink.send(self.response(shown)).await?;
-        self.due = next_progress(self.core.started, Instant::now());
+        self.due = Due::next(self.core);
         Ok(())
     }
 

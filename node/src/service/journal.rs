@@ -87,7 +87,8 @@ impl Journal for JournalService {
     }
 
     async fn follow(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
-        let outcome = async { follow::open(&self.core, request.into_inner().try_into()?).await };
+        let deadline = deadline(&self.core, request.metadata());
+        let outcome = async { follow::open(&self.core, request.into_inner().try_into()?, deadline).await };
         answered(&self.core, "Journal/Follow", outcome.await)
     }
 

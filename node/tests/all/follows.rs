@@ -15,8 +15,8 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use crate::common::{
-    self, Cluster, WAIT_MAX, channel, client_address, client_of, event, eventually, founder_settings, payload, reason,
-    replay_request, strong, write_request,
+    self, Cluster, WAIT_MAX, channel, client_address, client_of, event, eventually, founder_settings, is_passing, payload,
+    reason, replay_request, strong, timed, write_request,
 };
 
 /// The next message of a shard that has events, as one may come before that only tells how far it is.
@@ -139,45 +139,36 @@ async fn a_follower_of_beginnings_gets_each_journal_once_in_order_and_hears_noth
 }
 
 #[tokio::test]
-async fn a_replica_behind_a_cursor_waits_for_it_and_not_longer_than_the_deadline() {
-    let mut cluster = Cluster::of_nobody();
-    let mut settings = founder_settings(1, 1, 1);
-    settings.limits.request_deadline_ms = 300;
-    cluster.enlist(settings, common::Disk::memory());
-    cluster.start(1).await;
-    cluster.all_ready().await;
+async fn a_replica_behind_a_cursor_waits_for_it() {
+    let mut cluster = Cluster::of_founders(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
-    let follow = async || {
-        let request = v1::FollowShardRequest { after: 3, ..v1::FollowShardRequest::default() };
-        cluster.journal(1).follow_shard(request).await
-    };
-    assert_eq!(reason(follow().await), Reason::Behind);
+    let behind = cluster.follower(0).await;
+    cluster.stop(behind).await;
+    for number in 2..=4 {
+        cluster.write("account-1", number, b"x").await;
+    }
+    cluster.start(behind).await;
     // One that waits while the events come, however often its deadline comes before them.
-    let waits = async {
-        loop {
-            match follow().await {
-                Ok(opened) => return opened.into_inner(),
-                behind => assert_eq!(reason(behind), Reason::Behind),
-            }
-        }
-    };
-    let writes = async {
-        for number in 2..=4 {
-            cluster.write("account-1", number, b"x").await;
-        }
-    };
-    let (mut stream, ()) = tokio::join!(waits, writes);
+    let mut stream = eventually("it has come to the cursor", async || {
+        let request = v1::FollowShardRequest { after: 3, ..v1::FollowShardRequest::default() };
+        let opened = cluster.journal(behind).follow_shard(timed(request)).await;
+        opened.inspect_err(|status| assert!(is_passing(status), "{status}")).ok()
+    })
+    .await
+    .into_inner();
     let first = next_events(&mut stream).await.expect("goes on");
     assert_eq!((first.events.len(), first.followed_to), (1, 4));
 }
 
 #[tokio::test]
-async fn a_current_follow_from_a_position_that_was_never_given_out_is_invalid() {
+async fn a_follow_from_a_position_that_was_never_given_out_is_invalid() {
     let cluster = Cluster::of_founders(1, 1).await;
     cluster.write("account-1", 1, b"x").await;
-    let request = |after| v1::FollowShardRequest { after, current: true, ..v1::FollowShardRequest::default() };
-    cluster.journal(1).follow_shard(request(1)).await.expect("nothing has come since");
-    assert_eq!(reason(cluster.journal(1).follow_shard(request(2)).await), Reason::Invalid);
+    for current in [true, false] {
+        let request = |after| v1::FollowShardRequest { after, current, ..v1::FollowShardRequest::default() };
+        cluster.journal(1).follow_shard(request(1)).await.expect("nothing has come since");
+        assert_eq!(reason(cluster.journal(1).follow_shard(request(2)).await), Reason::Invalid);
+    }
 }
 
 #[tokio::test]
@@ -244,9 +235,12 @@ async fn a_follower_outlasts_a_quorum_that_is_lost_for_a_while() {
     others.clone().for_each(|id| cluster.kill(id));
     let following = tokio::spawn(async move { follow.next().await });
     assert_eq!(reason(stream.message().await), Reason::Unavailable, "who is left cannot know what comes");
-    let again = v1::FollowRequest { persistence_id: "account-1".into(), from: 2 };
-    let mut stream = cluster.journal(leader).follow(again).await.expect("opens").into_inner();
-    assert_eq!(reason(stream.message().await), Reason::Unavailable, "nor does it look as if all were well again");
+    let again = v1::FollowRequest { persistence_id: "account-1".into(), from: 1 };
+    let (mut of_journal, mut of_shard) = (cluster.journal(leader), cluster.journal(leader));
+    let opened = tokio::join!(of_journal.follow(timed(again)), of_shard.follow_shard(timed(v1::FollowShardRequest::default())));
+    for refused in [opened.0.map(drop), opened.1.map(drop)] {
+        assert!(refused.is_err_and(|status| is_passing(&status)), "nor what others have deleted meanwhile");
+    }
     for id in others {
         cluster.start(id).await;
     }

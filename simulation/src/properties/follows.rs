@@ -1,8 +1,8 @@
 //! Follows: a follower sees every event that it asked for once, in order, up to where it says that it has come, and no other.
 //!
 //! Contract 4.2, the live queries of one journal, and of a shard by its positions: all of it, or the events with a tag, or those of some
-//! slices; and of persistence ids, each once. One that asks for what is there now ends behind all that was acknowledged before it began, and
-//! shows nothing that was deleted by then. Whatever is deleted meanwhile, none sees the beginning of an atomic write without its end.
+//! slices; and of persistence ids, each once. None shows what was deleted before it began, and one that asks for what is there now
+//! ends behind all that was acknowledged by then. Whatever is deleted meanwhile, none sees the beginning of an atomic write without its end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -88,7 +88,7 @@ fn check_end(evidence: &Evidence<'_>, shard: u16, began: Duration, to: u64) -> R
     }
 }
 
-/// Of such a follower.
+/// Of any follower.
 fn check_nothing_deleted(evidence: &Evidence<'_>, followed: &Followed<'_>) -> Result<(), String> {
     let deleted_to = |persistence_id: &str| reached_before(&evidence.journals[persistence_id].watermark_seen, followed.began);
     let mut shown = BTreeSet::new();
@@ -103,6 +103,7 @@ fn check_journal(evidence: &Evidence<'_>, followed: &Followed<'_>, persistence_i
     let numbers: Vec<u64> = followed.events.iter().map(|(_, event)| event.number).collect();
     check_order(&numbers, from, followed.to)?;
     check_writes_go_on(evidence, followed, |_, number, _, _| number <= followed.to)?;
+    check_nothing_deleted(evidence, followed)?;
     let Some(journal) = evidence.journals.get(persistence_id).filter(|_| from <= followed.to) else { return Ok(()) };
     let stored = journal.stored();
     let skipped = stored
@@ -140,9 +141,8 @@ fn check_shard(
     }
     if followed.is_complete {
         check_end(evidence, shard, followed.began, to)?;
-        check_nothing_deleted(evidence, followed)?;
     }
-    Ok(())
+    check_nothing_deleted(evidence, followed)
 }
 
 /// Behind each event comes the next one of its atomic write that is due, by its journal, number, position and stamp.

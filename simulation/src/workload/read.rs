@@ -113,14 +113,13 @@ pub(super) async fn follow(session: &mut Session) {
     let after = if session.dice.chance(0.5) { 0 } else { session.dice.number(0, 200) };
     // Both decided aside, as the filter is.
     let is_current = session.dice.aside("current").chance(0.3);
-    let may_be_beyond = is_current && after > 0;
     if session.dice.aside("beginnings").chance(0.2) {
         let id = session.recorder.begin("", Call::FollowBeginnings { shard, after });
         let request = session.cairn.follow_beginnings(ShardId(shard), Position(after));
         let mut stream = if is_current { request.current() } else { request }.start();
         let seen = look_on(
             session,
-            async || none_if_beyond(stream.next().await, may_be_beyond),
+            async || none_if_beyond(stream.next().await, after, stream.followed_to()),
             |beginning| Ok(Some(recorder::begun(beginning))),
         )
         .await;
@@ -138,16 +137,19 @@ pub(super) async fn follow(session: &mut Session) {
         request = request.slices(first, last);
     }
     let mut stream = if is_current { request.current() } else { request }.start();
-    let next = async || Ok(none_if_beyond(stream.next().await, may_be_beyond)?.map(|event| (event.persistence_id, event.stored)));
+    let next = async || {
+        Ok(none_if_beyond(stream.next().await, after, stream.followed_to())?.map(|event| (event.persistence_id, event.stored)))
+    };
     let seen = look_on(session, next, shown(bug)).await;
     let to = stream.followed_to().0;
     end_follow(session, id, seen.map(|(events, is_complete)| Answer::Followed { events, to, is_complete }));
 }
 
-/// A position is drawn blindly, and may lie beyond the shard's end. That a current follow is refused there is judged as if it had shown nothing.
-fn none_if_beyond<T>(next: Result<Option<T>, Error>, may_be_beyond: bool) -> Result<Option<T>, Error> {
+/// A position is drawn blindly, and may lie beyond the shard's end. That a follow is refused there, before it has moved, is judged as if it
+/// had come to its end.
+fn none_if_beyond<T>(next: Result<Option<T>, Error>, after: u64, followed_to: Position) -> Result<Option<T>, Error> {
     match next {
-        Err(Error::Invalid { .. }) if may_be_beyond => Ok(None),
+        Err(Error::Invalid { .. }) if after > 0 && followed_to.0 == after => Ok(None),
         next => next,
     }
 }

@@ -2,7 +2,6 @@
 
 use anyhow::anyhow;
 use cairn_api::Freshness;
-use cairn_client::FollowShard;
 use cairn_machine::{PersistenceId, Position, SequenceNumber, ShardId};
 use clap::Args;
 use futures::{StreamExt, TryStreamExt};
@@ -98,22 +97,14 @@ pub async fn tail(arguments: &TailArguments, shared: &Shared) -> anyhow::Result<
             }
         }
         (None, Some(shard)) => {
-            let follow = |after| cairn.follow_shard(ShardId(shard), after);
-            // What is there comes first: only that is refused for a position which was never given out, where a live one would wait.
-            let followed_to = show(follow(Position(arguments.after)).current().start(), shared).await?;
-            show(follow(followed_to).start(), shared).await?;
+            let mut events = cairn.follow_shard(ShardId(shard), Position(arguments.after)).start();
+            while let Some(event) = events.next().await? {
+                shared.output().item(&EventView::of(&event.persistence_id, event.stored))?;
+            }
         }
         (None, None) => {}
     }
     Ok(())
-}
-
-/// Shows a shard's events until they end, and gives how far that was.
-async fn show(mut events: FollowShard, shared: &Shared) -> anyhow::Result<Position> {
-    while let Some(event) = events.next().await? {
-        shared.output().item(&EventView::of(&event.persistence_id, event.stored))?;
-    }
-    Ok(events.followed_to())
 }
 
 fn number(name: &str, number: u64) -> anyhow::Result<SequenceNumber> {
