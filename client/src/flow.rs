@@ -3,7 +3,7 @@
 //! Invariants
 //! - What was delivered is never delivered again, and nothing is left out: the cursor moves with what is handed out.
 //! - A mark never runs ahead of what was handed out.
-//! - An outage longer than the client's deadline ends the stream with an error, and never silently.
+//! - An outage longer than the client's deadline ends the stream with an error, and never silently. A reader that polls seldom makes none longer.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -12,14 +12,13 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use crate::attempt::Failed;
 use crate::cairn::Cairn;
 use crate::error::Error;
-use crate::limits::UNATTENDED_MIN;
 use crate::node::Node;
-use crate::retry::Retry;
 use crate::router::{Effect, Target};
 use crate::silence::next_unless_silent;
 
@@ -57,77 +56,82 @@ pub(crate) trait Cursor: Send + Sync + 'static {
 struct Running<C: Cursor> {
     cursor: C,
     open: Option<(Messages<C::Message>, String)>,
-    retry: Option<Retry>,
-    /// When the outage, if there is one, has lasted too long.
-    outage_end: Option<Instant>,
 }
 
+/// The cursor behind the next items, and those: perhaps no more than how far it is; none at the proper end.
+type Fetched<C> = Result<(Box<Running<C>>, Option<Vec<<C as Cursor>::Item>>), Error>;
+
 impl<C: Cursor> Running<C> {
-    /// The next items, perhaps no more than how far it is; none at the proper end.
-    async fn fetch(&mut self) -> Result<Option<Vec<C::Item>>, Error> {
-        while !self.cursor.is_done() {
-            let silence_max = self.cursor.silence_max();
-            let (messages, address) = self.opened().await?;
-            let failed = match next_unless_silent(messages, address, silence_max).await {
-                Ok(Some(Ok(message))) => {
-                    self.retry = None;
-                    self.outage_end = None;
-                    return self.cursor.take(message).map(Some);
-                }
-                Ok(Some(Err(status))) => Failed::from(status),
-                Ok(None) => Failed::Lost("the node ended the stream".to_owned()),
-                Err(silent) => silent,
-            };
-            let address = address.clone();
-            self.open = None;
-            self.cursor.broken();
-            self.wait(&address, failed).await?;
+    async fn fetch(mut self: Box<Self>) -> Fetched<C> {
+        if self.cursor.is_done() {
+            return Ok((self, None));
         }
-        Ok(None)
+        let failed = match self.next_message().await {
+            Some(Ok(message)) => return self.take(message),
+            Some(Err(failed)) => Some(failed),
+            None => None,
+        };
+        attended(self.open_until_it_speaks(failed)).await
     }
 
-    async fn opened(&mut self) -> Result<&mut (Messages<C::Message>, String), Error> {
-        if self.open.is_none() {
-            let mut opened = self.open_anew().await;
-            // Also where it has opened: what breaks next is no outage that has lasted too long.
-            let was_unattended = self.outage_end.take_if(|end| end.elapsed() > UNATTENDED_MIN).is_some();
-            if was_unattended && matches!(opened, Err(Error::Unavailable { .. })) {
-                opened = self.open_anew().await;
+    /// Opens the stream, after a failure if there was one, and again, until a message comes or the outage has lasted too long.
+    async fn open_until_it_speaks(mut self: Box<Self>, mut failed: Option<Failed>) -> Fetched<C> {
+        let (client, mut retry) = (self.cursor.client().clone(), None);
+        let deadline = client.deadline();
+        loop {
+            if let Some(failed) = failed.take() {
+                client.router().wait_for_next_try(&failed, Effect::Read, &mut false, &mut retry, deadline).await?;
             }
-            self.open = Some(opened?);
+            match self.open_anew(deadline).await {
+                Ok(open) => self.open = Some(open),
+                Err(not_opened) => failed = Some(not_opened),
+            }
+            match self.next_message().await {
+                Some(Ok(message)) => return self.take(message),
+                Some(Err(broken)) => failed = Some(broken),
+                None => {}
+            }
         }
-        Ok(self.open.as_mut().expect("opened just now"))
     }
 
-    async fn open_anew(&mut self) -> Result<(Messages<C::Message>, String), Error> {
-        let client = self.cursor.client().clone();
-        let deadline = *self.outage_end.get_or_insert_with(|| client.deadline());
-        let target = self.cursor.target();
+    /// None if the stream is not open; one that fails is closed.
+    async fn next_message(&mut self) -> Option<Result<C::Message, Failed>> {
+        let (messages, address) = self.open.as_mut()?;
+        let failed = match next_unless_silent(messages, address, self.cursor.silence_max()).await {
+            Ok(Some(Ok(message))) => return Some(Ok(message)),
+            Ok(Some(Err(status))) => Failed::from(status),
+            Ok(None) => Failed::Lost("the node ended the stream".to_owned()),
+            Err(silent) => silent,
+        };
+        self.cursor.client().router().note(&self.cursor.target(), address, &failed);
+        self.open = None;
+        self.cursor.broken();
+        Some(Err(failed))
+    }
+
+    async fn open_anew(&mut self, deadline: Instant) -> Result<(Messages<C::Message>, String), Failed> {
+        let (router, target) = (self.cursor.client().router().clone(), self.cursor.target());
         let attempt = |node: Arc<Node>| {
             let address = node.address().to_owned();
             let opening = self.cursor.open(node);
             async move { Ok((opening.await?, address)) }
         };
-        client.router().call(&target, Effect::Read, deadline, attempt).await
+        router.try_once(router.attempt_timeout(), &target, deadline, attempt).await
     }
 
-    /// Waits before the stream is opened again.
-    async fn wait(&mut self, address: &str, failed: Failed) -> Result<(), Error> {
-        let client = self.cursor.client().clone();
-        if let Some(failure) = failed.final_answer() {
-            return Err(Error::from_failure(failure.clone()));
-        }
-        client.router().note(&self.cursor.target(), address, &failed);
-        let deadline = *self.outage_end.get_or_insert_with(|| client.deadline());
-        let retry = self.retry.get_or_insert_with(|| Retry::new(client.router().random_u64()));
-        if retry.wait(&failed, deadline).await {
-            return Ok(());
-        }
-        Err(Error::Unavailable { message: failed.message().to_owned() })
+    fn take(mut self: Box<Self>, message: C::Message) -> Fetched<C> {
+        let items = self.cursor.take(message)?;
+        Ok((self, Some(items)))
     }
 }
 
-type Fetched<C> = (Box<Running<C>>, Result<Option<Vec<<C as Cursor>::Item>>, Error>);
+/// Makes a read in a task of its own, which ends when this is dropped: its tries and pauses take their time, however seldom its caller polls.
+pub(crate) async fn attended<T: Send + 'static>(
+    read: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Result<T, Error> {
+    let ended = AbortOnDropHandle::new(tokio::spawn(read)).await;
+    ended.unwrap_or_else(|ended| Err(Error::Unavailable { message: ended.to_string() }))
+}
 
 /// A running stream of items.
 pub(crate) struct Flow<C: Cursor> {
@@ -153,7 +157,7 @@ impl<C: Cursor> Flow<C> {
 
     fn running(cursor: C, open: Option<(Messages<C::Message>, String)>) -> Self {
         let mark = cursor.mark();
-        let idle = Some(Box::new(Running { cursor, open, retry: None, outage_end: None }));
+        let idle = Some(Box::new(Running { cursor, open }));
         Self { idle, fetching: None, buffer: Vec::new().into_iter(), read_to: mark.clone(), mark }
     }
 
@@ -183,30 +187,20 @@ impl<C: Cursor> Flow<C> {
     pub(crate) fn poll_filled(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         while self.buffer.len() == 0 {
             if let Some(fetching) = &mut self.fetching {
-                let (running, fetched) = std::task::ready!(fetching.as_mut().poll(context));
+                let fetched = std::task::ready!(fetching.as_mut().poll(context));
                 self.fetching = None;
+                let (running, items) = fetched?;
                 self.read_to = running.cursor.mark();
-                match fetched {
-                    Ok(Some(items)) => {
-                        if items.is_empty() {
-                            self.mark = self.read_to.clone();
-                        }
-                        self.buffer = items.into_iter();
-                        self.idle = Some(running);
-                    }
-                    Ok(None) => {
-                        self.mark = self.read_to.clone();
-                        break;
-                    }
-                    Err(error) => return Poll::Ready(Err(error)),
+                if items.as_ref().is_none_or(Vec::is_empty) {
+                    self.mark = self.read_to.clone();
                 }
+                let Some(items) = items else { break };
+                self.buffer = items.into_iter();
+                self.idle = Some(running);
                 continue;
             }
-            let Some(mut running) = self.idle.take() else { break };
-            self.fetching = Some(Box::pin(async move {
-                let fetched = running.fetch().await;
-                (running, fetched)
-            }));
+            let Some(running) = self.idle.take() else { break };
+            self.fetching = Some(Box::pin(running.fetch()));
         }
         Poll::Ready(Ok(()))
     }

@@ -91,6 +91,3 @@ pub(crate) const WITHDRAWAL_TIME_MAX: Duration = Duration::from_secs(5);
 pub(crate) const WITHDRAWAL_TIME_KEPT: Duration = Duration::from_millis(250);
 /// How long a node may say nothing to whoever follows.
 pub(crate) const FOLLOW_SILENCE_MAX: Duration = cairn_api::FOLLOW_PROGRESS_INTERVAL.saturating_mul(3);
-/// A stream or a listing that learns so late that its time is over was not polled meanwhile, as happens in a `select!` or among buffered
-/// futures. That says nothing of the cluster: it gets its time anew.
-pub(crate) const UNATTENDED_MIN: Duration = Duration::from_secs(1);

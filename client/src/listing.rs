@@ -7,7 +7,8 @@ use futures::{Stream, TryStreamExt, stream};
 
 use crate::cairn::Cairn;
 use crate::error::Error;
-use crate::limits::{LIST_PAGE_JOURNALS, UNATTENDED_MIN};
+use crate::flow::attended;
+use crate::limits::LIST_PAGE_JOURNALS;
 use crate::node::Node;
 use crate::router::{Effect, Target};
 
@@ -104,20 +105,15 @@ impl Journals {
             limit: self.page_journals_max,
             freshness: Some(self.freshness.into()),
         };
-        let attempt = |node: Arc<Node>| {
+        let attempt = move |node: Arc<Node>| {
             let request = request.clone();
             async move {
                 let listed = node.journal().list(node.request(request)).await;
                 Ok(listed?.into_inner())
             }
         };
-        let page = loop {
-            let deadline = self.client.deadline();
-            match self.client.router().call(&self.target, Effect::Read, deadline, attempt).await {
-                Err(Error::Unavailable { .. }) if deadline.elapsed() > UNATTENDED_MIN => {}
-                answered => break answered?,
-            }
-        };
+        let (client, target) = (self.client.clone(), self.target.clone());
+        let page = attended(async move { client.router().call(&target, Effect::Read, client.deadline(), attempt).await }).await?;
         let listings: Result<Vec<_>, _> = page.journals.into_iter().map(Listing::try_from).collect();
         let listings = listings.map_err(Error::unreadable)?;
         match listings.last() {

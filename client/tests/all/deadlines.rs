@@ -252,16 +252,15 @@ async fn an_address_at_which_nobody_is_is_named_with_the_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_listing_that_nobody_polls_beyond_its_deadline_gets_its_time_anew() {
+async fn a_listing_that_nobody_polls_beyond_its_deadline_outlasts_an_outage_that_is_shorter() {
     let cluster = MemoryCairn::with_nodes(3);
     cluster.client().journal("account").unwrap().claim().await.unwrap().append("x").await.unwrap();
     let mut journals = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap().journals("");
     let mut next = std::pin::pin!(journals.next());
     (0..3).for_each(|node| cluster.stop(node));
-    for _ in 0..2 {
-        assert!(tokio::time::timeout(Duration::from_millis(100), next.as_mut()).await.is_err());
-        tokio::time::sleep(Duration::from_secs(10)).await;
-    }
+    assert!(tokio::time::timeout(Duration::from_millis(100), next.as_mut()).await.is_err());
+    tokio::time::sleep(Duration::from_secs(2)).await;
     (0..3).for_each(|node| cluster.start(node));
+    tokio::time::sleep(Duration::from_secs(20)).await;
     assert_eq!(next.await.unwrap().unwrap().persistence_id.as_str(), "account");
 }

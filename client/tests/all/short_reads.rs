@@ -82,7 +82,26 @@ async fn a_stream_that_has_opened_and_broken_while_it_was_left_alone_goes_on() {
     cluster.break_streams_after(Some(0));
     let mut follow = journal.follow(1);
     assert!(follow.next().now_or_never().is_none());
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.break_streams_after(None);
+    tokio::time::sleep(Duration::from_secs(60)).await;
     assert!(follow.next().await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_is_never_polled_within_its_deadline_goes_on_after_a_break() {
+    let cluster = MemoryCairn::with_nodes(3);
+    let journal = journal_of(&cluster, 1).await;
+    let mut follow = journal.follow(1);
+    follow.next().await.unwrap();
+    cluster.lead(1);
+    cluster.stop(0);
+    journal.claim().await.unwrap().append("second").await.unwrap();
+    for _ in 0..10 {
+        if let Some(next) = follow.next().now_or_never() {
+            return assert_eq!(next.map(|stored| stored.unwrap().event.sequence_number.0), Ok(2));
+        }
+        tokio::time::sleep(Duration::from_secs(60)).await;
+    }
+    panic!("it stands still");
 }
