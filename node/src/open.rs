@@ -28,7 +28,7 @@ use crate::metrics::Metrics;
 use crate::monitor::hear_failure;
 use crate::network::Guard;
 use crate::node::Addresses;
-use crate::parts::Parts;
+use crate::parts::{BLOCKING_THREADS, Parts};
 use crate::proposer::{Proposer, ProposerSettings, Target};
 use crate::recovery::Recovery;
 use crate::server;
@@ -75,7 +75,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: Std
     serve_peers(peer_port, &groups, begun);
     background::release_log_pins(settings, &log, &groups, begun);
 
-    let flush_turns = Arc::new(Semaphore::new(1));
+    let turns = Turns { flush: Arc::new(Semaphore::new(1)), position: Arc::new(Semaphore::new(BLOCKING_THREADS)) };
     let known_peers = known_peers::read(&*parts.fs, opening.dir).await;
     let tick_origin = tick_origin(settings, parts, &mut random);
     let condemned = Arc::default();
@@ -84,7 +84,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: Std
         let engine = Arc::clone(&engine);
         let seeds = ShardSeeds { hash: random.next_u64(), dice: random.random(), tick_origin };
         let group_settings = group_settings(settings, *shard, &known_peers);
-        let opened = open_shard(&opening, group_settings, shard_log, engine, Arc::clone(&flush_turns), seeds);
+        let opened = open_shard(&opening, group_settings, shard_log, engine, turns.clone(), seeds);
         async {
             let group = opened.await?;
             hear_failure(&opening, &log, &group, Arc::clone(&condemned));
@@ -118,6 +118,13 @@ async fn open_engine(settings: &Settings, parts: &Parts, dir: &Path) -> Result<A
     Ok(parts.blocking.run_in_background(move || factory.open(&dir, &settings)).await?)
 }
 
+/// What the tables of all shards take turns at.
+#[derive(Clone)]
+struct Turns {
+    flush: Arc<Semaphore>,
+    position: Arc<Semaphore>,
+}
+
 /// What one shard gets of the node's dice.
 struct ShardSeeds {
     hash: u64,
@@ -137,7 +144,7 @@ async fn open_shard(
     group_settings: GroupSettings,
     log: ShardLog,
     engine: Arc<dyn Engine>,
-    flush_turns: Arc<Semaphore>,
+    turns: Turns,
     seeds: ShardSeeds,
 ) -> Result<Group, StartError> {
     let Opening { settings, parts, .. } = opening;
@@ -151,7 +158,8 @@ async fn open_shard(
         // Of what is reserved a checkpoint may take half: the rest is for what goes on beside it.
         install_free_bytes_min: (settings.disk.read_only_below_bytes / 2).max(defaults.install_free_bytes_min),
         subscriptions_max: settings.limits.follows_max + settings.limits.in_flight_commands_max,
-        flush_turns,
+        flush_turns: turns.flush,
+        position_turns: turns.position,
         hash_seed: seeds.hash,
         rules: Arc::clone(&parts.rules),
         applied: parts.applied.clone(),

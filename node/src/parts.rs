@@ -21,7 +21,7 @@ use crate::process::{OwnProcess, Process};
 use crate::settings::{Settings, StorageSettings};
 
 /// Threads that read the tables, and as many in the background: one flushes while one compacts and one moves a checkpoint.
-const BLOCKING_THREADS: usize = 3;
+pub(crate) const BLOCKING_THREADS: usize = 3;
 /// Tables that are held are waited for for a minute.
 const PREDECESSOR_LOOK_INTERVAL: Duration = Duration::from_millis(50);
 const PREDECESSOR_LOOKS_MAX: u32 = 1_200;

@@ -197,7 +197,7 @@ impl Tables {
         let inner = Arc::new(Inner {
             shard,
             engine,
-            reads: ReadQueue::start(Arc::clone(&blocking)),
+            reads: ReadQueue::start(Arc::clone(&blocking), Arc::clone(&settings.position_turns)),
             blocking,
             state: RwLock::new(state),
             apply_turn: Arc::new(Semaphore::new(1)),

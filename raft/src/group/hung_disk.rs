@@ -65,8 +65,8 @@ pub(super) struct DiskProgress {
     log_reads: Work,
     /// Up to which entry.
     applies: Work,
-    /// Small ones and large ones.
-    table_reads: [Work; 2],
+    /// Small ones, large ones, and those by position.
+    table_reads: [Work; 3],
 }
 
 impl DiskProgress {

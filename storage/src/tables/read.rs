@@ -46,7 +46,7 @@ impl Tables {
 
     /// How the engine gets on with what callers read, small and large apart: what is answered from memory does not count.
     #[must_use]
-    pub fn reads(&self) -> [ReadsProgress; 2] {
+    pub fn reads(&self) -> [ReadsProgress; 3] {
         self.inner.reads.progress()
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 
+use super::read::queue::JOBS_MAX;
 use super::{AppliedObserver, CairnRules, Rules};
 
 /// How tables behave.
@@ -34,6 +35,9 @@ pub struct TablesSettings {
     pub flush_removals_after: Duration,
     /// The turns to flush, which all shards of a node share, as they do its disk and the threads that reads need.
     pub flush_turns: Arc<Semaphore>,
+    /// The turns to read by position what has left memory, which all shards of a node share, as they do its threads: else what is applied
+    /// would stand behind pages of each shard, and a long replay behind all who catch up.
+    pub position_turns: Arc<Semaphore>,
     /// What the installation of a checkpoint leaves free on the disk at least, in bytes: the log and flushes go on beside it, and a full
     /// disk stops the node.
     pub install_free_bytes_min: u64,
@@ -58,6 +62,7 @@ impl Default for TablesSettings {
             compact_idle: Duration::from_secs(1),
             flush_removals_after: Duration::from_secs(2),
             flush_turns: Arc::new(Semaphore::new(1)),
+            position_turns: Arc::new(Semaphore::new(JOBS_MAX)),
             install_free_bytes_min: 64 * 1024 * 1024,
             hash_seed: 0,
             rules: Arc::new(CairnRules),

@@ -45,7 +45,7 @@ impl Inner {
         let mut rows = Vec::new();
         if from < memory_from {
             let (start, end) = (beginning::key(from), beginning::key(memory_from));
-            rows = self.reads.run(Size::Large, move || table.scan(Scan::ascending(&start, &end, max, bytes_max))).await?;
+            rows = self.reads.run(Size::ByPosition, move || table.scan(Scan::ascending(&start, &end, max, bytes_max))).await?;
         }
         let (mut beginnings, mut bytes) = (Vec::new(), 0);
         for (key, value) in rows.into_iter().chain(memory.iter().map(beginning::encode)) {

@@ -133,7 +133,7 @@ impl Tables {
         loop {
             let before = self.inner.state().generation;
             let (inner, tag) = (Arc::clone(&self.inner), tag.map(str::to_owned));
-            let outcome = self.inner.reads.run(Size::Large, move || inner.read_older(Index::of(tag.as_deref()), read)).await;
+            let outcome = self.inner.reads.run(Size::ByPosition, move || inner.read_older(Index::of(tag.as_deref()), read)).await;
             // A checkpoint that is switched in takes memory away from under a page. Each round needs one more checkpoint.
             if self.inner.state().generation == before || matches!(outcome, Err(TablesError::Broken { .. })) {
                 return outcome.map_err(|error| self.inner.note(error));

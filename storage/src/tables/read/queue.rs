@@ -3,7 +3,8 @@
 //! To wake a thread, and to be woken by it, costs more than to find a short journal. Nothing lingers: a read that is alone goes alone.
 //!
 //! Invariants
-//! - Large reads have [`JOBS_MAX`] jobs under way at most, and so have small ones, of [`TOGETHER_MAX`] each.
+//! - Large reads have [`JOBS_MAX`] jobs under way at most, and so have small ones, of [`TOGETHER_MAX`] each. Those by position
+//!   have the turns that all shards of the node share.
 //! - Each is answered when it is done, not when those beside it are.
 //! - A read that has had its turn goes on if its caller does not wait for it.
 
@@ -27,28 +28,40 @@ pub(crate) enum Size {
     Small,
     /// Anything else. It goes alone and at once, so that the next page of a stream is read while the one before is sent.
     Large,
+    /// A page of a shard by position: a query reads all shards at once, and thousands may catch up. It goes as a large one, by other turns.
+    ByPosition,
 }
 
 /// The queue; its tasks end with it.
 pub(crate) struct ReadQueue {
     blocking: Arc<dyn Blocking>,
     large_turns: Arc<Semaphore>,
+    position_turns: Arc<Semaphore>,
     small: mpsc::Sender<Job>,
     /// Those that have had their turn. Apart, as those of one size go on while the others hang.
     large_reads: Reads,
+    position_reads: Reads,
     small_reads: Reads,
 }
 
 impl ReadQueue {
     /// Starts its tasks on this runtime.
-    pub(crate) fn start(blocking: Arc<dyn Blocking>) -> Self {
+    pub(crate) fn start(blocking: Arc<dyn Blocking>, position_turns: Arc<Semaphore>) -> Self {
         let (small, waiting) = mpsc::channel(TOGETHER_MAX);
         let waiting = Arc::new(Mutex::new(waiting));
         for _ in 0..JOBS_MAX {
             tokio::spawn(serve(Arc::clone(&waiting), Arc::clone(&blocking)));
         }
         let large_turns = Arc::new(Semaphore::new(JOBS_MAX));
-        Self { blocking, large_turns, small, large_reads: Reads::default(), small_reads: Reads::default() }
+        Self {
+            blocking,
+            large_turns,
+            position_turns,
+            small,
+            large_reads: Reads::default(),
+            position_reads: Reads::default(),
+            small_reads: Reads::default(),
+        }
     }
 
     /// Reads the engine for a caller, when its turn has come; a panic inside continues in the caller.
@@ -57,9 +70,13 @@ impl ReadQueue {
         T: Send + 'static,
         E: From<EngineError> + Send + 'static,
     {
-        if size == Size::Large {
-            let turn = Arc::clone(&self.large_turns).acquire_owned().await.expect("it is never closed");
-            return self.blocking.run(holding((self.large_reads.begin(), turn), read)).await;
+        if size != Size::Small {
+            let (turns, reads) = match size {
+                Size::ByPosition => (&self.position_turns, &self.position_reads),
+                _ => (&self.large_turns, &self.large_reads),
+            };
+            let turn = Arc::clone(turns).acquire_owned().await.expect("it is never closed");
+            return self.blocking.run(holding((reads.begin(), turn), read)).await;
         }
         let ended = || EngineError::Failed { operation: "read", reason: "the runtime of the tables has ended".to_owned() };
         let room = self.small.reserve().await.map_err(|_| ended())?;
@@ -68,9 +85,9 @@ impl ReadQueue {
         outcome.await.ok_or_else(ended)?
     }
 
-    /// How far those of either size are.
-    pub(crate) fn progress(&self) -> [ReadsProgress; 2] {
-        [self.small_reads.progress(), self.large_reads.progress()]
+    /// How far those of each size are.
+    pub(crate) fn progress(&self) -> [ReadsProgress; 3] {
+        [self.small_reads.progress(), self.large_reads.progress(), self.position_reads.progress()]
     }
 }
 
@@ -104,6 +121,10 @@ mod tests {
     use super::*;
     use crate::blocking::{InlineBlocking, ThreadBlocking};
 
+    fn queue_on(blocking: Arc<dyn Blocking>) -> ReadQueue {
+        ReadQueue::start(blocking, Arc::new(Semaphore::new(1)))
+    }
+
     /// Counts the jobs that it runs.
     #[derive(Default)]
     struct Counting(AtomicUsize);
@@ -122,7 +143,7 @@ mod tests {
             [(1, 1), (3, 1), (TOGETHER_MAX, 1), (2 * TOGETHER_MAX + 1, 3)].map(|(reads, jobs)| (Size::Small, reads, jobs));
         for (size, reads, jobs) in small.into_iter().chain([(Size::Large, 3, 3)]) {
             let counting = Arc::new(Counting::default());
-            let queue = ReadQueue::start(counting.clone());
+            let queue = queue_on(counting.clone());
             let answers = join_all((0..reads).map(|number| queue.run(size, move || Ok::<_, EngineError>(number)))).await;
             assert_eq!(answers, Vec::from_iter((0..reads).map(Ok)));
             assert_eq!(counting.0.load(Ordering::Relaxed), jobs, "{reads} reads, {size:?}");
@@ -131,7 +152,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_slow_read_holds_up_neither_the_one_before_it_nor_one_that_comes_later() {
-        let queue = ReadQueue::start(Arc::new(ThreadBlocking::start("reads-test", JOBS_MAX).expect("threads")));
+        let queue = queue_on(Arc::new(ThreadBlocking::start("reads-test", JOBS_MAX).expect("threads")));
         let (go_on, told) = std::sync::mpsc::channel();
         let slow = queue.run(Size::Small, move || Ok::<_, EngineError>(told.recv_timeout(Duration::from_secs(20))));
         let others = async {
@@ -144,7 +165,7 @@ mod tests {
 
     #[tokio::test]
     async fn large_reads_that_end_do_not_hide_a_small_one_that_hangs() {
-        let queue = ReadQueue::start(Arc::new(ThreadBlocking::start("reads-test", JOBS_MAX).expect("threads")));
+        let queue = queue_on(Arc::new(ThreadBlocking::start("reads-test", JOBS_MAX).expect("threads")));
         let (go_on, told) = std::sync::mpsc::channel();
         let hung = queue.run(Size::Small, move || Ok::<_, EngineError>(told.recv()));
         let looking = async {
@@ -158,7 +179,7 @@ mod tests {
     #[test]
     fn a_read_fails_and_does_not_hang_when_the_runtime_of_its_tables_has_ended() {
         let runtime = || tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-        let queue = runtime().block_on(async { ReadQueue::start(Arc::new(InlineBlocking)) });
+        let queue = runtime().block_on(async { queue_on(Arc::new(InlineBlocking)) });
         assert!(matches!(runtime().block_on(queue.run(Size::Small, || Ok(()))), Err(EngineError::Failed { .. })));
     }
 }

@@ -171,6 +171,31 @@ async fn what_is_applied_does_not_stand_behind_all_who_read() {
     assert_eq!(reads_before_an_apply(Size::Small).await, JOBS_MAX * TOGETHER_MAX);
 }
 
+#[tokio::test(start_paused = true)]
+async fn neither_an_apply_nor_a_long_replay_stands_behind_all_who_read_shards_by_position() {
+    let (thread, settings) = (Arc::new(OneThread::default()), small(usize::MAX));
+    let turns = settings.position_turns.available_permits();
+    let apply = async |tables: &Tables, index, name| {
+        let batch = Batch { moment: Timestamp(1), commands: vec![write(name, &[event(1, &[]), event(1_000, &[])])] };
+        tables.apply(EntryId { term: 1, leader: 1, index }, Some(&batch), None).await.expect("applies");
+    };
+    let mut shards = Vec::new();
+    for _ in 0..8 {
+        let tables = Tables::open(Place::memory().engine(), SHARD, thread.clone(), None, settings.clone()).await.expect("opens");
+        apply(&tables, 1, "a").await;
+        tables.flush().await.expect("flushes");
+        shards.push(tables);
+    }
+    let read = |tables: Tables| tokio::spawn(async move { tables.read_positions(PositionsRead::ALL).await });
+    let readers: Vec<_> = shards.iter().cycle().take(80).cloned().map(read).collect();
+    let done = || readers.iter().filter(|reader| reader.is_finished()).count();
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    apply(&shards[0], 2, "unknown").await;
+    assert_eq!(done(), turns);
+    shards[0].read_events(&id("a"), replay_from(1)).await.expect("is read");
+    assert!(done() <= 3 * turns, "{} pages came first", done());
+}
+
 /// How many of a crowd of reads are done when a batch is applied that came after them.
 async fn reads_before_an_apply(size: Size) -> usize {
     const READERS: usize = 50;
@@ -182,7 +207,7 @@ async fn reads_before_an_apply(size: Size) -> usize {
         tokio::spawn(async move {
             match size {
                 Size::Small => tables.head(&id(&format!("journal {number}"))).await,
-                Size::Large => tables.inner.reads.run(size, || Ok(None)).await,
+                Size::Large | Size::ByPosition => tables.inner.reads.run(size, || Ok(None)).await,
             }
         })
     };
