@@ -53,8 +53,11 @@ impl Inner {
                 changed.filter(|(name, _)| name.as_bytes().starts_with(prefix) && after.is_none_or(|after| *name > after));
             let mut first: BTreeMap<&PersistenceId, &Head> = BTreeMap::new();
             for (name, part) in matching {
-                first.insert(name, &part.head);
                 // Only the first ones can be on this page.
+                if first.len() == limit && first.last_key_value().is_some_and(|(last, _)| name > *last) {
+                    continue;
+                }
+                first.insert(name, &part.head);
                 if first.len() > limit {
                     first.pop_last();
                 }
