@@ -84,8 +84,8 @@ pub enum Fault {
     Refuse(Refusal),
 }
 
-/// What shall happen to a call to a journal.
-type Rule = Box<dyn FnMut(Call, &PersistenceId) -> Fault + Send>;
+/// What shall happen to a call to a journal. With a lock of its own: it may use the store.
+type Rule = Arc<Mutex<dyn FnMut(Call, &PersistenceId) -> Fault + Send>>;
 
 #[derive(Default)]
 struct Faults {
@@ -134,7 +134,7 @@ impl<S> FaultyStore<S> {
     ///
     /// Akka: `PersistenceTestKit.withPolicy`, `ProcessingPolicy`.
     pub fn inject(&self, choose: impl FnMut(Call, &PersistenceId) -> Fault + Send + 'static) {
-        self.lock().rule = Some(Box::new(choose));
+        self.lock().rule = Some(Arc::new(Mutex::new(choose)));
     }
 
     /// Nothing goes wrong any more.
@@ -164,10 +164,9 @@ impl<S> FaultyStore<S> {
         if let Some(fault) = faults.next.get_mut(&call).and_then(VecDeque::pop_front) {
             return fault;
         }
-        match &mut faults.rule {
-            Some(rule) => rule(call, persistence_id),
-            None => Fault::None,
-        }
+        let Some(rule) = faults.rule.clone() else { return Fault::None };
+        drop(faults);
+        rule.lock().unwrap_or_else(PoisonError::into_inner)(call, persistence_id)
     }
 
     /// Carries out a call as its fault says, which is drawn when it is polled: one that is dropped before has never been made.

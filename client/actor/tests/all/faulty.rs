@@ -54,6 +54,15 @@ async fn a_write_whose_answer_is_lost_is_stored_and_stored_once_when_it_is_tried
 }
 
 #[tokio::test]
+async fn a_rule_may_ask_its_own_store() {
+    let store = store();
+    let asked = store.clone();
+    store.inject(move |_, _| if asked.calls(Call::Write) == 2 { Fault::Fail(unavailable()) } else { Fault::None });
+    assert!(store.write(&write(1)).await.is_ok());
+    assert_eq!(store.write(&write(2)).await, Err(unavailable()));
+}
+
+#[tokio::test]
 async fn faults_that_were_asked_for_come_in_order_before_the_rule_and_end_when_it_is_healed() {
     let store = store();
     store.inject(|call, _| if call == Call::Write { Fault::Fail(unavailable()) } else { Fault::None });
