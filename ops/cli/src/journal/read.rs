@@ -9,7 +9,7 @@ use futures::{StreamExt, TryStreamExt};
 use super::FromNode;
 use super::view::EventView;
 use crate::connect::connect;
-use crate::exit::Stop;
+use crate::exit::{Exit, Stop};
 use crate::node_client::NodeClient;
 use crate::shared::Shared;
 use crate::source::{Range, Source};
@@ -58,7 +58,10 @@ impl FromNode {
         let Some(address) = &self.from_node else { return Ok(Source::cluster(connect(shared).await?)) };
         let node = NodeClient::new(address, shared.deadline)?;
         // If it is none, this says so best.
-        node.status().await?;
+        if node.status().await?.nodes.is_empty() {
+            let reason = format!("{address} is part of no cluster yet, and holds no journals");
+            return Err(anyhow!(Stop::new(Exit::Unavailable, reason)));
+        }
         Ok(node.source(if self.local { Freshness::Local } else { Freshness::Strong }))
     }
 }

@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use crate::support::{Cluster, Process, cairn, wait_for};
 
 /// A node that waits to be taken in: its peer address and its process.
-fn waiting_node(cluster: &Cluster, dir: &Path, node_id: u64) -> (String, Process) {
+fn waiting_node(cluster: &Cluster, dir: &Path, node_id: u64) -> (String, String, Process) {
     let ports = cairn_bench::free_ports(3).expect("free ports");
     let [client, peer, http] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", ports[index]));
     let layout = std::fs::read(cluster.dir.join("cluster.json")).expect("dev wrote it");
@@ -23,7 +23,7 @@ fn waiting_node(cluster: &Cluster, dir: &Path, node_id: u64) -> (String, Process
     std::fs::write(&file, text).expect("the directory is ours");
     let log = std::fs::File::create(dir.join(format!("joins-{node_id}.log"))).expect("the directory is ours");
     let child = cairn().args(["node", "--join", "--config"]).arg(&file).stderr(log).spawn().expect("the binary runs");
-    (peer, Process(child))
+    (client, peer, Process(child))
 }
 
 fn voters(status: &serde_json::Value) -> Vec<u64> {
@@ -42,7 +42,12 @@ fn a_node_is_added_serves_everything_and_is_put_in_the_place_of_a_lost_one() {
     cluster.run_with_input(&["journal", "import", "-"], text.as_bytes()).ok();
     let expected = cluster.run(&["journal", "export"]).ok();
 
-    let (peer, _four) = waiting_node(&cluster, dir, 4);
+    let (client, peer, _four) = waiting_node(&cluster, dir, 4);
+    let of_nobody = cluster.run(&["journal", "export", "--from-node", &client, "--local"]);
+    assert!(
+        of_nobody.code == 5 && of_nobody.err.contains("part of no cluster"),
+        "it would look like an empty one: {of_nobody:?}"
+    );
     wait_for("the waiting node is taken in", || {
         let add = ["--deadline", "20s", "cluster", "add", &peer];
         let shown = cluster.run_on_terminal(&add);
@@ -57,7 +62,7 @@ fn a_node_is_added_serves_everything_and_is_put_in_the_place_of_a_lost_one() {
     // Node 3 is lost with its disk: a new one with a new identity comes in its place.
     cluster.kill_node(3);
     std::fs::remove_dir_all(cluster.dir.join("node-3")).expect("the node is dead");
-    let (peer, _five) = waiting_node(&cluster, dir, 5);
+    let (_, peer, _five) = waiting_node(&cluster, dir, 5);
     wait_for("the lost node is replaced", || {
         (cluster.run(&["--deadline", "20s", "cluster", "replace", "3", &peer]).code == 0).then_some(())
     });
