@@ -15,6 +15,8 @@ use crate::exit::Stop;
 
 /// Of a new file: what any has, as far as the process's mask lets it.
 const PERMISSIONS: u32 = 0o666;
+/// As many as Linux follows.
+const LINKS_MAX: usize = 40;
 
 /// Where a command writes to.
 pub struct Destination {
@@ -26,7 +28,7 @@ pub struct Destination {
 enum Out {
     /// Beside its place, until it is whole.
     Beside(NamedTempFile),
-    /// A device or a pipe: nothing can be put in its place.
+    /// A device, a pipe, or what the shell has opened for us and may append to: nothing can be put in its place.
     Direct(File),
 }
 
@@ -48,13 +50,11 @@ impl Destination {
 
     fn beside_or_direct(path: &Path) -> io::Result<Self> {
         let found = std::fs::metadata(path).ok();
-        // One that is not there yet has no other name.
-        let path = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        if found.as_ref().is_some_and(|found| !found.is_file()) {
-            let file = File::options().write(true).open(&path)?;
+        let (dir, path) = end_of_links(path)?;
+        if holds_descriptors(&dir) || found.as_ref().is_some_and(|found| !found.is_file()) {
+            let file = File::options().append(true).open(&path)?;
             return Ok(Self { path, out: Out::Direct(file) });
         }
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         // What only its owner may read stays so.
         let mode = found.as_ref().map(Metadata::permissions).map_or(PERMISSIONS, |found| found.mode() & PERMISSIONS);
         let beside = tempfile::Builder::new().prefix(".cairn-").permissions(Permissions::from_mode(mode)).tempfile_in(dir)?;
@@ -78,11 +78,29 @@ impl Destination {
                 let synced = beside.as_file().sync_all();
                 synced.and_then(|()| beside.persist(&self.path).map(drop).map_err(|error| error.error))
             }
-            // Most of these cannot be synced.
+            Out::Direct(file) if file.metadata().is_ok_and(|found| found.is_file()) => file.sync_all(),
+            // Most others cannot be synced.
             Out::Direct(_) => Ok(()),
         };
         finished.with_context(|| format!("write {}", self.path.display()))
     }
+}
+
+/// The directory and the name at which links end, whether there is a file yet or not. The name of a descriptor is such an end.
+fn end_of_links(path: &Path) -> io::Result<(PathBuf, PathBuf)> {
+    let mut path = std::path::absolute(path)?;
+    for _ in 0..=LINKS_MAX {
+        let dir = std::fs::canonicalize(path.parent().unwrap_or(&path))?;
+        match std::fs::read_link(&path) {
+            Ok(target) if !holds_descriptors(&dir) => path = dir.join(target),
+            _ => return Ok((dir, path)),
+        }
+    }
+    Err(io::Error::other("its links have no end"))
+}
+
+fn holds_descriptors(dir: &Path) -> bool {
+    dir == Path::new("/dev/fd") || dir.starts_with("/proc") && dir.ends_with("fd")
 }
 
 impl Write for Destination {
@@ -119,6 +137,23 @@ mod tests {
         assert_eq!(std::fs::read(&file).expect("it is there"), b"after");
         assert_eq!(std::fs::metadata(&file).expect("it is there").permissions().mode() & 0o777, 0o600);
         assert!(std::fs::symlink_metadata(&link).expect("it is there").is_symlink());
+    }
+
+    fn write_whole(path: &Path, bytes: &[u8]) {
+        let mut to = Destination::open(path).expect("it can be written");
+        to.write_all(bytes).expect("there is room");
+        to.finish().expect("it is whole");
+    }
+
+    #[test]
+    fn a_link_to_what_is_not_there_yet_stays_and_a_descriptor_is_appended_to() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (file, link) = (dir.path().join("file"), dir.path().join("link"));
+        std::os::unix::fs::symlink("file", &link).expect("the directory is ours");
+        write_whole(&link, b"first");
+        let opened = File::options().append(true).open(&file).expect("it is where the link leads");
+        write_whole(Path::new(&format!("/dev/fd/{}", opened.as_raw_fd())), b", second");
+        assert_eq!(std::fs::read(&link).expect("it is there"), b"first, second");
     }
 
     #[test]
