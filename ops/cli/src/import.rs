@@ -54,6 +54,8 @@ pub trait Observer {
     fn sent(&self, writes: &[InputWrite]);
     /// A request was acknowledged: every atomic write is stored.
     fn acknowledged(&self, writes: Vec<InputWrite>, reply: &WriteReply);
+    /// The import goes on behind events that another writer has in a journal: two histories, if its input is of another cluster.
+    fn joins(&self, _: &PersistenceId) {}
     /// A request ended without being acknowledged.
     fn failed(&self, writes: &[InputWrite]);
 }
@@ -172,7 +174,7 @@ where
             () = observer.ready(), if may_send => {
                 let (known, writes) = queues.take(pace.writes_per_request_max);
                 observer.sent(&writes);
-                in_flight.push(send(target, known, writes));
+                in_flight.push(send(target, observer, known, writes));
             }
             next = input.next(), if may_read => match next {
                 Ok(Some(write)) => queues.put(write),
@@ -208,6 +210,7 @@ fn writer(ordinal: usize) -> WriterId {
 /// Sends a request, and what is refused of it once more where that may help. The answer is to all of it.
 async fn send<T: Target>(
     target: &T,
+    observer: &impl Observer,
     mut known: Known,
     writes: Vec<InputWrite>,
 ) -> (Vec<InputWrite>, Known, Result<WriteReply, T::Error>) {
@@ -229,7 +232,12 @@ async fn send<T: Target>(
             Some(WriteOutcome::Refused(Refusal::Conflict { writer, .. }))
                 if rest[stored].atomic_write.first() > reply.highest =>
             {
-                reply.highest > after && (known.highest.is_none() || writer.as_str().starts_with(WRITER))
+                let is_of_import = writer.as_str().starts_with(WRITER);
+                let goes_on = reply.highest > after && (known.highest.is_none() || is_of_import);
+                if goes_on && !is_of_import {
+                    observer.joins(&rest[0].persistence_id);
+                }
+                goes_on
             }
             // Somebody else has had the journal since, and an earlier run may have gone on by another writer: so does this one.
             Some(WriteOutcome::Refused(Refusal::Conflict { .. } | Refusal::Fenced { .. })) => {

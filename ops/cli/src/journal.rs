@@ -59,7 +59,9 @@ pub enum JournalCommand {
     ///
     /// An event that is new takes its journal over, as any new writer's does: an actor that runs there is refused at its next write, and
     /// finds what was imported when it starts again. If it has written an event at one of the numbers before, the import stops there.
-    /// A journal whose events at such a number are deleted permanently is left as it is; the others are imported, and the exit code is 4.
+    ///
+    /// No deletion is taken back: what was stored before counts as stored, also if it has been deleted since. Where that was permanent, and
+    /// it cannot be told any more what was there, the journal is left as it is; the others are imported, and the exit code is 4.
     #[command(after_long_help = lines::FORMAT)]
     Import {
         /// The file; `-` is standard input.

@@ -99,9 +99,15 @@ impl Target for Rules {
     }
 }
 
-struct Unwatched;
+/// Hears only where an import goes on behind others.
+#[derive(Default)]
+struct Joined(RefCell<Vec<PersistenceId>>);
 
-impl Observer for Unwatched {
+impl Observer for Joined {
+    fn joins(&self, persistence_id: &PersistenceId) {
+        self.0.borrow_mut().push(persistence_id.clone());
+    }
+
     async fn ready(&self) {}
     fn sent(&self, _: &[InputWrite]) {}
     fn acknowledged(&self, _: Vec<InputWrite>, _: &WriteReply) {}
@@ -111,7 +117,7 @@ impl Observer for Unwatched {
 const PACE: Pace = Pace { requests_in_flight_max: 40, writes_per_request_max: 16, writes_ahead_max: 1_000 };
 
 async fn run(rules: &Rules, text: &str) -> Result<Imported, ImportError<Lost>> {
-    import(InputWrites::new(text.as_bytes()), rules, &Unwatched, PACE).await
+    import(InputWrites::new(text.as_bytes()), rules, &Joined::default(), PACE).await
 }
 
 /// The lines of a text in the order in which an export gives them.
@@ -223,7 +229,7 @@ async fn what_an_earlier_run_sent_last_may_come_late() {
     let (rules, whole) = (Rules::new(usize::MAX), lines(1..=40));
     let first = |writer, after, writes: &[InputWrite]| request(writer, after, &writes[..5]);
     let late = Overtaken { rules: &rules, requests: Cell::new(0), first };
-    let imported = import(InputWrites::new(whole.as_bytes()), &late, &Unwatched, PACE).await.expect("the same writes");
+    let imported = import(InputWrites::new(whole.as_bytes()), &late, &Joined::default(), PACE).await.expect("the same writes");
     assert_eq!(imported.events, 40);
     assert!(rules.exported() == whole, "the export differs");
 }
@@ -237,12 +243,25 @@ async fn nothing_is_stored_behind_what_an_actor_has_written_since_the_import_beg
         of_somebody(&writes[0].persistence_id, Event { sequence_number: SequenceNumber(2), ..Event::default() })
     };
     let overtaken = Overtaken { rules: &rules, requests: Cell::new(0), first };
-    let error =
-        import(InputWrites::new(text.as_bytes()), &overtaken, &Unwatched, PACE).await.expect_err("others have the journal");
+    let error = import(InputWrites::new(text.as_bytes()), &overtaken, &Joined::default(), PACE)
+        .await
+        .expect_err("others have the journal");
     assert!(matches!(&error, ImportError::Refused { line: 2, .. }), "{error}");
     let id = PersistenceId::new("one").expect("a good id");
     let stored = rules.store.borrow().replay(&id, SequenceNumber(1), SequenceNumber::MAX, 99).expect("stored");
     assert_eq!(stored.len(), 2, "the import's first event, and the actor's");
+}
+
+#[tokio::test]
+async fn a_journal_in_which_an_import_goes_on_behind_another_writer_is_named_once() {
+    let rules = Rules::new(usize::MAX);
+    let id = PersistenceId::new("one").expect("a good id");
+    rules.apply(of_somebody(&id, Event { sequence_number: SequenceNumber(1), ..Event::default() }));
+    let joined = Joined::default();
+    for text in [lines(7..=40), lines(41..=50)] {
+        import(InputWrites::new(text.as_bytes()), &rules, &joined, PACE).await.expect("the numbers are free");
+    }
+    assert_eq!(joined.0.take(), [id]);
 }
 
 #[tokio::test]

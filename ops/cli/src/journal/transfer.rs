@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 use cairn_client::Error;
-use cairn_machine::WriteReply;
+use cairn_machine::{PersistenceId, WriteReply};
 use indicatif::ProgressBar;
 use serde::Serialize;
 use tokio::io::{AsyncBufRead, BufReader};
@@ -62,6 +62,12 @@ impl Observer for Bar {
         let events = self.events.get() + writes.iter().map(|write| write.events.len() as u64).sum::<u64>();
         self.events.set(events);
         self.bar.set_message(format!("{events} events"));
+    }
+
+    fn joins(&self, persistence_id: &PersistenceId) {
+        self.bar.suspend(|| {
+            remark(format_args!("cairn: {persistence_id:?} has events of another writer: the imported ones go behind those"))
+        });
     }
 
     fn failed(&self, _: &[InputWrite]) {}
