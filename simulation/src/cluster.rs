@@ -71,7 +71,7 @@ impl Cluster {
         history::now()
     }
 
-    /// Waits until every node is ready.
+    /// Waits until every node is ready, and a rolling restart is over.
     pub async fn ready(&self) {
         self.ask(Request::Ready).await;
     }

@@ -189,7 +189,8 @@ pub enum Fault {
         /// Whose.
         who: Who,
     },
-    /// Every node stops in order and starts again, one after the other.
+    /// Every node stops in order and starts again, one after the other. A script that heals or ends before that is over fails:
+    /// [`Cluster::ready`](crate::Cluster::ready) waits for it.
     RollingRestart,
     /// A machine goes down and comes back with other files. It goes down when the fault's time is over, and loses them some seconds later, once
     /// the others hold what it held: a script that heals or ends before that fails.

@@ -137,6 +137,14 @@ impl Simulation {
         self
     }
 
+    /// Lets it pass that no fault of some kind that you began ever strikes: one that waits for a call which does not come, for a node that
+    /// stays down, or a hand-over that fails. Else that fails the run, as it has not tested what it was meant to.
+    #[must_use]
+    pub fn tolerating_faults_in_vain(mut self) -> Self {
+        self.guests.tolerates_faults_in_vain = true;
+        self
+    }
+
     /// How much is written down; [`Detail::TracePrinted`] prints every message.
     #[must_use]
     pub fn detail(mut self, detail: Detail) -> Self {

@@ -260,7 +260,7 @@ impl World {
             self.come_back()?;
             self.check_replicas()?;
             self.converge()?;
-            return self.check_swarm_struck();
+            return self.check_faults_struck();
         }
         let bound = self.plan.load.deadline + CLIENTS_END_MAX;
         self.step_until("L3", "every operation ends by its deadline", bound, |world| world.clients_have_ended())?;

@@ -136,6 +136,7 @@ impl World {
         if matches!(fault, Fault::Loss { .. }) {
             return Some(machine.id());
         }
+        self.guests.expect(fault);
         // What is down cannot be hit; it can be later, if the fault is still there when it comes up.
         let has_struck = fault.who().is_none() || machine.node().is_some();
         if has_struck && !fault.lies_in_wait() && !matches!(fault, Fault::HandOver | Fault::RollingRestart) {
@@ -286,6 +287,12 @@ impl World {
         }
     }
 
+    /// Whether a node is about to stop, or a rolling restart has yet to come to one.
+    pub(super) fn is_stop_due(&self) -> bool {
+        let is_stopping = |machine: &Machine| machine.node().is_some() && !machine.runs_on();
+        !self.rolling.nodes.is_empty() || self.machines.iter().any(is_stopping)
+    }
+
     /// Ends all faults and brings every machine up.
     pub(super) fn heal(&mut self) {
         self.heal_all_but(&BTreeSet::new());
@@ -294,7 +301,9 @@ impl World {
     /// As [`World::heal`], but what takes these machines out of action, and no other, goes on until then.
     pub(super) fn heal_all_but(&mut self, out: &BTreeSet<u64>) {
         self.note("heal");
-        self.rolling.nodes.clear();
+        if !std::mem::take(&mut self.rolling.nodes).is_empty() {
+            self.fail_script("a rolling restart was not over when all was healed, or all closures had ended".to_owned());
+        }
         self.stop_losing();
         self.end_those(|active| !(active.side.is_subset(out) && active.takes_out(active.node)));
         self.active.iter_mut().for_each(|active| active.ends = Duration::MAX);

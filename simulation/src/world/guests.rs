@@ -1,6 +1,7 @@
 //! Guests: a user's closures, each a client host of its own, in place of the workload.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use futures::future::LocalBoxFuture;
 use turmoil::Sim;
 
 use crate::cluster::{Asked, Cluster, Request, Requests};
-use crate::fault::Scheduled;
+use crate::fault::{Fault, Scheduled};
 use crate::panics;
 use crate::plan::{FAULTS_FROM, KINDS_MIN, Plan};
 
@@ -32,6 +33,8 @@ pub(crate) struct GuestList {
     pub is_scripted: bool,
     /// A panic that somebody catches does not fail the world.
     pub tolerates_panics: bool,
+    /// Nor does a fault that has begun and never struck.
+    pub tolerates_faults_in_vain: bool,
     /// What the targets of their own log lines begin with.
     pub lines_of: Vec<String>,
 }
@@ -43,6 +46,8 @@ pub(super) struct Guests {
     time_max: Duration,
     is_scripted: bool,
     tolerates_panics: bool,
+    /// The kinds of faults that have begun, and must strike; none if that is not asked of them.
+    due: Option<BTreeSet<&'static str>>,
     requests: Requests,
     /// Why a guest failed.
     failed: Rc<RefCell<Option<String>>>,
@@ -50,8 +55,9 @@ pub(super) struct Guests {
 
 impl Guests {
     pub(super) fn start(sim: &mut Sim<'_>, plan: &Plan, list: GuestList, ended: &Rc<Cell<u16>>) -> Self {
-        let GuestList { guests, time_max, is_scripted, tolerates_panics, .. } = list;
-        let this = Self { count: guests.len(), time_max, is_scripted, tolerates_panics, ..Self::default() };
+        let GuestList { guests, time_max, is_scripted, tolerates_panics, tolerates_faults_in_vain, .. } = list;
+        let due = (is_scripted && !tolerates_faults_in_vain).then(BTreeSet::new);
+        let this = Self { count: guests.len(), time_max, is_scripted, tolerates_panics, due, ..Self::default() };
         for (number, guest) in (1..).zip(guests) {
             let cluster = Cluster::new(plan, number, this.requests.clone());
             let (failed, ended) = (this.failed.clone(), ended.clone());
@@ -71,6 +77,11 @@ impl Guests {
             });
         }
         this
+    }
+
+    /// A fault has begun.
+    pub(super) fn expect(&mut self, fault: Fault) {
+        self.due.iter_mut().for_each(|due| _ = due.insert(fault.kind()));
     }
 
     /// Whether this world has guests in place of the workload.
@@ -108,9 +119,15 @@ impl World {
         self.serve_guests()
     }
 
-    /// H1 for guests: what they do under drawn faults proves little if few kinds of those struck. What they achieved only their owner can
-    /// count.
-    pub(super) fn check_swarm_struck(&self) -> Result<(), Violation> {
+    /// H1 for guests: what they do proves little if a kind of fault that they asked for never struck, or few kinds of drawn ones did. What
+    /// they achieved only their owner can count.
+    pub(super) fn check_faults_struck(&self) -> Result<(), Violation> {
+        if let Some(kind) = self.guests.due.iter().flatten().find(|kind| !self.faults.contains_key(*kind)) {
+            let what = format!(
+                "void: a fault of the kind {kind:?} was begun and never struck, which `tolerating_faults_in_vain` allows"
+            );
+            return Err(self.violation("H1", what));
+        }
         let kinds = self.faults.len();
         if self.guests.is_scripted || kinds >= KINDS_MIN {
             return Ok(());
@@ -152,7 +169,7 @@ impl World {
                 self.up_at.entry(node).and_modify(|at| *at = now);
                 Some(0)
             }
-            Request::Ready => self.all_ready().then_some(0),
+            Request::Ready => (self.all_ready() && !self.is_stop_due()).then_some(0),
             Request::Leader(shard) => self.leader(shard).map(|leader| leader.id()),
             Request::Begun => (self.all_ready() || self.now() >= FAULTS_FROM).then_some(0),
         }

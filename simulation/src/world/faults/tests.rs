@@ -1,4 +1,4 @@
-//! Faults that overlap on one machine.
+//! Faults that overlap on one machine, and that a script asks for at odd moments.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ fn dies(calls_before: u64) -> Fault {
 
 /// After these steps a node makes more than ten writes, and dies in none.
 fn no_death_follows<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) -> Steps) {
-    let report = Simulation::new(1).nodes(1).run(move |cluster| async move {
+    let report = Simulation::new(1).nodes(1).tolerating_faults_in_vain().run(move |cluster| async move {
         steps(cluster.clone()).await;
         for _ in 0..10 {
             assert!(takes_writes(&cluster).await);
@@ -54,7 +54,7 @@ fn the_end_of_one_fault_leaves_a_machine_as_another_one_keeps_it() {
 
 #[test]
 fn a_disk_has_the_room_of_the_fault_that_stays_and_not_that_of_one_that_is_over() {
-    Simulation::new(1).nodes(1).run(|cluster| async move {
+    Simulation::new(1).nodes(1).tolerating_faults_in_vain().run(|cluster| async move {
         let full = |bytes| Fault::FullDisk { who: WHO, bytes };
         overlap(&cluster, full(9_000_000), full(15_000)).await;
         assert!(takes_writes(&cluster).await);
@@ -158,4 +158,35 @@ fn a_node_that_is_down_is_not_stopped_in_its_next_life_and_one_that_stops_is_wai
     let when = |text: &str| report.chronicle.lines.iter().find(|line| line.text.starts_with(text)).map(|line| line.at);
     assert_eq!(when("node-1 ended"), None);
     assert!(when("node-2 starts").expect("said") <= when("Pause").expect("said"));
+}
+
+#[test]
+#[should_panic = "\"death in a write\" was begun and never struck"]
+fn a_script_whose_fault_never_strikes_fails() {
+    Simulation::new(1).nodes(1).run(|cluster| async move {
+        cluster.begin(dies(u64::MAX)).await;
+        assert!(takes_writes(&cluster).await);
+        Ok(())
+    });
+}
+
+#[test]
+#[should_panic = "a rolling restart was not over"]
+fn a_script_that_does_not_wait_for_its_rolling_restart_fails() {
+    Simulation::new(1).run(|cluster| async move {
+        cluster.begin(Fault::RollingRestart).await;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_cluster_is_ready_when_its_rolling_restart_has_come_to_every_node() {
+    let report = Simulation::new(1).run(|cluster| async move {
+        cluster.begin(Fault::RollingRestart).await;
+        cluster.ready().await;
+        tracing::info!(target: "world", "is ready");
+        Ok(())
+    });
+    let before = report.chronicle.lines.iter().take_while(|line| line.text != "is ready");
+    assert_eq!(before.filter(|line| line.text.ends_with(" starts")).count(), 3);
 }
