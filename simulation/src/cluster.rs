@@ -12,7 +12,7 @@ use cairn_client::{Builder, Cairn, NodeId};
 use tokio::sync::oneshot;
 
 use crate::dice::Dice;
-use crate::fault::{Cut, Fault, Who};
+use crate::fault::{Cut, FOR_EVER, Fault, Who};
 use crate::history;
 use crate::machine::client_address;
 use crate::network;
@@ -24,8 +24,6 @@ const DEADLINE: Duration = Duration::from_secs(30);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a machine goes on before it loses its files: an older copy of them is older by that.
 const BEFORE_LOSS: Duration = Duration::from_secs(1);
-/// Longer than any world.
-const FOR_EVER: Duration = Duration::from_secs(100_000);
 
 /// A handle on the simulated cluster; clones share it.
 ///
@@ -106,9 +104,12 @@ impl Cluster {
         self.begin(Fault::Crash { who, power_cut: true }).await
     }
 
-    /// Starts a node that was killed; one that runs or is paused goes on as it is.
+    /// Starts a node that was killed or stopped; one that runs or is paused goes on as it is.
+    ///
+    /// # Panics
+    /// If the cluster has no such node.
     pub async fn restart(&self, node: NodeId) {
-        self.ask(Request::Restart(node.0)).await;
+        assert!(self.ask(Request::Restart(node.0)).await != 0, "there is no node {node} to start");
     }
 
     /// Makes a node stand still, as a process that is stopped: nothing of its consensus moves, its disk answers nothing, and what is sent
@@ -130,7 +131,8 @@ impl Cluster {
     /// Begins any fault now, and says which machine it hit.
     ///
     /// # Panics
-    /// If there is nothing that it could hit, as for a node that there is none of, one that is to be killed and is down, a link from a node to itself, or one that is
+    /// If there is nothing that it could hit, as for a node that there is none of, one that is to be killed and is down, a link from a node
+    /// to itself, a cut among too few nodes, or one that is
     /// taken in where [none stands by](crate::Simulation::spares); or if it is about who is in the cluster, or about lost files, and one
     /// before it is not over.
     pub async fn begin(&self, fault: Fault) -> NodeId {
@@ -176,7 +178,7 @@ pub(crate) enum Request {
         fault: Fault,
         lasts: Duration,
     },
-    /// To start a node.
+    /// To start a node; the answer is that node, 0 if there is none.
     Restart(u64),
     Heal,
     /// To be told when every node is ready.

@@ -73,6 +73,9 @@ pub(crate) struct Damage {
     pub is_cut: bool,
 }
 
+/// A call that takes long looks so often whether its disk was healed.
+const SPEED_LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How long calls take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskSpeed {
@@ -330,16 +333,15 @@ impl SimulatedDisk {
     }
 
     async fn take_time(&self, access: Access) {
-        let time = {
-            let mut state = self.lock();
-            let speed = state.speed;
-            match access {
-                Access::Read | Access::Write => state.dice.time(Duration::ZERO, speed.access_max),
-                Access::Sync => state.dice.time(speed.sync_min, speed.sync_max),
-            }
-        };
-        if !time.is_zero() {
-            tokio::time::sleep(time / 2).await;
+        let speed = self.lock().speed;
+        let mut left = match access {
+            Access::Read | Access::Write => self.lock().dice.time(Duration::ZERO, speed.access_max),
+            Access::Sync => self.lock().dice.time(speed.sync_min, speed.sync_max),
+        } / 2;
+        while !left.is_zero() && self.lock().speed.sync_max >= speed.sync_max {
+            let step = left.min(SPEED_LOOK_INTERVAL);
+            tokio::time::sleep(step).await;
+            left -= step;
         }
     }
 

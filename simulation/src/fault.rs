@@ -10,6 +10,8 @@ use crate::disk::{Access, Moment};
 pub(crate) const NEARLY_FULL_BYTES: u64 = 20_000;
 /// What a segment of a node's log takes: no less can be set, and of larger ones fewer worlds would fill any.
 pub(crate) const SEGMENT_BYTES: u32 = 8 * 1024 * 1024;
+/// Longer than any world.
+pub(crate) const FOR_EVER: Duration = Duration::from_secs(100_000);
 
 /// Which machine, found when the fault begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +44,17 @@ pub enum Cut {
     /// The machine and those after it, as many in all as a quorum can do without, reach each other and no other node: two of five, three
     /// of seven. Clients reach both sides.
     Minority,
+}
+
+impl Cut {
+    /// Among fewer nodes it would cut nothing, or not what it says.
+    pub(crate) fn nodes_min(self) -> usize {
+        match self {
+            Self::Isolate | Self::Mute | Self::Deaf => 1,
+            Self::Pair | Self::Link(_) | Self::FromNodes => 2,
+            Self::Bridge | Self::Minority => 3,
+        }
+    }
 }
 
 /// What a machine comes back with.
@@ -98,7 +111,7 @@ pub enum Fault {
         /// Whether their machines lose power.
         power_cut: bool,
     },
-    /// The node stops in order, as for an upgrade.
+    /// The node stops in order, as for an upgrade. In a test of your own it stays down for as long as the fault lasts.
     Stop {
         /// Whose.
         who: Who,

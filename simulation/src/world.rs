@@ -392,7 +392,7 @@ impl World {
         if self.roster.retired.contains(&machine.id()) || self.roster.kept_down.contains(&machine.id()) {
             return;
         }
-        let up_at = self.now() + down;
+        let up_at = self.now() + down.max(self.stop_left(machine));
         self.up_at.entry(machine.id()).and_modify(|at| *at = up_at.max(*at)).or_insert(up_at);
     }
 

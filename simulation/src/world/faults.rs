@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::disk::{Deadly, DiskSpeed};
-use crate::fault::{Cut, Fault, Scheduled, Who};
+use crate::fault::{Cut, FOR_EVER, Fault, Scheduled, Who};
 use crate::links::Links;
 use crate::machine::{Ended, Machine, Tables, host_name};
 
@@ -71,6 +71,10 @@ impl Active {
         self.cuts_off(node) || self.stops_disk_of(node)
     }
 
+    fn is_stop_of(&self, node: u64) -> bool {
+        self.node == node && matches!(self.fault, Fault::Stop { .. })
+    }
+
     /// Whether the node's disk is nearly full as long as it goes on.
     pub(super) fn limits_disk_of(&self, node: u64) -> bool {
         self.node == node && matches!(self.fault, Fault::FullDisk { .. })
@@ -111,7 +115,7 @@ impl World {
 
     /// Begins a fault; the node that it hit, none if there was none to hit.
     pub(super) fn begin(&mut self, Scheduled { lasts, fault, .. }: Scheduled) -> Option<u64> {
-        let machine = self.find(fault)?;
+        let (machine, lasts) = (self.find(fault)?, lasts.min(FOR_EVER));
         let is_begun = match fault {
             Fault::Add => self.losing.is_none() && self.begin_add(),
             Fault::Remove { .. } => self.losing.is_none() && self.begin_remove(machine.id()),
@@ -122,10 +126,14 @@ impl World {
             Fault::Partition { cut: Cut::Link(other), .. } | Fault::Flap { cut: Cut::Link(other), .. } => {
                 other != machine.id() && self.present().contains(&other)
             }
-            Fault::Partition { cut: Cut::Bridge, .. } | Fault::Flap { cut: Cut::Bridge, .. } if self.guests.are_here() => {
-                self.present().len() > 2
-            }
             // What is drawn may come to nothing now and then; a guest is told.
+            Fault::Partition { cut, .. } | Fault::Flap { cut, .. } if self.guests.are_here() => {
+                self.present().len() >= cut.nodes_min()
+            }
+            // A node that is starting can be killed, too.
+            Fault::Crash { .. } if self.guests.are_here() => {
+                !self.up_at.contains_key(&machine.id()) && !self.roster.kept_down.contains(&machine.id())
+            }
             _ if fault.is_moment() && self.guests.are_here() => machine.node().is_some(),
             _ => true,
         };
@@ -138,7 +146,9 @@ impl World {
         }
         self.guests.expect(fault);
         // What is down cannot be hit; it can be later, if the fault is still there when it comes up.
-        let has_struck = fault.who().is_none() || machine.node().is_some();
+        let needs_no_node =
+            self.guests.are_here() && matches!(fault, Fault::Crash { .. } | Fault::Remove { .. } | Fault::Replace { .. });
+        let has_struck = fault.who().is_none() || needs_no_node || machine.node().is_some();
         if has_struck && !fault.lies_in_wait() && !matches!(fault, Fault::HandOver | Fault::RollingRestart) {
             self.struck(fault.kind());
         }
@@ -285,6 +295,20 @@ impl World {
             self.rolling.nodes.pop_front();
             self.machine(next).ask_to_stop();
         }
+    }
+
+    /// For how long a guest has meant the node to stay stopped.
+    pub(super) fn stop_left(&self, machine: &Machine) -> Duration {
+        let stops = self.active.iter().filter(|active| self.guests.are_here() && active.is_stop_of(machine.id()));
+        stops.map(|stop| stop.ends.saturating_sub(self.now())).max().unwrap_or_default()
+    }
+
+    /// Starts a node that is down, or as soon as it has stopped; false if there is no such node.
+    pub(super) fn restart(&mut self, node: u64) -> bool {
+        self.end_those(|active| active.is_stop_of(node));
+        let now = self.now();
+        self.up_at.entry(node).and_modify(|at| *at = now);
+        self.present().contains(&node)
     }
 
     /// Whether a node is about to stop, or a rolling restart has yet to come to one.

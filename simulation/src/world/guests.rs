@@ -164,11 +164,7 @@ impl World {
                 self.heal();
                 Some(0)
             }
-            Request::Restart(node) => {
-                let now = self.now();
-                self.up_at.entry(node).and_modify(|at| *at = now);
-                Some(0)
-            }
+            Request::Restart(node) => Some(if self.restart(node) { node } else { 0 }),
             Request::Ready => (self.all_ready() && !self.is_stop_due()).then_some(0),
             Request::Leader(shard) => self.leader(shard).map(|leader| leader.id()),
             Request::Begun => (self.all_ready() || self.now() >= FAULTS_FROM).then_some(0),

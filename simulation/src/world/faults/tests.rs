@@ -190,3 +190,36 @@ fn a_cluster_is_ready_when_its_rolling_restart_has_come_to_every_node() {
     let before = report.chronicle.lines.iter().take_while(|line| line.text != "is ready");
     assert_eq!(before.filter(|line| line.text.ends_with(" starts")).count(), 3);
 }
+
+#[test]
+fn a_node_that_a_script_has_stopped_stays_down_until_it_is_started_and_can_be_killed_while_it_starts() {
+    Simulation::new(1).nodes(1).run(|cluster| async move {
+        let node = cluster.begin_for(Fault::Stop { who: WHO }, Duration::MAX).await;
+        sleep(5 * SECOND).await;
+        assert!(!takes_writes(&cluster).await);
+        cluster.restart(node).await;
+        cluster.restart(cluster.cut_power(WHO).await).await;
+        assert!(takes_writes(&cluster).await);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_call_to_a_disk_that_would_take_hours_ends_when_the_disk_is_healed() {
+    Simulation::new(1).nodes(1).run(|cluster| async move {
+        cluster.slow_disk(WHO, 100_000 * SECOND).await;
+        assert!(!takes_writes(&cluster).await);
+        cluster.heal().await;
+        assert!(takes_writes(&cluster).await);
+        Ok(())
+    });
+}
+
+#[test]
+#[should_panic = "there is nothing that it could hit"]
+fn two_nodes_have_no_minority() {
+    Simulation::new(1).nodes(2).run(|cluster| async move {
+        cluster.partition(WHO, Cut::Minority).await;
+        Ok(())
+    });
+}
