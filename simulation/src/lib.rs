@@ -39,6 +39,7 @@ mod pace;
 mod panics;
 mod plan;
 mod properties;
+mod pulse;
 mod replicas;
 mod room;
 pub mod scenarios;

@@ -41,6 +41,7 @@ use crate::links::Links;
 use crate::machine::{Machine, Tables, client_address, peer_address};
 use crate::panics;
 use crate::plan::Plan;
+use crate::pulse::{self, Pulse};
 use crate::replicas;
 use crate::site::Site;
 use crate::watch::{Seen, Watch};
@@ -107,7 +108,7 @@ static TURN: Mutex<()> = Mutex::new(());
 /// [`NotDeterministic`] if this program cannot run worlds that repeat.
 ///
 /// # Panics
-/// If the system gives no thread.
+/// If the system gives no thread, or a tick of the world does not end.
 pub fn run(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
     run_with(plan, detail, GuestList::default())
 }
@@ -118,21 +119,26 @@ pub(crate) fn run_with(plan: Plan, detail: Detail, guests: GuestList) -> Result<
     panics::keep();
     // One world at a time in a process: see `entropy::align_task_ids`.
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let seed = plan.seed;
+    let (seed, (pulse, feeler)) = (plan.seed, pulse::pulse());
     #[expect(
         clippy::disallowed_methods,
         reason = "a fresh thread, so that no hash key or generator carries over from another world"
     )]
-    let thread = std::thread::spawn(move || run_here(plan, detail, guests));
+    let thread = std::thread::spawn(move || run_here(plan, detail, guests, pulse));
+    assert!(
+        feeler.wait(),
+        "world {seed} stands still, for {:?} of real time: something in it blocks, or loops without waiting for time to pass",
+        pulse::LOOK_INTERVAL * pulse::STILL_LOOKS_MAX
+    );
     Ok(thread.join().unwrap_or_else(|_| panic!("world {seed}: the harness itself panicked")))
 }
 
-fn run_here(plan: Plan, detail: Detail, mut guests: GuestList) -> Report {
+fn run_here(plan: Plan, detail: Detail, mut guests: GuestList, pulse: Pulse) -> Report {
     let chronicle = Chronicle::new(detail, std::mem::take(&mut guests.lines_of));
     let mut report = chronicle.record(|| {
         let hold = Hold::take(plan.seed);
         entropy::align_task_ids();
-        let mut world = World::new(plan, hold, guests);
+        let mut world = World::new(plan, hold, guests, pulse);
         let outcome = catch_unwind(AssertUnwindSafe(|| world.go()));
         let violation = match outcome {
             Ok(outcome) => outcome.err(),
@@ -158,6 +164,7 @@ pub(crate) struct World {
     plan: Plan,
     dice: Dice,
     hold: Hold,
+    pulse: Pulse,
     sim: Sim<'static>,
     machines: Vec<Machine>,
     /// When machines that are down come up again, by node id.
@@ -185,7 +192,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    fn new(plan: Plan, hold: Hold, guests: GuestList) -> Self {
+    fn new(plan: Plan, hold: Hold, guests: GuestList, pulse: Pulse) -> Self {
         let dice = Dice::new(plan.seed).stream("world");
         let watch = Watch::default();
         let mut sim = turmoil::Builder::new()
@@ -220,6 +227,7 @@ impl World {
             dice: dice.stream("course"),
             plan,
             hold,
+            pulse,
             sim,
             machines,
             up_at: BTreeMap::new(),
@@ -313,6 +321,7 @@ impl World {
         self.attend_change();
         self.attend_loss()?;
         let stepped = self.sim.step();
+        self.pulse.tick();
         stepped.map_err(|error| self.violation("panic", error.to_string()))?;
         self.look()
     }
