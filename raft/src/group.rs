@@ -411,7 +411,7 @@ impl Group {
 
     /// How far this member holds the log: see [`crate::held_by_all`].
     pub(crate) fn held_end(&self) -> u64 {
-        self.inner.log.committed_on_disk_end()
+        self.inner.held_end()
     }
 
     /// How far every member does.

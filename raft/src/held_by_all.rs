@@ -4,7 +4,7 @@
 //! next (decision 50).
 //!
 //! Invariants
-//! - A member holds an entry once its disk says that the entry is committed. Then no later leader cuts it, and the member applies it after
+//! - A member holds an entry once its disk says that the entry is committed, in its log or by its tables. Then no later leader cuts it, and the member applies it after
 //!   a restart without any quorum: so it can serve one that has purged the entry and lost its tables, and does not vote until it is served.
 //! - Learners count, and a member that has said nothing holds nothing.
 //! - An only member keeps its log as far as the bounds go: nothing else could make good its tables.

@@ -83,11 +83,18 @@ async fn note_checkpoint(inner: &Inner) {
     }
 }
 
+impl Inner {
+    /// See [`Group::held_end`](super::Group::held_end). Of what a checkpoint has brought the log is told no commit.
+    pub(super) fn held_end(&self) -> u64 {
+        self.log.committed_on_disk_end().max(self.tables.flushed().map_or(0, |id| id.index + 1))
+    }
+}
+
 fn look_what_all_hold(inner: &Inner) {
     if inner.raft.is_leader() {
         let members = inner.raft.metrics().borrow_watched().membership_config.clone();
         let others = members.nodes().map(|(_, node)| node.node_id).filter(|member| *member != inner.peers.identity().node_id);
-        inner.held_by_all.look(inner.log.committed_on_disk_end(), others);
+        inner.held_by_all.look(inner.held_end(), others);
     }
 }
 

@@ -77,6 +77,23 @@ async fn what_a_learner_lacks_stays_in_every_log_until_it_has_it() {
 }
 
 #[tokio::test]
+async fn a_member_holds_what_a_checkpoint_has_brought_though_no_entry_follows() {
+    let mut world = World::founders(3, 4);
+    world.nodes.iter_mut().for_each(|node| node.settings.log_keep_entries = 0);
+    world.start_all().await;
+    world.birth().await;
+    let away = (world.leader().await + 1) % 3;
+    world.nodes[away].kill();
+    write(&world, 1..=10).await;
+    let last = last_index(&world).await;
+    let leader = world.nodes[world.leader().await].group().clone();
+    leader.compact_log().await.expect("it is compacted");
+    until("it is purged", || (leader.status().purged == Some(last)).then_some(())).await;
+    world.start(away).await;
+    until_all_know_of(&world, last).await;
+}
+
+#[tokio::test]
 async fn a_leader_whose_log_was_empty_comes_back_to_its_successor_without_a_checkpoint() {
     let mut world = cluster(1_000).await;
     write(&world, 1..=10).await;
