@@ -261,7 +261,11 @@ impl Monitor {
         metrics.in_flight_commands.set(self.core.admission.commands() as f64);
         metrics.in_flight_bytes.set(self.core.admission.bytes() as f64);
         let mut damages = 0;
-        for shard in &self.core.shards {
+        for (shard, heard) in self.core.shards.iter().zip(self.heard.iter()) {
+            // Without a quorum nobody could make its tables good, and what can still be read of them may be all there is.
+            if heard.lacks.load(Ordering::Relaxed) != NOTHING_HEARD {
+                shard.tables().look_after_merges().await;
+            }
             let statistics = shard.tables().statistics().await;
             shard.group.note_tables_bytes(statistics.disk_bytes);
             damages += statistics.damages;

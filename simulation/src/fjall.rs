@@ -170,6 +170,10 @@ impl Table for MeasuredTable {
         Ok(self.size().rows_removed)
     }
 
+    fn check(&self) -> Result<(), EngineError> {
+        self.real.check()
+    }
+
     fn disk_bytes(&self) -> u64 {
         self.size().bytes
     }

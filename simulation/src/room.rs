@@ -94,6 +94,7 @@ impl Table for TableOnDisk {
             fn view(&self) -> Box<dyn TableView>;
             fn compacted_bytes(&self) -> u64;
             fn rows_removed_estimate(&self) -> Result<u64, EngineError>;
+            fn check(&self) -> Result<(), EngineError>;
             fn disk_bytes(&self) -> u64;
             fn live_bytes(&self) -> u64;
             fn runs(&self) -> usize;

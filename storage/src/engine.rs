@@ -184,6 +184,12 @@ pub trait Table: TableView {
     /// The node stops.
     fn rows_removed_estimate(&self) -> Result<u64, EngineError>;
 
+    /// Whether the merges that the engine makes by itself have gone well. Cheap.
+    ///
+    /// # Errors
+    /// The node stops.
+    fn check(&self) -> Result<(), EngineError>;
+
     /// Bytes on disk.
     fn disk_bytes(&self) -> u64;
 

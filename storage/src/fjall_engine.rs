@@ -41,6 +41,8 @@ mod sweeping;
 mod unread;
 mod write_back;
 
+/// What is said to have failed where a merge has.
+const MERGE: &str = "merge in the background";
 /// A key that no family has and that no scan sees: its removal moves the table on by one version.
 const NO_KEY: [u8; 1] = [0];
 /// Values of at least this many bytes are kept apart from their keys, in files of values.
@@ -329,11 +331,10 @@ struct FjallTable {
 
 impl FjallTable {
     /// Fails if a background merge has failed before, one of ours or of fjall's worker: nothing is merged then, and fjall says so only to
-    /// its own writes.
-    fn check(&self) -> Result<(), EngineError> {
-        let checked =
-            if self.merger.has_failed() { Err(fjall::Error::Poisoned) } else { self.database.persist(PersistMode::Buffer) };
-        checked.map_err(self.shared.failed("merge in the background"))
+    /// its own writes, behind any ingestion.
+    fn check_with_fjall(&self) -> Result<(), EngineError> {
+        self.check()?;
+        self.database.persist(PersistMode::Buffer).map_err(self.shared.failed(MERGE))
     }
 
     fn values_dir(&self) -> PathBuf {
@@ -363,7 +364,7 @@ impl TableView for FjallTable {
 
 impl Table for FjallTable {
     fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
-        self.check()?;
+        self.check_with_fjall()?;
         let mut run = run.peekable();
         if run.peek().is_none() {
             return Ok(());
@@ -396,12 +397,12 @@ impl Table for FjallTable {
     }
 
     fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        self.check()?;
+        self.check_with_fjall()?;
         compacting::compact(self, is_wanted)
     }
 
     fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        self.check()?;
+        self.check_with_fjall()?;
         sweeping::sweep(self, is_wanted)
     }
 
@@ -413,6 +414,10 @@ impl Table for FjallTable {
     fn rows_removed_estimate(&self) -> Result<u64, EngineError> {
         let counted = room::rows_removed(&self.keyspace, self.settings.staleness);
         counted.map_err(|error| EngineError::Failed { operation: "measure a table", reason: error.to_string() })
+    }
+
+    fn check(&self) -> Result<(), EngineError> {
+        if self.merger.has_failed() { Err(self.shared.failed(MERGE)(fjall::Error::Poisoned)) } else { Ok(()) }
     }
 
     fn disk_bytes(&self) -> u64 {

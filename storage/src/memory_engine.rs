@@ -33,6 +33,7 @@ struct Disk {
     /// How many runs each table says it has, if that is more than its one.
     runs: AtomicUsize,
     is_merging_held_up: AtomicBool,
+    has_merge_failed: AtomicBool,
     /// How often it still says that it has room; none: always.
     looks_with_room: Mutex<Option<u64>>,
 }
@@ -78,6 +79,11 @@ impl MemoryDisk {
     /// From now on merges are held up, or not, as while a table is compacted.
     pub fn hold_up_merging(&self, is_held_up: bool) {
         self.0.is_merging_held_up.store(is_held_up, Ordering::SeqCst);
+    }
+
+    /// From now on its tables say that a merge has failed.
+    pub fn fail_a_merge(&self) {
+        self.0.has_merge_failed.store(true, Ordering::SeqCst);
     }
 
     /// How many compactions were asked for so far.
@@ -235,6 +241,11 @@ impl Table for MemoryTable {
 
     fn rows_removed_estimate(&self) -> Result<u64, EngineError> {
         Ok(0)
+    }
+
+    fn check(&self) -> Result<(), EngineError> {
+        let failed = EngineError::Failed { operation: "merge in the background", reason: "it was told to fail".to_owned() };
+        if self.disk.upgrade().is_some_and(|disk| disk.has_merge_failed.load(Ordering::SeqCst)) { Err(failed) } else { Ok(()) }
     }
 
     fn disk_bytes(&self) -> u64 {

@@ -295,6 +295,16 @@ impl Tables {
         self.inner.wake_flusher.notify_one();
     }
 
+    /// To be called from time to time, as the engine's merges tell nobody of their end: one that has failed [breaks](Self::failed) the tables,
+    /// and what one has found stale is given back.
+    pub async fn look_after_merges(&self) {
+        let table = self.inner.table();
+        match self.inner.blocking.run(move || table.check()).await {
+            Ok(()) => self.inner.wake_flusher.notify_one(),
+            Err(error) => drop(self.inner.fail(error.into())),
+        }
+    }
+
     /// What the tables measure of themselves.
     pub async fn statistics(&self) -> TablesStatistics {
         let table = self.inner.table();

@@ -254,6 +254,17 @@ async fn a_stop_that_nobody_waits_for_any_more_goes_on_to_its_end() {
     everything_ends().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_merge_that_fails_ends_a_node_to_which_nobody_writes() {
+    let tables = MemoryDisk::new();
+    let parts = Parts { engine: Arc::new(tables.clone()), ..Parts::memory().expect("randomness") };
+    let node = Node::start(founder_settings(1, 1, 1), parts).await.expect("starts");
+    node.ready().await;
+    tables.fail_a_merge();
+    let failed = tokio::time::timeout(Duration::from_secs(10), node.failed()).await.expect("it ends soon");
+    assert!(failed.to_string().contains("merge in the background"), "{failed}");
+}
+
 #[tokio::test]
 async fn a_node_that_is_dropped_and_not_shut_down_keeps_its_folder_and_what_is_written_to_it() {
     let folder = tempfile::tempdir().expect("a folder");

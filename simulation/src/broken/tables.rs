@@ -167,6 +167,7 @@ impl Table for BrokenTable {
             fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
             fn compacted_bytes(&self) -> u64;
             fn rows_removed_estimate(&self) -> Result<u64, EngineError>;
+            fn check(&self) -> Result<(), EngineError>;
             fn disk_bytes(&self) -> u64;
             fn live_bytes(&self) -> u64;
             fn runs(&self) -> usize;

@@ -265,6 +265,7 @@ async fn after_a_merge_that_failed_nothing_is_ingested() {
     }
     bench.ingest(0..10, |_| false);
     bench.until("it fails", |bench| bench.engine.merger.has_failed()).await;
+    assert!(bench.table.check().is_err());
     let refused = bench.table.ingest(&mut std::iter::empty()).expect_err("it is refused");
     assert!(refused.to_string().contains("merge in the background"), "{refused}");
 }

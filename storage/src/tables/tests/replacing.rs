@@ -73,6 +73,10 @@ impl Table for Interrupted {
         self.real.rows_removed_estimate()
     }
 
+    fn check(&self) -> Result<(), EngineError> {
+        self.real.check()
+    }
+
     fn disk_bytes(&self) -> u64 {
         self.real.disk_bytes()
     }
