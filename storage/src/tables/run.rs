@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use cairn_machine::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use cairn_machine::{JournalId, PersistenceId, Position, StoredWrite};
 
+use super::compacting::COMPACTED_BYTES_FOR_EACH_REMOVED_MAX;
 use super::error::TablesError;
 use super::state::Frozen;
 use crate::engine::{RunRow, Scan, TableView};
@@ -45,11 +47,12 @@ impl<'a> Run<'a> {
         removals.map(|(journal, removal)| (*journal, *removal)).collect()
     }
 
-    /// How many rows it removes.
+    /// How many rows it removes. A full chunk of a snapshot counts as the rows whose bytes it has: no merge may ever come that finds how large it was.
     pub(crate) fn rows_removed(&self) -> u64 {
+        const FULL_CHUNK_ROWS: u64 = SNAPSHOT_CHUNK_BYTES_MAX as u64 / COMPACTED_BYTES_FOR_EACH_REMOVED_MAX;
         let chunks = self.snapshot_chunks.values().filter(|value| value.is_none()).count();
         let snapshots = self.frozen.memtable.snapshots.values().filter(|value| value.is_none()).count();
-        (chunks + snapshots) as u64
+        (chunks + snapshots) as u64 + self.frozen.memtable.full_chunks_dropped * FULL_CHUNK_ROWS
     }
 
     /// The rows.

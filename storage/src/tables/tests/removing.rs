@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_machine::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use cairn_machine::{Command, Position, Refusal, Reply, SaveId, SequenceNumber, SnapshotChunk, SnapshotData};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
@@ -391,12 +392,7 @@ async fn what_was_removed_before_a_restart_is_given_back_after_it() {
     assert!(world.tables().statistics().await.disk_bytes >= full, "the engine was never idle for so long");
     world.settings.compact_idle = Duration::from_millis(10);
     world.restart().await;
-    let given_back = async {
-        while world.tables().statistics().await.disk_bytes * 2 > full {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(20), given_back).await.expect("the space is given back");
+    until_half_is_given_back(&world, full).await;
 }
 
 #[tokio::test]
@@ -409,6 +405,39 @@ async fn few_rows_of_many_bytes_are_given_back_once_merges_have_found_them() {
         while world.tables().statistics().await.disk_bytes * 2 > full {
             world.append("small", 1).await;
             world.flush().await;
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(20), given_back).await.expect("the space is given back");
+}
+
+#[tokio::test]
+async fn a_large_snapshot_that_is_replaced_gives_its_space_back_though_nothing_more_is_written() {
+    const CHUNKS: u32 = 8;
+    let settings = TablesSettings { compact_after_rows_removed: 256, compact_idle: Duration::from_millis(10), ..small(1 << 26) };
+    let mut world = World::new(Place::fjall(), settings).await;
+    let chunk = |index| {
+        let bytes = vec![7; SNAPSHOT_CHUNK_BYTES_MAX];
+        Command::SnapshotChunk(SnapshotChunk {
+            persistence_id: id("a"),
+            save_id: SaveId(Uuid::from_u128(1)),
+            index,
+            bytes: bytes.into(),
+        })
+    };
+    let bytes_total = u64::from(CHUNKS) * SNAPSHOT_CHUNK_BYTES_MAX as u64;
+    let uploaded = save("a", 1, 1, 0, SnapshotData::Uploaded { chunks: CHUNKS, bytes_total });
+    world.apply((0..CHUNKS).map(chunk).chain([uploaded]).collect()).await;
+    world.flush().await;
+    assert!(world.tables().statistics().await.disk_bytes >= bytes_total);
+    world.apply(vec![save("a", 1, 2, 1, SnapshotData::Inline(Bytes::new()))]).await;
+    world.flush().await;
+    until_half_is_given_back(&world, bytes_total).await;
+}
+
+async fn until_half_is_given_back(world: &World, full: u64) {
+    let given_back = async {
+        while world.tables().statistics().await.disk_bytes * 2 > full {
             sleep(Duration::from_millis(10)).await;
         }
     };
