@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_machine::NodeId;
@@ -18,6 +19,8 @@ use tokio::sync::watch;
 
 use crate::sealed_text;
 
+/// A write that has failed is made again after so long: the members may not change for months.
+const LOOK_INTERVAL: Duration = Duration::from_secs(60);
 /// The file's name in the data directory.
 const FILE: &str = "peers";
 /// The first line. The number is the version of the format; persisted.
@@ -54,8 +57,8 @@ pub(crate) async fn keep(fs: Arc<dyn Fs>, dir: PathBuf, own: NodeId, groups: Vec
             }
         }
         let changes = watches.iter_mut().map(|watch| Box::pin(watch.changed()));
-        let (changed, _, _) = futures::future::select_all(changes).await;
-        if changed.is_err() {
+        let changed = tokio::time::timeout(LOOK_INTERVAL, futures::future::select_all(changes)).await;
+        if changed.is_ok_and(|(changed, _, _)| changed.is_err()) {
             return;
         }
     }
