@@ -286,8 +286,8 @@ impl Journal {
         RecoverRequest::new(self.clone())
     }
 
-    /// Deletes the events up to a number, inclusive. The call first reads the highest number: what is written after that is never deleted,
-    /// also not with [`SequenceNumber::MAX`]. The highest number stays.
+    /// Deletes the events up to a number, inclusive. The call first reads the highest number, as [`Journal::highest`] does: what is written
+    /// after that is never deleted, also not with [`SequenceNumber::MAX`]. The highest number stays.
     ///
     /// # Errors
     /// See [`Error`]. [`Error::Unknown`] says up to which number: whoever tries again names that one, as `MAX` would mean a later one by
@@ -295,8 +295,12 @@ impl Journal {
     pub async fn delete_to(&self, to: SequenceNumber, deletion: Deletion) -> Result<DeleteReply, Error> {
         let deadline = self.deadline();
         // A number that exists now: sent again after a foreign write came in between, it means the same.
-        let known = self.read_at_the_leader(deadline).await?;
-        let to = to.min(known.highest);
+        let is_acknowledged = to < SequenceNumber::MAX && to <= self.read_at_the_leader(deadline).await?.highest;
+        let to = match is_acknowledged {
+            true => to,
+            // A write that the leader has taken in comes before the deletion, and is meant.
+            false => to.min(self.read_highest(self.target(), self.highest_request(Freshness::Strong), deadline).await?.highest),
+        };
         let delete = DeleteTo {
             persistence_id: self.persistence_id.clone(),
             to,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_api::v1::{self, Reason};
+use cairn_client::{Deletion, SequenceNumber};
 use cairn_machine::limits::UPLOADS_MAX;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -280,7 +281,11 @@ async fn the_highest_number_at_any_node_waits_for_a_write_that_was_given_up_in_t
         reads.push(async move { journal.highest().await.expect("is read").highest.0 == 2 }.boxed());
         reads.push(async move { by_call.highest(request).await.expect("is read").get_ref().highest == 2 }.boxed());
     }
+    for to in [SequenceNumber(2), SequenceNumber::MAX] {
+        let journal = journal.clone();
+        reads.push(async move { journal.delete_to(to, Deletion::Logical).await.expect("is done").deleted_to.0 == 2 }.boxed());
+    }
     assert!(tokio::time::timeout(MOMENT, reads.next()).await.is_err(), "they wait");
     fs.hold_syncs(false);
-    assert_eq!(reads.collect::<Vec<_>>().await, [true; 4], "each counts it");
+    assert_eq!(reads.collect::<Vec<_>>().await, [true; 6], "each counts it, and so does a deletion");
 }
