@@ -122,7 +122,7 @@ impl Journal {
     /// What is known of the journal: highest number, delete watermark, writer. All zero if it was never written.
     ///
     /// A linearizable read shows a write that the leader had taken in before it, or that write is never stored. One whose outcome is
-    /// [unknown](Error::Unknown) may not have come so far yet: the same write again settles it in any case, and so does a
+    /// [unknown](Error::Unknown) may not have come so far yet: the same write again settles it, unless that meets a [conflict](Error::Conflict) below the number that it expects; and so does a
     /// [claim](Journal::claim), but for the first write of a writer that has not claimed: that one may still come, and take the journal over.
     ///
     /// # Errors

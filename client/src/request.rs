@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::node::Node;
 use crate::pipeline::{Answer, Body, RequestKind};
 use crate::router::{Effect, Router, Target, until_doubted};
+use crate::write::too_early;
 
 /// See the module.
 pub(crate) struct Request {
@@ -70,6 +71,7 @@ impl Request {
         let mut answer = first.await;
         loop {
             match answer {
+                Ok(kind) if *may_be_applied => return too_early(&self.body, &kind).map_or(Ok(kind), Err),
                 Ok(kind) => return Ok(kind),
                 Err(failed) => router.wait_for_next_try(&failed, effect, may_be_applied, &mut retry, self.deadline).await?,
             }

@@ -7,8 +7,8 @@ use cairn_api::v1;
 use cairn_api::v1::pipeline_response::response;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
 use cairn_machine::{
-    Event, Invalid, Payload, PersistenceId, Position, SequenceNumber, Timestamp, WriteOutcome, WriteReply, WriterEpoch, WriterId,
-    check_event, check_size,
+    Event, Invalid, Payload, PersistenceId, Position, Refusal, SequenceNumber, Timestamp, WriteOutcome, WriteReply, WriterEpoch,
+    WriterId, check_event, check_size,
 };
 use prost::{Message, encoding};
 
@@ -259,6 +259,17 @@ pub(crate) fn reply_to_write(answer: response::Kind, count: usize) -> Result<Wri
         return Err(Error::protocol(format!("{} outcomes for {count} atomic writes", reply.outcomes.len())));
     }
     Ok(reply)
+}
+
+/// Why the answer to a write says nothing of an earlier try that may still arrive: the journal has yet to come to the number that it expects.
+pub(crate) fn too_early(body: &Bytes, answer: &response::Kind) -> Option<Error> {
+    let response::Kind::Write(response) = answer else { return None };
+    let reply = WriteReply::try_from(response.clone()).ok()?;
+    let is_in_conflict = reply.outcomes.iter().any(|outcome| matches!(outcome, WriteOutcome::Refused(Refusal::Conflict { .. })));
+    let after = is_in_conflict.then(|| Write::decode(body.clone()).after)?.filter(|after| *after > reply.highest)?;
+    Some(Error::Unknown {
+        message: format!("the journal is at {}, and an earlier try may yet find it at {after}", reply.highest),
+    })
 }
 
 /// Where an atomic write with these numbers was stored, or why it was refused.

@@ -357,9 +357,11 @@ impl Window {
         if matches!(error, Error::ReadOnly { .. } | Error::Invalid { .. } | Error::Unsafe { .. }) {
             return self.take_back_from(0, error, &error.to_string(), outcomes);
         }
+        // The journal may yet come to the number that it expects, and an earlier try after that.
+        let is_too_early = matches!(error, Error::Conflict { highest, .. } if highest.0 + 1 < self.entries[0].first.0);
         for (index, entry) in self.entries.drain(..).enumerate() {
             // The refusal is the first one's; an earlier try of a later one may have got through.
-            let is_certain = index == 0 || entry.is_certainly_not_applied();
+            let is_certain = index == 0 && !is_too_early || entry.is_certainly_not_applied();
             let outcome = if is_certain { error.clone() } else { Error::Unknown { message: error.to_string() } };
             outcomes.extend(entry.waiter.map(|waiter| (waiter, Err(outcome))));
         }

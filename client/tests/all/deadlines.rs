@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use cairn_api::v1::Failure;
 use cairn_client::memory::{Command, Fault, MemoryCairn};
-use cairn_client::{Cairn, Criteria, Deletion, Error, Freshness, NewSnapshot, NodeId, Payload, SequenceNumber, Write, WriterId};
+use cairn_client::{
+    Cairn, Criteria, Deletion, Error, Event, Freshness, NewSnapshot, NodeId, Payload, SequenceNumber, Write, WriterId,
+};
 use tokio::io::AsyncWriteExt;
 
 use crate::common::{events, fault_writes, payloads};
@@ -263,4 +265,26 @@ async fn a_listing_that_nobody_polls_beyond_its_deadline_outlasts_an_outage_that
     (0..3).for_each(|node| cluster.start(node));
     tokio::time::sleep(Duration::from_secs(20)).await;
     assert_eq!(next.await.unwrap().unwrap().persistence_id.as_str(), "account");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_is_ahead_of_its_journal_is_not_called_refused_while_an_earlier_try_may_come() {
+    for is_first_try_lost in [false, true] {
+        let cluster = MemoryCairn::new();
+        let lose_next = || {
+            let mut is_lost = is_first_try_lost;
+            cluster.inject(move |_| if std::mem::take(&mut is_lost) { Fault::LoseRequest } else { Fault::None });
+        };
+        let (cairn, writer, after) = (cluster.client(), WriterId::new("writer").unwrap(), SequenceNumber(7));
+        let journal = cairn.journal("account").unwrap();
+        lose_next();
+        let appended = journal.writer(writer.clone(), None, after).append("eighth").await;
+        assert_eq!(appended.unwrap_err().is_definite(), !is_first_try_lost);
+        let atomic_writes = vec![vec![Event { sequence_number: SequenceNumber(8), ..Event::default() }]];
+        let write =
+            Write { persistence_id: journal.persistence_id().clone(), writer, epoch: None, after: Some(after), atomic_writes };
+        lose_next();
+        let written = cairn.write(&write).await;
+        assert_eq!(matches!(written, Err(Error::Unknown { .. })), is_first_try_lost, "{written:?}");
+    }
 }

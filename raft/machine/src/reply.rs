@@ -1,4 +1,4 @@
-//! Replies: what the rules answer. A refusal is an answer: the command took no effect and never will.
+//! Replies: what the rules answer. A refusal is an answer: this command took no effect. Another copy of it is decided anew.
 
 use crate::event::Invalid;
 use crate::ids::{Position, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
