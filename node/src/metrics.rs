@@ -94,7 +94,8 @@ impl Metrics {
                 "cairn_read_only",
                 "1 while the node takes no writes as its disk is nearly full, or too many of a shard's that it leads.",
             ),
-            corruption: node.counter("cairn_corruption_detected_total", "Damage that was found in stored data."),
+            corruption: node
+                .counter("cairn_corruption_detected_total", "Damage that was found in stored data, and replicas that differ."),
             registry,
         }
     }

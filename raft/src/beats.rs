@@ -38,6 +38,8 @@ pub(crate) struct Answer {
     pub append: AppendResult,
     /// See [`crate::held_by_all`].
     pub held_end: u64,
+    /// See [`crate::divergence`].
+    pub applied: Option<proto::AppliedState>,
 }
 
 /// Hands heartbeats to the task that owns the stream.
@@ -173,7 +175,9 @@ impl Session {
         for reply in replies.replies {
             let Some(answer) = self.waiting.remove(&reply.ticket) else { continue };
             let result = match &reply.append {
-                Some(append) => take_append_result(append).map(|append| Answer { append, held_end: reply.held_end }),
+                Some(append) => {
+                    take_append_result(append).map(|append| Answer { append, held_end: reply.held_end, applied: reply.applied })
+                }
                 None => Err(Status::unavailable("the shard is not open on the peer")),
             };
             let _ = answer.send(result);

@@ -37,6 +37,7 @@ use tonic::Status;
 
 use crate::acknowledged;
 use crate::commit_news::CommitNews;
+use crate::divergence::Divergence;
 use crate::entry::Record;
 use crate::error::{Fatal, ProposeError};
 use crate::held_by_all::HeldByAll;
@@ -93,6 +94,7 @@ struct Inner {
     purge_told_next: AtomicU64,
     receivers: Arc<Receivers>,
     held_by_all: Arc<HeldByAll>,
+    divergence: Arc<Divergence>,
     commit_news: Arc<CommitNews>,
     trailing: Arc<Trailing>,
     silence: Arc<Silence>,
@@ -402,6 +404,12 @@ impl Group {
             None => Ok(()),
             Some(lost) => Err(Status::data_loss(lost.clone())),
         }
+    }
+
+    /// How many followers this node has found, while it led, to hold another state than its own at the same entry.
+    #[must_use]
+    pub fn followers_that_differ(&self) -> u64 {
+        self.inner.divergence.count()
     }
 
     /// This member's log.

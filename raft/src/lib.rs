@@ -16,6 +16,7 @@ mod beats;
 mod birth;
 mod checkpoint;
 mod commit_news;
+mod divergence;
 mod entry;
 mod error;
 mod group;

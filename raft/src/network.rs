@@ -29,6 +29,7 @@ use tonic::{Code, Status, Streaming};
 use crate::acknowledged::Acknowledged;
 use crate::checkpoint::{self, CheckpointHandle};
 use crate::commit_news::CommitNews;
+use crate::divergence::Divergence;
 use crate::group::Silence;
 use crate::held_by_all::HeldByAll;
 use crate::identity::{NodeInfo, Party};
@@ -68,6 +69,7 @@ pub(crate) struct PeerNetworks {
     pub receivers: Arc<Receivers>,
     pub acknowledged: Arc<Acknowledged>,
     pub held_by_all: Arc<HeldByAll>,
+    pub divergence: Arc<Divergence>,
     pub commit_news: Arc<CommitNews>,
     pub trailing: Arc<Trailing>,
     pub trailing_beats: Arc<TrailingBeats>,
@@ -166,6 +168,9 @@ impl PeerNetwork {
         let answer = answer.map_err(|status| unreachable(&status))?;
         check_appended(&answer.append, &asked).map_err(|status| unreachable(&status))?;
         held_by_all.note(self.node.node_id, answer.held_end);
+        if let Some(applied) = answer.applied {
+            self.shared.divergence.compare(self.node.node_id, applied);
+        }
         Ok(answer.append)
     }
 

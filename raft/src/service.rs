@@ -24,6 +24,7 @@ use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::checkpoint;
+use crate::divergence::applied_state;
 use crate::group::{Group, put_members_error, take_change};
 use crate::groups::Groups;
 use crate::identity::Party;
@@ -328,6 +329,7 @@ async fn answer_beats(
 }
 
 async fn answer_beat(service: &PeerService, from: Party, beat: proto::Beat) -> proto::BeatReply {
+    let ticket = beat.ticket;
     let answer = async {
         let message = beat.append.ok_or_else(|| Status::invalid_argument("a heartbeat without an append"))?;
         let group = service.group(message.shard)?;
@@ -339,14 +341,14 @@ async fn answer_beat(service: &PeerService, from: Party, beat: proto::Beat) -> p
         if response.is_success() {
             group.held_by_all().set_end(beat.held_by_all_end);
         }
-        Ok::<_, Status>((put_append_result(append_result(response, previous, last)), group.held_end()))
+        let append = Some(put_append_result(append_result(response, previous, last)));
+        Ok::<_, Status>(proto::BeatReply { ticket, append, held_end: group.held_end(), applied: applied_state(group.tables()) })
     };
     // Whoever sent it has given it up by then. A core that is stuck would take the place of all others' heartbeats for ever.
     let answer = tokio::time::timeout(STREAM_STALL_MAX, answer).await;
     let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("the shard's core does not answer")));
-    let answer = answer.inspect_err(|status| tracing::debug!(%from, %status, "a heartbeat was not answered")).ok();
-    let (append, held_end) = answer.unzip();
-    proto::BeatReply { ticket: beat.ticket, append, held_end: held_end.unwrap_or(0) }
+    let answer = answer.inspect_err(|status| tracing::debug!(%from, %status, "a heartbeat was not answered"));
+    answer.unwrap_or(proto::BeatReply { ticket, ..proto::BeatReply::default() })
 }
 
 /// A stream that brings nothing is held no longer than the largest request may travel.

@@ -1,6 +1,7 @@
 //! Whole groups in one process. What one part does alone is tested beside it.
 
 mod cluster;
+mod divergence;
 mod given_up;
 mod handed_over;
 mod held_by_all;

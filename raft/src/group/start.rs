@@ -19,6 +19,7 @@ use super::lost_quorum::{QuorumWatch, Silence};
 use super::{Group, Inner, RaftGroup, hung_up, pulse, read, upkeep};
 use crate::checkpoint;
 use crate::commit_news::CommitNews;
+use crate::divergence::Divergence;
 use crate::error::{Fatal, StartError};
 use crate::held_by_all::HeldByAll;
 use crate::intake::Intakes;
@@ -87,6 +88,7 @@ impl Group {
         let shared = state_machine.shared();
         let receivers = Arc::new(Receivers::new(&settings, meter.clone()));
         let held_by_all = Arc::<HeldByAll>::default();
+        let divergence = Arc::new(Divergence::new(tables.clone()));
         let commit_news = Arc::<CommitNews>::default();
         let trailing = Arc::new(Trailing::new(settings.trailing_max));
         // A read waits no longer for a follower that trails than a commit does.
@@ -101,6 +103,7 @@ impl Group {
             receivers: receivers.clone(),
             acknowledged: Arc::default(),
             held_by_all: held_by_all.clone(),
+            divergence: divergence.clone(),
             commit_news: commit_news.clone(),
             trailing: trailing.clone(),
             trailing_beats: trailing_beats.clone(),
@@ -135,6 +138,7 @@ impl Group {
             purge_told_next: 0.into(),
             receivers,
             held_by_all,
+            divergence,
             commit_news,
             trailing,
             silence: silence.clone(),

@@ -15,6 +15,7 @@ use cairn_machine::{
 use cairn_storage::fs::{Fs, MemoryFs};
 use cairn_storage::log::{Log, LogSettings};
 use cairn_storage::tables::Replay;
+use cairn_storage::tables::{CairnRules, Rules};
 use cairn_storage::{Engine, MemoryDisk, MemoryEngine, Tables, TablesSettings};
 use openraft::RaftNetworkFactory;
 use tokio::runtime::Runtime;
@@ -23,6 +24,7 @@ use uuid::Uuid;
 
 use super::held_tables::HeldTables;
 use super::network::{Connector, Network};
+use crate::divergence::Divergence;
 use crate::network::{PeerNetwork, PeerNetworks};
 use crate::{
     Founders, Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, Pace, PeerService, Peers, ProposeError,
@@ -47,6 +49,7 @@ pub struct Node {
     pub held_tables: HeldTables,
     pub settings: GroupSettings,
     pub memtable_bytes_max: usize,
+    pub rules: Arc<dyn Rules>,
     pub log_settings: LogSettings,
     pub pace: Option<Arc<dyn Pace>>,
     pub seed: [u8; 32],
@@ -92,6 +95,7 @@ impl Node {
             held_tables: HeldTables::default(),
             settings,
             memtable_bytes_max: TablesSettings::default().memtable_bytes_max,
+            rules: Arc::new(CairnRules),
             log_settings: LogSettings { segment_bytes: 1 << 20, ..LogSettings::default() },
             pace: None,
             seed: [u8::try_from(id).unwrap(); 32],
@@ -135,6 +139,7 @@ impl Node {
             held_tables: self.held_tables.clone(),
             settings: self.settings.clone(),
             memtable_bytes_max: self.memtable_bytes_max,
+            rules: self.rules.clone(),
             log_settings: self.log_settings.clone(),
             pace: self.pace.clone(),
             seed: self.seed,
@@ -223,6 +228,7 @@ impl Node {
             receivers: Arc::default(),
             acknowledged: Arc::default(),
             held_by_all: Arc::default(),
+            divergence: Arc::new(Divergence::new(self.group().tables().clone())),
             commit_news: Arc::default(),
             trailing: Arc::default(),
             trailing_beats: Arc::default(),
@@ -265,6 +271,7 @@ struct Start {
     held_tables: HeldTables,
     settings: GroupSettings,
     memtable_bytes_max: usize,
+    rules: Arc<dyn Rules>,
     log_settings: LogSettings,
     pace: Option<Arc<dyn Pace>>,
     seed: [u8; 32],
@@ -282,7 +289,8 @@ impl Start {
         let (log, writer, _report) = opened.expect("the log opens");
         tokio::spawn(writer.run());
         let shard_log = log.shard(SHARD);
-        let tables_settings = TablesSettings { memtable_bytes_max: self.memtable_bytes_max, ..TablesSettings::default() };
+        let tables_settings =
+            TablesSettings { memtable_bytes_max: self.memtable_bytes_max, rules: self.rules, ..TablesSettings::default() };
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(self.disk));
         let durable = Some(shard_log.durable());
         let tables =
