@@ -201,17 +201,17 @@ impl FjallEngine {
     /// it held comes back from the log, or from a peer. Nothing is removed: where neither has it, what went aside is all there is.
     ///
     /// # Errors
-    /// [`EngineError::Unopenable`]: another process has it, it is of another version, the disk refuses, or [`ASIDE_MAX`] are aside
-    /// already.
+    /// [`EngineError::Unopenable`]: another process has it, it is of another version, the disk refuses, [`ASIDE_MAX`] are aside
+    /// already, or a damaged one is on a disk of its own.
     pub fn open_or_renew(dir: &Path, settings: FjallSettings) -> Result<(Self, Option<Renewed>), EngineError> {
         let damage = match Self::open(dir, settings.clone()) {
             Ok(engine) => return Ok((engine, None)),
             Err(damage @ EngineError::Damaged { .. }) => damage,
             Err(error) => return Err(error),
         };
-        let moved = free_aside(dir).and_then(|aside| std::fs::rename(dir, &aside).map(|()| aside));
         let reason = |error: std::io::Error| format!("{damage}; and it cannot be put aside: {error}");
-        let aside = moved.map_err(|error| EngineError::Unopenable { place: dir.display().to_string(), reason: reason(error) })?;
+        let aside = put_aside(dir)
+            .map_err(|error| EngineError::Unopenable { place: dir.display().to_string(), reason: reason(error) })?;
         // The new name is made durable with that of the new database: both are in the same folder.
         let renewed = Self { is_renewed: true, ..Self::open(dir, settings)? };
         Ok((renewed, Some(Renewed { damage, aside })))
@@ -238,6 +238,18 @@ impl FjallEngine {
 /// Where damaged databases lie that were put aside, if there are any: beside the place of the good one.
 pub fn places_aside(dir: &Path) -> impl Iterator<Item = PathBuf> {
     (1..=ASIDE_MAX).map(|number| dir.with_extension(format!("damaged-{number}")))
+}
+
+/// Renames the database's folder. A mount point cannot be; a link could, but the new database would lie on another disk than its owner has chosen.
+fn put_aside(dir: &Path) -> std::io::Result<PathBuf> {
+    let by_hand = || std::io::Error::other("it is a link or a mount point: move all that is in it elsewhere, and start again");
+    if dir.is_symlink() {
+        return Err(by_hand());
+    }
+    let aside = free_aside(dir)?;
+    std::fs::rename(dir, &aside)
+        .map_err(|error| if error.kind() == std::io::ErrorKind::ResourceBusy { by_hand() } else { error })?;
+    Ok(aside)
 }
 
 /// Where the next damaged database goes.

@@ -113,6 +113,20 @@ fn files_that_do_not_open_go_aside_and_a_new_database_takes_their_place() {
 }
 
 #[test]
+fn damaged_files_behind_a_link_stay_until_they_are_moved_and_new_ones_are_made_there() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let (dir, elsewhere) = (parent.path().join("tables"), parent.path().join("elsewhere"));
+    drop(FjallEngine::open(&elsewhere, FjallSettings::default()).expect("opens"));
+    std::os::unix::fs::symlink(&elsewhere, &dir).expect("links");
+    std::fs::remove_file(dir.join("version")).expect("is removed");
+    let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default()).err().expect("it is refused");
+    assert!(refused.to_string().contains("move all that is in it elsewhere"), "{refused}");
+    std::fs::remove_dir_all(&elsewhere).and_then(|()| std::fs::create_dir(&elsewhere)).expect("is emptied");
+    FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("opens");
+    assert!(elsewhere.join("version").exists());
+}
+
+#[test]
 fn a_database_of_which_the_disk_gives_something_not_back_is_damaged_and_one_that_may_not_be_read_is_not() {
     for (code, expected) in [(libc::EIO, true), (libc::EACCES, false), (libc::EMFILE, false), (libc::ENOSPC, false)] {
         let error = || std::io::Error::from_raw_os_error(code);
