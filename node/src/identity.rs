@@ -48,6 +48,14 @@ pub enum IdentityError {
         /// Its first line.
         found: String,
     },
+    /// A first start, in a directory that holds a data directory.
+    #[error(
+        "the data directory is new, but {path} within it is one: if all nodes go back to copies, put its files in place; else move it out of there"
+    )]
+    Nested {
+        /// The inner one.
+        path: String,
+    },
     /// The directory is another node's, or another cluster's.
     #[error(
         "the data directory belongs to {what} {found}, but the settings say {expected}; if it was made by a first start with wrong \
@@ -88,6 +96,21 @@ pub(crate) async fn read(fs: &dyn Fs, dir: &Path, settings: &Settings) -> Result
     let record = decode(&bytes, &path)?;
     check(&record, settings)?;
     Ok(Some(record.identity))
+}
+
+/// A copy that was put back one level too deep would look like a first start, and all founders together would begin an empty cluster.
+///
+/// # Errors
+/// See [`IdentityError`].
+pub(crate) async fn check_holds_none(fs: &dyn Fs, dir: &Path) -> Result<(), IdentityError> {
+    for name in fs.list(dir).await? {
+        // What cannot be looked into, as `lost+found`, is none.
+        let inner = read_file(fs, &dir.join(&name).join(FILE), FILE_BYTES_MAX).await;
+        if inner.is_ok_and(|bytes| bytes.starts_with(HEADING.as_bytes())) {
+            return Err(IdentityError::Nested { path: dir.join(name).display().to_string() });
+        }
+    }
+    Ok(())
 }
 
 /// Gives a directory its identity. What an old life must have is made before: from here on what is missing is lost.

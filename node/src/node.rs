@@ -351,6 +351,9 @@ async fn take_directory(
     if let Some(identity) = identity::read(&*parts.fs, dir, settings).await? {
         return Ok(identity);
     }
+    if !settings.cluster.join {
+        identity::check_holds_none(&*parts.fs, dir).await?;
+    }
     // The log first: a directory with an identity and without a log has lost what it voted and acknowledged.
     match Log::create(&*parts.log_fs, &open::log_dir(dir)).await {
         Err(LogError::Unusable { .. }) => return Err(identity::lost(dir).into()),

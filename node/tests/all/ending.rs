@@ -266,6 +266,18 @@ async fn a_merge_that_fails_ends_a_node_to_which_nobody_writes() {
 }
 
 #[tokio::test]
+async fn no_node_begins_in_the_folder_around_a_data_directory() {
+    let folder = tempfile::tempdir().expect("a folder");
+    Node::embedded(Some(folder.path().join("data"))).await.expect("starts").shutdown().await;
+    let refused = Node::embedded(Some(folder.path().to_owned())).await.err().expect("it would be empty");
+    assert!(refused.to_string().contains("data within it is one"), "{refused}");
+    assert_eq!(
+        std::fs::read_dir(folder.path()).expect("lists").filter(|found| found.as_ref().unwrap().path().is_dir()).count(),
+        1
+    );
+}
+
+#[tokio::test]
 async fn a_node_that_is_dropped_and_not_shut_down_keeps_its_folder_and_what_is_written_to_it() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = Some(folder.path().join("data"));
