@@ -63,7 +63,8 @@ pub(crate) fn missing(log: &ShardLog, tables: &Tables, ballot: &Ballot, acknowle
     (state.vote == before).then(|| {
         format!(
             "this node has acknowledged entry {acknowledged} to the leader of {ballot}, but its log ends at {} and its vote is {}: \
-             the data directory is an older copy. Wipe it and replace the node under a new id",
+             the data directory is an older copy. Wipe it and replace the node under a new id; but keep it if all nodes are going \
+             back to copies: then that leader is not to run yet",
             state.last.or(state.purged).map_or_else(|| "the beginning".to_owned(), |last| last.to_string()),
             voted.map_or_else(|| "none".to_owned(), |voted| voted.to_string()),
         )
