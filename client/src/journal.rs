@@ -122,8 +122,10 @@ impl Journal {
     /// What is known of the journal: highest number, delete watermark, writer. All zero if it was never written.
     ///
     /// A linearizable read shows a write that the leader had taken in before it, or that write is never stored. One whose outcome is
-    /// [unknown](Error::Unknown) may not have come so far yet: the same write again settles it, unless that meets a [conflict](Error::Conflict) below the number that it expects; and so does a
-    /// [claim](Journal::claim), but for the first write of a writer that has not claimed: that one may still come, and take the journal over.
+    /// [unknown](Error::Unknown) may not have come so far yet. The same write again settles it, unless that meets a [conflict](Error::Conflict)
+    /// below the number that it expects. So does a [claim](Journal::claim), but for the first write of a writer that has not claimed: that one
+    /// may still come, and take the journal over.
+    /// Nor has a write come so far that a [`JournalWriter`] still holds back for another try: wait for its answer first.
     ///
     /// # Errors
     /// [`Error::Unavailable`].
@@ -200,7 +202,7 @@ impl Journal {
         if writer.is_empty() {
             return Err(Invalid::WriterId { reason: "empty" }.into());
         }
-        let known = self.read_at_the_leader(deadline).await?;
+        let known = self.read_settled(deadline).await?;
         if known.writer == *writer {
             return Ok(known.epoch);
         }
@@ -299,7 +301,7 @@ impl Journal {
         let to = match is_acknowledged {
             true => to,
             // A write that the leader has taken in comes before the deletion, and is meant.
-            false => to.min(self.read_highest(self.target(), self.highest_request(Freshness::Strong), deadline).await?.highest),
+            false => to.min(self.read_settled(deadline).await?.highest),
         };
         let delete = DeleteTo {
             persistence_id: self.persistence_id.clone(),
@@ -335,6 +337,11 @@ impl Journal {
         // The command that follows goes behind the log anyway.
         let request = v1::HighestRequest { acknowledged_only: true, ..self.highest_request(Freshness::Strong) };
         self.read_highest(self.target(), request, deadline).await
+    }
+
+    /// The same for a command that means the writes and saves before it, also those that are not acknowledged yet (decision 57).
+    pub(crate) async fn read_settled(&self, deadline: Instant) -> Result<HighestReply, Error> {
+        self.read_highest(self.target(), self.highest_request(Freshness::Strong), deadline).await
     }
 
     fn highest_request(&self, freshness: Freshness) -> v1::HighestRequest {

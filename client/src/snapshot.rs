@@ -152,7 +152,7 @@ impl Journal {
                     chunks_there = chunks;
                 }
                 // So many were saved meanwhile that this could be a late try of one that is forgotten. It is the first try of its own.
-                Err(Error::Forgotten) if !may_be_saved => save.saves_read = self.saves(deadline).await?,
+                Err(Error::Forgotten) if !may_be_saved => save.saves_read = self.read_at_the_leader(deadline).await?.saves,
                 // No try is among those saves, and one that is stored later gets a number above them: it is never stored twice.
                 Err(Error::Overtaken { saves }) if overtaken < OVERTAKEN_TRIES_MAX => {
                     overtaken += 1;
@@ -227,8 +227,7 @@ impl Journal {
         self.client().router().call(&self.read_target(), Effect::Read, deadline, attempt).await
     }
 
-    /// Deletes the snapshot at a number, if its timestamp is this one; none = any. It first reads how many saves there were: what
-    /// is saved after that stays, however often the deletion is tried. Returns how many were deleted by the last try.
+    /// Deletes the snapshot at a number, if its timestamp is this one; none = any. Otherwise as [`Journal::delete_snapshots`].
     ///
     /// # Errors
     /// See [`Error`].
@@ -261,8 +260,9 @@ impl Journal {
         self.client().router().call(&self.target(), Effect::Command, deadline, attempt).await
     }
 
-    /// Deletes the snapshots within the bounds. It first reads how many saves there were: what is saved after that stays, however often the
-    /// deletion is tried. Returns how many were deleted by the last try.
+    /// Deletes the snapshots within the bounds. It first reads how many saves there were, with those that the leader has taken in: one that is
+    /// made beside this call may be among them, and what is saved after that stays, however often the deletion is tried. Returns how many were
+    /// deleted by the last try.
     ///
     /// # Errors
     /// See [`Error`].
@@ -284,9 +284,9 @@ impl Journal {
         }
     }
 
-    /// How many saves there were: read before the first try, so that a retry is told from what came later.
+    /// How many saves there were, with those that the leader has taken in: read before the first try, so that a retry is told from what came later.
     async fn saves(&self, deadline: Instant) -> Result<SaveNumber, Error> {
-        Ok(self.read_at_the_leader(deadline).await?.saves)
+        Ok(self.read_settled(deadline).await?.saves)
     }
 
     async fn send_save(&self, save: SaveSnapshot, may_be_saved: &mut bool, deadline: Instant) -> Result<SaveReply, Error> {

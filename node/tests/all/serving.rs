@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_api::v1::{self, Reason};
-use cairn_client::{Deletion, SequenceNumber};
+use cairn_client::{Criteria, Deletion, Error, NewSnapshot, SequenceNumber, WriterId};
 use cairn_machine::limits::UPLOADS_MAX;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -265,14 +265,17 @@ async fn the_highest_number_at_any_node_waits_for_a_write_that_was_given_up_in_t
     cluster.kill(gone);
     let Disk::Memory { fs, .. } = &cluster.members[&leader].disk else { unreachable!("they are in memory") };
     let last = || cluster.node(leader).status()[0].last;
-    let before = last();
+    let journal = common::client_of(cluster.node(leader)).await.journal("account-1").expect("a name");
     fs.hold_syncs(true);
     let mut at_leader = cluster.journal(leader);
-    tokio::select! {
-        answer = at_leader.write(write_request("account-1", 2, b"given up")) => panic!("{answer:?}"),
-        () = eventually("it is in the log", async || (last() > before).then_some(())) => {}
+    let write = at_leader.write(write_request("account-1", 2, b"given up")).map(drop).boxed();
+    for given_up in [write, journal.save_snapshot(NewSnapshot::default()).map(drop).boxed()] {
+        let before = last();
+        tokio::select! {
+            () = given_up => panic!("it was answered"),
+            () = eventually("it is in the log", async || (last() > before).then_some(())) => {}
+        }
     }
-    let journal = common::client_of(cluster.node(leader)).await.journal("account-1").expect("a name");
     let mut reads = FuturesUnordered::new();
     for id in [leader, follower] {
         let (journal, mut by_call) = (journal.clone().read_at(common::client_address(id)), cluster.journal(id));
@@ -285,7 +288,10 @@ async fn the_highest_number_at_any_node_waits_for_a_write_that_was_given_up_in_t
         let journal = journal.clone();
         reads.push(async move { journal.delete_to(to, Deletion::Logical).await.expect("is done").deleted_to.0 == 2 }.boxed());
     }
+    reads.push(async { journal.delete_snapshots(Criteria::LATEST).await == Ok(1) }.boxed());
+    let mut stranger = journal.writer(WriterId::new("stranger").expect("a name"), None, SequenceNumber(1));
+    reads.push(async move { matches!(stranger.resume().await, Err(Error::Conflict { .. })) }.boxed());
     assert!(tokio::time::timeout(MOMENT, reads.next()).await.is_err(), "they wait");
     fs.hold_syncs(false);
-    assert_eq!(reads.collect::<Vec<_>>().await, [true; 6], "each counts it, and so does a deletion");
+    assert_eq!(reads.collect::<Vec<_>>().await, [true; 8], "each counts it, and so do deletions and a take-over");
 }

@@ -261,6 +261,8 @@ async fn delete(persistence_id: &str, which: &Which, bounds: &Bounds, shared: &S
 /// Deletes the snapshots that are there now. An error names the last one's number: who tries again with that as a bound deletes no
 /// newer one.
 async fn delete_existing(journal: &Journal, criteria: Criteria) -> anyhow::Result<u64> {
+    // A listing does not wait for a save that the leader has taken in; this does.
+    journal.highest().await?;
     let Some(last) = journal.snapshots(criteria).await?.pop() else { return Ok(0) };
     let to = last.sequence_number;
     let deleted = journal.delete_snapshots(Criteria { sequence_number_max: to, ..criteria }).await;

@@ -134,7 +134,8 @@ impl<S: 'static> DurableStates<S> {
         let mut tries = 1;
         loop {
             let Revised { value, revision } = self.newest(persistence_id).await?;
-            if value.is_none() {
+            // A replay does not wait for a change that the store has taken in; the highest number does. Behind one the next step meets a conflict.
+            if value.is_none() && Revision::from(self.system.store().highest(persistence_id).await?) == revision {
                 self.remove_before(persistence_id, revision).await?;
                 return Ok(revision);
             }

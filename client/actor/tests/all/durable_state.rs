@@ -177,6 +177,21 @@ async fn deleting_a_deleted_state_takes_no_revision_and_removes_what_was_left_or
 }
 
 #[tokio::test(start_paused = true)]
+async fn deleting_a_deleted_state_takes_a_change_along_that_its_replay_has_not_shown() {
+    let world = World::new();
+    world.upsert(1, "a").await.unwrap();
+    world.states.delete(&world.id, Revision(2)).await.unwrap();
+    // As in a cluster, where it waits for what is not committed yet.
+    world.store.next(Call::Highest, Fault::Delay(2 * SECOND));
+    let changing = async {
+        sleep(SECOND).await;
+        world.upsert(3, "b").await.unwrap();
+    };
+    assert_eq!(tokio::join!(world.states.delete_regardless(&world.id), changing).0, Ok(Revision(4)));
+    world.assert_is(None, 4).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_state_that_is_too_large_takes_no_revision() {
     let (world, large) = (World::new(), "x".repeat(5 << 20));
     assert!(matches!(world.upsert(1, &large).await, Err(StateError::Store(Error::Invalid { .. }))));
