@@ -219,8 +219,9 @@ impl<B: Behavior> Effect<B> {
         Self::step(Step::Maintain(Maintain::DeleteSnapshots(criteria)))
     }
 
-    /// Deletes the events up to a number, inclusive; [`SequenceNumber::MAX`] = all that there are, and none that is persisted later. No
-    /// recovery shows them again; what is deleted [logically](Deletion::Logical) stays on disk, for who asks for it. Behind a
+    /// Deletes the events up to a number, inclusive; [`SequenceNumber::MAX`] = all that are applied, and none that is applied later, as
+    /// one of `persist_async` may be: a snapshot of the state lacks it. No recovery shows them again; what is deleted
+    /// [logically](Deletion::Logical) stays on disk, for who asks for it. Behind a
     /// [save](Self::save_snapshot) of whose end the actor has not heard, it is [not made](crate::signal::DeleteError::BehindFailedSave) if
     /// that fails; nor is a deletion of snapshots.
     ///
