@@ -1,6 +1,7 @@
 //! What a node does beside its services while it runs: it forms the cluster, spreads leaders, gives the log's segments back, remembers
-//! its peers, and watches its disk and itself.
+//! its peers, and watches its disk, its files and itself.
 
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,8 @@ use cairn_raft::{BalanceSettings, Groups};
 use cairn_storage::log::Log;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
 
 use crate::begun::Begun;
@@ -61,6 +64,9 @@ impl Background<'_> {
         if settings.raft.spread_leaders {
             tasks.push(spread_leaders(Arc::clone(groups), core.disk.clone()).boxed());
         }
+        if let Some(bytes_per_second) = NonZeroU64::new(settings.storage.scrub_bytes_per_second) {
+            tasks.push(scrub(Arc::clone(core), bytes_per_second, StdRng::from_seed(parts.seed)).boxed());
+        }
         tasks.extend([
             form(Arc::clone(core), failed.clone()).boxed(),
             known_peers::keep(Arc::clone(fs), dir.to_owned(), own, groups.all()).boxed(),
@@ -93,6 +99,22 @@ async fn form(core: Arc<Core>, failed: watch::Sender<Option<Failed>>) {
 /// from its own machine alone, and not through a proxy there.
 fn may_be_known(settings: &Settings) -> bool {
     settings.data_dir.is_some() && !(is_loopback(&settings.listen.peer) && is_loopback(settings.peer_address()))
+}
+
+/// Compares the files of all shards with their checksums, again and again. When and where it begins is drawn: a node that is often restarted
+/// comes to all of them too, and the nodes of a cluster do not read at the same time.
+async fn scrub(core: Arc<Core>, bytes_per_second: NonZeroU64, mut random: StdRng) {
+    let interval = Duration::from_millis(core.settings.storage.scrub_interval_ms);
+    tokio::time::sleep(interval.mul_f64(random.random())).await;
+    loop {
+        let (next, mut bytes) = (tokio::time::sleep(interval), 0);
+        for shard in core.shards.iter().cycle().skip(random.random_range(0..core.shards.len())).take(core.shards.len()) {
+            bytes += shard.tables().scrub(random.random_range(0..usize::MAX), bytes_per_second).await;
+        }
+        core.metrics.scrubs.inc();
+        tracing::info!(bytes, "the files of the tables were compared with their checksums");
+        next.await;
+    }
 }
 
 /// Spreads leaders while no disk is nearly full: then they go where there is room.

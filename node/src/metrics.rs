@@ -33,6 +33,7 @@ pub(crate) struct Metrics {
     disk_free: GaugeVec,
     pub read_only: Gauge,
     pub corruption: IntCounter,
+    pub scrubs: IntCounter,
 }
 
 /// The metrics of one shard.
@@ -96,6 +97,7 @@ impl Metrics {
             ),
             corruption: node
                 .counter("cairn_corruption_detected_total", "Damage that was found in stored data, and replicas that differ."),
+            scrubs: node.counter("cairn_scrubs_total", "Passes that have compared all files of the tables with their checksums."),
             registry,
         }
     }

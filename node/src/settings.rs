@@ -192,6 +192,11 @@ pub struct StorageSettings {
     /// So many events over all shards, deleted permanently at one time, give their space back also where they are as little as a 64th of
     /// their files, which are written anew for that. Default: 100000.
     pub mass_deletion_events_min: u64,
+    /// How fast the files of the tables are read to compare them with their checksums, in bytes a second; 0 = never. Default: 4 MiB.
+    pub scrub_bytes_per_second: u64,
+    /// From the beginning of one such pass to the next at least, in milliseconds; the first one begins within as long after a start.
+    /// Default: a day.
+    pub scrub_interval_ms: u64,
 }
 
 /// When a disk counts as nearly full.
@@ -320,6 +325,8 @@ impl Default for StorageSettings {
             table_cache_bytes: 16 * 1024 * 1024,
             heads_cached_max: 65_536,
             mass_deletion_events_min: 100_000,
+            scrub_bytes_per_second: 4 * 1024 * 1024,
+            scrub_interval_ms: 24 * 60 * 60 * 1_000,
         }
     }
 }

@@ -141,6 +141,9 @@ pub enum Manner {
     Gentle,
 }
 
+/// The steps of a [pass](Table::scrub), each of which blocks for a mebibyte at most: how many bytes it has read, or which file is damaged, and how.
+pub type Scrub = Box<dyn Iterator<Item = Result<u64, String>> + Send>;
+
 /// One table: a sorted map on disk.
 pub trait Table: TableView {
     /// Writes a run, strictly ascending by key: atomic, and durable on return. An empty run does nothing.
@@ -189,6 +192,12 @@ pub trait Table: TableView {
     /// # Errors
     /// The node stops.
     fn check(&self) -> Result<(), EngineError>;
+
+    /// A pass over the files that it has now, which compares each with its checksum. It begins at a drawn one: where passes are cut short, all
+    /// get their turn. An engine without files has nothing to compare.
+    fn scrub(&self, _draw: usize) -> Scrub {
+        Box::new(std::iter::empty())
+    }
 
     /// Bytes on disk.
     fn disk_bytes(&self) -> u64;

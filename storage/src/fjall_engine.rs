@@ -18,7 +18,7 @@ use fjall::{
     Snapshot, UserValue,
 };
 
-use crate::engine::{Ascending, Compaction, Engine, EngineError, Manner, Order, Row, RunRow, Scan, Table, TableView};
+use crate::engine::{Ascending, Compaction, Engine, EngineError, Manner, Order, Row, RunRow, Scan, Scrub, Table, TableView};
 use crate::fs::parent;
 use compacting::is_full_disk;
 use merging::Merger;
@@ -36,6 +36,7 @@ mod merging;
 mod moving;
 mod room;
 mod runs;
+mod scrubbing;
 mod suspicion;
 mod sweeping;
 mod unread;
@@ -430,6 +431,10 @@ impl Table for FjallTable {
 
     fn check(&self) -> Result<(), EngineError> {
         if self.merger.has_failed() { Err(self.shared.failed(MERGE)(fjall::Error::Poisoned)) } else { Ok(()) }
+    }
+
+    fn scrub(&self, draw: usize) -> Scrub {
+        Box::new(scrubbing::Pass::over(&self.keyspace, draw))
     }
 
     fn disk_bytes(&self) -> u64 {

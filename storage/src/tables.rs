@@ -28,6 +28,7 @@ mod read;
 mod reclaiming;
 mod rules;
 mod run;
+mod scrubbing;
 mod settings;
 mod state;
 

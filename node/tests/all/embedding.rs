@@ -1,5 +1,6 @@
 //! A cluster of one inside a program, on files and in memory: the real client cannot tell the difference, and no port is opened.
 
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -217,6 +218,34 @@ async fn a_node_whose_tables_are_lost_or_damaged_gets_them_from_a_peer() {
         let metrics = http(&cluster, victim, &get("/metrics")).await;
         assert!(metrics.lines().any(|line| line == counted), "{counted} is missing in:\n{metrics}");
     }
+}
+
+#[tokio::test]
+async fn damage_that_nobody_reads_is_counted_while_the_node_goes_on_and_mended_as_the_guide_says() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let dir = |id: u64| folder.path().join(format!("node-{id}"));
+    let mut cluster = with_purged_logs(3, dir).await;
+    let victim = cluster.follower(0).await;
+    cluster.kill(victim);
+    let tables = std::fs::read_dir(dir(victim).join("tables/keyspaces")).expect("a folder");
+    let values = tables.flat_map(|table| std::fs::read_dir(table.expect("an entry").path().join("blobs")).into_iter().flatten());
+    for file in values.map(|file| file.expect("an entry").path()) {
+        let file = std::fs::File::options().write(true).open(file).expect("opens");
+        file.write_all_at(b"damage", 100).expect("is written");
+    }
+    cluster.members.get_mut(&victim).expect("is enlisted").settings.storage.scrub_interval_ms = 100;
+    cluster.start(victim).await;
+    let is_counted = async || {
+        let metrics = http(&cluster, victim, &get("/metrics")).await;
+        !metrics.contains("cairn_corruption_detected_total 0\n") && !metrics.contains("cairn_scrubs_total 0\n")
+    };
+    common::eventually("it is counted", async || is_counted().await.then_some(())).await;
+    cluster.all_ready().await;
+    assert!(!dir(victim).join("tables.damaged-1").exists());
+    cluster.kill(victim);
+    std::fs::write(dir(victim).join("tables.suspect"), "").expect("is made");
+    cluster.start_all().await;
+    assert_complete(&cluster, victim).await;
 }
 
 #[tokio::test]

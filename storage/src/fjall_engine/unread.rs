@@ -5,7 +5,7 @@
 //! - Each file says at its end which sections it has, and each run to which files of values it refers. fjall makes room for as many
 //!   as one says, and believes the latter when it gives files of values back.
 //! - fjall checks a block when it reads it, and the checksum that a manifest records for each whole file never. Files are compared with
-//!   that only where a call has failed before, as it takes reading everything: see [`super::suspicion`].
+//!   that here only where a call has failed before, as it takes reading everything: see [`super::suspicion`], and [`super::scrubbing`].
 //! - Without any journal fjall counts ingestions from 0 again, and new ones lose against old rows. Nothing is ever written to a
 //!   journal here, but one is there from the creation of a database on.
 
@@ -26,6 +26,9 @@ const MARKER: [u8; 4] = [b'F', b'J', b'L', 3];
 const CURRENT_BYTES: usize = 8 + 16 + 1;
 /// XXH3 with 128 bits, over the whole file.
 const CHECKSUM_KIND: u8 = 0;
+
+/// What is wrong with a file of which a byte has changed.
+pub(super) const OTHER_CHECKSUM: &str = "it does not have the checksum that is recorded for it";
 
 const HASHED_AT_ONCE_BYTES: usize = 1024 * 1024;
 
@@ -122,7 +125,7 @@ fn check_table(table: &Path, as_a_whole: bool) -> Result<(), Obstacle> {
     // One that is missing fjall misses itself.
     let Some(manifest) = read(&file)? else { return Ok(()) };
     if xxh3_128(&manifest) != checksum {
-        return Err(wrong(&file, "it does not have the checksum that is recorded for it"));
+        return Err(wrong(&file, OTHER_CHECKSUM));
     }
     match Named::read(&file).map_err(unread(&file))? {
         Some(named) => check_files(table, &named, as_a_whole),
@@ -204,7 +207,7 @@ fn what_is_wrong(path: &Path, named: &Named, checksum: Option<u128>) -> io::Resu
         return Ok(Some("it refers to files of values that are not there"));
     }
     match checksum {
-        Some(checksum) if checksum_of(file)? != checksum => Ok(Some("it does not have the checksum that is recorded for it")),
+        Some(checksum) if checksum_of(file)? != checksum => Ok(Some(OTHER_CHECKSUM)),
         _ => Ok(None),
     }
 }
