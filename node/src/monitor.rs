@@ -31,6 +31,8 @@ const PROBE_INTERVAL_NOT_READY: Duration = Duration::from_millis(100);
 const PROBE_MAX: Duration = Duration::from_millis(1_000);
 /// A node whose disk hangs is ready for so long: behind a slow flush all may stand still for seconds, and none must be taken out of service.
 const HUNG_READY_MAX: Duration = Duration::from_secs(10);
+/// A node to which no heartbeat has come for so long, beside the time for which a leader waits, is not reached.
+const UNREACHED_MIN: Duration = Duration::from_secs(4);
 /// Between two looks whether a node was removed that hears of no leader.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -50,6 +52,8 @@ pub(crate) struct Monitor {
 pub(crate) struct Heard {
     /// How many committed entries the shard lacks here, as a leader with a quorum said; [`NOTHING_HEARD`] if none answered.
     lacks: AtomicU64,
+    /// Whether its heartbeats come here, or this node leads.
+    is_reached: AtomicBool,
     /// That this node is no member any more, which is final.
     removed: AtomicBool,
 }
@@ -64,8 +68,11 @@ const NOTHING_HEARD: u64 = u64::MAX;
 
 impl Monitor {
     pub(crate) fn new(core: Arc<Core>, readiness: watch::Sender<Vec<NotReady>>, failed: watch::Receiver<Option<Failed>>) -> Self {
-        let heard =
-            core.shards.iter().map(|_| Heard { lacks: AtomicU64::new(NOTHING_HEARD), removed: AtomicBool::new(false) }).collect();
+        let heard = core
+            .shards
+            .iter()
+            .map(|_| Heard { lacks: AtomicU64::new(NOTHING_HEARD), is_reached: false.into(), removed: false.into() })
+            .collect();
         Self { core, readiness, failed, heard, news: Arc::default() }
     }
 
@@ -84,12 +91,19 @@ impl Monitor {
 
 /// Asks for a shard's leader, again and again.
 async fn probe(shard: Shard, heard: Arc<[Heard]>, index: usize, lag_max: u64, news: Arc<Notify>) {
+    let (group, heard) = (&shard.group, &heard[index]);
+    let (mut heartbeats, mut reached_at) = (0, None);
     loop {
-        let lacks = shard.group.lag(PROBE_MAX).await.unwrap_or(NOTHING_HEARD);
-        if heard[index].lacks.swap(lacks, Ordering::Relaxed) != lacks {
+        let lacks = group.lag(PROBE_MAX).await.unwrap_or(NOTHING_HEARD);
+        if std::mem::replace(&mut heartbeats, group.heartbeats_heard()) != heartbeats || group.is_leader() {
+            reached_at = Some(Instant::now());
+        }
+        let is_reached = reached_at.is_some_and(|at| at.elapsed() < UNREACHED_MIN + group.silent_max());
+        let before = (heard.lacks.swap(lacks, Ordering::Relaxed), heard.is_reached.swap(is_reached, Ordering::Relaxed));
+        if before != (lacks, is_reached) {
             news.notify_one();
         }
-        tokio::time::sleep(if lacks <= lag_max { PROBE_INTERVAL } else { PROBE_INTERVAL_NOT_READY }).await;
+        tokio::time::sleep(if lacks <= lag_max && is_reached { PROBE_INTERVAL } else { PROBE_INTERVAL_NOT_READY }).await;
     }
 }
 
@@ -225,7 +239,8 @@ impl Monitor {
         let lag_max = self.core.settings.raft.lag_entries_max;
         let reason = |(status, heard): (&GroupStatus, &Heard)| match heard.is_removed() {
             true => Some(NotReady::Leaving(status.shard)),
-            false => not_ready(status, heard.lacks.load(Ordering::Relaxed), lag_max),
+            false => not_ready(status, heard.lacks.load(Ordering::Relaxed), lag_max)
+                .or((!heard.is_reached.load(Ordering::Relaxed)).then_some(NotReady::Unreached(status.shard))),
         };
         shards().filter_map(reason).chain(wrong_address(statuses, &self.core.own)).collect()
     }

@@ -17,6 +17,8 @@ pub(crate) enum NotReady {
     Leaving(ShardId),
     /// A shard has no leader that this node knows.
     NoLeader(ShardId),
+    /// This node reaches a shard's leader, and the leader does not reach it.
+    Unreached(ShardId),
     /// A shard on this node is far behind its leader.
     Lagging(ShardId, u64),
     /// Its syncs, applies or reads stand still.
@@ -44,6 +46,7 @@ impl fmt::Display for NotReady {
             Self::Removed => f.write_str("removed"),
             Self::Leaving(shard) => write!(f, "leaving (shard {shard})"),
             Self::NoLeader(shard) => write!(f, "no_leader (shard {shard})"),
+            Self::Unreached(shard) => write!(f, "unreached (by the leader of shard {shard})"),
             Self::Lagging(shard, entries) => write!(f, "lagging (shard {shard}, {entries} entries)"),
             Self::DiskHangs => f.write_str("disk_hangs"),
             Self::ReadOnly => f.write_str("read_only (a disk is nearly full)"),

@@ -95,6 +95,7 @@ struct Inner {
     receivers: Arc<Receivers>,
     held_by_all: Arc<HeldByAll>,
     divergence: Arc<Divergence>,
+    heartbeats_heard: AtomicU64,
     commit_news: Arc<CommitNews>,
     trailing: Arc<Trailing>,
     silence: Arc<Silence>,
@@ -410,6 +411,17 @@ impl Group {
     #[must_use]
     pub fn followers_that_differ(&self) -> u64 {
         self.inner.divergence.count()
+    }
+
+    /// How many heartbeats have come here since the start. That a node reaches its leader says nothing of the way back.
+    #[must_use]
+    pub fn heartbeats_heard(&self) -> u64 {
+        self.inner.heartbeats_heard.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn hear_heartbeat(&self) {
+        self.inner.heartbeats_heard.fetch_add(1, Ordering::Relaxed);
+        self.life().enter(crate::runtime::heartbeat_heard);
     }
 
     /// This member's log.

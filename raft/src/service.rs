@@ -36,7 +36,6 @@ use crate::limits::{
 use crate::peers::{Behind, CLUSTER_KEY, FROM_KEY, NOT_NOW, TO_KEY, put_hello};
 use crate::proto;
 use crate::proto::peer_server::{Peer, PeerServer};
-use crate::runtime;
 use crate::type_config::{Ballot, Types};
 use crate::wire::{
     append_result, put_append_result, put_ballot, put_log_id, put_vote_response, take_append, take_log_id, take_shard,
@@ -336,7 +335,7 @@ async fn answer_beat(service: &PeerService, from: Party, beat: proto::Beat) -> p
         let append = admit_append(&group, message, from)?;
         let previous = append.prev_log_id;
         let last = append.entries.last().map(|entry| entry.log_id).or(previous);
-        group.life().enter(runtime::heartbeat_heard);
+        group.hear_heartbeat();
         let response = group.life().scope(group.raft().append_entries(append)).await.map_err(|error| stopped(&error))?;
         if response.is_success() {
             group.held_by_all().set_end(beat.held_by_all_end);

@@ -280,6 +280,22 @@ async fn who_writes_beside_a_full_disk_and_a_lost_node_is_told_so_and_not_left_t
     wait_until_read_only(&network).await;
 }
 
+/// Whoever upgrades would stop the next one, and with it the quorum.
+#[tokio::test]
+async fn a_node_that_reaches_its_leader_and_is_not_reached_is_not_ready() {
+    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    cluster.write("account-1", 1, b"x").await;
+    let (leader, moved) = (cluster.leader(0).await, cluster.follower(0).await);
+    cluster.until_known_to_have_all(moved, 0).await;
+    cluster.stop(moved).await;
+    let settings = &mut cluster.members.get_mut(&moved).expect("is enlisted").settings;
+    (settings.advertise.peer, settings.listen.peer) = (Some(peer_address(moved)), "elsewhere:2".to_owned());
+    cluster.start(moved).await;
+    let is_said = || cluster.node(moved).not_ready().iter().any(|reason| reason.starts_with("unreached"));
+    eventually("it says so", async || is_said().then_some(())).await;
+    assert_eq!(cluster.leader(0).await, leader);
+}
+
 /// The members would know it by that address for good.
 #[tokio::test]
 async fn a_node_that_is_not_where_it_advertises_is_not_taken_in() {

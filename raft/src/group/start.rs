@@ -139,6 +139,7 @@ impl Group {
             receivers,
             held_by_all,
             divergence,
+            heartbeats_heard: 0.into(),
             commit_news,
             trailing,
             silence: silence.clone(),
