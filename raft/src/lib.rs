@@ -30,6 +30,7 @@ mod log_pins;
 mod log_store;
 mod network;
 mod pace;
+mod peer_silence;
 mod peers;
 mod receivers;
 mod runtime;

@@ -19,6 +19,7 @@ use tonic::{Code, Request, Status};
 use crate::beats::BeatLine;
 use crate::identity::{Identity, NodeInfo, Party};
 use crate::limits::{PEER_MESSAGE_BYTES_MAX, QUESTION_MAX, RECONNECT_INTERVAL_MIN, SETTLING_MAX, UNREACHABLE_PAUSE};
+use crate::peer_silence::PeerSilence;
 use crate::proto;
 use crate::proto::peer_client::PeerClient;
 use crate::seldom::Seldom;
@@ -203,6 +204,7 @@ impl Peers {
             address: address.to_owned(),
             closed_until: Mutex::default(),
             refusals: Seldom::default(),
+            silence: PeerSilence::default(),
             beats: Mutex::default(),
             transfers: Mutex::default(),
         }))
@@ -329,6 +331,7 @@ pub(crate) struct PeerLink {
     /// Until when the peer is left alone after it could not be reached.
     closed_until: Mutex<Option<Instant>>,
     refusals: Seldom,
+    silence: PeerSilence,
     beats: Mutex<Option<(Party, BeatLine)>>,
     transfers: Mutex<Weak<TransferLine>>,
 }
@@ -370,12 +373,27 @@ impl PeerLink {
     {
         self.check_open()?;
         match tokio::time::timeout(deadline, call(self.client())).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Ok(response)) => {
+                self.silence.end();
+                Ok(response.into_inner())
+            }
             Ok(Err(status)) => {
                 self.note(&status);
                 Err(explained(status))
             }
-            Err(_) => Err(Status::deadline_exceeded("the peer did not answer in time")),
+            Err(_) => {
+                let late = Status::deadline_exceeded("the peer did not answer in time");
+                self.note_silence(&late);
+                Err(late)
+            }
+        }
+    }
+
+    /// Says why a peer is not reached, once that has lasted: between two nodes that lead nothing it shows in no other way.
+    fn note_silence(&self, status: &Status) {
+        if let Some(lasts) = self.silence.goes_on() {
+            let reason = explained(status.clone());
+            tracing::warn!(peer = self.address, ?lasts, reason = reason.message(), "a peer is not reached");
         }
     }
 
@@ -396,8 +414,8 @@ impl PeerLink {
     pub fn note(&self, status: &Status) {
         // What has a source is the transport's own: the peer may have hung up after its greeting.
         if status.code() == Code::Unavailable || std::error::Error::source(status).is_some() {
-            let mut closed_until = self.closed_until.lock().expect("no one panics while holding it");
-            *closed_until = Some(Instant::now() + UNREACHABLE_PAUSE);
+            *self.closed_until.lock().expect("no one panics while holding it") = Some(Instant::now() + UNREACHABLE_PAUSE);
+            self.note_silence(status);
         } else if status.code() == Code::PermissionDenied {
             self.reconnect();
             if self.refusals.is_due() {
