@@ -6,6 +6,7 @@
 use cairn_machine::ShardId;
 use prometheus::core::Collector;
 use prometheus::{Gauge, GaugeVec, Histogram, HistogramOpts, IntCounter, IntCounterVec, Opts, Registry, TextEncoder};
+use tokio::time::Instant;
 
 /// Bounds of the buckets of durations, in seconds.
 const DURATION_BUCKETS: [f64; 16] =
@@ -29,6 +30,9 @@ pub(crate) struct Metrics {
     pub sync_duration: Histogram,
     pub sync_bytes: IntCounter,
     pub recovery_duration: Gauge,
+    /// Set when it is asked for, also while the node opens.
+    uptime: Gauge,
+    started: Instant,
     /// Without labels: so it is not served before it is known, where 0 would raise an alarm.
     disk_free: GaugeVec,
     pub read_only: Gauge,
@@ -90,6 +94,8 @@ impl Metrics {
                 "cairn_recovery_duration_seconds",
                 "How long the node took from its start until it had opened log and tables.",
             ),
+            uptime: node.gauge("cairn_uptime_seconds", "Since the node was started."),
+            started: Instant::now(),
             disk_free: node.register(GaugeVec::new(Opts::new("cairn_disk_free_bytes", "Free bytes where the data is."), &[])),
             read_only: node.gauge(
                 "cairn_read_only",
@@ -126,6 +132,7 @@ impl Metrics {
 
     /// All metrics as Prometheus reads them.
     pub(crate) fn render(&self) -> String {
+        self.uptime.set(self.started.elapsed().as_secs_f64());
         TextEncoder::new().encode_to_string(&self.registry.gather()).expect("whatever is gathered has a name and a value")
     }
 }

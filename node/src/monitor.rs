@@ -152,7 +152,8 @@ pub(crate) fn hear_failure(opening: &Opening<'_>, log: &Log, group: &Group, cond
 struct Seen {
     /// The newest one; none before the first look.
     position: Option<Position>,
-    leader: Option<u64>,
+    /// And its term: one that has lost its lead and wins again is a change too.
+    leader: Option<(NodeId, u64)>,
     hung_since: Option<Instant>,
     /// Of whom this node said how far they are behind.
     followers: BTreeSet<NodeId>,
@@ -255,7 +256,7 @@ impl Monitor {
         let newest = shard.newest_position();
         metrics.append_events.inc_by(seen.position.replace(newest).map_or(0, |before| newest.0.saturating_sub(before.0)));
         seen.hung_since = shard.group.is_disk_hung().then(|| seen.hung_since.unwrap_or_else(Instant::now));
-        let leader = status.leader.as_ref().map(|leader| leader.node_id.0);
+        let leader = status.leader.as_ref().map(|leader| (leader.node_id, status.term));
         if leader.is_some() && leader != seen.leader {
             metrics.leader_changes.inc();
             seen.leader = leader;

@@ -194,6 +194,8 @@ async fn metrics_carry_the_names_that_dashboards_use() {
         "cairn_raft_leader_changes_total",
         "cairn_replication_lag_entries",
         "cairn_recovery_duration_seconds",
+        "cairn_scrubs_total",
+        "cairn_uptime_seconds",
         "cairn_disk_free_bytes",
         "cairn_read_only 0",
         "cairn_corruption_detected_total 0",
