@@ -52,6 +52,22 @@ enum Next {
     Over,
 }
 
+/// The mailbox of an actor's task. One that is dropped with its runtime would leave it open, and whoever asks or stops it waiting for ever.
+struct Unfinished<C> {
+    mailbox: Arc<Mailbox<C>>,
+    is_over: bool,
+}
+
+impl<C> Drop for Unfinished<C> {
+    fn drop(&mut self) {
+        if !self.is_over && self.mailbox.stop_reason().is_none() {
+            let reason =
+                if std::thread::panicking() { "its task has panicked" } else { "the runtime of its actor system has ended" };
+            self.mailbox.stop(StopReason::Failed(reason.to_owned()));
+        }
+    }
+}
+
 impl<B: Behavior> Starter<B::Command> for Supervisor<B> {
     fn start_rested(&self, mailbox: Arc<Mailbox<B::Command>>) {
         self.clone().start(mailbox, Start::AtOnce);
@@ -70,10 +86,11 @@ impl<B: Behavior> Supervisor<B> {
     /// Starts the task of an actor.
     pub(crate) fn start(self, mailbox: Arc<Mailbox<B::Command>>, start: Start) {
         let system = self.system.clone();
-        system.run(self.run(mailbox, start));
+        system.run(self.run(Unfinished { mailbox, is_over: false }, start));
     }
 
-    async fn run(self, mailbox: Arc<Mailbox<B::Command>>, start: Start) {
+    async fn run(self, mut task: Unfinished<B::Command>, start: Start) {
+        let mailbox = &task.mailbox;
         let mut recovery = match start {
             Start::AtOnce => self.kind.shared().recovery,
             Start::Waiting(started) => {
@@ -89,7 +106,7 @@ impl<B: Behavior> Supervisor<B> {
         let (mut failures, mut was_done_at_once) = (Failures::default(), false);
         loop {
             let mut recovered = None;
-            let incarnation = self.incarnation(&mailbox, recovery, &mut recovered);
+            let incarnation = self.incarnation(mailbox, recovery, &mut recovered);
             let ending = AssertUnwindSafe(incarnation).catch_unwind().await;
             let ending = ending.unwrap_or_else(|panic| Ending::Failed(panic_message(panic.as_ref())));
             if recovered.is_some() {
@@ -105,11 +122,12 @@ impl<B: Behavior> Supervisor<B> {
                 tracing::debug!(persistence_id = %mailbox.persistence_id(), "commands are dropped: the actor stops before them");
                 mailbox.clear();
             }
-            match self.next(&mailbox, ending, &mut failures).await {
+            match self.next(mailbox, ending, &mut failures).await {
                 Next::Again => {}
-                Next::Over => return,
+                Next::Over => break,
             }
         }
+        task.is_over = true;
     }
 
     /// Tells also when it had recovered.

@@ -287,6 +287,24 @@ async fn an_entity_runs_on_the_systems_runtime_whoever_wakes_it() {
     assert_eq!(state(&entity).await.unwrap(), ["a"]);
 }
 
+#[test]
+fn an_actor_whose_runtime_has_ended_says_so_whether_it_ran_or_rested() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    let actors = runtime().block_on(async {
+        let entities = World::new().entities(None);
+        let [ran, rested] = ["ran", "rested"].map(|name| entities.get(name).unwrap());
+        state(&ran).await.unwrap();
+        [ran, rested]
+    });
+    runtime().block_on(async {
+        for actor in actors {
+            assert!(state(&actor).await.is_err());
+            let reason = tokio::time::timeout(PATIENCE, actor.stopped()).await;
+            assert!(matches!(reason, Ok(StopReason::Failed(_))), "{reason:?}");
+        }
+    });
+}
+
 #[tokio::test(start_paused = true)]
 async fn entity_that_stops_whenever_it_has_recovered_is_not_started_for_ever_by_the_command_that_waits() {
     for (stops, expected) in [(1, Ok(Vec::new())), (100, Err(AskError::NoAnswer))] {
