@@ -6,12 +6,13 @@
 //! Invariants
 //! - Both end together. A behaviour that fails ends its kameo actor as a panic does, so that kameo's supervision decides what comes next;
 //!   one that is done, or whose journal another incarnation has taken, ends it normally, whatever it is told after that. What a stopping
-//!   actor was sent is persisted before `wait_for_shutdown_result` returns; `wait_for_shutdown` returns earlier, when the mailbox is closed.
+//!   actor was sent is persisted before `wait_for_shutdown_result` returns, unless its journal is taken meanwhile; `wait_for_shutdown` returns earlier, when the mailbox is closed.
 //! - An actor that is stopped, also by a supervisor that starts it again, by the death of one that it is linked to or by a panic, lets its
 //!   behaviour end first: the next incarnation would take the journal from it, and what it was still to persist would be lost. One that is
 //!   killed has no time for that.
 //! - A behaviour that fails, in its recovery too, drops the commands that it was handed and has not handled, and whoever asked is told so: they
-//!   have left kameo's mailbox, which outlives a restart. What must not be lost is sent as an [`Ask`]: the answer to a [`Tell`] only says that
+//!   have left kameo's mailbox, which outlives a restart. Some that waited there just then may be dropped too. What must not be lost is
+//!   sent as an [`Ask`]: the answer to a [`Tell`] only says that
 //!   it was handed on. They are handed on during a recovery too: a stop that stayed behind them would end the next incarnation.
 //! - Nothing is restarted twice: the behaviour's own supervision is off.
 //!
@@ -198,6 +199,13 @@ impl<B: Behavior> Persistent<B> {
     async fn end(&mut self) -> StopReason {
         self.actor.stop();
         self.actor.stopped().await
+    }
+}
+
+impl<B: Behavior> Drop for Persistent<B> {
+    /// An actor whose task is aborted comes to no `on_stop`.
+    fn drop(&mut self) {
+        self.actor.stop();
     }
 }
 

@@ -369,3 +369,15 @@ async fn a_stop_during_which_a_write_fails_says_so() {
     let ended = actor.wait_for_shutdown_result().await;
     assert!(matches!(ended, Err(HookError::Error(PersistentError::Ended(StopReason::Failed(_))))), "{ended:?}");
 }
+
+#[tokio::test]
+async fn a_behaviour_whose_actors_task_is_aborted_stops_too() {
+    let world = World::new();
+    let (kind, all_gone) = counter::watched_kind();
+    let prepared = Persistent::prepare();
+    let actor = prepared.actor_ref().clone();
+    let task = prepared.spawn(Setup::new(world.system(1), kind, NAME));
+    assert_eq!(total(&actor).await, 0);
+    task.abort();
+    all_gone.await;
+}

@@ -9,8 +9,10 @@
 //!   is over, and never of one that has failed.
 //! - Both end together. A behaviour that fails ends its ractor actor as a failure, so that its supervisor decides what comes next; one
 //!   that is done ends it normally, and so does one whose journal another incarnation has taken, with the reason `Superseded`. One whose
-//!   actor is killed handles what it was sent before and stops, but nobody waits for it; what it was sent is dropped if the next one is
-//!   started before it had the journal.
+//!   actor is killed handles what it was handed and stops, once the supervisor has dropped ractor's last state of it. Nobody waits for that,
+//!   and the next incarnation cuts it off.
+//! - Only `drain` persists all that was sent, and only if the journal is not taken meanwhile, which its reason does not tell. `stop`, `kill`
+//!   and the end of the supervisor drop what waits in ractor's mailbox, as all does during a recovery. What must not be lost is asked.
 //! - Nothing is restarted twice: the behaviour's own supervision is off.
 //!
 //! # Restart who failed, and nobody else
@@ -108,7 +110,7 @@ where
         Ok(())
     }
 
-    /// The behaviour handles what it was sent before, then it stops too.
+    /// The behaviour handles what it was handed, then it stops too.
     async fn post_stop(&self, _: ActorRef<B::Command>, running: &mut Running<B>) -> Result<(), ActorProcessingErr> {
         running.actor().stop();
         failure(running.actor().stopped().await)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_actor::kind::MailboxOverflow;
 use cairn_actor::testing::faulty::{Call, Fault};
-use cairn_actor::{ActorKind, Recovery, ReplyTo};
+use cairn_actor::{Recovery, ReplyTo};
 use cairn_client::{Error, SequenceNumber};
 use cairn_ractor::{Persistent, Setup};
 use counter::{Command, Counter, NAME, World};
@@ -173,18 +173,12 @@ async fn a_superseded_behaviour_ends_its_actor_without_a_failure_and_says_so() {
 #[tokio::test]
 async fn a_behaviour_whose_actor_is_killed_stops_too() {
     let (world, mut supervised) = (World::new(), Supervised::new().await);
-    // Whoever could make another incarnation has one.
-    let (alive, mut all_gone) = mpsc::channel::<()>(1);
-    let kind = ActorKind::cbor(move |_| {
-        assert!(!alive.is_closed());
-        Counter
-    });
+    let (kind, all_gone) = counter::watched_kind();
     let actor = supervised.spawn(Setup::new(world.system(1), kind, NAME)).await.expect("starts");
     assert_eq!(total(&actor).await, 0);
     actor.kill();
     assert_eq!(supervised.hears().await, Heard::Stopped("killed".to_owned()));
-    let gone = tokio::time::timeout(Duration::from_secs(30), all_gone.recv()).await;
-    assert_eq!(gone, Ok(None), "nothing runs on");
+    all_gone.await;
 }
 
 #[tokio::test]

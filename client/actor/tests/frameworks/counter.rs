@@ -105,3 +105,15 @@ impl World {
         self.cluster.client().journal(NAME).expect("a name").claim().await.expect("is claimed")
     }
 }
+
+/// A kind, and what waits until nothing runs any more that could make an incarnation of it.
+pub fn watched_kind() -> (ActorKind<Counter>, impl Future<Output = ()>) {
+    let (alive, mut all_gone) = tokio::sync::mpsc::channel::<()>(1);
+    let kind = ActorKind::cbor(move |_| {
+        assert!(!alive.is_closed());
+        Counter
+    });
+    (kind, async move {
+        assert_eq!(tokio::time::timeout(Duration::from_secs(30), all_gone.recv()).await, Ok(None), "nothing runs on")
+    })
+}
