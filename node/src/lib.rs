@@ -22,6 +22,7 @@ mod failure;
 mod http;
 mod identity;
 mod known_peers;
+mod level;
 mod metrics;
 mod monitor;
 mod network;

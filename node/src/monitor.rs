@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::condemned;
 use crate::core::{Core, Shard};
 use crate::failed::Failed;
+use crate::level::{Level, Mark};
 use crate::metrics::ShardMetrics;
 use crate::open::Opening;
 use crate::readiness::NotReady;
@@ -27,12 +28,14 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// Between two questions whether a shard has a leader with a quorum and how far it is: while all is well, and while it is not.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL_NOT_READY: Duration = Duration::from_millis(100);
-/// How long the answer may take.
+/// How long the answer may take, unless consensus is timed more slowly.
 const PROBE_MAX: Duration = Duration::from_millis(1_000);
 /// A node whose disk hangs is ready for so long: behind a slow flush all may stand still for seconds, and none must be taken out of service.
 const HUNG_READY_MAX: Duration = Duration::from_secs(10);
 /// A node to which no heartbeat has come for so long, beside the time for which a leader waits, is not reached.
 const UNREACHED_MIN: Duration = Duration::from_secs(4);
+/// A replica that lacks what was committed so long ago, beside that time, is lagging, however few entries that is.
+const BEHIND_MIN: Duration = Duration::from_secs(10);
 /// Between two looks whether a node was removed that hears of no leader.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -54,11 +57,28 @@ pub(crate) struct Heard {
     lacks: AtomicU64,
     /// Whether its heartbeats come here, or this node leads.
     is_reached: AtomicBool,
+    /// See [`Level`].
+    is_level: AtomicBool,
     /// That this node is no member any more, which is final.
     removed: AtomicBool,
 }
 
 impl Heard {
+    /// Says whether that is news.
+    fn set(&self, lacks: u64, is_reached: bool, is_level: bool) -> bool {
+        let lacked = self.lacks.swap(lacks, Ordering::Relaxed);
+        let was = (self.is_reached.swap(is_reached, Ordering::Relaxed), self.is_level.swap(is_level, Ordering::Relaxed));
+        (lacked, was) != (lacks, (is_reached, is_level))
+    }
+
+    /// Why a shard keeps the node from being ready.
+    fn not_ready(&self, status: &GroupStatus, lag_max: u64) -> Option<NotReady> {
+        let lacks = self.lacks.load(Ordering::Relaxed);
+        let unreached = (!self.is_reached.load(Ordering::Relaxed)).then_some(NotReady::Unreached(status.shard));
+        let behind = (!self.is_level.load(Ordering::Relaxed)).then_some(NotReady::Lagging(status.shard, lacks));
+        without_leader_or_many_entries(status, lacks, lag_max).or(unreached).or(behind)
+    }
+
     fn is_removed(&self) -> bool {
         self.removed.load(Ordering::Relaxed)
     }
@@ -71,7 +91,12 @@ impl Monitor {
         let heard = core
             .shards
             .iter()
-            .map(|_| Heard { lacks: AtomicU64::new(NOTHING_HEARD), is_reached: false.into(), removed: false.into() })
+            .map(|_| Heard {
+                lacks: AtomicU64::new(NOTHING_HEARD),
+                is_reached: false.into(),
+                is_level: false.into(),
+                removed: false.into(),
+            })
             .collect();
         Self { core, readiness, failed, heard, news: Arc::default() }
     }
@@ -92,18 +117,24 @@ impl Monitor {
 /// Asks for a shard's leader, again and again.
 async fn probe(shard: Shard, heard: Arc<[Heard]>, index: usize, lag_max: u64, news: Arc<Notify>) {
     let (group, heard) = (&shard.group, &heard[index]);
-    let (mut heartbeats, mut reached_at) = (0, None);
+    let (mut heartbeats, mut reached_at, mut level) = (0, None, Level::within(BEHIND_MIN + group.silent_max()));
     loop {
-        let lacks = group.lag(PROBE_MAX).await.unwrap_or(NOTHING_HEARD);
+        let asked = Instant::now();
+        let lacks = group.lag(PROBE_MAX.max(group.silent_max())).await.ok();
+        let GroupStatus { committed, applied, .. } = group.status();
+        // Its log counts, not its tables: a slow flush may hold up all nodes together.
+        let is_level = level
+            .look(committed.max(applied).unwrap_or(0), lacks.map(|lacks| Mark { index: applied.unwrap_or(0) + lacks, asked }));
         if std::mem::replace(&mut heartbeats, group.heartbeats_heard()) != heartbeats || group.is_leader() {
             reached_at = Some(Instant::now());
         }
         let is_reached = reached_at.is_some_and(|at| at.elapsed() < UNREACHED_MIN + group.silent_max());
-        let before = (heard.lacks.swap(lacks, Ordering::Relaxed), heard.is_reached.swap(is_reached, Ordering::Relaxed));
-        if before != (lacks, is_reached) {
+        let lacks = lacks.unwrap_or(NOTHING_HEARD);
+        if heard.set(lacks, is_reached, is_level) {
             news.notify_one();
         }
-        tokio::time::sleep(if lacks <= lag_max && is_reached { PROBE_INTERVAL } else { PROBE_INTERVAL_NOT_READY }).await;
+        tokio::time::sleep(if lacks <= lag_max && is_reached && is_level { PROBE_INTERVAL } else { PROBE_INTERVAL_NOT_READY })
+            .await;
     }
 }
 
@@ -240,8 +271,7 @@ impl Monitor {
         let lag_max = self.core.settings.raft.lag_entries_max;
         let reason = |(status, heard): (&GroupStatus, &Heard)| match heard.is_removed() {
             true => Some(NotReady::Leaving(status.shard)),
-            false => not_ready(status, heard.lacks.load(Ordering::Relaxed), lag_max)
-                .or((!heard.is_reached.load(Ordering::Relaxed)).then_some(NotReady::Unreached(status.shard))),
+            false => heard.not_ready(status, lag_max),
         };
         shards().filter_map(reason).chain(wrong_address(statuses, &self.core.own)).collect()
     }
@@ -301,8 +331,8 @@ fn wrong_address(statuses: &[GroupStatus], own: &NodeInfo) -> Option<NotReady> {
     Some(NotReady::WrongAddress { set: set.clone(), known: known.clone() })
 }
 
-/// Why one shard keeps the node from being ready.
-fn not_ready(status: &GroupStatus, lacks: u64, lag_max: u64) -> Option<NotReady> {
+/// The reasons against a shard that its status, and a count, can give.
+fn without_leader_or_many_entries(status: &GroupStatus, lacks: u64, lag_max: u64) -> Option<NotReady> {
     let shard: ShardId = status.shard;
     if status.leader.is_none() || lacks == NOTHING_HEARD {
         return Some(NotReady::NoLeader(shard));
@@ -340,7 +370,7 @@ mod tests {
     #[test]
     fn a_replica_that_lacks_much_is_lagging_and_one_that_hears_of_no_leader_says_that() {
         const MAX: u64 = 100;
-        let not_ready = |status: &GroupStatus, lacks| not_ready(status, lacks, MAX);
+        let not_ready = |status: &GroupStatus, lacks| without_leader_or_many_entries(status, lacks, MAX);
         assert_eq!(not_ready(&follower(10, 10), 0), None);
         assert_eq!(not_ready(&follower(10, 10), MAX), None);
         // It has applied all that it has, but the leader has much more.

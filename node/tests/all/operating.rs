@@ -112,6 +112,32 @@ async fn a_node_whose_disk_hangs_is_not_ready_until_it_goes_on() {
     cluster.all_ready().await;
 }
 
+/// Whoever upgrades would stop the next one, and nothing would be committed until this one has them.
+#[tokio::test]
+async fn a_node_that_comes_back_is_not_ready_before_it_has_what_was_written_meanwhile_however_little_that_is() {
+    let mut cluster = cluster_of_three_with(|settings| {
+        common::calm(settings);
+        settings.raft.log_keep_entries = 0;
+        settings.storage.memtable_bytes = 64 * 1024;
+    })
+    .await;
+    let (leader, away) = (cluster.leader(0).await, cluster.follower(0).await);
+    cluster.stop(away).await;
+    let last = cluster.node(leader).status()[0].last;
+    let mut number = 0;
+    while cluster.node(leader).status()[0].purged <= last {
+        number += 1;
+        cluster.write("account-1", number, &[7; 16 * 1024]).await;
+    }
+    // The checkpoint has to be read from the leader's tables.
+    let held = cluster.members[&leader].jobs_allowed.forget_permits(Semaphore::MAX_PERMITS);
+    cluster.start(away).await;
+    let entries = eventually("it says so", async || reason_behind(&cluster.network, away, "lagging (shard 0, ").await).await;
+    assert!(u64::try_from(number).expect("is positive") < 4_000, "{entries}: too few to count");
+    cluster.members[&leader].jobs_allowed.add_permits(held);
+    cluster.all_ready().await;
+}
+
 #[tokio::test]
 async fn a_replica_that_is_far_behind_says_by_how_much() {
     const LAG_MAX: u64 = 50;
