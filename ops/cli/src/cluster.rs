@@ -18,7 +18,11 @@ use serde::Serialize;
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
     /// Show every node and every shard, each node asked itself, for a second and a half at most.
-    Status,
+    Status {
+        /// Exit with code 5 unless every node is a ready voter and every shard's leader answers: for a script that is about to stop a node.
+        #[arg(long)]
+        check: bool,
+    },
     /// Take a waiting node in (started with `--join`): it comes as a learner, catches up, and is promoted.
     Add {
         /// The waiting node's peer address.
@@ -61,7 +65,7 @@ struct Changed {
 /// The server's refusal, or that no node can be reached.
 pub async fn run(command: &ClusterCommand, shared: &Shared) -> anyhow::Result<()> {
     let steps = match command {
-        ClusterCommand::Status => return status::run(shared).await,
+        ClusterCommand::Status { check } => return status::run(*check, shared).await,
         ClusterCommand::Add { peer_address } => {
             let cluster = connected(shared).await?;
             catching_up::shown_during("add", cluster.add(peer_address.as_str()), shared).await?

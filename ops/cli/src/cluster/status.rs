@@ -28,7 +28,7 @@ struct ClusterView {
 }
 
 /// One node.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct NodeView {
     node_id: u64,
     client_address: String,
@@ -121,8 +121,8 @@ impl Row for ShardView {
 /// Runs `cairn cluster status`.
 ///
 /// # Errors
-/// If no node answers.
-pub async fn run(shared: &Shared) -> anyhow::Result<()> {
+/// If no node answers, or replicas differ; where it is to `check`, if the cluster is not whole.
+pub async fn run(check: bool, shared: &Shared) -> anyhow::Result<()> {
     let first = any_status(shared).await?;
     if first.nodes.is_empty() {
         remark(format_args!(
@@ -146,7 +146,28 @@ pub async fn run(shared: &Shared) -> anyhow::Result<()> {
             format!("the replicas of shard(s) {:?} differ at the same index", view.diverged)
         )));
     }
-    Ok(())
+    match view.what_is_missing().filter(|_| check) {
+        Some(missing) => Err(anyhow!(Stop::new(Exit::Unavailable, format!("the cluster is not whole: {missing}")))),
+        None => Ok(()),
+    }
+}
+
+impl ClusterView {
+    /// The first reason for which it is not whole.
+    fn what_is_missing(&self) -> Option<String> {
+        if self.nodes.is_empty() {
+            return Some("it has no members".to_owned());
+        }
+        let not_ready = self.nodes.iter().filter(|node| node.state != "ready");
+        let not_ready = not_ready.map(|node| format!("node {}: {}", node.node_id, node.state));
+        let of_shards = self.shards.iter().filter_map(|ShardView { shard, leader_answers, voters, .. }| {
+            match self.nodes.iter().find(|node| !voters.contains(&node.node_id)) {
+                _ if !leader_answers => Some(format!("shard {shard} has no leader that answers")),
+                without => without.map(|node| format!("node {} has no vote in shard {shard}", node.node_id)),
+            }
+        });
+        not_ready.chain(of_shards).next()
+    }
 }
 
 /// Every shard as its leader tells it; none if nobody answers.
@@ -294,6 +315,19 @@ mod tests {
         assert!(differs(0, &[&a, &b]));
         assert!(!differs(0, &[&a, &c]));
         assert!(!differs(0, &[&a, &a]));
+    }
+
+    #[test]
+    fn a_cluster_is_whole_only_with_ready_voters_and_leaders_that_answer() {
+        let missing = |state: &str, leader_answers, voters: &[u64]| {
+            let nodes = vec![NodeView { node_id: 1, state: state.to_owned(), ..NodeView::default() }];
+            let shards = vec![ShardView { leader_answers, voters: voters.to_vec(), ..ShardView::default() }];
+            ClusterView { cluster_id: String::new(), shards, nodes, diverged: Vec::new() }.what_is_missing()
+        };
+        assert_eq!(missing("ready", true, &[1]), None);
+        assert_eq!(missing("unreachable", true, &[1]).as_deref(), Some("node 1: unreachable"));
+        assert_eq!(missing("ready", false, &[1]).as_deref(), Some("shard 0 has no leader that answers"));
+        assert_eq!(missing("ready", true, &[2]).as_deref(), Some("node 1 has no vote in shard 0"));
     }
 
     #[test]
