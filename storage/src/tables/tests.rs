@@ -11,4 +11,5 @@ mod parts;
 mod reading;
 mod removing;
 mod replacing;
+mod space;
 pub(crate) mod world;
