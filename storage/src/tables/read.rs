@@ -44,7 +44,7 @@ impl Tables {
         self.inner.observers.position()
     }
 
-    /// How the engine gets on with what callers read, small and large apart: what is answered from memory does not count.
+    /// How the engine gets on with what callers read, small, large and by position apart: what is answered from memory does not count.
     #[must_use]
     pub fn reads(&self) -> [ReadsProgress; 3] {
         self.inner.reads.progress()

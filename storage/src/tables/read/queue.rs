@@ -26,7 +26,7 @@ pub(crate) const TOGETHER_MAX: usize = 8;
 pub(crate) enum Size {
     /// One record, or a page with which few events are left of a replay.
     Small,
-    /// Anything else. It goes alone and at once, so that the next page of a stream is read while the one before is sent.
+    /// Any other of one journal, or a listing. It goes alone and at once, so that the next page of a stream is read while the one before is sent.
     Large,
     /// A page of a shard by position: a query reads all shards at once, and thousands may catch up. It goes as a large one, by other turns.
     ByPosition,
@@ -35,13 +35,18 @@ pub(crate) enum Size {
 /// The queue; its tasks end with it.
 pub(crate) struct ReadQueue {
     blocking: Arc<dyn Blocking>,
-    large_turns: Arc<Semaphore>,
-    position_turns: Arc<Semaphore>,
+    large: Lane,
+    by_position: Lane,
     small: mpsc::Sender<Job>,
     /// Those that have had their turn. Apart, as those of one size go on while the others hang.
-    large_reads: Reads,
-    position_reads: Reads,
     small_reads: Reads,
+}
+
+/// Reads that go to a thread alone, by turns.
+struct Lane {
+    turns: Arc<Semaphore>,
+    /// Those that have had theirs.
+    reads: Reads,
 }
 
 impl ReadQueue {
@@ -52,16 +57,9 @@ impl ReadQueue {
         for _ in 0..JOBS_MAX {
             tokio::spawn(serve(Arc::clone(&waiting), Arc::clone(&blocking)));
         }
-        let large_turns = Arc::new(Semaphore::new(JOBS_MAX));
-        Self {
-            blocking,
-            large_turns,
-            position_turns,
-            small,
-            large_reads: Reads::default(),
-            position_reads: Reads::default(),
-            small_reads: Reads::default(),
-        }
+        let [large, by_position] =
+            [Arc::new(Semaphore::new(JOBS_MAX)), position_turns].map(|turns| Lane { turns, reads: Reads::default() });
+        Self { blocking, large, by_position, small, small_reads: Reads::default() }
     }
 
     /// Reads the engine for a caller, when its turn has come; a panic inside continues in the caller.
@@ -70,11 +68,12 @@ impl ReadQueue {
         T: Send + 'static,
         E: From<EngineError> + Send + 'static,
     {
-        if size != Size::Small {
-            let (turns, reads) = match size {
-                Size::ByPosition => (&self.position_turns, &self.position_reads),
-                _ => (&self.large_turns, &self.large_reads),
-            };
+        let lane = match size {
+            Size::Small => None,
+            Size::Large => Some(&self.large),
+            Size::ByPosition => Some(&self.by_position),
+        };
+        if let Some(Lane { turns, reads }) = lane {
             let turn = Arc::clone(turns).acquire_owned().await.expect("it is never closed");
             return self.blocking.run(holding((reads.begin(), turn), read)).await;
         }
@@ -87,7 +86,7 @@ impl ReadQueue {
 
     /// How far those of each size are.
     pub(crate) fn progress(&self) -> [ReadsProgress; 3] {
-        [self.small_reads.progress(), self.large_reads.progress(), self.position_reads.progress()]
+        [self.small_reads.progress(), self.large.reads.progress(), self.by_position.reads.progress()]
     }
 }
 
