@@ -161,10 +161,11 @@ impl ClusterView {
         let not_ready = self.nodes.iter().filter(|node| node.state != "ready");
         let not_ready = not_ready.map(|node| format!("node {}: {}", node.node_id, node.state));
         let of_shards = self.shards.iter().filter_map(|ShardView { shard, leader_answers, voters, .. }| {
-            match self.nodes.iter().find(|node| !voters.contains(&node.node_id)) {
-                _ if !leader_answers => Some(format!("shard {shard} has no leader that answers")),
-                without => without.map(|node| format!("node {} has no vote in shard {shard}", node.node_id)),
+            if !leader_answers {
+                return Some(format!("shard {shard} has no leader that answers"));
             }
+            let without_vote = self.nodes.iter().find(|node| !voters.contains(&node.node_id))?;
+            Some(format!("node {} has no vote in shard {shard}", without_vote.node_id))
         });
         not_ready.chain(of_shards).next()
     }
