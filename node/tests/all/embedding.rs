@@ -220,13 +220,19 @@ async fn a_node_whose_tables_are_lost_or_damaged_gets_them_from_a_peer() {
     }
 }
 
+/// Three nodes with purged logs, and the follower among them that is down.
+async fn with_a_follower_killed(dir: impl Fn(u64) -> PathBuf) -> (Cluster, u64) {
+    let mut cluster = with_purged_logs(3, dir).await;
+    let victim = cluster.follower(0).await;
+    cluster.kill(victim);
+    (cluster, victim)
+}
+
 #[tokio::test]
 async fn damage_that_nobody_reads_is_counted_while_the_node_goes_on_and_mended_as_the_guide_says() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = |id: u64| folder.path().join(format!("node-{id}"));
-    let mut cluster = with_purged_logs(3, dir).await;
-    let victim = cluster.follower(0).await;
-    cluster.kill(victim);
+    let (mut cluster, victim) = with_a_follower_killed(dir).await;
     let tables = std::fs::read_dir(dir(victim).join("tables/keyspaces")).expect("a folder");
     let values = tables.flat_map(|table| std::fs::read_dir(table.expect("an entry").path().join("blobs")).into_iter().flatten());
     for file in values.map(|file| file.expect("an entry").path()) {
@@ -252,9 +258,7 @@ async fn damage_that_nobody_reads_is_counted_while_the_node_goes_on_and_mended_a
 async fn lost_tables_come_back_from_a_peer_on_a_disk_that_is_nearly_full() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = |id: u64| folder.path().join(format!("node-{id}"));
-    let mut cluster = with_purged_logs(3, dir).await;
-    let victim = cluster.follower(0).await;
-    cluster.kill(victim);
+    let (mut cluster, victim) = with_a_follower_killed(dir).await;
     std::fs::remove_dir_all(dir(victim).join("tables")).expect("are lost");
     let mark = cluster.members[&victim].settings.disk.read_only_below_bytes;
     cluster.members[&victim].room.store(mark * 3 / 4, Ordering::Relaxed);
@@ -282,9 +286,7 @@ fn flip_in_the_middle(tables: &Path) {
 async fn a_node_whose_tables_are_damaged_in_the_middle_stops_when_that_is_read_and_gets_them_from_a_peer() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = |id: u64| folder.path().join(format!("node-{id}"));
-    let mut cluster = with_purged_logs(3, dir).await;
-    let victim = cluster.follower(0).await;
-    cluster.kill(victim);
+    let (mut cluster, victim) = with_a_follower_killed(dir).await;
     flip_in_the_middle(&dir(victim).join("tables"));
     cluster.start(victim).await;
     let request = common::timed(common::replay_request("account-1", common::local()));
