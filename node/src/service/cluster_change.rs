@@ -4,89 +4,29 @@
 //! Invariants
 //! - Every step can be made again: a change that was interrupted goes on when it is asked for again.
 //! - A new node gets its first vote when it has caught up in every shard: one that dies before costs no shard a vote.
-//! - A node is taken in only if it waits for that: of this cluster, never part of any, set up with as many shards, and under a
-//!   node id that was never used; and only if it is reached where it says, and can reach the members, as addresses never change.
 //! - One change at a time on a node; the leaders refuse a second one made elsewhere.
+
+mod newcomer;
+mod steps;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::{ChangeResponse, Failure, Reason};
 use cairn_machine::{NodeId, ShardId};
-use cairn_raft::{Hello, MembersError, NodeInfo};
+use cairn_raft::{MembersError, NodeInfo};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-use tonic::Status;
 
 use crate::core::{Core, Shard};
 use crate::failure;
-use crate::settings::is_loopback;
-
-/// A change is given up after this time; asked for again it goes on.
-const CHANGE_MAX: Duration = Duration::from_secs(600);
-/// Between two tries of a step that is not possible yet.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a step may be without a leader before the change is given up.
-const NO_LEADER_MAX: Duration = Duration::from_secs(10);
-
-/// So often a waiting node is asked for an answer.
-const HELLO_TRIES: u32 = 3;
+use newcomer::{hello_at, waiting_node};
+use steps::Steps;
 
 /// Makes changes, one at a time.
 pub(crate) struct Changes {
     core: Arc<Core>,
     turn: Arc<Mutex<()>>,
-}
-
-/// What was done, for people.
-struct Steps {
-    done: Vec<String>,
-    /// Whether this call has changed any shard as it was asked for.
-    is_begun: bool,
-    end: Instant,
-}
-
-impl Steps {
-    fn begin() -> Self {
-        Self { done: Vec::new(), is_begun: false, end: Instant::now() + CHANGE_MAX }
-    }
-
-    fn did(&mut self, step: String) {
-        tracing::info!(step, "change the cluster");
-        self.done.push(step);
-    }
-
-    /// Makes one shard's step, again while it is not possible yet.
-    async fn make<F, Fut>(&mut self, step: F) -> Result<(), Failure>
-    where
-        F: FnMut() -> Fut,
-        Fut: Future<Output = Result<(), MembersError>>,
-    {
-        self.wait_for(step).await?;
-        self.is_begun = true;
-        Ok(())
-    }
-
-    /// The same for a step that may change nothing.
-    async fn wait_for<F, Fut>(&self, step: F) -> Result<(), Failure>
-    where
-        F: FnMut() -> Fut,
-        Fut: Future<Output = Result<(), MembersError>>,
-    {
-        repeat(self, step).await.map_err(|failure| self.broken_off(failure))
-    }
-
-    /// What is told of a change that goes no further: where one shard has changed it is not true any more that nothing happened.
-    fn broken_off(&self, failure: Failure) -> Failure {
-        match self.is_begun {
-            true => Failure::unknown(format!("half done: {}; done: {}", failure.message, self.done.join("; "))),
-            false => failure,
-        }
-    }
-
-    fn response(self) -> ChangeResponse {
-        ChangeResponse { steps: self.done }
-    }
 }
 
 impl Changes {
@@ -239,136 +179,12 @@ fn shards_of<'a>(core: &Core, shards: &'a [Shard], node_id: NodeId) -> Vec<&'a S
     shards.iter().filter(|shard| is_stranger || has_known(shard)).collect()
 }
 
-/// What the node at an address says of itself.
-async fn hello_at(core: &Core, peer_address: &str) -> Result<Hello, Failure> {
-    if !cairn_api::is_address(peer_address) {
-        return Err(Failure::new(Reason::Invalid, format!("peer_address: {peer_address:?} is not host:port")));
-    }
-    answer(|| core.peers.hello(peer_address, &[])).await.map_err(|status| match status.code() {
-        tonic::Code::PermissionDenied => unsafe_change(format!("the node at {peer_address}: {}", status.message())),
-        tonic::Code::Unimplemented => {
-            let message = format!("peer_address: {peer_address} does not speak to peers; is it a node's client port?");
-            Failure::new(Reason::Invalid, message)
-        }
-        tonic::Code::InvalidArgument => Failure::new(Reason::Invalid, format!("peer_address: {}", status.message())),
-        _ => Failure::new(Reason::Unavailable, format!("the node at {peer_address} does not answer: {}", status.message())),
-    })
-}
-
-/// The node at an address, if it may be taken into these shards, or is being taken in already; perhaps in the place of another.
-async fn waiting_node(
-    core: &Core,
-    shards: &[Shard],
-    peer_address: &str,
-    hello: Hello,
-    replaced: Option<NodeId>,
-) -> Result<NodeInfo, Failure> {
-    see_members(core, shards).await?;
-    check_waiting(core, peer_address, &hello)?;
-    let staying = staying_members(core, replaced);
-    check_reaches_members(&core.own, &hello.node, &staying)?;
-    check_is_reached(&hello.node, &staying)?;
-    check_client_address(&hello.node, &staying)?;
-    let advertised = answer(|| core.peers.check_advertised(&hello.node, peer_address)).await;
-    advertised.map_err(|status| unsafe_change(format!("the node at {peer_address}: {}", status.message())))?;
-    Ok(hello.node)
-}
-
-/// What a waiting node answers. One that has just been started may be asked first over a connection to its last life.
-async fn answer<T, Fut>(ask: impl Fn() -> Fut) -> Result<T, Status>
-where
-    Fut: Future<Output = Result<T, Status>>,
-{
-    use tonic::Code::{InvalidArgument, PermissionDenied, Unimplemented};
-    let is_final = |status: &Status| matches!(status.code(), InvalidArgument | PermissionDenied | Unimplemented);
-    let mut answered = ask().await;
-    for _ in 1..HELLO_TRIES {
-        if answered.as_ref().err().is_none_or(is_final) {
-            break;
-        }
-        tokio::time::sleep(RETRY_INTERVAL).await;
-        answered = ask().await;
-    }
-    answered
-}
-
 /// What this node has applied may be old: who was added a moment ago must be seen. One that votes already would be told to clear its data.
 async fn see_members(core: &Core, shards: &[Shard]) -> Result<(), Failure> {
     for shard in shards {
         shard.barrier_of_member(core.own.node_id, Instant::now() + core.settings.request_deadline()).await?;
     }
     Ok(())
-}
-
-fn check_waiting(core: &Core, peer_address: &str, hello: &Hello) -> Result<(), Failure> {
-    let node = &hello.node;
-    if hello.cluster_id != core.identity.cluster_id {
-        return Err(unsafe_change(format!("the node at {peer_address} is set up for cluster {}", hello.cluster_id)));
-    }
-    if hello.shards != core.settings.cluster.shards {
-        let shards = core.settings.cluster.shards;
-        return Err(unsafe_change(format!("{node} is set up with {} shards, the cluster has {shards}", hello.shards)));
-    }
-    let known: Vec<_> = core.shards.iter().filter_map(|shard| shard.group.status().members.get(node.node_id).cloned()).collect();
-    if let Some(other) = known.iter().find(|known| *known != node) {
-        return Err(unsafe_change(format!("node id {} is taken by another node, {other}", node.node_id)));
-    }
-    // It is being taken in: this goes on with it.
-    if !known.is_empty() {
-        return Ok(());
-    }
-    if hello.born {
-        let message =
-            format!("{node} was part of a cluster already, or of a change that failed; a node comes empty: clear its data_dir");
-        return Err(unsafe_change(message));
-    }
-    if !hello.founders.is_empty() {
-        return Err(unsafe_change(format!("{node} is set up to found a cluster: set cluster.join")));
-    }
-    Ok(())
-}
-
-/// The members of all shards, without the one whose place is to be taken.
-fn staying_members(core: &Core, replaced: Option<NodeId>) -> Vec<NodeInfo> {
-    let statuses = core.statuses();
-    statuses.iter().flat_map(|status| status.members.all()).filter(|member| Some(member.node_id) != replaced).cloned().collect()
-}
-
-/// Who founded a cluster of one had to be reached by nobody: on loopback a node elsewhere would look for it on its own machine, and since it
-/// has moved, where it was.
-fn check_reaches_members(own: &NodeInfo, node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
-    let is_elsewhere = |member: &NodeInfo| {
-        let has_moved = member.node_id == own.node_id && member.peer_address != own.peer_address;
-        has_moved || is_loopback(&member.peer_address) && !is_loopback(&node.peer_address)
-    };
-    match staying.iter().find(|member| is_elsewhere(member)) {
-        Some(member) => Err(unsafe_change(format!(
-            "{node} does not reach {member}, whose address there is for good: replace that one first, by a node that others reach"
-        ))),
-        None => Ok(()),
-    }
-}
-
-/// Members elsewhere would look for a node on loopback on their own machines, for good, though the one that is asked reaches it.
-fn check_is_reached(node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
-    match staying.iter().find(|member| !is_loopback(&member.peer_address)) {
-        Some(member) if is_loopback(&node.peer_address) => {
-            Err(unsafe_change(format!("{node} is on loopback, and {member} is not: let it listen where other machines reach it")))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// An address is for good, and clients that are sent to one of two nodes there never reach the other. One that takes over all addresses of a
-/// lost node has them alone.
-fn check_client_address(node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
-    let is_there = |member: &&NodeInfo| member.client_address == node.client_address && member.peer_address != node.peer_address;
-    match staying.iter().find(is_there) {
-        Some(member) => {
-            Err(unsafe_change(format!("{node} tells clients {}, which is the address of {member}", node.client_address)))
-        }
-        None => Ok(()),
-    }
 }
 
 /// Has a node follow every shard, and waits until it has nearly everything.
@@ -433,45 +249,6 @@ async fn successors(core: &Core, shard: &Shard, leader: NodeId) -> Vec<NodeId> {
     greeted.insert(own, core.groups.hello());
     successors.sort_by_key(|id| std::cmp::Reverse(greeted.get(id).map(|hello| (hello.serves, hello.is_fit_to_lead()))));
     successors
-}
-
-/// Makes one step, again while it is not possible yet.
-async fn repeat<F, Fut>(steps: &Steps, mut step: F) -> Result<(), Failure>
-where
-    F: FnMut() -> Fut,
-    Fut: Future<Output = Result<(), MembersError>>,
-{
-    let mut leaderless_since = None;
-    // A later try that was not made says nothing of an earlier one that may have been.
-    let mut maybe_made = None;
-    let given_up = |error: MembersError, maybe_made: Option<String>| match maybe_made {
-        Some(reason) => Failure::unknown(reason),
-        None => failure::of_members(error),
-    };
-    loop {
-        let error = match step().await {
-            Ok(()) => return Ok(()),
-            Err(error) => error,
-        };
-        if let MembersError::Unknown { reason } = &error {
-            maybe_made = Some(reason.clone());
-        }
-        match &error {
-            MembersError::Busy { .. } => leaderless_since = None,
-            // Every step can be made again, so that an unknown outcome is found out by the next try.
-            MembersError::NotLeader { .. } | MembersError::Unknown { .. } => {
-                let since = *leaderless_since.get_or_insert_with(Instant::now);
-                if since.elapsed() >= NO_LEADER_MAX {
-                    return Err(given_up(error, maybe_made));
-                }
-            }
-            MembersError::Refused { .. } | MembersError::Stopped => return Err(given_up(error, maybe_made)),
-        }
-        if Instant::now() >= steps.end {
-            return Err(given_up(error, maybe_made));
-        }
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
 }
 
 fn unsafe_change(message: String) -> Failure {

@@ -1,0 +1,106 @@
+//! The steps of one change of the cluster: each is tried until it is made, and what is told of the whole is true however far it has come.
+
+use std::time::Duration;
+
+use cairn_api::v1::{ChangeResponse, Failure};
+use cairn_raft::MembersError;
+use tokio::time::Instant;
+
+use crate::failure;
+
+/// A change is given up after this time; asked for again it goes on.
+const CHANGE_MAX: Duration = Duration::from_secs(600);
+/// Between two tries of a step that is not possible yet.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a step may be without a leader before the change is given up.
+const NO_LEADER_MAX: Duration = Duration::from_secs(10);
+
+/// What was done, for people.
+pub(super) struct Steps {
+    done: Vec<String>,
+    /// Whether this call has changed any shard as it was asked for.
+    pub(super) is_begun: bool,
+    end: Instant,
+}
+
+impl Steps {
+    pub(super) fn begin() -> Self {
+        Self { done: Vec::new(), is_begun: false, end: Instant::now() + CHANGE_MAX }
+    }
+
+    pub(super) fn did(&mut self, step: String) {
+        tracing::info!(step, "change the cluster");
+        self.done.push(step);
+    }
+
+    /// Makes one shard's step, again while it is not possible yet.
+    pub(super) async fn make<F, Fut>(&mut self, step: F) -> Result<(), Failure>
+    where
+        F: FnMut() -> Fut,
+        Fut: Future<Output = Result<(), MembersError>>,
+    {
+        self.wait_for(step).await?;
+        self.is_begun = true;
+        Ok(())
+    }
+
+    /// The same for a step that may change nothing.
+    pub(super) async fn wait_for<F, Fut>(&self, step: F) -> Result<(), Failure>
+    where
+        F: FnMut() -> Fut,
+        Fut: Future<Output = Result<(), MembersError>>,
+    {
+        repeat(self, step).await.map_err(|failure| self.broken_off(failure))
+    }
+
+    /// What is told of a change that goes no further: where one shard has changed it is not true any more that nothing happened.
+    pub(super) fn broken_off(&self, failure: Failure) -> Failure {
+        match self.is_begun {
+            true => Failure::unknown(format!("half done: {}; done: {}", failure.message, self.done.join("; "))),
+            false => failure,
+        }
+    }
+
+    pub(super) fn response(self) -> ChangeResponse {
+        ChangeResponse { steps: self.done }
+    }
+}
+
+/// Makes one step, again while it is not possible yet.
+async fn repeat<F, Fut>(steps: &Steps, mut step: F) -> Result<(), Failure>
+where
+    F: FnMut() -> Fut,
+    Fut: Future<Output = Result<(), MembersError>>,
+{
+    let mut leaderless_since = None;
+    // A later try that was not made says nothing of an earlier one that may have been.
+    let mut maybe_made = None;
+    let given_up = |error: MembersError, maybe_made: Option<String>| match maybe_made {
+        Some(reason) => Failure::unknown(reason),
+        None => failure::of_members(error),
+    };
+    loop {
+        let error = match step().await {
+            Ok(()) => return Ok(()),
+            Err(error) => error,
+        };
+        if let MembersError::Unknown { reason } = &error {
+            maybe_made = Some(reason.clone());
+        }
+        match &error {
+            MembersError::Busy { .. } => leaderless_since = None,
+            // Every step can be made again, so that an unknown outcome is found out by the next try.
+            MembersError::NotLeader { .. } | MembersError::Unknown { .. } => {
+                let since = *leaderless_since.get_or_insert_with(Instant::now);
+                if since.elapsed() >= NO_LEADER_MAX {
+                    return Err(given_up(error, maybe_made));
+                }
+            }
+            MembersError::Refused { .. } | MembersError::Stopped => return Err(given_up(error, maybe_made)),
+        }
+        if Instant::now() >= steps.end {
+            return Err(given_up(error, maybe_made));
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
