@@ -107,7 +107,7 @@ impl Monitor {
         for (index, shard) in self.core.shards.iter().enumerate() {
             let lag_max = self.core.settings.raft.lag_entries_max;
             tasks.push(probe(shard.clone(), Arc::clone(&self.heard), index, lag_max, Arc::clone(&self.news)).boxed());
-            tasks.push(learn_removal(shard.clone(), Arc::clone(&self.heard), index).boxed());
+            tasks.push(learn_removal(self.core.identity.node_id, shard.clone(), Arc::clone(&self.heard), index).boxed());
         }
         tasks.push(self.run().boxed());
         tasks
@@ -139,11 +139,13 @@ async fn probe(shard: Shard, heard: Arc<[Heard]>, index: usize, lag_max: u64, ne
 }
 
 /// Finds out why nothing is heard of a shard's leader, if it is because this node was removed: nobody tells it that by himself.
-async fn learn_removal(shard: Shard, heard: Arc<[Heard]>, index: usize) {
+async fn learn_removal(own: NodeId, shard: Shard, heard: Arc<[Heard]>, index: usize) {
     loop {
         tokio::time::sleep(REMOVAL_INTERVAL).await;
         let is_silent = heard[index].lacks.load(Ordering::Relaxed) == NOTHING_HEARD;
-        if shard.group.was_removed() || is_silent && shard.group.ask_whether_removed().await {
+        // Its addition broke off before this shard, and cannot go on.
+        let never_comes = !shard.group.has_known(own) && heard.iter().any(Heard::is_removed);
+        if never_comes || shard.group.was_removed() || is_silent && shard.group.ask_whether_removed().await {
             break;
         }
     }

@@ -21,3 +21,4 @@ mod short_reads;
 mod slow_links;
 mod streams;
 mod stress;
+mod unfinished_changes;

@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
-use cairn_api::v1::{self, Failure, Reason};
+use cairn_api::v1::{self, Reason};
 use cairn_storage::MemoryDisk;
 use cairn_storage::fs::MemoryFs;
-use tonic::{Response, Status};
 
 use crate::common::{self, Cluster, Disk, eventually, founder_settings, joining_settings, local, peer_address, reason, strong};
 
-fn add(id: u64) -> v1::AddRequest {
+pub fn add(id: u64) -> v1::AddRequest {
     v1::AddRequest { peer_address: peer_address(id) }
 }
 
-fn voters(status: &v1::StatusResponse) -> Vec<Vec<u64>> {
+pub fn voters(status: &v1::StatusResponse) -> Vec<Vec<u64>> {
     status
         .shard_states
         .iter()
@@ -38,7 +37,7 @@ async fn wait_for_voters(cluster: &Cluster, expected: &[u64]) {
 }
 
 /// Waits until a node follows every shard, and gives the status that says so.
-async fn wait_for_learner(cluster: &Cluster, asked: u64, id: u64) -> v1::StatusResponse {
+pub async fn wait_for_learner(cluster: &Cluster, asked: u64, id: u64) -> v1::StatusResponse {
     eventually("it follows every shard", async || {
         let status = cluster.status(asked).await;
         status.shard_states.iter().all(|shard| shard.learners.contains(&id)).then_some(status)
@@ -142,7 +141,7 @@ async fn a_lost_node_is_replaced_under_a_new_identity_while_it_is_gone() {
 }
 
 /// Starts a node that waits to be taken in, and catches up only when its disk syncs again.
-async fn start_with_held_syncs(cluster: &mut Cluster, id: u64) -> MemoryFs {
+pub async fn start_with_held_syncs(cluster: &mut Cluster, id: u64) -> MemoryFs {
     let fs = MemoryFs::new();
     cluster.enlist(joining_settings(id, 2), Disk::Memory { fs: fs.clone(), tables: MemoryDisk::new() });
     cluster.start(id).await;
@@ -174,90 +173,6 @@ async fn nobody_gives_up_its_place_before_the_new_node_has_caught_up_in_every_sh
     let expected: Vec<u64> = [1, 2, 3, 4].into_iter().filter(|id| *id != lost).collect();
     wait_for_voters(&cluster, &expected).await;
     assert_events_on(&cluster, 4).await;
-}
-
-/// A cluster whose node 4 follows the first shard alone, and is lost: whoever was adding it died.
-async fn with_half_added_node() -> Cluster {
-    let mut cluster = Cluster::of_calm_founders(3, 2).await;
-    cluster.enlist(joining_settings(4, 2), Disk::memory());
-    cluster.start(4).await;
-    let (leader, asked) = (cluster.leader(0).await, cluster.follower(0).await);
-    let is_settled = |id| cluster.node(id).status().iter().all(|shard| shard.applied == shard.last);
-    eventually("nothing is under way", async || (1..=3).all(is_settled).then_some(())).await;
-    cluster.hold_syncs(&[1, 2, 3]);
-    let mut admin = cluster.admin(asked);
-    let adding = tokio::spawn(async move { admin.add(add(4)).await });
-    eventually("the first shard takes it", async || cluster.node(leader).status()[0].members.learners.first().map(drop)).await;
-    cluster.kill(asked);
-    cluster.kill(4);
-    adding.abort();
-    cluster.hold_syncs(&[]);
-    cluster.start(asked).await;
-    cluster.all_ready().await;
-    eventually("it follows one shard", async || (learners(&cluster.status(1).await) == [vec![4], vec![]]).then_some(())).await;
-    cluster
-}
-
-fn learners(status: &v1::StatusResponse) -> Vec<Vec<u64>> {
-    status.shard_states.iter().map(|shard| shard.learners.clone()).collect()
-}
-
-#[tokio::test]
-async fn a_node_that_was_added_to_only_some_shards_is_replaced() {
-    let mut cluster = with_half_added_node().await;
-    cluster.enlist(joining_settings(5, 2), Disk::memory());
-    cluster.start(5).await;
-    for _ in 0..2 {
-        cluster.admin(1).replace(v1::ReplaceRequest { node_id: 4, peer_address: peer_address(5) }).await.expect("is replaced");
-    }
-    eventually("the new one follows", async || (learners(&cluster.status(1).await) == [[5], [5]]).then_some(())).await;
-}
-
-#[tokio::test]
-async fn a_node_that_was_added_to_only_some_shards_is_removed() {
-    let cluster = with_half_added_node().await;
-    let done = cluster.admin(1).remove(v1::RemoveRequest { node_id: 4 }).await.expect("is removed").into_inner();
-    assert_eq!(done.steps, ["node 4 left shard 0"]);
-}
-
-/// Has node 4 take the place of node 3, and one of the two removed before it has caught up: what the replacement answers.
-async fn replace_and_remove_meanwhile(node_id: u64) -> Result<v1::ChangeResponse, Status> {
-    let mut cluster = Cluster::of_founders(3, 2).await;
-    let fs = start_with_held_syncs(&mut cluster, 4).await;
-    let mut asked = cluster.admin(1);
-    let replacing = asked.replace(v1::ReplaceRequest { node_id: 3, peer_address: peer_address(4) });
-    let removing = async {
-        wait_for_learner(&cluster, 1, 4).await;
-        eventually("it is removed", async || match cluster.admin(2).remove(v1::RemoveRequest { node_id }).await {
-            Ok(_) => Some(()),
-            Err(status) if common::is_passing(&status) => None,
-            Err(status) => panic!("{status}"),
-        })
-        .await;
-        eventually("whoever replaces knows", async || {
-            cluster.status(1).await.nodes.iter().all(|node| node.node_id != node_id).then_some(())
-        })
-        .await;
-        fs.hold_syncs(false);
-    };
-    let both = async { tokio::join!(replacing, removing) };
-    let (replaced, ()) = tokio::time::timeout(common::WAIT_MAX, both).await.expect("the replacement ends");
-    replaced.map(Response::into_inner)
-}
-
-#[tokio::test]
-async fn a_replacement_does_not_wait_for_a_new_node_that_was_removed_meanwhile() {
-    let status = replace_and_remove_meanwhile(4).await.expect_err("node 4 is gone");
-    let failure = Failure::from_status(&status).expect("a failure of ours");
-    assert!(failure.message.contains("node 4 is not a member"), "{failure:?}");
-}
-
-/// What is left then is the same as where a node without a vote was replaced.
-#[tokio::test]
-async fn a_new_node_whose_predecessor_was_removed_meanwhile_is_said_to_have_no_vote() {
-    let done = replace_and_remove_meanwhile(3).await.expect("node 4 follows");
-    let without = done.steps.iter().filter(|step| step.ends_with("without a vote until it is added"));
-    assert_eq!(without.count(), 2, "{done:?}");
 }
 
 #[tokio::test]

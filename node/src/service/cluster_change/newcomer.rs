@@ -87,8 +87,9 @@ fn check_waiting(core: &Core, peer_address: &str, hello: &Hello) -> Result<(), F
         return Ok(());
     }
     if hello.born {
-        let message =
-            format!("{node} was part of a cluster already, or of a change that failed; a node comes empty: clear its data_dir");
+        let message = format!(
+            "{node} was part of a cluster already, or of a change that failed; a node comes empty: clear its data_dir, and give it a new node.id"
+        );
         return Err(unsafe_change(message));
     }
     if !hello.founders.is_empty() {

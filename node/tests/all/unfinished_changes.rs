@@ -1,0 +1,115 @@
+//! Changes of the members that break off, are given up, or meet another one.
+
+use cairn_api::v1::{self, Failure, Reason};
+use tokio::task::JoinHandle;
+use tonic::{Response, Status};
+
+use crate::common::{self, Cluster, Disk, eventually, joining_settings, peer_address, reason};
+use crate::membership::{add, start_with_held_syncs, voters, wait_for_learner};
+
+/// Kills the node that makes a change, which does not lead the first shard, once that shard has its next step; and starts it again.
+async fn break_off_behind_the_first_shard(cluster: &mut Cluster, asked: u64, ask: impl FnOnce(&Cluster)) {
+    let leader = cluster.leader(0).await;
+    let is_settled = |id| cluster.node(id).status().iter().all(|shard| shard.applied == shard.last);
+    eventually("nothing is under way", async || (1..=3).all(is_settled).then_some(())).await;
+    let members = |cluster: &Cluster| cluster.node(leader).status().remove(0).members;
+    let before = members(cluster);
+    cluster.hold_syncs(&[1, 2, 3]);
+    ask(cluster);
+    eventually("the first shard takes it", async || (members(cluster) != before).then_some(())).await;
+    cluster.kill(asked);
+    cluster.hold_syncs(&[]);
+    cluster.start(asked).await;
+}
+
+/// A cluster whose node 4 follows the first shard alone: whoever was adding it died.
+async fn with_half_added_node() -> Cluster {
+    let mut cluster = Cluster::of_calm_founders(3, 2).await;
+    cluster.enlist(joining_settings(4, 2), Disk::memory());
+    cluster.start(4).await;
+    let asked = cluster.follower(0).await;
+    break_off_behind_the_first_shard(&mut cluster, asked, |cluster| drop(begin_to_add(cluster, asked, 4))).await;
+    for id in 1..=3 {
+        eventually("it is ready", async || cluster.node(id).not_ready().is_empty().then_some(())).await;
+    }
+    eventually("it follows one shard", async || (learners(&cluster.status(1).await) == [vec![4], vec![]]).then_some(())).await;
+    cluster
+}
+
+fn begin_to_add(cluster: &Cluster, asked: u64, id: u64) -> JoinHandle<Result<Response<v1::ChangeResponse>, Status>> {
+    let mut admin = cluster.admin(asked);
+    tokio::spawn(async move { admin.add(add(id)).await })
+}
+
+fn replace(old: u64, new: u64) -> v1::ReplaceRequest {
+    v1::ReplaceRequest { node_id: old, peer_address: peer_address(new) }
+}
+
+/// What a change is answered once it is not put off any more.
+async fn at_last(ask: impl AsyncFn() -> Result<Response<v1::ChangeResponse>, Status>) -> Result<Vec<String>, Status> {
+    eventually("the change is answered", async || match ask().await {
+        Err(status) if common::is_passing(&status) => None,
+        outcome => Some(outcome.map(|done| done.into_inner().steps)),
+    })
+    .await
+}
+
+fn learners(status: &v1::StatusResponse) -> Vec<Vec<u64>> {
+    status.shard_states.iter().map(|shard| shard.learners.clone()).collect()
+}
+
+#[tokio::test]
+async fn a_node_that_was_added_to_only_some_shards_is_replaced() {
+    let mut cluster = with_half_added_node().await;
+    cluster.kill(4);
+    cluster.enlist(joining_settings(5, 2), Disk::memory());
+    cluster.start(5).await;
+    for _ in 0..2 {
+        cluster.admin(1).replace(replace(4, 5)).await.expect("is replaced");
+    }
+    eventually("the new one follows", async || (learners(&cluster.status(1).await) == [[5], [5]]).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_node_that_was_added_to_only_some_shards_is_removed_and_says_so() {
+    let cluster = with_half_added_node().await;
+    eventually("it knows the members", async || learners(&cluster.status(4).await)[0].first().map(drop)).await;
+    let done = cluster.admin(1).remove(v1::RemoveRequest { node_id: 4 }).await.expect("is removed").into_inner();
+    assert_eq!(done.steps, ["node 4 left shard 0"]);
+    eventually("it finds out", async || (cluster.node(4).not_ready() == ["removed"]).then_some(())).await;
+}
+
+/// Has node 4 take the place of node 3, and one of the two removed before it has caught up: what the replacement answers.
+async fn replace_and_remove_meanwhile(node_id: u64) -> Result<v1::ChangeResponse, Status> {
+    let mut cluster = Cluster::of_founders(3, 2).await;
+    let fs = start_with_held_syncs(&mut cluster, 4).await;
+    let mut asked = cluster.admin(1);
+    let replacing = asked.replace(replace(3, 4));
+    let removing = async {
+        wait_for_learner(&cluster, 1, 4).await;
+        at_last(async || cluster.admin(2).remove(v1::RemoveRequest { node_id }).await).await.expect("it is removed");
+        eventually("whoever replaces knows", async || {
+            cluster.status(1).await.nodes.iter().all(|node| node.node_id != node_id).then_some(())
+        })
+        .await;
+        fs.hold_syncs(false);
+    };
+    let both = async { tokio::join!(replacing, removing) };
+    let (replaced, ()) = tokio::time::timeout(common::WAIT_MAX, both).await.expect("the replacement ends");
+    replaced.map(Response::into_inner)
+}
+
+#[tokio::test]
+async fn a_replacement_does_not_wait_for_a_new_node_that_was_removed_meanwhile() {
+    let status = replace_and_remove_meanwhile(4).await.expect_err("node 4 is gone");
+    let failure = Failure::from_status(&status).expect("a failure of ours");
+    assert!(failure.message.contains("node 4 is not a member"), "{failure:?}");
+}
+
+/// What is left then is the same as where a node without a vote was replaced.
+#[tokio::test]
+async fn a_new_node_whose_predecessor_was_removed_meanwhile_is_said_to_have_no_vote() {
+    let done = replace_and_remove_meanwhile(3).await.expect("node 4 follows");
+    let without = done.steps.iter().filter(|step| step.ends_with("without a vote until it is added"));
+    assert_eq!(without.count(), 2, "{done:?}");
+}
