@@ -4,7 +4,8 @@
 //! Invariants
 //! - Every step can be made again: a change that was interrupted goes on when it is asked for again.
 //! - A new node gets its first vote when it has caught up in every shard: one that dies before costs no shard a vote.
-//! - One change at a time on a node; the leaders refuse a second one made elsewhere.
+//! - A node leaves its first shard when every shard could do without it: behind a change that broke off their voters differ.
+//! - One change at a time on a node. Those that are made at several nodes take turns at each leader, step by step.
 
 mod newcomer;
 mod steps;
@@ -63,6 +64,9 @@ impl Changes {
                 step_down(&core, shard, node_id, &mut steps).await?;
             }
             let_silence_show(&core).await;
+            for shard in &core.shards {
+                steps.wait_for(|| shard.group.confirm_removable(node_id)).await?;
+            }
             for shard in shards_of(&core, &core.shards, node_id) {
                 steps.make(|| shard.group.remove(node_id)).await?;
                 steps.did(format!("node {node_id} left shard {}", shard.id));

@@ -113,3 +113,38 @@ async fn a_new_node_whose_predecessor_was_removed_meanwhile_is_said_to_have_no_v
     let without = done.steps.iter().filter(|step| step.ends_with("without a vote until it is added"));
     assert_eq!(without.count(), 2, "{done:?}");
 }
+
+/// A cluster in whose first shard alone node 4 has the place of a lost one.
+struct HalfReplaced {
+    cluster: Cluster,
+    lost: u64,
+    alive: [u64; 2],
+}
+
+impl HalfReplaced {
+    async fn new() -> Self {
+        let mut cluster = Cluster::of_calm_founders(3, 2).await;
+        let fs = start_with_held_syncs(&mut cluster, 4).await;
+        let (leader, asked) = (cluster.leader(0).await, cluster.follower(0).await);
+        let lost = (1..=3).find(|id| ![leader, asked].contains(id)).expect("there are three");
+        let mut admin = cluster.admin(asked);
+        tokio::spawn(async move { admin.replace(replace(lost, 4)).await });
+        wait_for_learner(&cluster, asked, 4).await;
+        fs.hold_syncs(false);
+        // Votes change some seconds after it has caught up.
+        break_off_behind_the_first_shard(&mut cluster, asked, |_| {}).await;
+        let has_place =
+            |status: v1::StatusResponse| !voters(&status)[0].contains(&lost) && learners(&status) == [vec![], vec![4]];
+        eventually("it has the place in one shard", async || has_place(cluster.status(asked).await).then_some(())).await;
+        cluster.kill(lost);
+        Self { cluster, lost, alive: [leader, asked] }
+    }
+}
+
+#[tokio::test]
+async fn a_node_leaves_no_shard_while_another_one_cannot_do_without_it() {
+    let HalfReplaced { cluster, alive: [asked, needed], .. } = HalfReplaced::new().await;
+    let refused = at_last(async || cluster.admin(asked).remove(v1::RemoveRequest { node_id: needed }).await).await;
+    assert_eq!(reason(refused), Reason::Unsafe);
+    assert!(voters(&cluster.status(asked).await).iter().all(|voters| voters.contains(&needed)));
+}

@@ -48,6 +48,7 @@ pub(crate) enum Change {
     Replace { old: NodeId, new: NodeInfo },
     TransferLeader(NodeId),
     ConfirmCaughtUp(NodeId),
+    ConfirmRemovable(NodeId),
 }
 
 /// How far the newest membership in this node's log has come.
@@ -116,6 +117,14 @@ impl Group {
         self.change(Change::ConfirmCaughtUp(node_id)).await
     }
 
+    /// Removes nobody: makes sure that the others could go on without a node.
+    ///
+    /// # Errors
+    /// As [`Self::remove`] would now.
+    pub async fn confirm_removable(&self, node_id: NodeId) -> Result<(), MembersError> {
+        self.change(Change::ConfirmRemovable(node_id)).await
+    }
+
     /// Makes a voter the leader, and waits until it is.
     ///
     /// # Errors
@@ -162,6 +171,7 @@ impl Group {
             Change::Replace { old, new } => self.replace_here(old, new).await,
             Change::TransferLeader(to) => self.transfer_leader_here(to, MEMBERS_CHANGE_MAX / 4).await,
             Change::ConfirmCaughtUp(id) => self.check_caught_up(id),
+            Change::ConfirmRemovable(id) => self.check_removable(id).await.map(drop),
         }
     }
 
@@ -213,16 +223,22 @@ impl Group {
     }
 
     async fn remove_here(&self, id: NodeId) -> Result<(), MembersError> {
-        let members = self.settled_members().await?;
+        let members = self.check_removable(id).await?;
         if members.get(id).is_none() {
             self.check_was_member(id)?;
             return self.settle().await;
         }
+        self.change_voters(removal(&members, id)).await
+    }
+
+    /// The members, if they could go on without a node.
+    async fn check_removable(&self, id: NodeId) -> Result<GroupMembers, MembersError> {
+        let members = self.settled_members().await?;
         if members.is_voter(id) {
             let rest = members.voters.iter().map(|node| node.node_id).filter(|voter| *voter != id).collect();
             self.check_quorum(&rest).await?;
         }
-        self.change_voters(removal(&members, id)).await
+        Ok(members)
     }
 
     async fn replace_here(&self, old: NodeId, new: NodeInfo) -> Result<(), MembersError> {
@@ -523,6 +539,7 @@ fn put_change(shard: cairn_machine::ShardId, change: Change) -> proto::ChangeMem
         Change::Replace { old, new } => WireChange::Replace(proto::Replace { old: old.0, new: Some(put_node(&new)) }),
         Change::TransferLeader(to) => WireChange::TransferLeader(to.0),
         Change::ConfirmCaughtUp(id) => WireChange::ConfirmCaughtUp(id.0),
+        Change::ConfirmRemovable(id) => WireChange::ConfirmRemovable(id.0),
     };
     proto::ChangeMembersRequest { shard: u32::from(shard.0), change: Some(change) }
 }
@@ -535,6 +552,7 @@ pub(crate) fn take_change(request: proto::ChangeMembersRequest) -> Result<Change
         WireChange::Replace(replace) => Change::Replace { old: NodeId(replace.old), new: take_node(replace.new)? },
         WireChange::TransferLeader(to) => Change::TransferLeader(NodeId(to)),
         WireChange::ConfirmCaughtUp(id) => Change::ConfirmCaughtUp(NodeId(id)),
+        WireChange::ConfirmRemovable(id) => Change::ConfirmRemovable(NodeId(id)),
     })
 }
 
