@@ -43,7 +43,7 @@ impl Changes {
             let mut steps = Steps::begin();
             follow_every_shard(&core.shards, &node, &mut steps).await?;
             for shard in &core.shards {
-                steps.make(|| shard.group.promote([node.node_id])).await?;
+                steps.make(shard, |members| members.is_voter(node.node_id), || shard.group.promote([node.node_id])).await?;
                 steps.did(format!("{node} votes in shard {}", shard.id));
             }
             Ok(steps.response())
@@ -68,7 +68,7 @@ impl Changes {
                 steps.wait_for(|| shard.group.confirm_removable(node_id)).await?;
             }
             for shard in shards_of(&core, &core.shards, node_id) {
-                steps.make(|| shard.group.remove(node_id)).await?;
+                steps.make(shard, |members| members.get(node_id).is_none(), || shard.group.remove(node_id)).await?;
                 steps.did(format!("node {node_id} left shard {}", shard.id));
             }
             Ok(steps.response())
@@ -91,7 +91,7 @@ impl Changes {
             for shard in shards_of(&core, &shards, old) {
                 let members = shard.group.status().members;
                 let votes = members.is_voter(old) || members.is_voter(node.node_id);
-                steps.make(|| shard.group.replace(old, node.clone())).await?;
+                steps.make(shard, |members| members.get(old).is_none(), || shard.group.replace(old, node.clone())).await?;
                 // The old one had no vote, or was removed with it: nobody is to count on one that is not there.
                 let vote = if votes { "" } else { ", without a vote until it is added" };
                 steps.did(format!("{node} has the place of node {old} in shard {}{vote}", shard.id));
@@ -194,9 +194,7 @@ async fn see_members(core: &Core, shards: &[Shard]) -> Result<(), Failure> {
 /// Has a node follow every shard, and waits until it has nearly everything.
 async fn follow_every_shard(shards: &[Shard], node: &NodeInfo, steps: &mut Steps) -> Result<(), Failure> {
     for shard in shards {
-        let is_member = shard.group.status().members.get(node.node_id).is_some();
-        steps.wait_for(|| shard.group.add_learner(node.clone())).await?;
-        steps.is_begun |= !is_member;
+        steps.make(shard, |members| members.get(node.node_id).is_some(), || shard.group.add_learner(node.clone())).await?;
     }
     for shard in shards {
         steps.wait_for(|| shard.group.confirm_caught_up(node.node_id)).await?;

@@ -148,3 +148,11 @@ async fn a_node_leaves_no_shard_while_another_one_cannot_do_without_it() {
     assert_eq!(reason(refused), Reason::Unsafe);
     assert!(voters(&cluster.status(asked).await).iter().all(|voters| voters.contains(&needed)));
 }
+
+#[tokio::test]
+async fn a_refusal_behind_shards_that_an_earlier_call_has_changed_is_a_refusal() {
+    let HalfReplaced { cluster, lost, alive: [asked, _] } = HalfReplaced::new().await;
+    at_last(async || cluster.admin(asked).add(add(4)).await).await.expect("it votes in the other shard, too");
+    let refused = at_last(async || cluster.admin(asked).replace(replace(lost, 4)).await).await;
+    assert_eq!(reason(refused), Reason::Unsafe);
+}

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use cairn_api::v1::{ChangeResponse, Failure};
-use cairn_raft::MembersError;
+use cairn_raft::{GroupMembers, MembersError};
 use tokio::time::Instant;
 
+use crate::core::Shard;
 use crate::failure;
 
 /// A change is given up after this time; asked for again it goes on.
@@ -33,18 +34,25 @@ impl Steps {
         self.done.push(step);
     }
 
-    /// Makes one shard's step, again while it is not possible yet.
-    pub(super) async fn make<F, Fut>(&mut self, step: F) -> Result<(), Failure>
+    /// Makes one shard's step, again while it is not possible yet. Where its members are as they should be, an earlier call has made it.
+    pub(super) async fn make<F, Fut>(
+        &mut self,
+        shard: &Shard,
+        is_made: impl FnOnce(&GroupMembers) -> bool,
+        step: F,
+    ) -> Result<(), Failure>
     where
         F: FnMut() -> Fut,
         Fut: Future<Output = Result<(), MembersError>>,
     {
+        let members = shard.group.status().members;
+        let changes = members.changing || !is_made(&members);
         self.wait_for(step).await?;
-        self.is_begun = true;
+        self.is_begun |= changes;
         Ok(())
     }
 
-    /// The same for a step that may change nothing.
+    /// The same for a step that changes nothing.
     pub(super) async fn wait_for<F, Fut>(&self, step: F) -> Result<(), Failure>
     where
         F: FnMut() -> Fut,
