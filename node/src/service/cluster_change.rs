@@ -10,6 +10,7 @@
 mod newcomer;
 mod steps;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,8 +57,9 @@ impl Changes {
         self.in_turn(move |core| async move {
             see_members(&core, &core.shards).await?;
             if core.shards.iter().all(|shard| shard.group.status().members.get(node_id).is_none()) {
-                let text = format!("node {node_id} is not a member: nothing to do");
-                return Ok(ChangeResponse { steps: vec![text] });
+                steps.did(format!("node {node_id} is not a member: nothing to do"));
+                tell_of_missing_votes(&core, node_id, &mut steps).await;
+                return Ok(steps.response());
             }
             let mut steps = Steps::begin();
             for shard in &core.shards {
@@ -71,6 +73,7 @@ impl Changes {
                 steps.make(shard, |members| members.get(node_id).is_none(), || shard.group.remove(node_id)).await?;
                 steps.did(format!("node {node_id} left shard {}", shard.id));
             }
+            tell_of_missing_votes(&core, node_id, &mut steps).await;
             Ok(steps.response())
         })
         .await
@@ -85,17 +88,15 @@ impl Changes {
             let node = waiting_node(&core, &shards, &peer_address, hello, Some(old)).await?;
             // Else nothing is left to be done, or the leaders say what is wrong.
             if shards.iter().any(|shard| shard.group.status().members.get(old).is_some()) {
+                check_place_is_free(&shards, old, &node)?;
                 follow_every_shard(&shards, &node, &mut steps).await?;
             }
             let_silence_show(&core).await;
             for shard in shards_of(&core, &shards, old) {
-                let members = shard.group.status().members;
-                let votes = members.is_voter(old) || members.is_voter(node.node_id);
                 steps.make(shard, |members| members.get(old).is_none(), || shard.group.replace(old, node.clone())).await?;
-                // The old one had no vote, or was removed with it: nobody is to count on one that is not there.
-                let vote = if votes { "" } else { ", without a vote until it is added" };
-                steps.did(format!("{node} has the place of node {old} in shard {}{vote}", shard.id));
+                steps.did(format!("{node} has the place of node {old} in shard {}", shard.id));
             }
+            tell_of_missing_votes(&core, old, &mut steps).await;
             Ok(steps.response())
         })
         .await
@@ -189,6 +190,40 @@ async fn see_members(core: &Core, shards: &[Shard]) -> Result<(), Failure> {
         shard.barrier_of_member(core.own.node_id, Instant::now() + core.settings.request_deadline()).await?;
     }
     Ok(())
+}
+
+/// Where a node has left some shards by another change, the place that is to be taken is gone there, or somebody else's.
+fn check_place_is_free(shards: &[Shard], old: NodeId, new: &NodeInfo) -> Result<(), Failure> {
+    let votes = shards.iter().any(|shard| shard.group.status().members.is_voter(old));
+    let is_gone = |shard: &&Shard| {
+        let members = shard.group.status().members;
+        let has_place = if votes { members.is_voter(new.node_id) } else { members.get(new.node_id).is_some() };
+        shard.group.has_known(old) && members.get(old).is_none() && !has_place
+    };
+    match shards.iter().find(is_gone) {
+        Some(shard) => Err(unsafe_change(format!(
+            "node {old} has left shard {} by another change, which broke off: go on with that one, or remove node {old} and add {new}",
+            shard.id
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Names the members on which nobody is to count, after one has left: the successor of one without a vote, and those of changes that broke off.
+/// A node that has left itself hears of nothing any more.
+async fn tell_of_missing_votes(core: &Core, left: NodeId, steps: &mut Steps) {
+    if left == core.own.node_id || see_members(core, &core.shards).await.is_err() {
+        return steps.did("whether all members vote is not known here: see the cluster's status".to_owned());
+    }
+    let statuses = core.statuses();
+    let members: BTreeSet<_> = statuses.iter().flat_map(|status| status.members.all()).map(|member| member.node_id).collect();
+    for member in members {
+        let without = statuses.iter().filter(|status| !status.members.is_voter(member));
+        let shards: Vec<_> = without.map(|status| status.shard.to_string()).collect();
+        if !shards.is_empty() {
+            steps.did(format!("node {member} has no vote in shard {}: add it, or remove it", shards.join(", ")));
+        }
+    }
 }
 
 /// Has a node follow every shard, and waits until it has nearly everything.

@@ -110,8 +110,7 @@ async fn a_replacement_does_not_wait_for_a_new_node_that_was_removed_meanwhile()
 #[tokio::test]
 async fn a_new_node_whose_predecessor_was_removed_meanwhile_is_said_to_have_no_vote() {
     let done = replace_and_remove_meanwhile(3).await.expect("node 4 follows");
-    let without = done.steps.iter().filter(|step| step.ends_with("without a vote until it is added"));
-    assert_eq!(without.count(), 2, "{done:?}");
+    assert_eq!(done.steps.last().expect("a step"), "node 4 has no vote in shard 0, 1: add it, or remove it");
 }
 
 /// A cluster in whose first shard alone node 4 has the place of a lost one.
@@ -155,4 +154,15 @@ async fn a_refusal_behind_shards_that_an_earlier_call_has_changed_is_a_refusal()
     at_last(async || cluster.admin(asked).add(add(4)).await).await.expect("it votes in the other shard, too");
     let refused = at_last(async || cluster.admin(asked).replace(replace(lost, 4)).await).await;
     assert_eq!(reason(refused), Reason::Unsafe);
+}
+
+#[tokio::test]
+async fn a_place_that_another_node_has_in_some_shards_is_not_given_away_and_a_removal_tells_of_the_vote_that_is_missing() {
+    let HalfReplaced { mut cluster, lost, alive: [asked, _] } = HalfReplaced::new().await;
+    cluster.enlist(joining_settings(5, 2), Disk::memory());
+    cluster.start(5).await;
+    let refused = at_last(async || cluster.admin(asked).replace(replace(lost, 5)).await).await;
+    assert!(refused.as_ref().is_err_and(|status| status.message().contains("has left shard 0")), "{refused:?}");
+    let done = at_last(async || cluster.admin(asked).remove(v1::RemoveRequest { node_id: lost }).await).await;
+    assert_eq!(done.expect("it is removed").last().expect("a step"), "node 4 has no vote in shard 1: add it, or remove it");
 }
