@@ -5,6 +5,7 @@
 //! - Every step can be made again: a change that was interrupted goes on when it is asked for again.
 //! - A new node gets its first vote when it has caught up in every shard: one that dies before costs no shard a vote.
 //! - A node leaves its first shard when every shard could do without it: behind a change that broke off their voters differ.
+//! - A change whose caller leaves ends there, unless it has come to the votes: then it goes on to its end.
 //! - One change at a time on a node. Those that are made at several nodes take turns at each leader, step by step.
 
 mod newcomer;
@@ -19,6 +20,7 @@ use cairn_machine::{NodeId, ShardId};
 use cairn_raft::{MembersError, NodeInfo};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::core::{Core, Shard};
 use crate::failure;
@@ -38,11 +40,11 @@ impl Changes {
 
     /// Takes a waiting node in.
     pub(crate) async fn add(&self, peer_address: String) -> Result<ChangeResponse, Failure> {
-        self.in_turn(move |core| async move {
+        self.in_turn(move |core, mut steps| async move {
             let hello = hello_at(&core, &peer_address).await?;
             let node = waiting_node(&core, &core.shards, &peer_address, hello, None).await?;
-            let mut steps = Steps::begin();
             follow_every_shard(&core.shards, &node, &mut steps).await?;
+            steps.pass_return()?;
             for shard in &core.shards {
                 steps.make(shard, |members| members.is_voter(node.node_id), || shard.group.promote([node.node_id])).await?;
                 steps.did(format!("{node} votes in shard {}", shard.id));
@@ -54,14 +56,13 @@ impl Changes {
 
     /// Takes a node out.
     pub(crate) async fn remove(&self, node_id: NodeId) -> Result<ChangeResponse, Failure> {
-        self.in_turn(move |core| async move {
+        self.in_turn(move |core, mut steps| async move {
             see_members(&core, &core.shards).await?;
             if core.shards.iter().all(|shard| shard.group.status().members.get(node_id).is_none()) {
                 steps.did(format!("node {node_id} is not a member: nothing to do"));
                 tell_of_missing_votes(&core, node_id, &mut steps).await;
                 return Ok(steps.response());
             }
-            let mut steps = Steps::begin();
             for shard in &core.shards {
                 step_down(&core, shard, node_id, &mut steps).await?;
             }
@@ -69,6 +70,7 @@ impl Changes {
             for shard in &core.shards {
                 steps.wait_for(|| shard.group.confirm_removable(node_id)).await?;
             }
+            steps.pass_return()?;
             for shard in shards_of(&core, &core.shards, node_id) {
                 steps.make(shard, |members| members.get(node_id).is_none(), || shard.group.remove(node_id)).await?;
                 steps.did(format!("node {node_id} left shard {}", shard.id));
@@ -81,9 +83,8 @@ impl Changes {
 
     /// Puts a waiting node into the place of another.
     pub(crate) async fn replace(&self, old: NodeId, peer_address: String) -> Result<ChangeResponse, Failure> {
-        self.in_turn(move |core| async move {
+        self.in_turn(move |core, mut steps| async move {
             let hello = hello_at(&core, &peer_address).await?;
-            let mut steps = Steps::begin();
             let shards = shards_left(&core, old, &hello.node, &mut steps).await;
             let node = waiting_node(&core, &shards, &peer_address, hello, Some(old)).await?;
             // Else nothing is left to be done, or the leaders say what is wrong.
@@ -92,6 +93,7 @@ impl Changes {
                 follow_every_shard(&shards, &node, &mut steps).await?;
             }
             let_silence_show(&core).await;
+            steps.pass_return()?;
             for shard in shards_of(&core, &shards, old) {
                 steps.make(shard, |members| members.get(old).is_none(), || shard.group.replace(old, node.clone())).await?;
                 steps.did(format!("{node} has the place of node {old} in shard {}", shard.id));
@@ -104,7 +106,7 @@ impl Changes {
 
     /// Hands leadership over.
     pub(crate) async fn transfer_leader(&self, shard: Option<u32>, to: Option<NodeId>) -> Result<ChangeResponse, Failure> {
-        self.in_turn(move |core| async move {
+        self.in_turn(move |core, mut steps| async move {
             let shards = match shard {
                 Some(number) => {
                     let number = u16::try_from(number)
@@ -113,7 +115,6 @@ impl Changes {
                 }
                 None => &core.shards,
             };
-            let mut steps = Steps::begin();
             for shard in shards {
                 let leading_already = || shard.group.leader().filter(|leader| to == Some(leader.node_id));
                 if leading_already().is_some() {
@@ -138,16 +139,18 @@ impl Changes {
         .await
     }
 
-    /// Makes a change when no other is in progress here. It goes on if its caller leaves.
+    /// Makes a change when no other is in progress here. Its steps know when its caller has left.
     async fn in_turn<F, Fut>(&self, change: F) -> Result<ChangeResponse, Failure>
     where
-        F: FnOnce(Arc<Core>) -> Fut,
+        F: FnOnce(Arc<Core>, Steps) -> Fut,
         Fut: Future<Output = Result<ChangeResponse, Failure>> + Send + 'static,
     {
         let Ok(turn) = Arc::clone(&self.turn).try_lock_owned() else {
             return Err(failure::no_change_now("another change of the cluster is in progress here"));
         };
-        let (change, stopping) = (change(Arc::clone(&self.core)), self.core.stopping.clone());
+        let caller_left = CancellationToken::new();
+        let _waiting = caller_left.clone().drop_guard();
+        let (change, stopping) = (change(Arc::clone(&self.core), Steps::begin(caller_left)), self.core.stopping.clone());
         let made = tokio::spawn(async move {
             let _turn = turn;
             tokio::select! {

@@ -166,3 +166,19 @@ async fn a_place_that_another_node_has_in_some_shards_is_not_given_away_and_a_re
     let done = at_last(async || cluster.admin(asked).remove(v1::RemoveRequest { node_id: lost }).await).await;
     assert_eq!(done.expect("it is removed").last().expect("a step"), "node 4 has no vote in shard 1: add it, or remove it");
 }
+
+#[tokio::test]
+async fn a_replacement_whose_caller_has_left_takes_nobody_out() {
+    let mut cluster = Cluster::of_founders(3, 2).await;
+    let fs = start_with_held_syncs(&mut cluster, 4).await;
+    let mut admin = cluster.admin(1);
+    let mistyped = tokio::spawn(async move { admin.replace(replace(3, 4)).await });
+    wait_for_learner(&cluster, 1, 4).await;
+    mistyped.abort();
+    // Changes nothing, in its turn.
+    let takes_turn = async || cluster.admin(1).remove(v1::RemoveRequest { node_id: 9 }).await;
+    at_last(takes_turn).await.expect("the node is free for other changes");
+    fs.hold_syncs(false);
+    at_last(async || cluster.admin(1).replace(replace(2, 4)).await).await.expect("the right one is replaced");
+    assert_eq!(voters(&cluster.status(1).await), [[1, 3, 4], [1, 3, 4]]);
+}

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_api::v1::{ChangeResponse, Failure};
 use cairn_raft::{GroupMembers, MembersError};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::core::Shard;
 use crate::failure;
@@ -21,12 +22,15 @@ pub(super) struct Steps {
     done: Vec<String>,
     /// Whether this call has changed any shard as it was asked for.
     pub(super) is_begun: bool,
+    /// Whether it has come to the votes, which are not to be left different from shard to shard.
+    is_past_return: bool,
+    caller_left: CancellationToken,
     end: Instant,
 }
 
 impl Steps {
-    pub(super) fn begin() -> Self {
-        Self { done: Vec::new(), is_begun: false, end: Instant::now() + CHANGE_MAX }
+    pub(super) fn begin(caller_left: CancellationToken) -> Self {
+        Self { done: Vec::new(), is_begun: false, is_past_return: false, caller_left, end: Instant::now() + CHANGE_MAX }
     }
 
     pub(super) fn did(&mut self, step: String) {
@@ -61,6 +65,21 @@ impl Steps {
         repeat(self, step).await.map_err(|failure| self.broken_off(failure))
     }
 
+    /// From here on the change goes on without its caller, unless that has left already.
+    pub(super) fn pass_return(&mut self) -> Result<(), Failure> {
+        self.check_wanted()?;
+        self.is_past_return = true;
+        Ok(())
+    }
+
+    fn check_wanted(&self) -> Result<(), Failure> {
+        if self.is_past_return || !self.caller_left.is_cancelled() {
+            return Ok(());
+        }
+        tracing::warn!("a change of the cluster ends before it has changed a vote: whoever asked for it has left");
+        Err(Failure::unknown("whoever asked for the change has left"))
+    }
+
     /// What is told of a change that goes no further: where one shard has changed it is not true any more that nothing happened.
     pub(super) fn broken_off(&self, failure: Failure) -> Failure {
         match self.is_begun {
@@ -88,6 +107,7 @@ where
         None => failure::of_members(error),
     };
     loop {
+        steps.check_wanted()?;
         let error = match step().await {
             Ok(()) => return Ok(()),
             Err(error) => error,
