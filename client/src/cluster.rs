@@ -19,6 +19,8 @@ use crate::router::{Effect, Target, final_error};
 
 /// How long a change may take by default: a new node must first catch up.
 const CHANGE_DEADLINE_DEFAULT: Duration = Duration::from_secs(15 * 60);
+/// How long a change that may be under way is asked for while no try gets anywhere, unless the client's deadline is longer: a node may start again meanwhile.
+const HELD_UP_MAX: Duration = Duration::from_secs(60);
 
 /// The cluster as an operator sees it.
 #[derive(Clone, Debug)]
@@ -47,7 +49,8 @@ impl Cluster {
         self
     }
 
-    /// How long a change may take once it has begun; 15 minutes by default. Until then the client's deadline holds.
+    /// How long a change may take once it has begun; 15 minutes by default. Until then the client's deadline holds. One that nobody can go on
+    /// with, as when its new node has died, is given up after a minute.
     #[must_use]
     pub fn with_change_deadline(mut self, deadline: Duration) -> Self {
         self.change_deadline = deadline;
@@ -139,11 +142,11 @@ impl Cluster {
     {
         let router = self.client.router();
         let deadline = deadline_in(self.change_deadline);
-        let begin_deadline = deadline.min(self.client.deadline());
+        let mut patience = deadline.min(self.client.deadline());
         let mut retry = Retry::new(router.random_u64());
         let mut may_be_under_way = false;
         loop {
-            let patience = if may_be_under_way { deadline } else { begin_deadline };
+            let asked_at = Instant::now();
             let failed = match self.answering_node(patience).await {
                 Err(failed) => failed,
                 Ok(node) => {
@@ -160,7 +163,10 @@ impl Cluster {
                 return Err(final_error(failure, may_be_under_way));
             }
             may_be_under_way |= !failed.is_not_applied();
-            let patience = if may_be_under_way { deadline } else { begin_deadline };
+            // A try that has waited long for a node to catch up has got somewhere, too.
+            if !failed.is_not_applied() || may_be_under_way && asked_at.elapsed() > HELD_UP_MAX {
+                patience = deadline.min(deadline_in(HELD_UP_MAX.max(self.client.call_deadline())));
+            }
             if (may_be_under_way && again == Again::Undoes) || !retry.wait(&failed, patience).await {
                 return Err(failed.at_the_deadline(may_be_under_way));
             }

@@ -24,8 +24,7 @@ fn client_of_a_silent_node(deadline: Duration) -> Cairn {
 }
 
 /// A client of a node that answers the first question on a connection; that is cut, or hangs, before the second answer.
-fn client_of_a_node_that_answers_once(lost_after: Duration, hangs: bool) -> Cairn {
-    let cluster = MemoryCairn::new();
+fn client_of_a_node_that_answers_once(cluster: &MemoryCairn, lost_after: Duration, hangs: bool) -> Cairn {
     let node = cluster.clone();
     let connector = move |address: String| {
         let connecting = late_connection(node.clone(), address, lost_after * 2 / 3);
@@ -238,7 +237,7 @@ async fn a_first_endpoint_that_is_only_a_little_slower_than_the_others_is_stayed
 #[tokio::test(start_paused = true)]
 async fn handing_leadership_over_ends_at_the_clients_deadline_as_unknown_with_what_to_do_next() {
     let begun = Instant::now();
-    let cairn = client_of_a_node_that_answers_once(Duration::from_millis(100), true);
+    let cairn = client_of_a_node_that_answers_once(&MemoryCairn::new(), Duration::from_millis(100), true);
     let error = cairn.cluster().transfer_leader(None, Some(cairn_machine::NodeId(2))).await.unwrap_err();
     assert!(matches!(&error, Error::Unknown { message } if message.ends_with("ask again to go on")), "{error}");
     assert!(begun.elapsed() < Duration::from_secs(21), "{:?}", begun.elapsed());
@@ -247,10 +246,25 @@ async fn handing_leadership_over_ends_at_the_clients_deadline_as_unknown_with_wh
 #[tokio::test(start_paused = true)]
 async fn handing_leadership_to_any_other_node_is_not_asked_for_again_once_its_answer_is_lost() {
     let (begun, lost_after) = (Instant::now(), Duration::from_millis(100));
-    let cairn = client_of_a_node_that_answers_once(lost_after, false);
+    let cairn = client_of_a_node_that_answers_once(&MemoryCairn::new(), lost_after, false);
     let error = cairn.cluster().transfer_leader(None, None).await.unwrap_err();
     assert!(matches!(&error, Error::Unknown { message } if message.ends_with("before asking again")), "{error}");
     assert!(begun.elapsed() < 2 * lost_after, "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_nobody_can_go_on_with_is_given_up_as_unknown_after_a_minute() {
+    let (cluster, begun) = (MemoryCairn::new(), Instant::now());
+    let cairn = client_of_a_node_that_answers_once(&cluster, Duration::from_millis(100), false);
+    let dying = async {
+        // Between the answer to the first question and that to the change.
+        tokio::time::sleep(Duration::from_millis(90)).await;
+        cluster.stop(0);
+    };
+    let operator = cairn.cluster();
+    let (added, ()) = tokio::join!(operator.add("node-4:2"), dying);
+    assert!(matches!(added, Err(Error::Unknown { .. })), "{added:?}");
+    assert!((55..70).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

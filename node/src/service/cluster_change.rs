@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::core::{Core, Shard};
 use crate::failure;
-use newcomer::{hello_at, waiting_node};
+use newcomer::{hello_at, unless_gone, waiting_node};
 use steps::Steps;
 
 /// Makes changes, one at a time.
@@ -43,12 +43,7 @@ impl Changes {
         self.in_turn(move |core, mut steps| async move {
             let hello = hello_at(&core, &peer_address).await?;
             let node = waiting_node(&core, &core.shards, &peer_address, hello, None).await?;
-            follow_every_shard(&core.shards, &node, &mut steps).await?;
-            steps.pass_return()?;
-            for shard in &core.shards {
-                steps.make(shard, |members| members.is_voter(node.node_id), || shard.group.promote([node.node_id])).await?;
-                steps.did(format!("{node} votes in shard {}", shard.id));
-            }
+            unless_gone(&core, &node, give_votes(&core.shards, &node, &mut steps)).await?;
             Ok(steps.response())
         })
         .await
@@ -87,17 +82,7 @@ impl Changes {
             let hello = hello_at(&core, &peer_address).await?;
             let shards = shards_left(&core, old, &hello.node, &mut steps).await;
             let node = waiting_node(&core, &shards, &peer_address, hello, Some(old)).await?;
-            // Else nothing is left to be done, or the leaders say what is wrong.
-            if shards.iter().any(|shard| shard.group.status().members.get(old).is_some()) {
-                check_place_is_free(&shards, old, &node)?;
-                follow_every_shard(&shards, &node, &mut steps).await?;
-            }
-            let_silence_show(&core).await;
-            steps.pass_return()?;
-            for shard in shards_of(&core, &shards, old) {
-                steps.make(shard, |members| members.get(old).is_none(), || shard.group.replace(old, node.clone())).await?;
-                steps.did(format!("{node} has the place of node {old} in shard {}", shard.id));
-            }
+            unless_gone(&core, &node, give_place(&core, &shards, old, &node, &mut steps)).await?;
             tell_of_missing_votes(&core, old, &mut steps).await;
             Ok(steps.response())
         })
@@ -161,6 +146,33 @@ impl Changes {
         });
         made.await.unwrap_or_else(|error| Err(Failure::unknown(format!("the change ended badly: {error}"))))
     }
+}
+
+/// Makes a node a voter of every shard.
+async fn give_votes(shards: &[Shard], node: &NodeInfo, steps: &mut Steps) -> Result<(), Failure> {
+    follow_every_shard(shards, node, steps).await?;
+    steps.pass_return()?;
+    for shard in shards {
+        steps.make(shard, |members| members.is_voter(node.node_id), || shard.group.promote([node.node_id])).await?;
+        steps.did(format!("{node} votes in shard {}", shard.id));
+    }
+    Ok(())
+}
+
+/// Puts a node into the place of another in these shards.
+async fn give_place(core: &Core, shards: &[Shard], old: NodeId, node: &NodeInfo, steps: &mut Steps) -> Result<(), Failure> {
+    // Else nothing is left to be done, or the leaders say what is wrong.
+    if shards.iter().any(|shard| shard.group.status().members.get(old).is_some()) {
+        check_place_is_free(shards, old, node)?;
+        follow_every_shard(shards, node, steps).await?;
+    }
+    let_silence_show(core).await;
+    steps.pass_return()?;
+    for shard in shards_of(core, shards, old) {
+        steps.make(shard, |members| members.get(old).is_none(), || shard.group.replace(old, node.clone())).await?;
+        steps.did(format!("{node} has the place of node {old} in shard {}", shard.id));
+    }
+    Ok(())
 }
 
 /// The shards in which a replacement may still be to be made. Where this node itself has been replaced nobody answers it any more, and of a

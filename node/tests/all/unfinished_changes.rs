@@ -182,3 +182,15 @@ async fn a_replacement_whose_caller_has_left_takes_nobody_out() {
     at_last(async || cluster.admin(1).replace(replace(2, 4)).await).await.expect("the right one is replaced");
     assert_eq!(voters(&cluster.status(1).await), [[1, 3, 4], [1, 3, 4]]);
 }
+
+#[tokio::test]
+async fn a_new_node_that_dies_while_it_catches_up_is_not_waited_for() {
+    let mut cluster = Cluster::of_founders(1, 2).await;
+    start_with_held_syncs(&mut cluster, 2).await;
+    let adding = begin_to_add(&cluster, 1, 2);
+    wait_for_learner(&cluster, 1, 2).await;
+    cluster.kill(2);
+    let added = tokio::time::timeout(common::WAIT_MAX, adding).await.expect("it ends").expect("no panic");
+    assert!(added.as_ref().is_err_and(|status| status.message().contains("node-2:2 does not answer")), "{added:?}");
+    assert_eq!(reason(added), Reason::Unknown, "it follows, without a vote");
+}

@@ -31,7 +31,8 @@ pub enum Command {
     Config(config::ConfigCommand),
     /// Look at the cluster and change it.
     ///
-    /// `--deadline` bounds how long a change may take to begin. One that has begun is waited for, up to 15 minutes.
+    /// `--deadline` bounds how long a change may take to begin. One that has begun is waited for, up to 15 minutes; about one if
+    /// its new node dies. Ctrl-C ends it, unless it has come to the votes.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Append, read, follow, delete, import and export events.

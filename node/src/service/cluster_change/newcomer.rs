@@ -3,9 +3,12 @@
 //! Invariant: it is taken in only if it waits for that: of this cluster, never part of any, set up with as many shards, and under a
 //! node id that was never used; and only if it is reached where it says, and can reach the members, as addresses never change.
 
+use std::time::Duration;
+
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::NodeId;
 use cairn_raft::{Hello, NodeInfo};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::steps::RETRY_INTERVAL;
@@ -15,6 +18,37 @@ use crate::settings::is_loopback;
 
 /// So often a waiting node is asked for an answer.
 const HELLO_TRIES: u32 = 3;
+/// Between two questions whether a node that catches up is still there.
+const HELLO_INTERVAL: Duration = Duration::from_secs(2);
+/// It is waited for no longer once it has not answered for so long.
+const SILENT_MAX: Duration = Duration::from_secs(10);
+
+/// Takes a node in, unless that is gone meanwhile: what waits for it to catch up would wait in vain. It may be a member of some shard by then.
+pub(super) async fn unless_gone(
+    core: &Core,
+    node: &NodeInfo,
+    taking_in: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    tokio::select! {
+        biased;
+        taken_in = taking_in => taken_in,
+        why = gone(core, node) => Err(Failure::unknown(format!("half done: {why}"))),
+    }
+}
+
+/// Ends when a node has long been silent, or is not at its address any more.
+async fn gone(core: &Core, node: &NodeInfo) -> String {
+    let mut heard_at = Instant::now();
+    loop {
+        tokio::time::sleep(HELLO_INTERVAL).await;
+        match hello_at(core, &node.peer_address).await {
+            Ok(hello) if hello.node.birth_id == node.birth_id => heard_at = Instant::now(),
+            Ok(_) => return format!("another node than {node} answers there, or one that has lost its data"),
+            Err(failure) if heard_at.elapsed() >= SILENT_MAX => return failure.message,
+            Err(_) => {}
+        }
+    }
+}
 
 /// What the node at an address says of itself.
 pub(super) async fn hello_at(core: &Core, peer_address: &str) -> Result<Hello, Failure> {
