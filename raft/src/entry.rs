@@ -27,7 +27,7 @@ const HEADER_BYTES: usize = 2;
 /// Bytes that are not what they should be. The node stops: an entry that was accepted is never skipped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RecordError {
-    #[error("record version {found} is not known to this build")]
+    #[error("record version {found} is not known to this build, which knows up to {VERSION}")]
     UnknownVersion { found: u8 },
     #[error("malformed {what}")]
     Malformed { what: &'static str },
@@ -81,14 +81,17 @@ pub(crate) fn encode_payload(payload: &RaftPayload) -> Bytes {
     }
 }
 
+/// Refuses what an entry of another version carries.
+pub(crate) fn check_version(bytes: &[u8]) -> Result<(), RecordError> {
+    bytes.first().filter(|found| **found != VERSION).map_or(Ok(()), |&found| Err(RecordError::UnknownVersion { found }))
+}
+
 /// Decodes what an entry carries. A batch is looked into only when it is applied.
 pub(crate) fn decode_payload(bytes: &Bytes) -> Result<RaftPayload, RecordError> {
     if bytes.len() < HEADER_BYTES {
         return Err(RecordError::Malformed { what: "record header" });
     }
-    if bytes[0] != VERSION {
-        return Err(RecordError::UnknownVersion { found: bytes[0] });
-    }
+    check_version(bytes)?;
     match bytes[1] {
         KIND_BLANK if bytes.len() == HEADER_BYTES => Ok(EntryPayload::Blank),
         KIND_BATCH => Ok(EntryPayload::Normal(Record(bytes.clone()))),

@@ -111,6 +111,8 @@ struct Inner {
     failed: watch::Receiver<Option<Fatal>>,
     /// What this node has acknowledged and does not hold any more: it must not vote or answer again.
     lost: watch::Sender<Option<String>>,
+    /// What a peer has sent that this program does not know.
+    outdated: watch::Sender<Option<String>>,
     life: Life,
     /// Ends the group's tasks.
     stop: CancellationToken,
@@ -397,6 +399,11 @@ impl Group {
     /// Stops the shard on this node for good, as the node does not hold what it has acknowledged.
     pub(crate) fn note_lost(&self, what: String) {
         self.inner.lost.send_if_modified(|lost| lost.replace(what).is_none());
+    }
+
+    /// Stops the shard on this node, which cannot follow a newer program (decision 30).
+    pub(crate) fn note_outdated(&self, what: String) {
+        self.inner.outdated.send_replace(Some(what));
     }
 
     /// Refuses once something that was acknowledged is found to be lost.

@@ -360,6 +360,9 @@ async fn first_append(incoming: &mut Streaming<proto::AppendRequest>, shards: u1
 
 fn admit_append(group: &Group, message: proto::AppendRequest, from: Party) -> Result<AppendEntriesRequest<Types>, Status> {
     let acknowledged = message.acknowledged.as_ref().map(take_log_id);
+    if let Some(unknown) = message.entries.iter().find_map(|entry| crate::entry::check_version(&entry.record).err()) {
+        group.note_outdated(format!("an entry of node {}: {unknown}", from.node_id));
+    }
     let append = take_append(message)?;
     check_ballot(group, &append.vote, from)?;
     if let Some(acknowledged) = acknowledged {

@@ -151,6 +151,7 @@ impl Group {
             turn: watch::Sender::default(),
             failed,
             lost: watch::Sender::new(None),
+            outdated: watch::Sender::new(None),
             life,
             stop: CancellationToken::new(),
         });
@@ -256,7 +257,7 @@ async fn watch_for_failure(group: std::sync::Weak<Inner>, sender: watch::Sender<
     let (stop, shard, raft) = (inner.stop.clone(), inner.settings.shard, inner.raft.clone());
     let mut metrics = raft.server_metrics();
     let mut tables = inner.tables.failed();
-    let mut lost = inner.lost.subscribe();
+    let (mut lost, mut outdated) = (inner.lost.subscribe(), inner.outdated.subscribe());
     let pulse_stopped = pulse::stopped(raft.clone(), inner.log.clone(), inner.tables.clone());
     let life = inner.life.clone();
     drop(inner);
@@ -275,6 +276,7 @@ async fn watch_for_failure(group: std::sync::Weak<Inner>, sender: watch::Sender<
             }
             Err(_) => return,
         },
+        Ok(outdated) = outdated.wait_for(Option::is_some) => outdated.clone().unwrap_or_default(),
         () = async { while metrics.changed().await.is_ok() {} } => core_failure(&raft),
         () = life.panicked() => "one of its tasks panicked".to_owned(),
         reason = pulse_stopped => reason,

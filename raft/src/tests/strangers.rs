@@ -113,7 +113,7 @@ async fn a_malformed_call_is_an_error_and_the_shard_goes_on() {
         ("no such shard", append(9, 0, &[1, 0]), Code::Aborted),
         ("a shard out of range", append(70_000, 0, &[1, 0]), Code::InvalidArgument),
         ("a hole", append(0, 7, &[1, 0]), Code::InvalidArgument),
-        ("an unknown record", append(0, 0, &[9, 9]), Code::InvalidArgument),
+        ("an unknown record", append(0, 0, &[1, 9]), Code::InvalidArgument),
         ("an empty record", append(0, 0, &[]), Code::InvalidArgument),
     ];
     for (what, message, code) in cases {
@@ -128,6 +128,24 @@ async fn a_malformed_call_is_an_error_and_the_shard_goes_on() {
     let mut client = link.client();
     assert_eq!(client.checkpoint(request).await.unwrap_err().code(), Code::InvalidArgument);
     world.write("a", 1).await;
+}
+
+#[tokio::test]
+async fn an_entry_of_a_newer_version_stops_the_shard_and_condemns_nothing() {
+    let world = World::born(3).await;
+    let (peers, target) = (caller(&world, world.nodes[1].identity()), Party::from(&world.nodes[0].info));
+    let entry = proto::Entry { term: 1, leader: 2, index: 0, record: bytes::Bytes::from_static(&[2, 0]) };
+    let ballot = Some(proto::Ballot { term: 1, node_id: 2, committed: true });
+    let message = proto::AppendRequest { ballot, entries: vec![entry], ..Default::default() };
+    let mut client = peers.link("peer-1:1").unwrap().client();
+    client.append(peers.request(tokio_stream::iter([message]), Some(target))).await.expect_err("it is refused");
+    let mut failed = world.nodes[0].group().failed();
+    let stopped = tokio::time::timeout(STREAM_STALL_MAX * 20, failed.wait_for(Option::is_some)).await;
+    let fatal = stopped.expect("it stops").unwrap().clone().unwrap();
+    assert!(
+        fatal.reason.ends_with("version 2 is not known to this build, which knows up to 1") && !fatal.is_lasting,
+        "{fatal:?}"
+    );
 }
 
 #[tokio::test]
