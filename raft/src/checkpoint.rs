@@ -251,11 +251,11 @@ fn meta_of(installed: &CompleteCheckpoint, head: &proto::CheckpointHead) -> Resu
 /// What lasts is told apart, so that whoever sends waits before it tries again: a disk without room, and another checkpoint that comes in, as from
 /// the leader before this one.
 fn not_installed(error: &CheckpointError) -> Status {
+    if let CheckpointError::NoRoom { .. } | CheckpointError::Refused { .. } = error {
+        tracing::warn!(%error, "a checkpoint is refused");
+    }
     match error {
-        CheckpointError::NoRoom { .. } => {
-            tracing::warn!(%error, "a checkpoint is refused");
-            Status::resource_exhausted(error.to_string())
-        }
+        CheckpointError::NoRoom { .. } => Status::resource_exhausted(error.to_string()),
         CheckpointError::Tables(TablesError::TooMany { .. }) => Status::new(NOT_NOW, error.to_string()),
         CheckpointError::Refused { .. } | CheckpointError::Tables(_) => tables_failed(error),
     }

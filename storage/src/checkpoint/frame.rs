@@ -61,29 +61,29 @@ impl Link {
     }
 
     /// Opens the next frame; the error says what is wrong with it.
-    pub(super) fn open(&mut self, frame: &Bytes) -> Result<(FrameKind, Bytes), &'static str> {
+    pub(super) fn open(&mut self, frame: &Bytes) -> Result<(FrameKind, Bytes), String> {
         let (content, checksum) = frame.split_last_chunk::<CHECKSUM_BYTES>().ok_or("too short")?;
         let (header, body) = content.split_first_chunk::<HEADER_BYTES>().ok_or("too short")?;
         if header[..4] != MAGIC {
-            return Err("not a frame");
+            return Err("not a frame".to_owned());
         }
         if header[4] != VERSION {
-            return Err("of a version that this build does not know");
+            return Err(format!("of version {}, and this build knows up to {VERSION}", header[4]));
         }
         let kind = match header[5] {
             1 => FrameKind::Records,
             2 => FrameKind::End,
-            _ => return Err("of an unknown kind"),
+            _ => return Err("of an unknown kind".to_owned()),
         };
         if header[6..14] != self.index.to_be_bytes() {
-            return Err("out of order");
+            return Err("out of order".to_owned());
         }
         if header[14..18] != u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes() {
-            return Err("of the wrong length");
+            return Err("of the wrong length".to_owned());
         }
         let expected = xxh3_64_with_seed(content, self.chain);
         if *checksum != expected.to_be_bytes() {
-            return Err("damaged, or of another checkpoint");
+            return Err("damaged, or of another checkpoint".to_owned());
         }
         *self = Self { index: self.index + 1, chain: expected };
         Ok((kind, frame.slice(HEADER_BYTES..HEADER_BYTES + body.len())))

@@ -19,7 +19,7 @@ pub(super) const HEADER_BYTES: usize = 64;
 /// Persisted.
 const MAGIC: [u8; 4] = *b"CRNL";
 
-/// What a frame is for. Persisted: never reuse a number.
+/// What a frame is for. Persisted: never reuse a number, and raise the version with a new one, or an older program takes it for a torn tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameKind {
     /// The first frame of a segment: the state of every shard.

@@ -11,7 +11,7 @@ use crate::EntryId;
 /// What stands before a record's payload.
 pub(super) const RECORD_HEADER_BYTES: usize = 36;
 
-/// Persisted: never reuse a number.
+/// Persisted: never reuse a number, and raise the frames' version with a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordKind {
     /// An entry at the end of its shard's log.

@@ -51,6 +51,21 @@ impl From<EngineError> for TablesError {
 
 impl From<DecodeError> for TablesError {
     fn from(error: DecodeError) -> Self {
-        Self::Damaged { what: error.to_string() }
+        match error {
+            // A newer program reads it (decision 30): nobody is to be told that it is lost, or to replace a disk.
+            DecodeError::UnknownFormat { .. } | DecodeError::UnknownRules { .. } => Self::broken(error.to_string()),
+            DecodeError::Malformed { .. } => Self::damaged(error.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_of_a_newer_format_stops_the_node_and_is_no_damage() {
+        let newer = cairn_machine::Head::decode(&bytes::Bytes::from_static(&[2, 0])).expect_err("version 2");
+        assert!(matches!(newer.into(), TablesError::Broken { reason } if reason.contains("version 2")));
     }
 }
