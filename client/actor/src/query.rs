@@ -298,16 +298,14 @@ impl ReadJournal {
         Slice::of(persistence_id).number()
     }
 
-    /// All slices in so many ranges of equal size; none if there are no such.
+    /// All slices in so many ranges, whose sizes differ by one at most; no more ranges than there are slices.
     ///
-    /// Akka: `sliceRanges`; `numberOfSlices` is 1024 here too.
+    /// Akka: `sliceRanges`, which takes only a divisor of `numberOfSlices`; that is 1024 here too.
     #[must_use]
     pub fn slice_ranges(ranges: u16) -> Vec<RangeInclusive<u16>> {
-        if ranges == 0 || !SLICES.is_multiple_of(ranges) {
-            return Vec::new();
-        }
-        let size = SLICES / ranges;
-        (0..ranges).map(|index| index * size..=index * size + size - 1).collect()
+        let ranges = ranges.min(SLICES);
+        let first = |index: u16| index * (SLICES / ranges) + index.min(SLICES % ranges);
+        (0..ranges).map(|index| first(index)..=first(index + 1) - 1).collect()
     }
 }
 

@@ -108,6 +108,16 @@ async fn slices_that_are_none_are_refused() {
             let refused = world.read.events_by_slices(None, slices, &Offset::START).await;
             assert!(matches!(refused.err(), Some(Error::Invalid { .. })));
         }
-        assert!(ReadJournal::slice_ranges(0).is_empty() && ReadJournal::slice_ranges(3).is_empty());
+    }
+}
+
+#[test]
+fn any_number_of_workers_shares_all_slices_evenly() {
+    assert!(ReadJournal::slice_ranges(0).is_empty());
+    for workers in (1..=1025).chain([u16::MAX]) {
+        let ranges = ReadJournal::slice_ranges(workers);
+        assert_eq!(ranges.len(), usize::from(workers.min(1024)));
+        assert!(ranges.iter().all(|range| range.len() - 1024 / ranges.len() <= 1), "{workers}");
+        assert!(ranges.into_iter().flatten().eq(0..1024), "{workers}");
     }
 }
