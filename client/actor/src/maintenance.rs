@@ -76,6 +76,8 @@ struct Requests<S> {
     ends_at: Option<Instant>,
     /// Tells the deletions that wait now of the next save that fails.
     has_save_failed: Option<Arc<AtomicBool>>,
+    /// The number of the last snapshot that was to be saved, unless that has failed.
+    saving_to: SequenceNumber,
     /// One permit a byte of a snapshot.
     snapshot_room: Arc<Semaphore>,
 }
@@ -92,6 +94,7 @@ impl<S: Send + 'static> Requests<S> {
             held,
             ends_at: None,
             has_save_failed: None,
+            saving_to: SequenceNumber(0),
             snapshot_room,
         })
     }
@@ -101,6 +104,15 @@ impl<S: Send + 'static> Requests<S> {
         self.snapshot_room.clone().try_acquire_many_owned(bytes).map_err(|_| Error::Unavailable {
             message: format!("the snapshots of this actor that are not saved yet may have {UNSAVED_BYTES_MAX} bytes"),
         })
+    }
+
+    fn note_failed_save(&mut self, number: SequenceNumber) {
+        if let Some(has_save_failed) = self.has_save_failed.take() {
+            has_save_failed.store(true, Ordering::Relaxed);
+        }
+        if self.saving_to == number {
+            self.saving_to = SequenceNumber(0);
+        }
     }
 
     fn is_empty(&self) -> bool {
@@ -179,10 +191,8 @@ impl<S: Send + 'static> Maintenance<S> {
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(Origin, Signal<S>)> {
         let Some(requests) = &mut self.0 else { return Poll::Pending };
         let told = requests.poll(cx);
-        if let Poll::Ready((_, Signal::SnapshotNotSaved { .. })) = told
-            && let Some(has_save_failed) = requests.has_save_failed.take()
-        {
-            has_save_failed.store(true, Ordering::Relaxed);
+        if let Poll::Ready((_, Signal::SnapshotNotSaved { number, .. })) = told {
+            requests.note_failed_save(number);
         }
         if told.is_pending() && requests.is_empty() && requests.ends_at.is_none() {
             self.0 = None;
@@ -200,6 +210,11 @@ impl<S: Send + 'static> Maintenance<S> {
     /// The oldest signal that is kept, if there is one and it is its turn.
     pub(crate) fn take_held_if(&mut self, is_its_turn: impl FnOnce() -> bool) -> Option<Signal<S>> {
         self.0.as_mut().filter(|requests| !requests.held.is_empty() && is_its_turn())?.held.pop_front()
+    }
+
+    /// The number of a snapshot that is on its way, or 0: an actor's deletion behind it is not made if it fails.
+    pub(crate) fn saving_to(&self) -> SequenceNumber {
+        self.0.as_ref().map_or(SequenceNumber(0), |requests| requests.saving_to)
     }
 
     /// Carries out a request when its turn comes. What is told if it fails, gets no answer in time, or is one too many, `failed` says.
@@ -246,6 +261,7 @@ impl<S: Send + 'static> Maintenance<S> {
     ) {
         let failed = move |error: SnapshotError| Signal::SnapshotNotSaved { number, error };
         let requests = self.0.get_or_insert_with(Requests::new);
+        requests.saving_to = number;
         let admitted = payload.and_then(|payload| Ok((requests.room_for(&payload)?, payload)));
         self.push(origin, failed, async move {
             let (_room, payload) = admitted?;
@@ -290,26 +306,23 @@ impl<S: Send + 'static> Maintenance<S> {
         });
     }
 
-    /// Deletes events up to a number, of those up to `last`, which are there now.
+    /// Deletes the events that are allowed of those up to a number, or tells why none are.
     pub(crate) fn delete_events(
         &mut self,
         origin: Origin,
         stores: Stores,
         to: SequenceNumber,
-        last: SequenceNumber,
+        allowed: Result<SequenceNumber, DeleteError>,
         deletion: Deletion,
     ) {
         let failed = move |error: DeleteError| Signal::EventsNotDeleted { to, error };
         let has_save_failed = self.watch_saves(origin);
         self.push(origin, failed, async move {
-            if to > last && to != SequenceNumber::MAX {
-                return Err(DeleteError::Beyond { to, last });
-            }
+            let allowed = allowed?;
             if has_save_failed() {
                 return Err(DeleteError::BehindFailedSave);
             }
-            // What is persisted while this waits for its turn is none of them.
-            stores.store.delete_to(&stores.persistence_id, to.min(last), deletion, stores.claim.as_ref()).await?;
+            stores.store.delete_to(&stores.persistence_id, allowed, deletion, stores.claim.as_ref()).await?;
             Ok(Signal::EventsDeleted { to })
         });
     }

@@ -114,6 +114,10 @@ pub enum DeleteError {
     /// A snapshot was not saved, and the actor had not heard so when it asked for this: nothing was asked of the journal.
     #[error("the snapshot before it was not saved")]
     BehindFailedSave,
+    /// The actor has [delivered](crate::outbox::Outbox) messages, and no snapshot stands for all these events: it would lose what is
+    /// unconfirmed, and give ids again, which a receiver takes for repetitions. Nothing was asked of the journal.
+    #[error("no snapshot holds the deliveries of these events")]
+    HoldsDeliveries,
     /// The journal failed.
     #[error(transparent)]
     Store(#[from] Error),

@@ -8,7 +8,7 @@ use crate::effect::Maintain;
 use crate::maintenance::Origin;
 use crate::outbox::Redelivery;
 use crate::retention::{RetentionCycle, RetentionStep, SnapshotDue};
-use crate::signal::{Signal, SnapshotError};
+use crate::signal::{DeleteError, Signal, SnapshotError};
 
 /// What follows from a snapshot that may have been due.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,19 @@ impl<B: Behavior> Cell<B> {
         let last = self.context.last_sequence_number;
         // Without history the last event is the state.
         let to = if self.kind.shared().history.is_kept() { to } else { to.min(SequenceNumber(last.0.saturating_sub(1))) };
-        self.maintenance.delete_events(origin, self.stores.clone(), to, last, deletion);
+        let allowed = self.deletable(to);
+        self.maintenance.delete_events(origin, self.stores.clone(), to, allowed, deletion);
+    }
+
+    /// Up to where a deletion goes that is asked for now: what is persisted while it waits for its turn is none of it.
+    fn deletable(&mut self, to: SequenceNumber) -> Result<SequenceNumber, DeleteError> {
+        let last = self.context.last_sequence_number;
+        if to > last && to != SequenceNumber::MAX {
+            return Err(DeleteError::Beyond { to, last });
+        }
+        let (to, saved_to) = (to.min(last), self.context.last_snapshot_number.max(self.maintenance.saving_to()));
+        let is_lost = to > saved_to && self.behavior.outbox().is_some_and(|outbox| outbox.has_delivered());
+        if is_lost { Err(DeleteError::HoldsDeliveries) } else { Ok(to) }
     }
 
     /// Takes the step that follows one which has ended so.

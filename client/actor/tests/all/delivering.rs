@@ -16,11 +16,11 @@ use cairn_actor::format::Refusal;
 use cairn_actor::kind::{ActorKind, Supervision};
 use cairn_actor::outbox::{Outbox, Redelivery};
 use cairn_actor::retention::Retention;
-use cairn_actor::signal::{Signal, SnapshotError};
+use cairn_actor::signal::{DeleteError, Signal, SnapshotError};
 use cairn_actor::store::Store;
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_client::memory::MemoryCairn;
-use cairn_client::{Cairn, Deletion, Error};
+use cairn_client::{Cairn, Deletion, Error, SequenceNumber};
 use futures::FutureExt;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -117,6 +117,7 @@ impl Behavior for Sender {
         match signal {
             Signal::Superseded { .. } => self.notes.add("superseded"),
             Signal::SnapshotNotSaved { error: SnapshotError::LacksDeliveries, .. } => self.notes.add("not saved"),
+            Signal::EventsNotDeleted { error: DeleteError::HoldsDeliveries, .. } => self.notes.add("not deleted"),
             _ => {}
         }
         Effect::none()
@@ -360,6 +361,19 @@ async fn entity_with_messages_that_are_not_confirmed_goes_on_sending() {
     seconds(60.0).await;
     assert!(sent.load(Ordering::Relaxed) > 8);
     actor.tell(Command::Rest).await.unwrap_or_else(|_| panic!("it runs"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_that_no_snapshot_stands_for_are_not_deleted_so_that_no_id_is_given_twice() {
+    let (world, _, actor) = owing(DeliverySettings::default()).await;
+    let delete_all = || Effect::delete_events(SequenceNumber::MAX, Deletion::Permanent);
+    for command in [Command::Confirm(1), Command::Do(delete_all), Command::Crash] {
+        actor.tell(command).await.unwrap_or_else(|_| panic!("it runs"));
+        seconds(1.0).await;
+    }
+    send(&actor, "b").await;
+    let notes = world.notes.all();
+    assert!(notes[1] == "not deleted" && notes[2].starts_with("b 2"), "{notes:?}");
 }
 
 #[tokio::test(start_paused = true)]
