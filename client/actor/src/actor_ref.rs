@@ -14,7 +14,7 @@ use crate::mailbox::{Asked, Mailbox};
 
 /// A reference to an actor: cheap to clone, and valid while the actor rests, restarts or recovers.
 ///
-/// Akka: `ActorRef[Command]`, and for an actor of [`Entities`](crate::registry::Entities) `EntityRef[Command]`.
+/// Akka: `ActorRef`, `ActorRef[Command]`, and for an actor of [`Entities`](crate::registry::Entities) `EntityRef[Command]`.
 pub struct ActorRef<C> {
     mailbox: Arc<Mailbox<C>>,
 }

@@ -37,6 +37,7 @@ pub type Answer = Result<u64, Refused>;
 pub enum Refused {
     Closed,
     NotEnough,
+    TooMuch,
 }
 
 impl Behavior for Account {
@@ -65,6 +66,9 @@ impl Behavior for Account {
                 Effect::reply(reply_to, Err(Refused::Closed))
             }
             Command::Withdraw { cents, reply_to } if cents > state.cents => Effect::reply(reply_to, Err(Refused::NotEnough)),
+            Command::Deposit { cents, reply_to } if cents > u64::MAX - state.cents => {
+                Effect::reply(reply_to, Err(Refused::TooMuch))
+            }
             Command::Deposit { cents, reply_to } => answered(Effect::persist(Event::Deposited { cents }), reply_to),
             Command::Withdraw { cents, reply_to } => answered(Effect::persist(Event::Withdrawn { cents }), reply_to),
             // What is left is paid out.
