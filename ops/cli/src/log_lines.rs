@@ -2,8 +2,13 @@
 
 use anyhow::{anyhow, bail};
 use cairn_node::{LogFormat, TelemetrySettings};
+use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::fmt::MakeWriter;
+
+/// Lines of a node that wait for standard error.
+const LINES_WAITING_MAX: usize = 8_192;
 
 /// Which log lines are written.
 ///
@@ -23,10 +28,25 @@ pub fn filter(telemetry: &TelemetrySettings) -> anyhow::Result<EnvFilter> {
 /// # Errors
 /// A wrong filter, or that lines are written already.
 pub fn to_standard_error(telemetry: &TelemetrySettings) -> anyhow::Result<()> {
+    write_to(std::io::stderr, telemetry)
+}
+
+/// The same for who must not stand still where standard error does, as a node: lines wait for a thread of their own, and are lost when there
+/// are too many. Dropping what this gives waits a second for the last ones.
+///
+/// # Errors
+/// As [`to_standard_error`].
+pub fn to_standard_error_without_waiting(telemetry: &TelemetrySettings) -> anyhow::Result<WorkerGuard> {
+    let lines = NonBlockingBuilder::default().buffered_lines_limit(LINES_WAITING_MAX).thread_name("cairn-lines");
+    let (lines, last_lines) = lines.lossy(true).finish(std::io::stderr());
+    write_to(lines, telemetry).map(|()| last_lines)
+}
+
+fn write_to(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, telemetry: &TelemetrySettings) -> anyhow::Result<()> {
     let filter = filter(telemetry)?;
     // A line that cannot be written, as its disk is full or its reader gone, is lost. To say so on standard error would panic in whichever
     // task has logged it.
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).log_internal_errors(false);
+    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).log_internal_errors(false);
     let set = match telemetry.format {
         LogFormat::Text => lines.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).try_init(),
         LogFormat::Json => lines.json().try_init(),

@@ -3,11 +3,12 @@
 use std::io::Read;
 
 use anyhow::{Context, anyhow};
-use cairn_node::{Node, Parts};
+use cairn_node::{Node, Parts, Settings};
 use clap::Args;
 
 use crate::config::SettingsArguments;
-use crate::{log_lines, open_files, signals};
+use crate::exit::Exit;
+use crate::{failure, log_lines, open_files, signals};
 
 /// `cairn node ..`
 #[derive(Debug, Args)]
@@ -25,7 +26,13 @@ pub struct NodeArguments {
 /// If it cannot start, or a part of it broke.
 pub async fn run(arguments: &NodeArguments) -> anyhow::Result<()> {
     let settings = arguments.settings.load()?.settings;
-    log_lines::to_standard_error(&settings.telemetry)?;
+    let _last_lines = log_lines::to_standard_error_without_waiting(&settings.telemetry)?;
+    let ended = serve(settings, arguments.stop_with_parent).await;
+    signals::exit_soon(ended.as_ref().map_or_else(failure::exit_of, |()| Exit::Done));
+    ended
+}
+
+async fn serve(settings: Settings, stop_with_parent: bool) -> anyhow::Result<()> {
     open_files::raise_limit(settings.limits.connections_max);
     let node_id = settings.node.id;
     let parts = Parts::production(&settings).context("take what the node needs from the system")?;
@@ -39,7 +46,7 @@ pub async fn run(arguments: &NodeArguments) -> anyhow::Result<()> {
     tokio::select! {
         biased;
         result = signalled => result?,
-        () = parent_gone(arguments.stop_with_parent) => tracing::info!("stopping, as the parent process is gone"),
+        () = parent_gone(stop_with_parent) => tracing::info!("stopping, as the parent process is gone"),
         failure = node.failed() => {
             return Err(anyhow!(failure).context(format!("node {node_id} cannot go on")));
         }

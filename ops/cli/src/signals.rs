@@ -10,6 +10,8 @@ use crate::exit::{Exit, Stop};
 
 /// How long work may take to come to a place where it can be dropped.
 const NOTICE_MAX: Duration = Duration::from_secs(2);
+/// How long a process that is done may take to say so.
+const LAST_WORDS_MAX: Duration = Duration::from_secs(5);
 
 /// Returns when somebody asks the process to stop: Ctrl-C, SIGTERM, or a terminal that is closed.
 ///
@@ -32,6 +34,17 @@ pub async fn unless_stopped<T>(work: impl Future<Output = anyhow::Result<T>>) ->
         result = stop() => result.and(Err(anyhow!(Stop::new(Exit::Interrupted, "stopped")))),
         result = &mut work => result,
     }
+}
+
+/// Ends the process in a while, if it has not ended by then: its last words may wait for a reader that never comes, and a supervisor for its end.
+pub fn exit_soon(exit: Exit) {
+    #[expect(clippy::disallowed_methods, reason = "no runtime is left by then")]
+    let end = move || {
+        std::thread::sleep(LAST_WORDS_MAX);
+        std::process::exit(exit as i32)
+    };
+    // Without it the process ends as any other does.
+    drop(std::thread::Builder::new().name("cairn-exit".to_owned()).spawn(end));
 }
 
 /// Ends the process a while after a signal, unless what this gives is dropped before. The runtime's only thread hears of none while it

@@ -1,6 +1,6 @@
 //! Processes whose output nobody takes, and signals that come at a bad time.
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, PipeWriter, Read};
 use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -22,14 +22,31 @@ fn code_after_sigterm(mut process: Process) -> Option<i32> {
     wait_for("it ends", || process.0.try_wait().expect("it is our child")).code()
 }
 
-#[test]
-fn a_node_whose_log_lines_cannot_be_written_serves_and_stops_as_any_other() {
+fn serves_and_stops_with_log_lines_to(pipe: PipeWriter) {
     let (_dir, cluster) = at_rest();
-    let (_, unread) = std::io::pipe().expect("a pipe");
-    let node = cairn().args(["node", "--config"]).arg(cluster.dir.join("node-1.toml")).stderr(unread).spawn();
+    let node = cairn().args(["node", "--config"]).arg(cluster.dir.join("node-1.toml")).stderr(pipe).spawn();
     let node = Process(node.expect("the binary runs"));
     cluster.run(&["journal", "append", "order-1", "one"]).ok();
     assert_eq!(code_after_sigterm(node), Some(0));
+}
+
+#[test]
+fn a_node_whose_log_lines_cannot_be_written_serves_and_stops_as_any_other() {
+    let (_, unread) = std::io::pipe().expect("a pipe");
+    serves_and_stops_with_log_lines_to(unread);
+}
+
+#[test]
+fn so_does_one_whose_log_lines_nobody_takes_and_it_ends_when_it_fails() {
+    let (_stalled, pipe) = std::io::pipe().expect("a pipe");
+    let filling = Command::new("cat").arg("/dev/zero").stdout(pipe.try_clone().expect("one more descriptor")).spawn();
+    let _filling = Process(filling.expect("it runs"));
+    serves_and_stops_with_log_lines_to(pipe.try_clone().expect("one more descriptor"));
+    let (_dir, cluster) = at_rest();
+    std::fs::write(cluster.dir.join("node-1/condemned"), "").expect("the directory is ours");
+    let node = cairn().args(["node", "--config"]).arg(cluster.dir.join("node-1.toml")).stderr(pipe).spawn();
+    let mut node = Process(node.expect("the binary runs"));
+    assert_eq!(wait_for("it ends", || node.0.try_wait().expect("it is our child")).code(), Some(8));
 }
 
 #[test]
