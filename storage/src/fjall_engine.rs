@@ -157,6 +157,10 @@ impl FjallEngine {
     /// [`EngineError::Unopenable`]: another process has it, it is of another version, or the disk refuses. [`EngineError::Damaged`].
     pub fn open(dir: &Path, settings: FjallSettings) -> Result<Self, EngineError> {
         let place = || dir.display().to_string();
+        if dir.is_symlink() && dir.try_exists().is_ok_and(|exists| !exists) {
+            let reason = "it is a link that leads nowhere: is its disk mounted?".to_owned();
+            return Err(EngineError::Unopenable { place: place(), reason });
+        }
         let suspicion = Suspicion::of(dir);
         unread::find_damage(dir, suspicion.is_raised()).map_err(|obstacle| match obstacle {
             Obstacle::Wrong { file, what } => {
@@ -188,7 +192,7 @@ impl FjallEngine {
     /// Whether somebody has the database in a directory open. Blocks.
     #[must_use]
     pub fn is_held(dir: &Path) -> bool {
-        File::open(dir.join(LOCK_NAME)).is_ok_and(|lock| matches!(lock.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
+        unread::open_lock(dir).is_ok_and(|lock| matches!(lock.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
     }
 
     /// Asks `free_bytes` how many bytes may still be written beside a path, instead of the operating system.

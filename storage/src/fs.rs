@@ -131,7 +131,7 @@ pub(crate) fn parent(path: &Path) -> &Path {
 /// # Errors
 /// As the operations give.
 pub async fn make_dir(fs: &dyn Fs, dir: &Path) -> io::Result<()> {
-    use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
     let mut unsure = vec![(dir, fs.exists(dir).await?)];
     for above in dir.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()) {
         if unsure.last().is_some_and(|(_, was_there)| *was_there) {
@@ -147,8 +147,8 @@ pub async fn make_dir(fs: &dyn Fs, dir: &Path) -> io::Result<()> {
             continue;
         }
         match fs.sync_dir(parent(dir)).await {
-            // Somebody else made it, and keeps the folder above to himself, or nobody can change what is in that.
-            Err(error) if was_there && matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem) => {}
+            // Somebody else made it, and keeps the folder above to himself, or nobody can change what is in that: an image knows no sync.
+            Err(error) if was_there && matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput) => {}
             synced => synced?,
         }
     }

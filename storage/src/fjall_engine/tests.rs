@@ -127,6 +127,15 @@ fn damaged_files_behind_a_link_stay_until_they_are_moved_and_new_ones_are_made_t
 }
 
 #[test]
+fn a_link_to_a_disk_that_is_not_mounted_is_no_damage() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let dir = parent.path().join("tables");
+    std::os::unix::fs::symlink(parent.path().join("disk/tables"), &dir).expect("links");
+    let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default()).err().expect("it is refused");
+    assert!(refused.to_string().ends_with("is its disk mounted?"), "{refused}");
+}
+
+#[test]
 fn a_database_of_which_the_disk_gives_something_not_back_is_damaged_and_one_that_may_not_be_read_is_not() {
     for (code, expected) in [(libc::EIO, true), (libc::EACCES, false), (libc::EMFILE, false), (libc::ENOSPC, false)] {
         let error = || std::io::Error::from_raw_os_error(code);

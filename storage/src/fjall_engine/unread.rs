@@ -63,6 +63,11 @@ pub(super) fn is_bad_sector(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::EIO)
 }
 
+/// The file that is locked by who has a database open. For writing: NFS locks no other for one alone.
+pub(super) fn open_lock(dir: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).open(dir.join(LOCK_NAME))
+}
+
 /// Looks for damage that opening would pass over, in a database that is there and that no other process has; `as_a_whole`: in every byte
 /// of it. Blocks.
 ///
@@ -74,7 +79,7 @@ pub(super) fn find_damage(dir: &Path, as_a_whole: bool) -> Result<(), Obstacle> 
         return Ok(());
     }
     // Held until everything was looked at: another process may be in the middle of a change.
-    let lock = match File::open(dir.join(LOCK_NAME)) {
+    let lock = match open_lock(dir) {
         Ok(lock) => Some(lock),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(error.into()),

@@ -197,3 +197,9 @@ async fn a_full_disk_takes_what_is_in_place_and_gives_back_what_is_removed() {
     fs.remove(Path::new("/a")).await.expect("remove");
     assert_eq!(fs.free_bytes(Path::new("/")).await.expect("space").available, 12);
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_folder_that_is_there_is_taken_though_the_one_above_knows_no_sync() {
+    make_dir(&OsFs::inline(), Path::new("/proc/sys")).await.expect("it is there");
+}
