@@ -168,6 +168,7 @@ impl FjallEngine {
             }
             Obstacle::Refused(error) => EngineError::Unopenable { place: place(), reason: error.to_string() },
         })?;
+        crate::fs::create_private_dir(dir).map_err(|error| not_opened(dir, &error.into()))?;
         let opened = Database::builder(dir)
             .cache_size(settings.cache_bytes)
             .max_cached_files(Some(settings.open_files_max))

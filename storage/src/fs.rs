@@ -17,6 +17,7 @@ mod os;
 
 pub use memory::MemoryFs;
 pub use os::OsFs;
+pub(crate) use os::create_private_dir;
 pub(crate) use os::disk_space;
 
 /// How to open a file.

@@ -2,7 +2,7 @@
 
 use std::fs::{self, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -65,10 +65,15 @@ pub(crate) fn disk_space(path: &Path) -> io::Result<DiskSpace> {
     Ok(DiskSpace { total: space.f_blocks.saturating_mul(block), available: space.f_bavail.saturating_mul(block) })
 }
 
+/// Makes a folder and those above it, as far as they are not there: what is in a new one is nobody's but its owner's. Blocks.
+pub(crate) fn create_private_dir(dir: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
+
 #[async_trait]
 impl Fs for OsFs {
     async fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.run("make folder", dir, |dir| fs::create_dir_all(dir)).await
+        self.run("make folder", dir, create_private_dir).await
     }
 
     async fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {

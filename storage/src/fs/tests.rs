@@ -203,3 +203,14 @@ async fn a_full_disk_takes_what_is_in_place_and_gives_back_what_is_removed() {
 async fn a_folder_that_is_there_is_taken_though_the_one_above_knows_no_sync() {
     make_dir(&OsFs::inline(), Path::new("/proc/sys")).await.expect("it is there");
 }
+
+#[tokio::test]
+async fn a_new_folder_is_its_owners_alone() {
+    use std::os::unix::fs::PermissionsExt;
+    let parent = tempfile::tempdir().expect("a folder for the test");
+    let dir = parent.path().join("data");
+    make_dir(&OsFs::inline(), &dir).await.expect("it is made");
+    let tables = parent.path().join("tables");
+    crate::fjall_engine::FjallEngine::open(&tables, Default::default()).expect("they are made");
+    assert_eq!([dir, tables].map(|dir| std::fs::metadata(dir).expect("it is there").permissions().mode() & 0o777), [0o700; 2]);
+}
