@@ -1,6 +1,7 @@
 //! A file that a command writes.
 //!
-//! Invariant: the file appears under its name when it is whole. A command that fails, or is stopped, leaves the one before it as it was.
+//! Invariant: the file appears under its name when it is whole. A command that fails, or is stopped, leaves the one before it as it was;
+//! but for a mount point, which is written over at the end.
 
 use std::fs::{File, Metadata, Permissions};
 use std::io::{self, Write};
@@ -74,15 +75,31 @@ impl Destination {
     /// What the system says.
     pub fn finish(self) -> anyhow::Result<()> {
         let finished = match self.out {
-            Out::Beside(beside) => {
-                let synced = beside.as_file().sync_all();
-                synced.and_then(|()| beside.persist(&self.path).map(drop).map_err(|error| error.error))
-            }
+            Out::Beside(beside) => put_in_place(beside, &self.path),
             Out::Direct(file) if file.metadata().is_ok_and(|found| found.is_file()) => file.sync_all(),
             // Most others cannot be synced.
             Out::Direct(_) => Ok(()),
         };
         finished.with_context(|| format!("write {}", self.path.display()))
+    }
+}
+
+/// A mount point, as a file that is handed into a container is, cannot be replaced: it is written over.
+fn put_in_place(beside: NamedTempFile, path: &Path) -> io::Result<()> {
+    beside.as_file().sync_all()?;
+    match beside.persist(path) {
+        Ok(_) => Ok(()),
+        Err(refused) if refused.error.kind() == io::ErrorKind::ResourceBusy => {
+            let written = File::create(path).and_then(|mut there| {
+                io::copy(&mut refused.file.reopen()?, &mut there)?;
+                there.sync_all()
+            });
+            // What was there is gone by now.
+            written.or_else(|error| {
+                Err(io::Error::other(format!("{error}; the whole file is {}", refused.file.keep()?.1.display())))
+            })
+        }
+        Err(refused) => Err(refused.error),
     }
 }
 
