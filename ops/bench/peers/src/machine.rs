@@ -197,12 +197,13 @@ mod tests {
 
     #[test]
     fn what_a_folder_occupies_counts_blocks_of_all_files() {
-        let dir = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).expect("a temporary folder");
-        let before = disk_bytes(dir.path());
+        let dir = tempfile::tempdir().expect("a temporary folder");
         std::fs::create_dir(dir.path().join("deep")).expect("a folder");
         std::fs::write(dir.path().join("deep/file"), vec![1; 100_000]).expect("a file");
         std::fs::File::open(dir.path().join("deep/file")).and_then(|file| file.sync_all()).expect("synced");
-        assert!((100_000..400_000).contains(&(disk_bytes(dir.path()) - before)));
+        // As few as the file system makes of it.
+        let blocks = std::fs::metadata(dir.path().join("deep/file")).expect("it is there").blocks();
+        assert!(blocks > 0 && disk_bytes(dir.path()) == blocks * 512);
     }
 
     #[test]

@@ -108,7 +108,10 @@ fn dev_starts_a_node_again_that_was_stopped_after_a_new_build_and_leaves_nothing
     build();
     // Whoever runs the tests may have chosen to ignore it.
     let mut dev = Command::new("env");
-    dev.arg("--default-signal=HUP").arg(&binary).args(["dev", "--free-ports", "--nodes", "1"]).env("TMPDIR", data.path());
+    let to_default = Some("--default-signal=HUP");
+    // Not that of busybox, nor an older one.
+    let is_known = |option: &&str| Command::new("env").args([option, "true"]).output().is_ok_and(|done| done.status.success());
+    dev.args(to_default.filter(is_known)).arg(&binary).args(["dev", "--free-ports", "--nodes", "1"]).env("TMPDIR", data.path());
     let mut dev = Process(dev.stdout(Stdio::piped()).spawn().expect("the binary runs"));
     let mut lines = BufReader::new(dev.0.stdout.take().expect("a pipe")).lines().map(|line| line.expect("output is text"));
     assert!(lines.any(|line| line.contains("Ctrl-C")));
