@@ -1,6 +1,7 @@
 //! Calls through a circuit breaker.
 
 use std::borrow::Cow;
+use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ pub(super) enum Access {
     Write,
 }
 
-/// A breaker that calls go through; its changes are logged, and can be watched.
+/// A breaker that calls go through; its changes are logged, and can be watched. A call that its caller gives up counts as failed once it
+/// has taken the settings' `call_timeout`, and else for nothing: keep [`recovery_idle`](crate::ActorKind::recovery_idle) above that.
 ///
 /// Akka: `CircuitBreaker.withCircuitBreaker`.
 #[derive(Debug)]
@@ -39,6 +41,8 @@ pub struct Guard {
 struct Inner {
     breaker: CircuitBreaker,
     random: StdRng,
+    /// Why the first of the calls in a row has failed.
+    first_cause: Option<String>,
 }
 
 impl Guard {
@@ -48,7 +52,7 @@ impl Guard {
     /// As [`CircuitBreaker::new`].
     #[must_use]
     pub fn new(name: impl Into<Cow<'static, str>>, settings: CircuitBreakerSettings, seed: u64) -> Self {
-        let inner = Inner { breaker: CircuitBreaker::new(settings), random: StdRng::seed_from_u64(seed) };
+        let inner = Inner { breaker: CircuitBreaker::new(settings), random: StdRng::seed_from_u64(seed), first_cause: None };
         let (told, states) = (Mutex::new(CircuitState::Closed), watch::Sender::new(CircuitState::Closed));
         Self { name: name.into(), settings, inner: Mutex::new(inner), told, states }
     }
@@ -94,7 +98,7 @@ impl Guard {
         access: Access,
         call: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let begun = Begun { guard: self, permit: Some(self.begin()?) };
+        let mut begun = Begun { guard: self, permit: Some(self.begin()?), at: Instant::now() };
         let result = if call_timeout.is_zero() {
             call.await
         } else {
@@ -106,10 +110,10 @@ impl Guard {
                 })
             })
         };
-        begun.settle(match &result {
-            Err(error) if is_outage(error) => CallOutcome::NotReached,
-            _ => CallOutcome::Reached,
-        });
+        match &result {
+            Err(error) if is_outage(error) => begun.end(CallOutcome::NotReached, Some(error)),
+            _ => begun.end(CallOutcome::Reached, None),
+        }
         result
     }
 
@@ -118,8 +122,11 @@ impl Guard {
             .map_err(|open| Error::Unavailable { message: format!("{}: {open}", self.name) })
     }
 
-    fn settle(&self, permit: Permit, outcome: CallOutcome) {
-        self.change(|Inner { breaker, random }, now| breaker.settle(permit, outcome, now, || random.random()));
+    fn settle(&self, permit: Permit, outcome: CallOutcome, cause: Option<&dyn Display>) {
+        self.change(|Inner { breaker, random, first_cause }, now| {
+            *first_cause = first_cause.take().or_else(|| cause.map(ToString::to_string));
+            breaker.settle(permit, outcome, now, || random.random());
+        });
     }
 
     /// Tells what has changed. Not under the breaker's lock: whoever has borrowed a state may be asking for that.
@@ -129,6 +136,10 @@ impl Guard {
         let mut inner = self.lock();
         let result = change(&mut inner, now);
         let state = inner.breaker.state(now);
+        if state == CircuitState::Closed && inner.breaker.failures() == 0 {
+            inner.first_cause = None;
+        }
+        let first_cause = (*told != state).then(|| inner.first_cause.clone()).flatten();
         drop(inner);
         if std::mem::replace(&mut *told, state) != state {
             self.states.send_replace(state);
@@ -136,7 +147,7 @@ impl Guard {
             match state {
                 CircuitState::Closed => tracing::info!(name, "circuit breaker: closed"),
                 CircuitState::HalfOpen => tracing::info!(name, "circuit breaker: half-open"),
-                CircuitState::Open => tracing::warn!(name, "circuit breaker: open"),
+                CircuitState::Open => tracing::warn!(name, first_cause, "circuit breaker: open"),
             }
         }
         result
@@ -152,23 +163,25 @@ impl Guard {
 struct Begun<'a> {
     guard: &'a Guard,
     permit: Option<Permit>,
+    at: Instant,
 }
 
 impl Begun<'_> {
-    fn settle(mut self, outcome: CallOutcome) {
-        self.end(outcome);
-    }
-
-    fn end(&mut self, outcome: CallOutcome) {
+    fn end(&mut self, outcome: CallOutcome, cause: Option<&dyn Display>) {
         if let Some(permit) = self.permit.take() {
-            self.guard.settle(permit, outcome);
+            self.guard.settle(permit, outcome, cause);
         }
     }
 }
 
 impl Drop for Begun<'_> {
     fn drop(&mut self) {
-        self.end(CallOutcome::Abandoned);
+        // A call that has more time than others, as a recovery with its snapshot, may have a caller with less.
+        let allowed = self.guard.settings.call_timeout;
+        if self.permit.is_some() && !allowed.is_zero() && self.at.elapsed() >= allowed {
+            self.end(CallOutcome::NotReached, Some(&format_args!("no answer within {allowed:?}")));
+        }
+        self.end(CallOutcome::Abandoned, None);
     }
 }
 
@@ -178,6 +191,20 @@ mod tests {
 
     use super::*;
 
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_is_given_up_counts_once_it_is_overdue_and_the_first_cause_is_kept_until_one_succeeds() {
+        let settings = CircuitBreakerSettings::journal();
+        let (guard, allowed) = (Guard::new("test", settings, 1), settings.call_timeout);
+        for (patience, failures) in [(allowed / 2, 0), (2 * allowed, 1), (4 * allowed, 2)] {
+            let call = guard.call_within(3 * allowed, Access::Read, std::future::pending::<Result<(), Error>>());
+            drop(timeout(patience, call).await);
+            assert_eq!(guard.failures(), failures, "after {patience:?}");
+        }
+        assert_eq!(guard.lock().first_cause, Some(format!("no answer within {allowed:?}")));
+        guard.call(Access::Read, async { Ok(()) }).await.expect("it is closed");
+        assert_eq!(guard.lock().first_cause, None);
+    }
+
     #[tokio::test]
     #[expect(clippy::disallowed_methods, reason = "it is about several threads")]
     async fn whoever_has_borrowed_a_state_may_ask_the_breaker_while_it_opens() {
@@ -186,7 +213,7 @@ mod tests {
         let (states, permit) = (guard.watch(), guard.begin().expect("it is closed"));
         let (failing, asking, (open, is_open)) = (Arc::clone(&guard), Arc::clone(&guard), mpsc::channel());
         let borrowed = states.borrow();
-        tokio::task::spawn_blocking(move || failing.settle(permit, CallOutcome::NotReached));
+        tokio::task::spawn_blocking(move || failing.settle(permit, CallOutcome::NotReached, None));
         tokio::task::spawn_blocking(move || {
             while asking.state() == CircuitState::Closed {}
             open.send(())
