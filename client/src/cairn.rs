@@ -136,8 +136,9 @@ impl Cairn {
     }
 
     /// Writes with everything chosen by the caller, and again until the outcome is known: for importing, and for writers that
-    /// keep their own numbers. Writes of one journal are sent one after the other; [`Journal::claim`] gives a writer that keeps
-    /// many in flight.
+    /// keep their own numbers. Calls that are under way together keep no order: a later one may be stored first, and
+    /// the earlier one refused for ever, unless it expects that one's last number with `after`. [`Journal::claim`] gives a writer that
+    /// keeps many in flight, in order.
     ///
     /// # Errors
     /// See [`Error`]; a refusal of one of several atomic writes stands in the reply. So does that of one which is over a limit, if no

@@ -6,7 +6,8 @@
 //!
 //! Adapters are bound to *kinds*, which are paths: `account/deposited` is a kind of `account`, and every kind is one of the empty path.
 //! The most specific binding counts, and only that one. On each side of it all adapters that have that side take part, in the order
-//! of their binding, each with results of its own. Where none has, the event stays what it is.
+//! of their binding, each with results of its own. Where none has, the event stays what it is, or goes [`through`](EventAdapters::through) the
+//! adapter for all events if there is one.
 //!
 //! Invariants
 //! - Whatever an adapter writes is stored all or none.
@@ -209,7 +210,8 @@ impl<E: 'static> EventAdapters<E> {
 }
 
 impl<E: 'static, J: 'static> EventAdapters<E, J> {
-    /// Every event goes through this adapter, where none is bound.
+    /// Every event goes through this adapter, on each side for which none is bound. So it reads what an adapter has stored that is bound for
+    /// [writing](Adapter::write) alone, and has not written it: one that seals events needs the others bound for both sides.
     ///
     /// Akka: `EventSourcedBehavior.eventAdapter`.
     #[must_use]

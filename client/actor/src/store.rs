@@ -122,7 +122,8 @@ pub trait JournalStore: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Stores atomic writes of one journal: each all or none, in order; an outcome for each.
+    /// Stores atomic writes of one journal: each all or none, in order; an outcome for each. Calls that are under way together are ordered by
+    /// `after` alone.
     ///
     /// The same write again gets its first answer, also where its writer has been fenced since: who is told that it is fenced takes its events
     /// for never stored.
