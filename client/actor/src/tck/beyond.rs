@@ -9,6 +9,7 @@ use cairn_client::{Criteria, Deletion, Error, Event, NewSnapshot, SequenceNumber
 use cairn_machine::Refusal;
 use futures::StreamExt;
 use futures::future::{Either, join, select};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::sample::{DELETIONS, Examined, NO_BOUND, Sample, event, first_event, settled, stored, text_payload};
@@ -442,16 +443,21 @@ pub(super) async fn events_that_come_are_shown_once_and_in_order_whatever_is_bro
         }
         Ok::<_, Violation>(())
     };
+    let (shown, mut has_shown) = watch::channel(0);
     let disturb = async {
-        for _ in 0..examined.effort().disturbances {
-            examined.subject.disturb().await;
+        for round in 0..u64::from(examined.effort().disturbances) {
+            // A stream that has shown nothing yet cannot go on in the wrong place.
+            if has_shown.wait_for(|number| *number >= 100 * round + 10).await.is_ok() {
+                examined.subject.disturb().await;
+            }
         }
     };
-    let follow = async {
-        let mut events = examined.subject.second_store().follow(&sample.persistence_id, SequenceNumber(1));
+    let mut events = examined.subject.second_store().follow(&sample.persistence_id, SequenceNumber(1));
+    let follow = async move {
         for number in 1..=total {
             let stored = events.next().await.ok_or_else(|| Violation::new("a stream of events to come has ended"))??;
             same("the next event", &stored.event.sequence_number.0, &number)?;
+            shown.send_replace(number);
         }
         Ok::<_, Violation>(())
     };

@@ -54,6 +54,8 @@ enum Bug {
     LosesTags,
     /// The first event that is followed is missing.
     FollowsLate,
+    /// Who follows a journal goes on one event too far behind a break.
+    SkipsWhenDisturbed,
     /// A deletion deletes one event less.
     DeletesLess,
     /// A deletion beyond what is there is an error.
@@ -143,7 +145,7 @@ impl Subject for Buggy {
         match capability {
             Capability::AtomicWrites => self.bug != Bug::TakesOneEventAtATime,
             Capability::Snapshots => self.bug != Bug::KeepsNoSnapshots,
-            Capability::Disturbance => self.bug == Bug::TearsWhenDisturbed,
+            Capability::Disturbance => matches!(self.bug, Bug::TearsWhenDisturbed | Bug::SkipsWhenDisturbed),
             Capability::Restart => false,
             _ => true,
         }
@@ -311,7 +313,12 @@ impl JournalStore for Buggy {
 
     fn follow(&self, persistence_id: &PersistenceId, from: SequenceNumber) -> Events {
         let late = u64::from(self.bug == Bug::FollowsLate);
-        self.inner.follow(persistence_id, SequenceNumber(from.0 + late))
+        let (this, mut is_open) = (self.clone(), false);
+        let is_shown = move |_: &_| {
+            let is_broken = this.bug == Bug::SkipsWhenDisturbed && this.is_disturbed.swap(false, Ordering::Relaxed);
+            std::future::ready(!(std::mem::replace(&mut is_open, true) && is_broken))
+        };
+        self.inner.follow(persistence_id, SequenceNumber(from.0 + late)).filter(is_shown).boxed()
     }
 
     fn highest(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber> {
@@ -439,6 +446,7 @@ async fn each_bug_breaks_the_claim_that_it_must() {
         (Bug::LosesMetadata, "metadata_of_an_event_comes_back_as_it_was_written"),
         (Bug::LosesTags, "tags_are_kept_apart_from_the_payload"),
         (Bug::FollowsLate, "a_replay_that_is_followed_shows_what_is_there_and_then_what_comes"),
+        (Bug::SkipsWhenDisturbed, "events_that_come_are_shown_once_and_in_order_whatever_is_broken_meanwhile"),
         (Bug::DeletesLess, "a_deletion_takes_the_events_up_to_its_number_and_can_be_repeated"),
         (Bug::RefusesLargeDeletions, "a_deletion_beyond_the_highest_number_does_not_raise_it"),
         (Bug::KeepsTheFirstSave, "a_save_replaces_the_one_at_the_same_number"),
