@@ -28,17 +28,24 @@ pub(crate) async fn measured(
     let servers = system.servers();
     let gauges = async {
         tokio::time::sleep_until(meter.begin()).await;
-        let (before, begun) = (ProcessorTime::read(&servers)?, Instant::now());
+        let (before, begun) = (read_aside(&servers).await?, Instant::now());
         tokio::time::sleep_until(meter.end()).await;
-        let (after, ended) = (ProcessorTime::read(&servers)?, Instant::now());
-        let memory = if servers.is_empty() { None } else { Some(memory_bytes(&servers)?) };
-        Ok((usage(before, after, memory), others_processors(before, after, ended - begun)))
+        Ok((before, read_aside(&servers).await?, begun.elapsed()))
     };
-    let ((), (usage, others)) = tokio::try_join!(load, gauges)?;
+    let ((), (before, after, between)) = tokio::try_join!(load, gauges)?;
+    let memory = if servers.is_empty() { None } else { Some(memory_bytes(&servers)?) };
+    let (usage, others) = (usage(before, after, memory), others_processors(before, after, between));
     let seconds = (meter.end() - meter.begin()).as_secs_f64();
     let flow = |meter: &Meter| Flow::of(&meter.counts(), seconds);
     let (writes, reads) = (writes.map(flow), reads.map(flow));
     Ok(Sample { writes, reads, usage: Some(usage), others_processors: Some(others), ..Sample::default() })
+}
+
+/// Not on the clients' thread: with the many processes of some systems it takes long, and would count for every call that is under way.
+#[expect(clippy::disallowed_methods, reason = "real processes are measured: nothing is simulated")]
+async fn read_aside(servers: &[u32]) -> Result<ProcessorTime> {
+    let servers = servers.to_vec();
+    tokio::task::spawn_blocking(move || ProcessorTime::read(&servers)).await?
 }
 
 /// Measures a point, and what everybody else does in all that time, unless the point says so of its own measured time.

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use procfs::process::{Process, all_processes};
+use procfs::process::{Process, Stat, all_processes};
 use procfs::{CurrentSI, KernelStats};
 use serde::{Deserialize, Serialize};
 
@@ -75,20 +75,20 @@ impl ProcessorTime {
             + total.irq.unwrap_or(0)
             + total.softirq.unwrap_or(0)
             + total.steal.unwrap_or(0);
+        // Looked at once: a load goes on meanwhile.
+        let all = processes()?;
         let own = Process::myself().and_then(|process| process.stat()).context("read /proc/self/stat")?;
-        let of_trees = |roots: &[u32]| -> Result<u64> {
-            Ok(trees(roots)?.into_iter().filter_map(|process| process.stat().ok()).map(|stat| ticks(&stat)).sum())
-        };
+        let of_trees = |roots: &[u32]| trees(&all, roots).map(ticks).sum::<u64>() as f64;
         Ok(Self {
-            others: (busy as f64 - of_trees(&[std::process::id()])? as f64) / ticks_per_second,
-            servers: of_trees(servers)? as f64 / ticks_per_second,
+            others: (busy as f64 - of_trees(&[std::process::id()])) / ticks_per_second,
+            servers: of_trees(servers) / ticks_per_second,
             own: (own.utime + own.stime) as f64 / ticks_per_second,
         })
     }
 }
 
 /// Its own ticks, and those of children that have ended.
-fn ticks(stat: &procfs::process::Stat) -> u64 {
+fn ticks(stat: &Stat) -> u64 {
     let ended = u64::try_from(stat.cutime + stat.cstime).unwrap_or(0);
     stat.utime + stat.stime + ended
 }
@@ -96,38 +96,32 @@ fn ticks(stat: &procfs::process::Stat) -> u64 {
 /// Memory of the servers' processes and all that they started, in bytes: what several share is counted once, in parts.
 pub(crate) fn memory_bytes(servers: &[u32]) -> Result<u64> {
     let mut bytes = 0;
-    for process in trees(servers)? {
+    for stat in trees(&processes()?, servers) {
         // It may have ended in between.
-        let Ok(rollup) = process.smaps_rollup() else { continue };
+        let Ok(rollup) = Process::new(stat.pid).and_then(|process| process.smaps_rollup()) else { continue };
         let map = rollup.memory_map_rollup.0.into_iter().next().context("an empty memory map")?;
         bytes += map.extension.map.get("Pss").copied().unwrap_or(0);
     }
     Ok(bytes)
 }
 
-/// These processes and all their descendants that live.
-fn trees(roots: &[u32]) -> Result<Vec<Process>> {
-    if roots.is_empty() {
-        return Ok(Vec::new());
-    }
+/// All that live.
+fn processes() -> Result<Vec<Stat>> {
+    Ok(all_processes().context("read /proc")?.filter_map(|process| process.ok()?.stat().ok()).collect())
+}
+
+/// These processes and all their descendants.
+fn trees<'a>(all: &'a [Stat], roots: &[u32]) -> impl Iterator<Item = &'a Stat> + use<'a> {
     let mut found: BTreeSet<i32> = roots.iter().filter_map(|root| i32::try_from(*root).ok()).collect();
-    let all: Vec<_> = all_processes()
-        .context("read /proc")?
-        .filter_map(|process| {
-            let process = process.ok()?;
-            let parent = process.stat().ok()?.ppid;
-            Some((parent, process))
-        })
-        .collect();
     // A parent may come after its child: until nothing is added.
     loop {
         let before = found.len();
-        found.extend(all.iter().filter(|(parent, _)| found.contains(parent)).map(|(_, process)| process.pid).collect::<Vec<_>>());
+        found.extend(all.iter().filter(|stat| found.contains(&stat.ppid)).map(|stat| stat.pid).collect::<Vec<_>>());
         if found.len() == before {
             break;
         }
     }
-    Ok(all.into_iter().map(|(_, process)| process).filter(|process| found.contains(&process.pid)).collect())
+    all.iter().filter(move |stat| found.contains(&stat.pid))
 }
 
 /// What the files of a folder occupy on disk, in bytes.
