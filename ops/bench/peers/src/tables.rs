@@ -38,6 +38,7 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
         told(&appends, Measure::SERVERS_PROCESSOR),
         told(&reads, Measure::SERVERS_PROCESSOR),
         told(&appends, Measure::CLIENT_PROCESSOR),
+        told(&reads, Measure::CLIENT_PROCESSOR),
     ];
     vec![
         Section { title: "Appends, events a second".to_owned(), rows: plain(&appends, Measure::EVENTS) },
