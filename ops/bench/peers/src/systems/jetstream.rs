@@ -30,7 +30,7 @@ use crate::plan::Point;
 use crate::process::{Server, find_program, stop_all, until_ready, version_of};
 
 const STREAM: &str = "events";
-/// Connections: one is what most users have; a few let more than one reader of a socket work on each server.
+/// Connections, to the stream's leader: one is what most users have; a few let more than one reader of a socket work.
 const CONNECTIONS: usize = 3;
 /// How long the client itself waits for an answer: longer than the patience of any writer, which is what counts.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
@@ -150,16 +150,13 @@ impl Contender for Jetstream {
             servers.push(Server::start(format!("nats-server {index}"), command, dir.join(format!("n{index}.log")))?);
             data_dirs.push(data_dir);
         }
-        let addresses: Vec<_> = client_ports.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
+        let mut addresses: Vec<_> = client_ports.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
         let all: Vec<_> = servers.iter().collect();
-        let mut contexts = Vec::new();
-        for connection in 0..CONNECTIONS {
-            // Each begins with another server, and goes on with the others when that is lost.
-            let mut addresses = addresses.clone();
-            addresses.rotate_left(connection % 3);
-            let client = until_ready("NATS serves", &all, async || connect(&addresses).await).await?;
-            contexts.push(ContextBuilder::new().timeout(ANSWER_DEADLINE).ack_timeout(ANSWER_DEADLINE).build(client));
-        }
+        let context_of = async |addresses: &[String]| {
+            let client = until_ready("NATS serves", &all, async || connect(addresses).await).await?;
+            anyhow::Ok(ContextBuilder::new().timeout(ANSWER_DEADLINE).ack_timeout(ANSWER_DEADLINE).build(client))
+        };
+        let first = context_of(&addresses).await?;
         let config = || Config {
             name: STREAM.to_owned(),
             subjects: vec![format!("{STREAM}.>")],
@@ -169,15 +166,25 @@ impl Contender for Jetstream {
         };
         let stream = until_ready("JetStream serves", &all, async || {
             // Before there is a leader nobody answers at all.
-            let asked = tokio::time::timeout(Duration::from_secs(2), contexts[0].get_or_create_stream(config()));
+            let asked = tokio::time::timeout(Duration::from_secs(2), first.get_or_create_stream(config()));
             let stream = asked.await.context("no answer")??;
             let cluster = stream.get_info().await?.cluster.context("no cluster")?;
             ensure!(cluster.replicas.len() == 2 && cluster.replicas.iter().all(|replica| replica.current), "replicas lag");
             Ok(stream)
         });
-        let stream = stream.await?;
+        // They go on with the others when that is lost.
+        addresses.rotate_left(leader(&stream.await?).await?);
+        hang_up(first.client()).await;
+        let contexts = futures::future::try_join_all((0..CONNECTIONS).map(|_| context_of(&addresses))).await?;
+        let stream = contexts[0].get_stream(STREAM).await?;
         Ok(Arc::new(Cluster { servers, data_dirs, contexts, stream, next: AtomicUsize::new(0) }))
     }
+}
+
+/// The place of the server that leads a stream.
+async fn leader(stream: &Stream) -> Result<usize> {
+    let leader = stream.get_info().await?.cluster.and_then(|cluster| cluster.leader).context("no leader")?;
+    leader.trim_start_matches('n').parse().with_context(|| format!("{leader} is none of ours"))
 }
 
 async fn connect(addresses: &[String]) -> Result<Client> {
@@ -286,9 +293,7 @@ impl System for Cluster {
     }
 
     async fn kill_leader(&self) -> Result<()> {
-        let leader = self.stream.get_info().await?.cluster.and_then(|cluster| cluster.leader).context("no leader")?;
-        let index: usize = leader.trim_start_matches('n').parse().with_context(|| format!("{leader} is none of ours"))?;
-        self.servers.get(index).context("no such server")?.kill()
+        self.servers.get(leader(&self.stream).await?).context("no such server")?.kill()
     }
 
     async fn stop(&self) {
