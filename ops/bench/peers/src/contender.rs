@@ -81,6 +81,11 @@ pub trait System: Send + Sync {
     /// A journal's highest sequence number, linearizable.
     async fn highest(&self, journal: &str) -> Result<u64>;
 
+    /// Does before a point what an installation that has run for long has behind it, and would else do while it is measured, or lack.
+    async fn tidy(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Asks every node to write out what only its log holds, and to give back what it need not keep. What it does by itself is waited for by the caller.
     async fn settle(&self) -> Result<()>;
 

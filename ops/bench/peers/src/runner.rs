@@ -181,6 +181,7 @@ impl Turn<'_> {
 
     async fn measure(&self, system: &Arc<dyn System>, library: &mut Option<Library>, point: Point) -> Result<Sample> {
         let (warm_up, duration) = (self.plan.warm_up, self.plan.duration);
+        system.tidy().await.context("tidy")?;
         if let Some(append) = point.append() {
             return self.measure_append(system, point, append).await;
         }

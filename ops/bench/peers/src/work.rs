@@ -206,6 +206,7 @@ impl Library {
 
     /// After that whatever a system opens for its readers is open.
     async fn read_once(self, system: &Arc<dyn System>) -> Result<Self> {
+        system.tidy().await.context("tidy")?;
         self.storm(system, &Meter::start(Duration::ZERO, Duration::ZERO)).await?;
         Ok(self)
     }

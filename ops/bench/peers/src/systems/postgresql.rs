@@ -36,6 +36,9 @@ const CONNECTIONS: usize = 128;
 const REPLAY_CONNECTIONS: usize = 32;
 /// Connections that the server takes.
 const CONNECTIONS_MAX: usize = 200;
+/// Segments of its log, of 16 MiB, that are made at the start: it uses them again after a checkpoint, and fills a new one with zeros
+/// while commits wait.
+const WAL_SEGMENTS: usize = 16;
 
 const SCHEMA: &str = "CREATE TABLE event (
     persistence_id text NOT NULL, number bigint NOT NULL, payload bytea NOT NULL, PRIMARY KEY (persistence_id, number)
@@ -109,6 +112,8 @@ impl Contender for Postgresql {
             let common = [
                 format!("port={}", ports[index]),
                 format!("max_connections={CONNECTIONS_MAX}"),
+                "min_wal_size=1GB".to_owned(),
+                "max_wal_size=4GB".to_owned(),
                 "listen_addresses=127.0.0.1".to_owned(),
                 "unix_socket_directories=".to_owned(),
             ];
@@ -150,6 +155,10 @@ impl Contender for Postgresql {
         })
         .await?;
         client.batch_execute(SCHEMA).await.context("make the table")?;
+        for _ in 0..WAL_SEGMENTS {
+            let fill = "SELECT pg_logical_emit_message(true, 'fill', ''), pg_switch_wal()";
+            client.batch_execute(fill).await.context("make segments of the log")?;
+        }
         let (sessions, replays) = (Pool::new(ports[0], CONNECTIONS), Pool::new(ports[0], REPLAY_CONNECTIONS));
         Ok(Arc::new(Cluster { servers, data_dirs, ports, sessions, replays }))
     }
@@ -290,6 +299,11 @@ impl System for Cluster {
 
     async fn highest(&self, journal: &str) -> Result<u64> {
         self.sessions.session().await?.highest(journal).await
+    }
+
+    async fn tidy(&self) -> Result<()> {
+        connect(self.ports[0]).await?.batch_execute("VACUUM ANALYZE event").await?;
+        self.settle().await
     }
 
     async fn settle(&self) -> Result<()> {
