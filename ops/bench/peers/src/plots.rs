@@ -14,12 +14,13 @@ const SIZE: (u32, u32) = (860, 420);
 /// Room on the right for the names of the lines, which must not cover them.
 const NAMES_WIDTH: i32 = 190;
 /// Colours that also those tell apart who see few of them; ours is the first.
-const COLOURS: [RGBColor; 8] = [
+const COLOURS: [RGBColor; 9] = [
     RGBColor(213, 94, 0),
     RGBColor(0, 114, 178),
     RGBColor(0, 158, 115),
     RGBColor(204, 121, 167),
     RGBColor(86, 180, 233),
+    RGBColor(230, 159, 0),
     RGBColor(120, 120, 120),
     RGBColor(160, 160, 160),
     RGBColor(190, 190, 190),

@@ -137,6 +137,7 @@ check! {
     jetstream_does_every_work: Jetstream,
     jetstream_with_synchronous_writes_does_every_work: JetstreamSynced,
     postgresql_does_every_work: Postgresql,
+    postgresql_with_gathered_writes_does_every_work: PostgresqlGathered,
     the_floor_of_syncs_does_its_work: SyncFloor,
     the_floor_of_calls_does_its_work: EchoUnary,
     the_floor_of_one_stream_does_its_work: EchoStream,
@@ -168,7 +169,9 @@ async fn a_run_that_is_given_up_leaves_no_server_behind() {
 #[tokio::test]
 async fn a_stale_writer_is_refused_everywhere() {
     let _turn = TURN.lock().await;
-    for name in [SystemName::Cairn, SystemName::Etcd, SystemName::Jetstream, SystemName::Postgresql] {
+    for name in
+        [SystemName::Cairn, SystemName::Etcd, SystemName::Jetstream, SystemName::Postgresql, SystemName::PostgresqlGathered]
+    {
         let (contender, dir) = (name.contender(None), dir());
         if let Err(reason) = contender.version() {
             println!("{}: skipped, {reason}", contender.title());

@@ -28,6 +28,8 @@ pub enum SystemName {
     JetstreamSynced,
     /// PostgreSQL with two synchronous standbys.
     Postgresql,
+    /// The same, with the events of many writers in one statement.
+    PostgresqlGathered,
     /// Floor: syncs of files.
     SyncFloor,
     /// Floor: gRPC, a call at a time.
@@ -48,7 +50,8 @@ impl SystemName {
             Self::Etcd => Box::new(etcd::Etcd::find()),
             Self::Jetstream => Box::new(jetstream::Jetstream::find(jetstream::Sync::NowAndThen)),
             Self::JetstreamSynced => Box::new(jetstream::Jetstream::find(jetstream::Sync::BeforeTheAnswer)),
-            Self::Postgresql => Box::new(postgresql::Postgresql::find()),
+            Self::Postgresql => Box::new(postgresql::Postgresql::find(postgresql::Statements::OneAWrite)),
+            Self::PostgresqlGathered => Box::new(postgresql::Postgresql::find(postgresql::Statements::Gathered)),
             Self::SyncFloor => Box::new(sync_floor::SyncFloor),
             Self::EchoUnary => Box::new(echo::Echo::Unary),
             Self::EchoStream => Box::new(echo::Echo::Stream),

@@ -4,6 +4,8 @@
 //! whole. Statements are prepared, connections are kept, and there are not more of them than a pool has: beyond that writers share.
 //! Replays have a pool of their own, so that none waits behind a commit. There is no automatic failover: that is the work of other programs.
 
+mod gathering;
+
 use std::collections::BTreeMap;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -25,6 +27,7 @@ use tokio_postgres::{Client, Config, NoTls, Statement};
 use crate::contender::{Contender, NOT_MEASURED, Skipped, System, Writer};
 use crate::plan::Point;
 use crate::process::{Server, find_program, run, stop_all, until_ready, version_of};
+use gathering::Gathering;
 
 /// Where distributions keep it, with the major version in between.
 const PLACES: &[(&str, &str)] = &[("/usr/lib/postgresql", "bin"), ("/usr/local/pgsql", "bin")];
@@ -49,14 +52,24 @@ const INSERT_MANY: &str = "INSERT INTO event (persistence_id, number, payload)
 const REPLAY: &str = "SELECT number, payload FROM event WHERE persistence_id = $1 ORDER BY number";
 const HIGHEST: &str = "SELECT coalesce(max(number), 0) FROM event WHERE persistence_id = $1";
 
+/// How writes of one event get there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Statements {
+    /// Each is one.
+    OneAWrite,
+    /// Those that wait together are one.
+    Gathered,
+}
+
 /// PostgreSQL's programs.
 pub struct Postgresql {
     programs: Option<PathBuf>,
+    statements: Statements,
 }
 
 impl Postgresql {
     /// Where it is installed: the newest of several.
-    pub fn find() -> Self {
+    pub fn find(statements: Statements) -> Self {
         let mut found = BTreeMap::new();
         for (place, programs) in PLACES {
             for entry in std::fs::read_dir(place).into_iter().flatten().filter_map(Result::ok) {
@@ -67,18 +80,24 @@ impl Postgresql {
             }
         }
         let newest = found.pop_last().map(|(_, dir)| dir);
-        Self { programs: newest.or_else(|| Some(find_program("postgres", &[])?.parent()?.to_owned())) }
+        Self { programs: newest.or_else(|| Some(find_program("postgres", &[])?.parent()?.to_owned())), statements }
     }
 }
 
 #[async_trait(?Send)]
 impl Contender for Postgresql {
     fn name(&self) -> &'static str {
-        "postgresql"
+        match self.statements {
+            Statements::OneAWrite => "postgresql",
+            Statements::Gathered => "postgresql-gathered",
+        }
     }
 
     fn title(&self) -> &'static str {
-        "PostgreSQL"
+        match self.statements {
+            Statements::OneAWrite => "PostgreSQL",
+            Statements::Gathered => "PostgreSQL, gathered",
+        }
     }
 
     fn version(&self) -> Result<String, Skipped> {
@@ -91,7 +110,10 @@ impl Contender for Postgresql {
     fn lacks(&self, point: Point) -> Option<&'static str> {
         match point {
             Point::Failover => Some("no automatic failover"),
-            _ => point.is_ours_alone().then_some(NOT_MEASURED),
+            _ if point.is_ours_alone() => Some(NOT_MEASURED),
+            Point::Mixed | Point::Storm | Point::Scattered => None,
+            _ if self.statements == Statements::OneAWrite => None,
+            _ => point.append().is_none_or(|append| append.batch > 1).then_some("as PostgreSQL"),
         }
     }
 
@@ -159,8 +181,12 @@ impl Contender for Postgresql {
             let fill = "SELECT pg_logical_emit_message(true, 'fill', ''), pg_switch_wal()";
             client.batch_execute(fill).await.context("make segments of the log")?;
         }
-        let (sessions, replays) = (Pool::new(ports[0], CONNECTIONS), Pool::new(ports[0], REPLAY_CONNECTIONS));
-        Ok(Arc::new(Cluster { servers, data_dirs, ports, sessions, replays }))
+        let (sessions, replays) = (Arc::new(Pool::new(ports[0], CONNECTIONS)), Pool::new(ports[0], REPLAY_CONNECTIONS));
+        let gathering = match self.statements {
+            Statements::OneAWrite => None,
+            Statements::Gathered => Some(Gathering::start(ports[0]).await?),
+        };
+        Ok(Arc::new(Cluster { servers, data_dirs, ports, sessions, replays, gathering }))
     }
 }
 
@@ -263,8 +289,9 @@ struct Cluster {
     servers: Vec<Server>,
     data_dirs: Vec<PathBuf>,
     ports: Vec<u16>,
-    sessions: Pool,
+    sessions: Arc<Pool>,
     replays: Pool,
+    gathering: Option<Gathering>,
 }
 
 #[async_trait]
@@ -282,7 +309,11 @@ impl System for Cluster {
     }
 
     async fn writer(&self, journal: &str, patience: Duration) -> Result<Box<dyn Writer>> {
-        Ok(Box::new(Appender { journal: journal.to_owned(), session: self.sessions.session().await?, highest: 0, patience }))
+        let way = match &self.gathering {
+            Some(gathering) => Way::Gathered(gathering.clone(), self.sessions.clone()),
+            None => Way::Own(self.sessions.session().await?),
+        };
+        Ok(Box::new(Appender { journal: journal.to_owned(), way, highest: 0, patience }))
     }
 
     async fn replay(&self, journal: &str) -> Result<u64> {
@@ -322,33 +353,56 @@ impl System for Cluster {
     }
 }
 
+/// How a writer gets to the server.
+enum Way {
+    Own(Arc<Session>),
+    /// The pool is for what is not gathered: none of its connections is opened before.
+    Gathered(Gathering, Arc<Pool>),
+}
+
+impl Way {
+    async fn session(&self) -> Result<Arc<Session>> {
+        match self {
+            Self::Own(session) => Ok(session.clone()),
+            Self::Gathered(_, pool) => pool.session().await,
+        }
+    }
+}
+
 struct Appender {
     journal: String,
-    session: Arc<Session>,
+    way: Way,
     highest: u64,
     patience: Duration,
+}
+
+impl Appender {
+    /// How many rows are stored.
+    async fn insert(&self, payload: &Bytes, events: usize) -> Result<u64> {
+        let first = i64::try_from(self.highest + 1)?;
+        if let (1, Way::Gathered(gathering, _)) = (events, &self.way) {
+            return gathering.store(&self.journal, first, payload).await.map(|()| 1);
+        }
+        let Session { client, insert, insert_many, .. } = &*self.way.session().await?;
+        Ok(match events {
+            1 => client.execute(insert, &[&self.journal, &first, &&payload[..]]).await?,
+            _ => client.execute(insert_many, &[&self.journal, &first, &vec![&payload[..]; events]]).await?,
+        })
+    }
 }
 
 #[async_trait]
 impl Writer for Appender {
     async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()> {
-        let first = i64::try_from(self.highest + 1)?;
-        let Session { client, insert, insert_many, .. } = &*self.session;
-        let inserted = async {
-            if events == 1 {
-                client.execute(insert, &[&self.journal, &first, &&payload[..]]).await
-            } else {
-                client.execute(insert_many, &[&self.journal, &first, &vec![&payload[..]; events]]).await
-            }
-        };
-        let rows = tokio::time::timeout(self.patience, inserted).await.context("no answer")??;
+        let rows = tokio::time::timeout(self.patience, self.insert(payload, events)).await.context("no answer")??;
         ensure!(rows == events as u64, "{rows} of {events} events were stored");
         self.highest += events as u64;
         Ok(())
     }
 
     async fn resume(&mut self) -> Result<u64> {
-        self.highest = tokio::time::timeout(self.patience, self.session.highest(&self.journal)).await.context("no answer")??;
+        let session = self.way.session().await?;
+        self.highest = tokio::time::timeout(self.patience, session.highest(&self.journal)).await.context("no answer")??;
         Ok(self.highest)
     }
 }

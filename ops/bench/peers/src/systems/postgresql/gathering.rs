@@ -1,0 +1,66 @@
+//! Events of many writers in one statement, as the JDBC journal of Akka and Pekko stores them: a queue, and a few connections that each take
+//! all that waits. Nothing lingers. One that is refused fails all of its statement.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, anyhow};
+use bytes::Bytes;
+use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio_postgres::{Client, Statement};
+
+use super::connect;
+
+/// Statements under way at a time; the default of that journal's `parallelism`. One, two and four are about as good.
+const CONNECTIONS: usize = 8;
+/// Events in one statement, and in the queue; the default of that journal's `batchSize`.
+const EVENTS_MAX: usize = 400;
+
+const INSERT: &str =
+    "INSERT INTO event (persistence_id, number, payload) SELECT * FROM unnest($1::text[], $2::bigint[], $3::bytea[])";
+
+struct Waiting {
+    journal: String,
+    number: i64,
+    payload: Bytes,
+    stored: oneshot::Sender<Result<(), String>>,
+}
+
+/// The queue; its tasks end with the last handle.
+#[derive(Clone)]
+pub(super) struct Gathering(mpsc::Sender<Waiting>);
+
+impl Gathering {
+    pub async fn start(port: u16) -> Result<Self> {
+        let (queue, waiting) = mpsc::channel(EVENTS_MAX);
+        let waiting = Arc::new(Mutex::new(waiting));
+        for _ in 0..CONNECTIONS {
+            let client = connect(port).await.context("connect")?;
+            let insert = client.prepare(INSERT).await?;
+            tokio::spawn(serve(client, insert, Arc::clone(&waiting)));
+        }
+        Ok(Self(queue))
+    }
+
+    /// Returns when the event is committed.
+    pub async fn store(&self, journal: &str, number: i64, payload: &Bytes) -> Result<()> {
+        let (stored, answer) = oneshot::channel();
+        let waiting = Waiting { journal: journal.to_owned(), number, payload: payload.clone(), stored };
+        self.0.send(waiting).await.ok().context("the connections have ended")?;
+        answer.await?.map_err(|refusal| anyhow!(refusal))
+    }
+}
+
+async fn serve(client: Client, insert: Statement, waiting: Arc<Mutex<mpsc::Receiver<Waiting>>>) {
+    let mut events = Vec::new();
+    while waiting.lock().await.recv_many(&mut events, EVENTS_MAX).await > 0 {
+        let journals: Vec<_> = events.iter().map(|event| &event.journal).collect();
+        let numbers: Vec<_> = events.iter().map(|event| event.number).collect();
+        let payloads: Vec<_> = events.iter().map(|event| &event.payload[..]).collect();
+        let outcome =
+            client.execute(&insert, &[&journals, &numbers, &payloads]).await.map(drop).map_err(|error| error.to_string());
+        for event in events.drain(..) {
+            // Its writer may have lost patience.
+            drop(event.stored.send(outcome.clone()));
+        }
+    }
+}
