@@ -76,7 +76,7 @@ impl Measure {
     pub fn headline(point: Point) -> Self {
         match point {
             Point::Idle => Self::IDLE,
-            Point::Disk => Self::DISK,
+            Point::Disk | Point::DiskSingles => Self::DISK,
             Point::Restart => Self::RESTART,
             Point::Storm => Self::STORM,
             Point::Failover => Self::WAIT,

@@ -17,6 +17,8 @@ const LARGE_BYTES: usize = 4096;
 pub enum Point {
     /// What an event takes on disk, once everything has settled.
     Disk,
+    /// The same where thousands of journals take turns, event by event: what costs a write, and not an event, is shared by none.
+    DiskSingles,
     /// What the servers take of a processor while nobody asks them for anything. First on its cluster: nothing is left over from a load.
     Idle,
     /// One writer of small events.
@@ -109,7 +111,7 @@ impl Point {
 
     /// Whether it runs on a cluster of its own.
     pub(crate) fn is_alone(self) -> bool {
-        self.is_long() || self == Self::Disk
+        self.is_long() || matches!(self, Self::Disk | Self::DiskSingles)
     }
 
     /// Whether other systems are not asked to do it: none of them says when exactly a node serves again, and at their rates these
@@ -141,6 +143,7 @@ impl fmt::Display for Point {
             Self::Idle => "at rest",
             Self::Restart => "a node killed and started again",
             Self::Disk => "disk per event and node, settled",
+            Self::DiskSingles => "disk per event and node, of single writes in turns",
             Self::Highest => "highest sequence number, 128 clients",
             Self::ReplayOne => "replay of one long journal",
             Self::ReplayMany => "replay of many journals",

@@ -180,7 +180,7 @@ impl Turn<'_> {
     }
 
     async fn measure(&self, system: &Arc<dyn System>, library: &mut Option<Library>, point: Point) -> Result<Sample> {
-        let (warm_up, duration) = (self.plan.warm_up, self.plan.duration);
+        let (warm_up, duration, disk_events) = (self.plan.warm_up, self.plan.duration, self.plan.sizes.disk_events);
         system.tidy().await.context("tidy")?;
         if let Some(append) = point.append() {
             return self.measure_append(system, point, append).await;
@@ -216,7 +216,8 @@ impl Turn<'_> {
                 measured(system, None, Some(&meter), work::ask_highest(system, &point.name(), clients, &meter)).await
             }
             (Point::Idle, _) => self.measure_idle(system).await,
-            (Point::Disk, _) => self.measure_disk(system).await,
+            (Point::Disk, _) => self.measure_disk(system, work::append_events(system, &point.name(), disk_events)).await,
+            (Point::DiskSingles, _) => self.measure_disk(system, work::append_in_turns(system, &point.name(), disk_events)).await,
             (Point::Restart, _) => self.measure_restart(system).await,
             (Point::Scattered, _) => endurance::scattered(system, self.plan).await,
             (Point::Steady, _) => endurance::steady(system, self.plan).await,
@@ -277,10 +278,11 @@ impl Turn<'_> {
         sample
     }
 
-    async fn measure_disk(&self, system: &Arc<dyn System>) -> Result<Sample> {
+    /// `fill` says how many events it has stored.
+    async fn measure_disk(&self, system: &Arc<dyn System>, fill: impl Future<Output = Result<u64>>) -> Result<Sample> {
         system.settle().await.context("settle")?;
         let fill = async {
-            let events = work::append_events(system, &Point::Disk.name(), self.plan.sizes.disk_events).await?;
+            let events = fill.await?;
             system.settle().await.context("settle").map(|()| events)
         };
         let bytes = disk_bytes_per_event(system, self.plan.calm, fill).await?;

@@ -119,6 +119,7 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
             title: "Space".to_owned(),
             rows: vec![
                 ("disk per 256 B event and node, settled, without the log, B".to_owned(), Point::Disk, Measure::DISK),
+                ("the same of single writes to journals in turns, B".to_owned(), Point::DiskSingles, Measure::DISK),
                 ("memory of the servers, 128 writers, MiB (PSS)".to_owned(), Point::Append128, Measure::MEMORY),
             ],
         },

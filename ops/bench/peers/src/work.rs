@@ -21,6 +21,8 @@ const JOURNALS_IN_FLIGHT: usize = 16;
 const READERS: usize = 16;
 /// Events of one atomic write while journals are filled.
 const FILL_BATCH: usize = 100;
+/// Events of each of the journals that take turns.
+const TURNS: usize = 20;
 /// Payload of an event that is read, in bytes.
 pub(crate) const FILL_BYTES: usize = 256;
 /// How long the outcome of an append may stay unknown before the run fails.
@@ -168,6 +170,17 @@ pub(crate) async fn append_events(system: &Arc<dyn System>, prefix: &str, events
     let each = events.div_ceil(JOURNALS_IN_FLIGHT);
     fill(system, (0..JOURNALS_IN_FLIGHT).map(|ordinal| (journal_name(prefix, ordinal), each)).collect()).await?;
     Ok((each * JOURNALS_IN_FLIGHT) as u64)
+}
+
+/// Writes so many events one by one, to journals that take turns.
+pub(crate) async fn append_in_turns(system: &Arc<dyn System>, prefix: &str, events: usize) -> Result<u64> {
+    let mut writers = writers(system, prefix, events.div_ceil(TURNS), PATIENCE).await?;
+    let payload = cairn_bench::payload(FILL_BYTES);
+    for _ in 0..TURNS {
+        let turns = futures::stream::iter(writers.iter_mut().map(Ok));
+        turns.try_for_each_concurrent(Point::background().writers, |writer| writer.store(&payload, 1)).await?;
+    }
+    Ok((writers.len() * TURNS) as u64)
 }
 
 /// Writes so many events as actors leave them: many journals of `journal_events` each. Returns how many it has written.

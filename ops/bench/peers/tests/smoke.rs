@@ -93,7 +93,7 @@ async fn check(name: SystemName) {
         if let (Some(seconds), Some(writes)) = (sample.storm_seconds, &sample.writes) {
             assert_eq!(writes.events_per_second, writes.events as f64 / seconds, "only what is written during the storm counts");
         }
-        if point.point == Point::Disk {
+        if matches!(point.point, Point::Disk | Point::DiskSingles) {
             let bytes = sample.disk_bytes_per_event.expect("it is measured");
             assert!((0.0..1_000_000.0).contains(&bytes), "{bytes} B an event");
         }
