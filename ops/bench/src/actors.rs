@@ -138,6 +138,8 @@ pub(crate) async fn measure_recover(
             assert!(counts.iter().all(|count| *count == events_each as u64), "an actor recovers every event");
             meter.done(begun, (actors * events_each) as u64);
             recovering.iter().for_each(ActorRef::stop);
+            // Else their end would count for the next recovery.
+            futures::future::join_all(recovering.iter().map(ActorRef::stopped)).await;
         }
         Ok(())
     };
