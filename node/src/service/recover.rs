@@ -15,7 +15,7 @@ use super::replay::{self, Range};
 use super::snapshots;
 use super::stream::{End, Outlet, ResponseStream, produce};
 use crate::core::{Core, Shard};
-use crate::failure::{self, unexpected};
+use crate::failure::{self, RETRY_SOON, unexpected};
 
 /// How often a claim is tried when others claim at the same time.
 const CLAIM_TRIES_MAX: usize = 5;
@@ -76,6 +76,10 @@ async fn claim(
         let head = shard.head(&recover.persistence_id).await?;
         match claim_once(core, recover, writer, &head, deadline).await? {
             Err(refusal) if is_overtaken(&refusal) && tries < CLAIM_TRIES_MAX => {}
+            // It may be granted yet, and so may an earlier call that is late: a refusal would say that it never will.
+            Err(refusal) if is_overtaken(&refusal) && recover.former_epoch.is_none() => {
+                return Err(Failure::overloaded("claims of this journal", RETRY_SOON));
+            }
             reply => return answer(reply),
         }
     }

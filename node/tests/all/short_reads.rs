@@ -5,7 +5,7 @@ use cairn_api::v1::{self, Reason, ShortAnswer};
 use futures::TryStreamExt;
 use prost::Message;
 
-use crate::common::{Cluster, Disk, at_least, event, eventually, local, replay_request, strong, write_request};
+use crate::common::{Cluster, Disk, at_least, client_of, event, eventually, local, replay_request, strong, write_request};
 use crate::pipeline::{Answer, Kind, Pipeline, request};
 
 fn recovery(journal: &str, writer: &str) -> v1::RecoverRequest {
@@ -157,4 +157,12 @@ async fn without_a_quorum_a_local_read_does_not_wait_for_a_strong_one_of_its_mes
     pipeline.send(vec![highest(3, strong()), highest(4, local())]).await;
     assert!(matches!(pipeline.answer(4).await, Answer::Highest(answer) if answer.highest == 1));
     assert!(pipeline.ready.is_empty(), "{:?}", pipeline.ready);
+}
+
+#[tokio::test]
+async fn recoveries_that_race_for_one_journal_each_get_it_in_their_turn() {
+    let cluster = Cluster::of_founders(1, 1).await;
+    let journal = client_of(cluster.node(1)).await.journal("account").expect("a name");
+    let racing = futures::future::try_join_all((0..24).map(|_| journal.recover().start())).await;
+    assert_eq!(racing.expect("none is refused for having lost").len(), 24);
 }
