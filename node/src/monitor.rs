@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_machine::{NodeId, Position, ShardId};
+use cairn_machine::{NodeId, Position};
 use cairn_raft::{Group, GroupMembers, GroupStatus, NodeInfo};
 use cairn_storage::log::Log;
 use futures::FutureExt;
@@ -52,31 +52,16 @@ pub(crate) struct Monitor {
 
 /// What the other members of a shard said lately. What a node believes of its leader says little: a leader does not notice that it has lost its
 /// quorum, nor a follower that its leader is gone.
+#[derive(Default)]
 pub(crate) struct Heard {
-    /// How many committed entries the shard lacks here, as a leader with a quorum said; [`NOTHING_HEARD`] if none answered.
-    lacks: AtomicU64,
-    /// Whether its heartbeats come here, or this node leads.
-    is_reached: AtomicBool,
-    /// See [`Level`].
-    is_level: AtomicBool,
+    probed: watch::Sender<Probed>,
     /// That this node is no member any more, which is final.
     removed: AtomicBool,
 }
 
 impl Heard {
-    /// Says whether that is news.
-    fn set(&self, lacks: u64, is_reached: bool, is_level: bool) -> bool {
-        let lacked = self.lacks.swap(lacks, Ordering::Relaxed);
-        let was = (self.is_reached.swap(is_reached, Ordering::Relaxed), self.is_level.swap(is_level, Ordering::Relaxed));
-        (lacked, was) != (lacks, (is_reached, is_level))
-    }
-
-    /// Why a shard keeps the node from being ready.
-    fn not_ready(&self, status: &GroupStatus, lag_max: u64) -> Option<NotReady> {
-        let lacks = self.lacks.load(Ordering::Relaxed);
-        let unreached = (!self.is_reached.load(Ordering::Relaxed)).then_some(NotReady::Unreached(status.shard));
-        let behind = (!self.is_level.load(Ordering::Relaxed)).then_some(NotReady::Lagging(status.shard, lacks));
-        without_leader_or_many_entries(status, lacks, lag_max).or(unreached).or(behind)
+    fn probed(&self) -> Probed {
+        *self.probed.borrow()
     }
 
     fn is_removed(&self) -> bool {
@@ -84,20 +69,36 @@ impl Heard {
     }
 }
 
-const NOTHING_HEARD: u64 = u64::MAX;
+/// What one question for a shard's leader has brought.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Probed {
+    /// How many committed entries the shard lacks here, as a leader with a quorum said; none if none answered.
+    lacks: Option<u64>,
+    /// Whether its heartbeats come here, or this node leads.
+    is_reached: bool,
+    /// See [`Level`].
+    is_level: bool,
+}
+
+impl Probed {
+    /// Why a shard keeps the node from being ready.
+    fn not_ready(self, status: &GroupStatus, lag_max: u64) -> Option<NotReady> {
+        let Some(lacks) = self.lacks.filter(|_| status.leader.is_some()) else { return Some(NotReady::NoLeader(status.shard)) };
+        // What this node itself knows to be committed may be newer, or older, than what the leader said.
+        let behind = lacks.max(status.committed.unwrap_or(0).saturating_sub(status.applied.unwrap_or(0)));
+        if behind > lag_max {
+            Some(NotReady::Lagging(status.shard, behind))
+        } else if !self.is_reached {
+            Some(NotReady::Unreached(status.shard))
+        } else {
+            (!self.is_level).then_some(NotReady::Lagging(status.shard, lacks))
+        }
+    }
+}
 
 impl Monitor {
     pub(crate) fn new(core: Arc<Core>, readiness: watch::Sender<Vec<NotReady>>, failed: watch::Receiver<Option<Failed>>) -> Self {
-        let heard = core
-            .shards
-            .iter()
-            .map(|_| Heard {
-                lacks: AtomicU64::new(NOTHING_HEARD),
-                is_reached: false.into(),
-                is_level: false.into(),
-                removed: false.into(),
-            })
-            .collect();
+        let heard = core.shards.iter().map(|_| Heard::default()).collect();
         Self { core, readiness, failed, heard, news: Arc::default() }
     }
 
@@ -129,12 +130,12 @@ async fn probe(shard: Shard, heard: Arc<[Heard]>, index: usize, lag_max: u64, ne
             reached_at = Some(Instant::now());
         }
         let is_reached = reached_at.is_some_and(|at| at.elapsed() < UNREACHED_MIN + group.silent_max());
-        let lacks = lacks.unwrap_or(NOTHING_HEARD);
-        if heard.set(lacks, is_reached, is_level) {
+        let probed = Probed { lacks, is_reached, is_level };
+        if heard.probed.send_replace(probed) != probed {
             news.notify_one();
         }
-        tokio::time::sleep(if lacks <= lag_max && is_reached && is_level { PROBE_INTERVAL } else { PROBE_INTERVAL_NOT_READY })
-            .await;
+        let is_well = lacks.is_some_and(|lacks| lacks <= lag_max) && is_reached && is_level;
+        tokio::time::sleep(if is_well { PROBE_INTERVAL } else { PROBE_INTERVAL_NOT_READY }).await;
     }
 }
 
@@ -142,7 +143,7 @@ async fn probe(shard: Shard, heard: Arc<[Heard]>, index: usize, lag_max: u64, ne
 async fn learn_removal(own: NodeId, shard: Shard, heard: Arc<[Heard]>, index: usize) {
     loop {
         tokio::time::sleep(REMOVAL_INTERVAL).await;
-        let is_silent = heard[index].lacks.load(Ordering::Relaxed) == NOTHING_HEARD;
+        let is_silent = heard[index].probed().lacks.is_none();
         // Its addition broke off before this shard, and cannot go on.
         let never_comes = !shard.group.has_known(own) && heard.iter().any(Heard::is_removed);
         if never_comes || shard.group.was_removed() || is_silent && shard.group.ask_whether_removed().await {
@@ -273,7 +274,7 @@ impl Monitor {
         let lag_max = self.core.settings.raft.lag_entries_max;
         let reason = |(status, heard): (&GroupStatus, &Heard)| match heard.is_removed() {
             true => Some(NotReady::Leaving(status.shard)),
-            false => heard.not_ready(status, lag_max),
+            false => heard.probed().not_ready(status, lag_max),
         };
         shards().filter_map(reason).chain(wrong_address(statuses, &self.core.own)).collect()
     }
@@ -311,7 +312,7 @@ impl Monitor {
         let mut damages = 0;
         for (shard, heard) in self.core.shards.iter().zip(self.heard.iter()) {
             // Without a quorum nobody could make its tables good, and what can still be read of them may be all there is.
-            if heard.lacks.load(Ordering::Relaxed) != NOTHING_HEARD {
+            if heard.probed().lacks.is_some() {
                 shard.tables().look_after_merges().await;
             }
             let statistics = shard.tables().statistics().await;
@@ -333,19 +334,9 @@ fn wrong_address(statuses: &[GroupStatus], own: &NodeInfo) -> Option<NotReady> {
     Some(NotReady::WrongAddress { set: set.clone(), known: known.clone() })
 }
 
-/// The reasons against a shard that its status, and a count, can give.
-fn without_leader_or_many_entries(status: &GroupStatus, lacks: u64, lag_max: u64) -> Option<NotReady> {
-    let shard: ShardId = status.shard;
-    if status.leader.is_none() || lacks == NOTHING_HEARD {
-        return Some(NotReady::NoLeader(shard));
-    }
-    // What this node itself knows to be committed may be newer, or older, than what the leader said.
-    let behind = lacks.max(status.committed.unwrap_or(0).saturating_sub(status.applied.unwrap_or(0)));
-    (behind > lag_max).then_some(NotReady::Lagging(shard, behind))
-}
-
 #[cfg(test)]
 mod tests {
+    use cairn_machine::ShardId;
     use cairn_raft::{Role, Voted};
 
     use super::*;
@@ -372,14 +363,15 @@ mod tests {
     #[test]
     fn a_replica_that_lacks_much_is_lagging_and_one_that_hears_of_no_leader_says_that() {
         const MAX: u64 = 100;
-        let not_ready = |status: &GroupStatus, lacks| without_leader_or_many_entries(status, lacks, MAX);
+        let not_ready =
+            |status: &GroupStatus, lacks| Probed { lacks: Some(lacks), is_reached: true, is_level: true }.not_ready(status, MAX);
         assert_eq!(not_ready(&follower(10, 10), 0), None);
         assert_eq!(not_ready(&follower(10, 10), MAX), None);
         // It has applied all that it has, but the leader has much more.
         let much = MAX + 1;
         assert_eq!(not_ready(&follower(10, 10), much), Some(NotReady::Lagging(ShardId(1), much)));
         assert_eq!(not_ready(&follower(10 + much, 10), 0), Some(NotReady::Lagging(ShardId(1), much)));
-        assert_eq!(not_ready(&follower(10, 10), NOTHING_HEARD), Some(NotReady::NoLeader(ShardId(1))));
+        assert_eq!(Probed::default().not_ready(&follower(10, 10), MAX), Some(NotReady::NoLeader(ShardId(1))));
         assert_eq!(not_ready(&GroupStatus { leader: None, ..follower(10, 10) }, 0), Some(NotReady::NoLeader(ShardId(1))));
     }
 }
