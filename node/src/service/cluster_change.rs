@@ -5,7 +5,7 @@
 //! - Every step can be made again: a change that was interrupted goes on when it is asked for again.
 //! - A new node gets its first vote when it has caught up in every shard: one that dies before costs no shard a vote.
 //! - A node leaves its first shard when every shard could do without it: behind a change that broke off their voters differ.
-//! - A change whose caller leaves ends there, unless it has come to the votes: then it goes on to its end.
+//! - A change whose caller leaves ends there, unless it has come to the votes: then it goes on, as long as its new node answers.
 //! - One change at a time on a node. Those that are made at several nodes take turns at each leader, step by step.
 
 mod newcomer;
@@ -165,6 +165,9 @@ async fn give_place(core: &Core, shards: &[Shard], old: NodeId, node: &NodeInfo,
     if shards.iter().any(|shard| shard.group.status().members.get(old).is_some()) {
         check_place_is_free(shards, old, node)?;
         follow_every_shard(shards, node, steps).await?;
+        // That may have taken long.
+        let still_free = see_members(core, shards).await.and_then(|()| check_place_is_free(shards, old, node));
+        still_free.map_err(|failure| steps.broken_off(failure))?;
     }
     let_silence_show(core).await;
     steps.pass_return()?;

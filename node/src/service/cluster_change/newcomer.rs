@@ -32,7 +32,10 @@ pub(super) async fn unless_gone(
     tokio::select! {
         biased;
         taken_in = taking_in => taken_in,
-        why = gone(core, node) => Err(Failure::unknown(format!("half done: {why}"))),
+        why = gone(core, node) => {
+            tracing::warn!(why, "a change of the cluster breaks off");
+            Err(Failure::unknown(format!("half done: {why}")))
+        }
     }
 }
 
