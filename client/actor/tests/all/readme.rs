@@ -33,7 +33,7 @@ impl Behavior for Account {
     fn apply(balance: &mut u64, event: &Event) {
         match event {
             Event::Withdrawn { cents } => *balance -= cents,
-            Event::Deposited { cents } => *balance += cents,
+            Event::Deposited { cents } => *balance = balance.saturating_add(*cents),
         }
     }
 
