@@ -1,6 +1,7 @@
 //! `Journal` in memory: the rules, called directly.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_api::v1::journal_server::Journal;
 use cairn_api::v1::pipeline_request::request;
@@ -225,7 +226,14 @@ impl JournalService {
             let known = self.world.look(&recover.persistence_id, |store| store.journal(&recover.persistence_id).cloned());
             let epoch_read = known.unwrap_or_default().epoch_to_claim(&writer, recover.former_epoch).map_err(Failure::from)?;
             let claim = Claim { persistence_id: recover.persistence_id.clone(), writer, epoch_read };
-            let claimed = self.claimed(claim)?;
+            let is_overtaken = |failure: &Failure| matches!(failure.reason(), Reason::EpochMoved | Reason::Forgotten);
+            let claimed = self.claimed(claim).map_err(|trouble| match trouble {
+                // As a node does, where another thread came between the look and the claim.
+                Trouble::Failure(failure) if is_overtaken(&failure) && recover.former_epoch.is_none() => {
+                    Failure::overloaded("claims of this journal", Duration::ZERO).into()
+                }
+                trouble => trouble,
+            })?;
             head.push(recover_response::Kind::Claimed(claimed));
         }
         let mut after = SequenceNumber(0);

@@ -132,3 +132,12 @@ async fn a_recovery_up_to_a_number_begins_with_no_snapshot_above_it() {
     assert_eq!(recovered.snapshot.unwrap().info.sequence_number, SequenceNumber(4));
     assert_eq!(numbers(&recovered.events.collect_all().await.unwrap()), [5, 6]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_that_loses_a_race_for_its_journal_is_tried_again() {
+    let cluster = MemoryCairn::new();
+    let moved = cairn_machine::Refusal::EpochMoved { epoch: cairn_machine::WriterEpoch(1), writer: Default::default() };
+    let mut lost = vec![Fault::Refuse(Box::new(moved.into())); 2];
+    cluster.inject(move |_| lost.pop().unwrap_or(Fault::None));
+    assert!(cluster.client().journal("a").unwrap().recover().start().await.is_ok());
+}
