@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_api::v1::{self, Reason};
 use cairn_storage::MemoryDisk;
 use cairn_storage::fs::MemoryFs;
+use tonic::{Response, Status};
 
 use crate::common::{self, Cluster, Disk, eventually, founder_settings, joining_settings, local, peer_address, reason, strong};
 
@@ -41,6 +42,15 @@ pub async fn wait_for_learner(cluster: &Cluster, asked: u64, id: u64) -> v1::Sta
     eventually("it follows every shard", async || {
         let status = cluster.status(asked).await;
         status.shard_states.iter().all(|shard| shard.learners.contains(&id)).then_some(status)
+    })
+    .await
+}
+
+/// What a change is answered once it is not put off any more.
+pub async fn at_last(ask: impl AsyncFn() -> Result<Response<v1::ChangeResponse>, Status>) -> Result<Vec<String>, Status> {
+    eventually("the change is answered", async || match ask().await {
+        Err(status) if common::is_passing(&status) => None,
+        outcome => Some(outcome.map(|done| done.into_inner().steps)),
     })
     .await
 }
@@ -126,12 +136,7 @@ async fn a_lost_node_is_replaced_under_a_new_identity_while_it_is_gone() {
     cluster.start(4).await;
     let asked = [1, 2, 3].into_iter().find(|id| *id != lost).expect("there is one");
     let request = v1::ReplaceRequest { node_id: lost, peer_address: peer_address(4) };
-    eventually("the lost node is replaced", async || match cluster.admin(asked).replace(request.clone()).await {
-        Ok(_) => Some(()),
-        Err(status) if common::is_passing(&status) => None,
-        Err(status) => panic!("{status}"),
-    })
-    .await;
+    at_last(async || cluster.admin(asked).replace(request.clone()).await).await.expect("the lost node is replaced");
     let mut expected: Vec<u64> = [1, 2, 3, 4].into_iter().filter(|id| *id != lost).collect();
     expected.sort_unstable();
     wait_for_voters(&cluster, &expected).await;
@@ -159,11 +164,8 @@ async fn nobody_gives_up_its_place_before_the_new_node_has_caught_up_in_every_sh
     let asked = cluster.running()[0];
     let fs = start_with_held_syncs(&mut cluster, 4).await;
     let request = v1::ReplaceRequest { node_id: lost, peer_address: peer_address(4) };
-    let replacing = eventually("the lost node is replaced", async || match cluster.admin(asked).replace(request.clone()).await {
-        Ok(_) => Some(()),
-        Err(status) if common::is_passing(&status) => None,
-        Err(status) => panic!("{status}"),
-    });
+    let replacing =
+        async { at_last(async || cluster.admin(asked).replace(request.clone()).await).await.expect("the lost node is replaced") };
     let watching = async {
         let status = wait_for_learner(&cluster, asked, 4).await;
         assert_eq!(voters(&status), [[1, 2, 3], [1, 2, 3]]);
@@ -187,12 +189,7 @@ async fn leadership_is_transferred_to_whom_is_asked_for() {
     cluster.all_ready().await;
     for target in [3, 1, 2] {
         let request = v1::TransferLeaderRequest { shard: Some(1), node_id: target };
-        eventually("is transferred", async || match cluster.admin(1).transfer_leader(request).await {
-            Ok(_) => Some(()),
-            Err(status) if common::is_passing(&status) => None,
-            Err(status) => panic!("{status}"),
-        })
-        .await;
+        at_last(async || cluster.admin(1).transfer_leader(request).await).await.expect("is transferred");
         assert_eq!(cluster.leader(1).await, target);
     }
     let unknown = v1::TransferLeaderRequest { shard: Some(9), node_id: 1 };
@@ -285,12 +282,8 @@ async fn a_removal_that_would_stop_the_rest_is_refused() {
     // Only one would be left alive among two voters, whoever goes.
     for node_id in [followers[1], leader] {
         let request = v1::RemoveRequest { node_id };
-        let refused = eventually("it is refused", async || match cluster.admin(leader).remove(request).await {
-            // The dead node may have led the other shard.
-            Err(status) if common::is_passing(&status) => None,
-            outcome => Some(reason(outcome)),
-        })
-        .await;
+        // The dead node may have led the other shard.
+        let refused = reason(at_last(async || cluster.admin(leader).remove(request).await).await);
         assert_eq!(refused, Reason::Unsafe, "node {node_id}");
     }
     assert_eq!(voters(&cluster.status(leader).await), [[1, 2, 3], [1, 2, 3]]);

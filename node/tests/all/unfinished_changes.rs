@@ -5,7 +5,7 @@ use tokio::task::JoinHandle;
 use tonic::{Response, Status};
 
 use crate::common::{self, Cluster, Disk, eventually, joining_settings, peer_address, reason};
-use crate::membership::{add, start_with_held_syncs, voters, wait_for_learner};
+use crate::membership::{add, at_last, start_with_held_syncs, voters, wait_for_learner};
 
 /// Kills the node that makes a change, which does not lead the first shard, once that shard has its next step; and starts it again.
 async fn break_off_behind_the_first_shard(cluster: &mut Cluster, asked: u64, ask: impl FnOnce(&Cluster)) {
@@ -43,15 +43,6 @@ fn begin_to_add(cluster: &Cluster, asked: u64, id: u64) -> JoinHandle<Result<Res
 
 fn replace(old: u64, new: u64) -> v1::ReplaceRequest {
     v1::ReplaceRequest { node_id: old, peer_address: peer_address(new) }
-}
-
-/// What a change is answered once it is not put off any more.
-async fn at_last(ask: impl AsyncFn() -> Result<Response<v1::ChangeResponse>, Status>) -> Result<Vec<String>, Status> {
-    eventually("the change is answered", async || match ask().await {
-        Err(status) if common::is_passing(&status) => None,
-        outcome => Some(outcome.map(|done| done.into_inner().steps)),
-    })
-    .await
 }
 
 fn learners(status: &v1::StatusResponse) -> Vec<Vec<u64>> {
