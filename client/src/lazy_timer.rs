@@ -3,9 +3,8 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use cairn_machine::prefetch;
 use tokio::time::{Instant, Sleep, sleep_until};
-
-use crate::prefetch::prefetch;
 
 /// A timer for deadlines that move often and are hardly ever reached, such as those of calls.
 ///

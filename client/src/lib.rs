@@ -28,7 +28,6 @@ mod listing;
 pub mod memory;
 mod node;
 mod pipeline;
-mod prefetch;
 mod read_turns;
 mod recover;
 mod replay;
@@ -58,9 +57,6 @@ pub use journal::{Deletion, Journal};
 #[doc(hidden)]
 pub use lazy_timer::LazyTimer;
 pub use listing::Journals;
-// The actor layer has such writes too.
-#[doc(hidden)]
-pub use prefetch::prefetch;
 pub use recover::{RecoverRequest, Recovered};
 pub use replay::{Replay, ReplayEnd, ReplayRequest};
 pub use snapshot::{NewSnapshot, Snapshot, Transfer};

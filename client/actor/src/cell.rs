@@ -20,7 +20,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll};
 
-use cairn_client::{Error, LazyTimer, SequenceNumber, Write, WriteOutcome, WriteReply, prefetch};
+use cairn_client::{Error, LazyTimer, SequenceNumber, Write, WriteOutcome, WriteReply};
+use cairn_machine::prefetch;
 use futures::FutureExt;
 use tokio::time::Instant;
 

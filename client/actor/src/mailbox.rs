@@ -16,7 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use cairn_client::{PersistenceId, WriterEpoch, WriterId, prefetch};
+use cairn_client::{PersistenceId, WriterEpoch, WriterId};
+use cairn_machine::prefetch;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::actor_ref::{StopReason, TellError};

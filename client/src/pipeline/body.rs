@@ -4,9 +4,8 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_machine::prefetch;
 use tokio::sync::OwnedSemaphorePermit;
-
-use crate::prefetch::prefetch;
 
 /// The bytes of a request; cheap to clone.
 #[derive(Clone)]

@@ -22,6 +22,7 @@ pub mod limits;
 mod memory;
 mod name;
 mod newest;
+mod prefetch;
 mod reply;
 mod slice;
 mod view;
@@ -40,6 +41,7 @@ pub use ids::{
 };
 pub use memory::{Beginning, JournalSummary, MemoryStore};
 pub use newest::Newest;
+pub use prefetch::prefetch;
 pub use reply::{ClaimReply, DeleteReply, DeleteSnapshotsReply, Refusal, Reply, SaveReply, TooMany, WriteOutcome, WriteReply};
 pub use slice::{SLICES, Slice};
 pub use view::View;

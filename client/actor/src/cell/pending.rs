@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 
-use cairn_client::{SequenceNumber, WriteOutcome, prefetch};
+use cairn_client::{SequenceNumber, WriteOutcome};
 use cairn_machine::Event;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX};
+use cairn_machine::prefetch;
 
 use super::encoding::Numbers;
 use crate::behavior::{Behavior, FailedAtomicWrite, PersistOutcome, PersistRejected};

@@ -1,7 +1,8 @@
 //! A hint to the processor that memory is about to be used.
 //!
-//! Where a thousand writes wait at once, what each needs when its answer comes has left the processor's cache. Fetched as it is used, one
-//! piece waits for the other; asked for together, they come in the time of one (decision 48).
+//! Where a thousand writes wait at once, or a hundred thousand journals take turns, what each needs has left the processor's cache. Fetched
+//! as it is used, one piece waits for the other; asked for together, they come in the time of one (decision 48). It stands here, as this is
+//! the one crate that clients and tables share.
 //!
 //! Invariant: it changes nothing but how long things take.
 
