@@ -252,7 +252,9 @@ impl Inner {
                 tokio::task::yield_now().await;
             }
             let mut state = self.state_mut();
-            for (persistence_id, part) in parts[start..].iter().take(HEADS_CACHED_AT_ONCE) {
+            let some = parts[start..].iter().take(HEADS_CACHED_AT_ONCE);
+            state.cached.prefetch(some.clone().map(|(persistence_id, _)| persistence_id));
+            for (persistence_id, part) in some {
                 state.cached.put(persistence_id, &part.head);
             }
         }
