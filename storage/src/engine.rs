@@ -253,7 +253,8 @@ pub trait Engine: Send + Sync {
 /// Checks while a run passes by that it is strictly ascending.
 #[derive(Default)]
 pub(crate) struct Ascending {
-    last: Option<Bytes>,
+    /// A copy: to share a key costs an allocation.
+    last: Vec<u8>,
     row: usize,
 }
 
@@ -262,11 +263,11 @@ impl Ascending {
     ///
     /// # Errors
     /// [`EngineError::Unsorted`] if it is not greater than the one before.
-    pub(crate) fn check(&mut self, key: &Bytes) -> Result<(), EngineError> {
-        if self.last.as_ref().is_some_and(|last| last >= key) {
+    pub(crate) fn check(&mut self, key: &[u8]) -> Result<(), EngineError> {
+        if self.row > 0 && *self.last >= *key {
             return Err(EngineError::Unsorted { row: self.row });
         }
-        self.last = Some(key.clone());
+        key.clone_into(&mut self.last);
         self.row += 1;
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cairn_machine::limits::SNAPSHOT_CHUNK_BYTES_MAX;
-use cairn_machine::{JournalId, PersistenceId, Position, StoredWrite};
+use cairn_machine::{JournalId, PersistenceId, Position, StoredWrite, prefetch};
 
 use super::compacting::COMPACTED_BYTES_FOR_EACH_REMOVED_MAX;
 use super::error::TablesError;
@@ -20,11 +20,17 @@ const BLIND_REMOVALS_MAX: u32 = 64;
 /// Keys of one look at a save's chunks.
 const CHUNK_KEYS: usize = 4096;
 
+/// Parts whose memory is asked for together.
+const PARTS_FETCHED_AT_ONCE: usize = 16;
+
+/// What a journal got, with its name.
+type Named<'a> = (&'a PersistenceId, &'a JournalPart);
+
 /// The rows of one flush, ascending.
 pub(crate) struct Run<'a> {
     frozen: &'a Frozen,
-    by_name: Vec<(&'a PersistenceId, &'a JournalPart)>,
-    by_journal: Vec<(&'a PersistenceId, &'a JournalPart)>,
+    by_name: Vec<Named<'a>>,
+    by_journal: Vec<Named<'a>>,
     snapshot_chunks: BTreeMap<Bytes, Option<Bytes>>,
 }
 
@@ -59,10 +65,12 @@ impl<'a> Run<'a> {
     pub(crate) fn rows(&self) -> impl Iterator<Item = RunRow> + '_ {
         let memtable = &self.frozen.memtable;
         let metas = std::iter::once((meta::key(), Some(meta::encode(&self.frozen.meta))));
-        let heads = self.by_name.iter().map(|(persistence_id, part)| (head::key(persistence_id), Some(head::encode(&part.head))));
+        let heads = fetched(&self.by_name, |_| {})
+            .map(|(persistence_id, part)| (head::key(persistence_id), Some(head::encode(&part.head))));
         let names = self.by_journal.iter().filter(|(_, part)| part.is_new);
         let names = names.map(|(persistence_id, part)| (name::key(part.head.journal), Some(name::encode(persistence_id))));
-        let chunks = self.by_journal.iter().flat_map(|(_, part)| chunk_rows(part.head.journal, live(memtable, part)));
+        let chunks = fetched(&self.by_journal, prefetch_first_writes)
+            .flat_map(|(_, part)| chunk_rows(part.head.journal, live(memtable, part)));
         let positions = memtable.refs.chunks(position::WRITES_MAX).map(|writes| {
             let (key, value) = position::encode(writes);
             (key, Some(value))
@@ -89,6 +97,25 @@ impl<'a> Run<'a> {
             .chain(removals)
             .chain(beginnings)
     }
+}
+
+/// Goes through parts that are sorted, and so lie all over the memtable: they are asked for some at a time, and then what `more` asks for.
+fn fetched<'a, 'b>(parts: &'b [Named<'a>], more: fn(&[Named<'_>])) -> impl Iterator<Item = &'b Named<'a>> {
+    parts.chunks(PARTS_FETCHED_AT_ONCE).flat_map(move |some| {
+        for (persistence_id, part) in some {
+            prefetch(*persistence_id);
+            prefetch(*part);
+        }
+        more(some);
+        some
+    })
+}
+
+/// Of many journals most have no other.
+fn prefetch_first_writes(parts: &[Named<'_>]) {
+    let writes = parts.iter().filter_map(|(_, part)| part.writes.first());
+    writes.clone().for_each(prefetch);
+    writes.for_each(|write| prefetch(&*write.body));
 }
 
 /// The rows for writes of one journal.
