@@ -6,16 +6,19 @@
 //!
 //! Here levels are a stack whose top is as small as the runs are, and something is merged into a level only if it is worth a part of it.
 //! The smaller that part, the more often a key is written, and the fewer levels a read looks into. It is large as long as levels are to
-//! spare: the events of many journals stand beside their keys, and are written with them (decision 37).
+//! spare: the events of many journals stand beside their keys, and are written with them (decision 37). Where what a merge writes would at
+//! once be worth the next level, it takes that along (decision 66).
 //!
 //! Invariants
 //! - Nothing is merged past a level that holds something: of two rows with one key the newer one is further up.
+//! - A level below the first that has several runs is merged with itself before any other merge is due. A merge of more than two levels
+//!   leaves one if it is cut short, and of such a level fjall would merge a part of the first run alone.
 //! - Empty levels within the stack are closed before anything else is merged. A merge that has waited for a compaction leaves some, and
 //!   they are missing above it.
 
 use std::ops::RangeInclusive;
 
-/// How many levels fjall has. The first takes the runs of ingestions; each other one is a single run.
+/// How many levels fjall has. The first takes the runs of ingestions; each other one is a single run between merges.
 pub(super) const LEVELS: usize = 7;
 /// The size of the files that a level is cut into, in bytes, about.
 pub(super) const FILE_BYTES: u64 = 64 * 1024 * 1024;
@@ -39,6 +42,8 @@ const OUT_OF_REACH_BYTES: u64 = u64::MAX / (2 * RATIO_MAX);
 pub(super) struct Levels {
     /// Runs in the first one.
     pub runs: usize,
+    /// The uppermost other one that has more than one.
+    pub stacked: Option<usize>,
     /// Of each, without values that are kept apart.
     pub bytes: [u64; LEVELS],
 }
@@ -46,14 +51,14 @@ pub(super) struct Levels {
 /// One merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Merge {
-    /// All of one level with all of a lower one.
+    /// All of one level with all of a lower one, and of those between them.
     Whole { from: usize, into: usize },
     /// A file of a level below the top with those of the next level that it overlaps.
     Part { from: usize },
 }
 
 impl Merge {
-    /// From the upper to the lower one; those between them are empty.
+    /// From the upper to the lower one.
     pub fn levels(self) -> RangeInclusive<usize> {
         match self {
             Self::Whole { from, into } => from..=into,
@@ -83,14 +88,17 @@ impl Levels {
         let below_the_top = self.top().map_or(LEVELS, |top| top + 1)..LEVELS;
         let parts = below_the_top.filter(|from| self.bytes[*from] >= 2 * FILE_BYTES && self.worth_merging(*from).is_some());
         let parts = parts.filter(|from| self.below(*from) == Some(from + 1)).map(|from| Merge::Part { from });
+        let of_a_stack = self.stacked.map(|level| Merge::Whole { from: level, into: level });
         // The top before the runs: once they have begun a level above it, it is the top no more.
-        self.of_a_gap().or_else(|| self.of_the_top()).or_else(|| self.of_the_runs()).into_iter().chain(parts)
+        let whole = of_a_stack.or_else(|| self.of_a_gap()).or_else(|| self.of_the_top()).or_else(|| self.of_the_runs());
+        whole.into_iter().chain(parts.filter(move |_| of_a_stack.is_none()))
     }
 
     /// The merges that are due as long as this level and those below it are left alone; [`LEVELS`] leaves none alone.
     pub fn due_above(&self, lent: usize) -> Vec<Merge> {
         let mut above = *self;
         above.bytes[lent..].fill(OUT_OF_REACH_BYTES);
+        above.stacked = self.stacked.filter(|level| *level < lent);
         above.due().filter(|merge| *merge.levels().end() < lent).collect()
     }
 
@@ -115,12 +123,12 @@ impl Levels {
     fn of_the_top(&self) -> Option<Merge> {
         let from = self.top()?;
         // No level can be begun above the second, so that it would never be merged file by file.
-        let into = self.worth_merging(from).filter(|into| from == 1 || self.fit(from, *into))?;
+        let into = self.reach(from).or_else(|| self.worth_merging(from).filter(|_| from == 1))?;
         Some(Merge::Whole { from, into })
     }
 
     fn of_the_runs(&self) -> Option<Merge> {
-        let into = self.worth_merging(0).filter(|top| self.fit(0, *top)).unwrap_or_else(|| self.above_the_top());
+        let into = self.reach(0).unwrap_or_else(|| self.above_the_top());
         (self.runs >= RUNS_MERGED_MIN).then_some(Merge::Whole { from: 0, into })
     }
 
@@ -136,16 +144,26 @@ impl Levels {
 
     /// The same, if the upper one is worth writing it anew.
     fn worth_merging(&self, level: usize) -> Option<usize> {
-        self.below(level).filter(|below| self.bytes[level].max(BYTES_MIN) * self.ratio(*below) >= self.bytes[*below])
+        self.below(level).filter(|below| self.is_worth(self.bytes[level], *below))
+    }
+
+    /// The lowest level that one is merged into as a whole: each on the way is worth all that comes from above, and fits beside it.
+    fn reach(&self, from: usize) -> Option<usize> {
+        let held = (from + 1..LEVELS).filter(|level| self.bytes[*level] > 0);
+        let is_taken = |level: &usize| {
+            let above_bytes = self.bytes[from..*level].iter().sum();
+            self.is_worth(above_bytes, *level) && above_bytes + self.bytes[*level] <= WHOLE_BYTES_MAX
+        };
+        held.take_while(is_taken).last()
+    }
+
+    fn is_worth(&self, bytes: u64, level: usize) -> bool {
+        bytes.max(BYTES_MIN) * self.ratio(level) >= self.bytes[level]
     }
 
     /// Which part of a level is worth writing it anew: a half of the last one, a third of the one above, and so on.
     fn ratio(&self, level: usize) -> u64 {
         if self.bytes[level] > LARGE_BYTES { RATIO_MAX } else { (LEVELS + 1 - level) as u64 }
-    }
-
-    fn fit(&self, from: usize, into: usize) -> bool {
-        self.bytes[from] + self.bytes[into] <= WHOLE_BYTES_MAX
     }
 }
 
@@ -155,6 +173,11 @@ mod tests {
 
     const KIB: u64 = 1024;
     const MIB: u64 = 1024 * KIB;
+
+    /// With as many runs as are merged.
+    fn with_runs(bytes: [u64; LEVELS]) -> Levels {
+        Levels { runs: RUNS_MERGED_MIN, stacked: None, bytes }
+    }
 
     /// Levels into which runs of keys that are all new are ingested, and what their merges write.
     #[derive(Default)]
@@ -171,7 +194,7 @@ mod tests {
         }
 
         fn from_levels(bytes: [u64; LEVELS], runs: u64, run_bytes: u64) -> Self {
-            let mut model = Self { levels: Levels { runs: 0, bytes }, ..Self::default() };
+            let mut model = Self { levels: Levels { bytes, ..Levels::default() }, ..Self::default() };
             model.ingest(runs, run_bytes);
             model
         }
@@ -188,12 +211,14 @@ mod tests {
         }
 
         fn make(&mut self, merge: Merge) {
-            let Levels { runs, bytes } = &mut self.levels;
+            let Levels { runs, bytes, .. } = &mut self.levels;
+            if let Merge::Whole { from, into } = merge {
+                bytes[from] += bytes[from + 1..into].iter_mut().map(std::mem::take).sum::<u64>();
+            }
             let (from, into, moved) = match merge {
                 Merge::Whole { from, into } => (from, into, bytes[from]),
                 Merge::Part { from } => (from, from + 1, FILE_BYTES),
             };
-            assert!(bytes[from + 1..into].iter().all(|between| *between == 0), "{merge:?} passes a level of {bytes:?}");
             let overlapped = u128::from(bytes[into]) * u128::from(moved) / u128::from(bytes[from]);
             let written = moved + u64::try_from(overlapped).expect("a part of a level");
             bytes[from] -= moved;
@@ -241,14 +266,14 @@ mod tests {
             assert_eq!(model.levels.bytes[lent..], below);
         }
         for lent in 0..2 {
-            assert_eq!(Levels { runs: RUNS_MERGED_MIN, bytes: [MIB; LEVELS] }.due_above(lent), []);
+            assert_eq!(with_runs([MIB; LEVELS]).due_above(lent), []);
         }
     }
 
     #[test]
     fn the_way_down_passes_no_level_that_holds_something_and_takes_the_runs_to_a_small_one() {
         let way = |bytes| {
-            let levels = Levels { runs: 1, bytes };
+            let levels = with_runs(bytes);
             (levels.way_down(), levels.detour_bytes())
         };
         assert_eq!(way([1, 0, 0, 0, 0, 0, 0]), (vec![0, 6], 0));
@@ -259,15 +284,33 @@ mod tests {
 
     #[test]
     fn a_small_table_is_one_level() {
-        assert_eq!(Model::after(120, KIB).levels, Levels { runs: 0, bytes: [0, 0, 0, 0, 0, 0, 120 * KIB] });
+        assert_eq!(Model::after(120, KIB).levels, Levels { bytes: [0, 0, 0, 0, 0, 0, 120 * KIB], ..Levels::default() });
     }
 
     #[test]
     fn runs_begin_a_level_above_one_that_they_are_not_worth() {
-        let due = |bytes| Levels { runs: RUNS_MERGED_MIN, bytes }.due().collect::<Vec<_>>();
+        let due = |bytes| with_runs(bytes).due().collect::<Vec<_>>();
         assert_eq!(due([MIB, 0, 0, 0, 0, 0, 2 * MIB]), [Merge::Whole { from: 0, into: 6 }]);
         assert_eq!(due([MIB, 0, 0, 0, 0, 0, 3 * MIB]), [Merge::Whole { from: 0, into: 5 }]);
         assert_eq!(due([MIB, 0, 0, 0, 0, 2 * MIB, 4 * MIB]), [Merge::Whole { from: 5, into: 6 }], "the top goes first");
         assert_eq!(due([KIB, MIB, 9 * MIB, MIB, MIB, MIB, MIB]), [Merge::Whole { from: 0, into: 1 }], "there is none above");
+    }
+
+    #[test]
+    fn a_merge_takes_the_levels_along_that_it_would_be_worth_next_as_far_as_they_fit_and_are_not_lent() {
+        let first = |bytes, lent| with_runs(bytes).due_above(lent)[0];
+        let levels = |last_bytes| [3 * MIB, 0, 0, 0, 4 * MIB, 13 * MIB, last_bytes];
+        assert_eq!(first(levels(100 * MIB), LEVELS), Merge::Whole { from: 0, into: 5 });
+        assert_eq!(first(levels(27 * MIB), LEVELS - 1), Merge::Whole { from: 0, into: 5 });
+        assert_eq!(first([3 * MIB, 0, 0, 0, 0, 9 * MIB, 20 * MIB], LEVELS), Merge::Whole { from: 0, into: 6 });
+        assert_eq!(first([3 * MIB, 0, 0, 0, 0, 90 * MIB, 200 * MIB], LEVELS), Merge::Whole { from: 0, into: 4 });
+    }
+
+    #[test]
+    fn a_level_of_several_runs_is_merged_with_itself_and_nothing_else_is_but_above_it() {
+        let levels = Levels { stacked: Some(5), ..with_runs([MIB, 0, 0, 0, 100 * MIB, 400 * MIB, 400 * MIB]) };
+        assert!(Levels { stacked: None, ..levels }.due().any(|merge| merge == Merge::Part { from: 5 }));
+        assert_eq!(levels.due().collect::<Vec<_>>(), [Merge::Whole { from: 5, into: 5 }]);
+        assert_eq!(levels.due_above(5), [Merge::Whole { from: 0, into: 3 }]);
     }
 }

@@ -22,7 +22,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use fjall::{AbstractTree, Database, Keyspace};
-use lsm_tree::compaction::{CompactionStrategy, Leveled, PullDown};
+use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
 
 use super::dropping::close_files;
 use super::levels::{FILE_BYTES, LEVELS, Levels, Merge};
@@ -260,7 +260,8 @@ impl Queue {
 pub(super) fn levels_of(table: &Keyspace) -> Levels {
     let version = table.tree.current_version();
     let bytes = std::array::from_fn(|level| version.level(level).map_or(0, |level| level.size()));
-    Levels { runs: version.l0().run_count(), bytes }
+    let stacked = (1..LEVELS).find(|level| version.level(*level).is_some_and(|level| level.run_count() > 1));
+    Levels { runs: version.l0().run_count(), stacked, bytes }
 }
 
 /// What became of a table's turn.
@@ -280,11 +281,10 @@ fn merge_once(database: &Database, room: &Room, table: &Keyspace, lent: usize) -
             let above = merge_once(database, room, table, *merge.levels().end())?;
             return Ok(if matches!(above, Merged::One) { above } else { Merged::NoRoom });
         }
-        let strategy = match merge {
-            Merge::Whole { from, into } => whole(from, into),
-            Merge::Part { from } => Arc::new(strategy_for(before.top().map(|top| from - top))),
-        };
-        make(database, table, strategy)?;
+        match merge {
+            Merge::Whole { from, into } => make_whole(database, table, from, into)?,
+            Merge::Part { from } => make(database, table, Arc::new(strategy_for(before.top().map(|top| from - top))))?,
+        }
         if levels_of(table) != before {
             return Ok(Merged::One);
         }
@@ -297,10 +297,33 @@ fn remove_replaced_files(database: &Database, table: &Keyspace) -> lsm_tree::Res
     table.tree.get_version_history_lock().maintenance(table.path(), database.supervisor.snapshot_tracker.get_seqno_safe_to_gc())
 }
 
-/// All of one level with all of a lower one.
+/// fjall merges two levels at a time, but any number of runs within them. So those between are first laid on top of the lower one as they
+/// are, the older before the newer.
+fn make_whole(database: &Database, table: &Keyspace, from: usize, into: usize) -> lsm_tree::Result<()> {
+    for level in (from + 1..into).rev() {
+        if !lay_on(database, table, level, into)? {
+            return Ok(());
+        }
+    }
+    make(database, table, whole(from, into))
+}
+
+/// Makes a level the newest run of a lower one, and writes no row; false if it is not empty then. All between them are empty.
+fn lay_on(database: &Database, table: &Keyspace, level: usize, lower: usize) -> lsm_tree::Result<bool> {
+    let is_empty = || levels_of(table).bytes[level] == 0;
+    if !is_empty() {
+        make(database, table, Arc::new(MoveDown(narrow(level), narrow(lower))))?;
+    }
+    Ok(is_empty())
+}
+
+/// All of one level with all of a lower one. Those between them are empty.
 fn whole(from: usize, into: usize) -> Arc<dyn CompactionStrategy> {
-    let narrow = |level: usize| u8::try_from(level).expect("there are few levels");
     Arc::new(PullDown(narrow(from), narrow(into)))
+}
+
+fn narrow(level: usize) -> u8 {
+    u8::try_from(level).expect("there are few levels")
 }
 
 fn make(database: &Database, table: &Keyspace, merge: Arc<dyn CompactionStrategy>) -> lsm_tree::Result<()> {

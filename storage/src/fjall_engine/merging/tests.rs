@@ -220,6 +220,55 @@ async fn what_merges_leave_that_waited_for_a_compaction_is_put_right_after_a_res
     bench.check();
 }
 
+/// Three levels and a run above them, in which rows of each are replaced and removed by the next; nothing merges them.
+fn four_deep() -> Bench {
+    let mut bench = Bench::new();
+    bench.engine.merger.stop();
+    for (level, keys) in [(6, 0..400), (5, 50..350), (4, 100..300)] {
+        bench.ingest(keys, |key| key % 7 == u32::from(level));
+        bench.keyspace.tree.compact(Arc::new(PullDown(0, level)), 0).expect("merges");
+    }
+    bench.ingest(150..250, |key| key % 7 == 0);
+    bench
+}
+
+#[test]
+fn four_levels_become_one_in_a_merge_that_writes_one_file() {
+    let bench = four_deep();
+    let files_before = bench.keyspace.tree.next_table_id();
+    make_whole(&bench.engine.database, &bench.keyspace, 0, 6).expect("merges");
+    let levels = bench.levels();
+    assert_eq!((levels.runs, levels.top(), levels.stacked), (0, Some(6), None));
+    assert_eq!(bench.keyspace.tree.next_table_id(), files_before + 1);
+    bench.check();
+}
+
+#[tokio::test]
+async fn a_merge_of_four_levels_that_is_cut_short_behind_any_step_changes_no_row_and_is_put_right() {
+    for laid in [&[5][..], &[5, 4]] {
+        let bench = four_deep();
+        for level in laid {
+            assert!(lay_on(&bench.engine.database, &bench.keyspace, *level, 6).expect("moves"));
+        }
+        assert_eq!(bench.levels().stacked, Some(6));
+        bench.check();
+        let bench = bench.reopened();
+        bench.check();
+        bench.merged().await;
+        assert_eq!(bench.levels().stacked, None);
+        bench.check();
+    }
+}
+
+#[test]
+fn a_compaction_takes_all_runs_of_a_level_that_a_merge_has_left_with_several() {
+    let bench = four_deep();
+    assert!(lay_on(&bench.engine.database, &bench.keyspace, 4, 5).expect("moves"));
+    assert_eq!(bench.table.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!((bench.levels().top(), bench.levels().stacked), (Some(6), None));
+    bench.check();
+}
+
 #[test]
 fn of_a_level_that_is_full_fjall_merges_a_part_and_leaves_the_others_alone() {
     let mut bench = Bench::new();
