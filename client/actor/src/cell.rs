@@ -133,7 +133,12 @@ impl<B: Behavior> Cell<B> {
         mailbox: &Arc<Mailbox<B::Command>>,
         recovery: Recovery,
     ) -> Result<Box<Self>, Ending> {
-        let permit = system.recovery_permit().await;
+        let permit = tokio::select! {
+            biased;
+            permit = system.recovery_permit() => permit,
+            // Its turn may come when another process has the journal.
+            () = std::future::poll_fn(|cx| mailbox.poll_nothing_left(cx)) => return Err(Ending::Stopped),
+        };
         let mut behavior = kind.make(mailbox.persistence_id());
         let mut context = Context::new(mailbox.clone());
         let recovered =

@@ -106,6 +106,8 @@ pub struct WriteRetry {
 /// A store that cannot be reached is no fault of an actor's: past the last restart one that was [spawned](crate::ActorSystem::spawn) drops the
 /// commands that wait, and is tried again each time after the longest back-off, for as long as the outage lasts; not where `restarts_max` is 0.
 ///
+/// One that was [asked to stop](crate::ActorRef::stop) is started again only for commands that wait, and failures from then on are not forgotten.
+///
 /// Akka: `SupervisorStrategy`, `BackoffSupervisor`
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Supervision {
@@ -153,9 +155,10 @@ impl Supervision {
         }
     }
 
-    /// Whether an incarnation, which ends now and had recovered then if ever, was well.
-    pub(crate) fn is_stable(&self, recovered: Option<Instant>) -> bool {
-        recovered.is_some_and(|recovered| recovered.elapsed() >= self.stable_after)
+    /// Whether an incarnation, which ends now and had recovered then if ever, was well. None is that began when its actor was to stop
+    /// already: one that has only waited for its write so long would be started again and again, while its owner waits.
+    pub(crate) fn is_stable(&self, recovered: Option<Instant>, began_stopping: bool) -> bool {
+        !began_stopping && recovered.is_some_and(|recovered| recovered.elapsed() >= self.stable_after)
     }
 }
 

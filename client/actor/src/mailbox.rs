@@ -312,6 +312,18 @@ impl<C> Mailbox<C> {
         Poll::Pending
     }
 
+    /// Ready when its owner has asked the actor to stop, and no command waits: none comes then any more.
+    pub(crate) fn poll_nothing_left(&self, cx: &mut Context<'_>) -> Poll<()> {
+        std::task::ready!(self.poll_stop(cx));
+        let state = self.lock();
+        if state.queue.is_empty() && state.returned.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// Whether its owner has asked the actor to stop.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.lock().asked == Asked::Stop
+    }
+
     /// In whose name an incarnation claims the journal, and after which epoch alone; none if it takes the journal from anybody.
     pub(crate) fn claimant(&self, new_writer: impl FnOnce() -> WriterId) -> (WriterId, Option<WriterEpoch>) {
         let mut state = self.lock();
@@ -359,12 +371,12 @@ impl<C> Mailbox<C> {
 
     /// Whether messages of the actor wait for confirmation, for which nobody would wake it; not if its owner has asked it to stop.
     pub(crate) fn owes(&self) -> bool {
-        self.can_rest() && self.owes.load(Ordering::Relaxed) && self.lock().asked != Asked::Stop
+        self.can_rest() && self.owes.load(Ordering::Relaxed) && !self.is_stopping()
     }
 
     /// Whether nobody could start the actor again if it stopped, and its owner has not asked it to.
     pub(crate) fn is_without_starter(&self) -> bool {
-        !self.can_rest() && self.lock().asked != Asked::Stop
+        !self.can_rest() && !self.is_stopping()
     }
 
     /// Drops all commands that wait: those who asked are told so.

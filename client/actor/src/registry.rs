@@ -96,9 +96,10 @@ impl<B: Behavior> Entities<B> {
     /// to end. From now on every reference, old or new, refuses commands, those that actors pipe to themselves too; what they have stashed is
     /// dropped. Messages that are not confirmed go out with their actor's next recovery.
     ///
-    /// Gives those that were given up meanwhile, and have dropped what waited, with the reason.
+    /// Gives those that have ended by a failure or were superseded, with the reason: whatever waited for them is dropped.
     ///
-    /// While the store is away that takes as long as its retries and restarts do: whoever cannot wait sets itself a time.
+    /// While the store is away or full, each command that waits takes as long as its retries do, up to the last restart: whoever cannot wait
+    /// sets itself a time.
     ///
     /// Akka: `GracefulShutdown` of a shard region
     pub async fn stop_all(&self) -> Vec<(PersistenceId, StopReason)> {

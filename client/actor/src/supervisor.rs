@@ -5,6 +5,7 @@
 //! - What waits in the mailbox outlives an incarnation. A command during which it failed is gone: whoever asked is told so.
 //! - An actor that was superseded does not take the journal back by itself; nor does one that failed before it could be told so.
 //! - However an incarnation ends, a stop that its owner asked for is not forgotten.
+//! - Nobody is started again only to be stopped.
 //! - An entity whose messages wait for confirmation is never left at rest by failures: nobody else would wake it to send them.
 //! - No outage of the store ends an actor that nobody could start again, unless it is never to be restarted.
 
@@ -105,7 +106,7 @@ impl<B: Behavior> Supervisor<B> {
         };
         let (mut failures, mut was_done_at_once) = (Failures::default(), false);
         loop {
-            let mut recovered = None;
+            let (mut recovered, began_stopping) = (None, mailbox.is_stopping());
             let incarnation = self.incarnation(mailbox, recovery, &mut recovered);
             let ending = AssertUnwindSafe(incarnation).catch_unwind().await;
             let ending = ending.unwrap_or_else(|panic| Ending::Failed(panic_message(panic.as_ref())));
@@ -113,7 +114,7 @@ impl<B: Behavior> Supervisor<B> {
                 // The owner's bounds would leave out what was persisted since.
                 recovery = self.kind.shared().recovery;
             }
-            if self.kind.shared().supervision.is_stable(recovered) {
+            if self.kind.shared().supervision.is_stable(recovered, began_stopping) {
                 failures = Failures::default();
             }
             let is_done_at_once = matches!(ending, Ending::DoneAtOnce);
@@ -180,8 +181,7 @@ impl<B: Behavior> Supervisor<B> {
         };
         warn_of_restart(mailbox.persistence_id(), &reason, delay);
         // In a box: an actor that runs keeps no room for it.
-        Box::pin(tokio::time::sleep(delay)).await;
-        Next::Again
+        if Box::pin(back_off(delay, mailbox)).await { Next::Again } else { self.give_up(mailbox, StopReason::Failed(reason)) }
     }
 
     /// Drops what waits: whoever asked is told.
@@ -200,6 +200,15 @@ impl<B: Behavior> Supervisor<B> {
 /// Lets the actor rest, or stop for this reason if it was asked to, unless commands have come.
 fn rest<C>(mailbox: &Mailbox<C>, reason: StopReason) -> Next {
     if mailbox.rest(reason) { Next::Over } else { Next::Again }
+}
+
+/// Waits for a restart. False as soon as that would only be to stop: its claim might take the journal from whoever has followed.
+pub(crate) async fn back_off<C>(delay: Duration, mailbox: &Mailbox<C>) -> bool {
+    tokio::select! {
+        biased;
+        () = poll_fn(|cx| mailbox.poll_nothing_left(cx)) => false,
+        () = tokio::time::sleep(delay) => true,
+    }
 }
 
 fn warn_of_restart(persistence_id: &PersistenceId, reason: &str, delay: Duration) {

@@ -30,7 +30,7 @@ use crate::newest_snapshot::{Found, Search, TimeLimit, Unusables};
 use crate::signal::{Signal, SnapshotError};
 use crate::stash::Stash;
 use crate::store::Store;
-use crate::supervisor::panic_message;
+use crate::supervisor::{back_off, panic_message};
 use crate::system::ActorSystem;
 
 /// How an incarnation ended.
@@ -87,10 +87,10 @@ impl<V: View> Cell<V> {
         let view_id = &view.ids().view_id;
         let mut failures = Failures::default();
         loop {
-            let mut recovered = None;
+            let (mut recovered, began_stopping) = (None, view.mailbox().is_stopping());
             let incarnation = Self::incarnation(&system, &kind, &view, &mut recovered);
             let incarnation = AssertUnwindSafe(Box::pin(incarnation)).catch_unwind().await;
-            if supervision.is_stable(recovered) {
+            if supervision.is_stable(recovered, began_stopping) {
                 failures = Failures::default();
             }
             let (reason, goes_on, count) = match incarnation.unwrap_or_else(|panic| Ending::Failed(panic_message(panic.as_ref())))
@@ -99,12 +99,14 @@ impl<V: View> Cell<V> {
                 Ending::Failed(reason) => (reason, false, &mut failures.own),
                 Ending::Unreached(reason) => (reason, view.mailbox().is_without_starter(), &mut failures.unreached),
             };
-            let Some(delay) = supervision.restart(count, goes_on, system.random(), view.mailbox()) else {
-                tracing::warn!(%view_id, reason, "a view is given up");
-                return view.mailbox().stop(StopReason::Failed(reason));
-            };
-            tracing::warn!(%view_id, reason, ?delay, "a view failed and is started again");
-            sleep(delay).await;
+            if let Some(delay) = supervision.restart(count, goes_on, system.random(), view.mailbox()) {
+                tracing::warn!(%view_id, reason, ?delay, "a view failed and is started again");
+                if back_off(delay, view.mailbox()).await {
+                    continue;
+                }
+            }
+            tracing::warn!(%view_id, reason, "a view is given up");
+            return view.mailbox().stop(StopReason::Failed(reason));
         }
     }
 

@@ -31,6 +31,7 @@ mod readme;
 mod recovering;
 mod saving;
 mod signals;
+mod stopping;
 mod tck_catches;
 mod tck_cluster;
 mod timers;

@@ -1,0 +1,79 @@
+//! Actors of a process that ends, while the store fails or another process begins.
+
+use std::time::Duration;
+
+use cairn_actor::ActorSystem;
+use cairn_actor::actor_ref::{ActorRef, StopReason};
+use cairn_actor::effect::Effect;
+use cairn_actor::kind::Supervision;
+use cairn_client::memory::MemoryCairn;
+use tokio::time::{sleep, timeout};
+
+use crate::common::meddled::{Fate, Meddled, unavailable};
+use crate::common::{Notes, PATIENCE, Starting, persist, run, scripted, system};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+async fn fails_within(time: Duration, actor: &ActorRef<impl Send>) {
+    let reason = timeout(time, actor.stopped()).await;
+    assert!(matches!(reason, Ok(StopReason::Failed(_))), "{reason:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn actor_that_is_stopped_between_two_tries_takes_the_journal_from_nobody() {
+    let (cluster, notes) = (MemoryCairn::new(), Notes::default());
+    let store = Meddled::new(cluster.client());
+    store.on_recover(|_| Fate::Fail(unavailable()));
+    let old = system(store.clone(), 1).spawn(&scripted(&notes), "actor").unwrap();
+    sleep(Duration::from_secs(5)).await;
+    old.stop();
+    store.on_recover(|_| Fate::Pass);
+    let new = system(cluster.client(), 2).spawn(&scripted(&notes), "actor").unwrap();
+    persist(&new, "a").await.unwrap();
+    fails_within(Duration::ZERO, &old).await;
+    sleep(PATIENCE).await;
+    persist(&new, "b").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn actor_that_is_stopped_while_it_waits_for_its_turn_to_recover_claims_nothing() {
+    let (store, notes) = (Meddled::new(MemoryCairn::new().client()), Notes::default());
+    store.on_recover(|request| if request.persistence_id.as_str() == "first" { Fate::Hang } else { Fate::Pass });
+    let system = ActorSystem::builder(store).seed(1).recoveries_max(1).build();
+    let [_first, second] = ["first", "second"].map(|name| system.spawn(&scripted(&notes), name).unwrap());
+    sleep(Duration::from_secs(1)).await;
+    second.stop();
+    assert_eq!(timeout(HOUR, second.stopped()).await, Ok(StopReason::Done));
+    assert_eq!(notes.all(), [] as [&str; 0], "nobody has recovered");
+}
+
+#[tokio::test(start_paused = true)]
+async fn failures_of_long_ago_do_not_count_against_an_actor_that_is_to_stop() {
+    let notes = Notes::default();
+    let kind = scripted(&notes).supervision(Supervision { restarts_max: 1, ..Supervision::default() });
+    let actor = system(MemoryCairn::new().client(), 1).spawn(&kind, "actor").unwrap();
+    actor.tell(run(|_, _| Effect::fail("long ago"))).await.unwrap();
+    sleep(HOUR).await;
+    for effect in [Effect::fail("now"), Effect::persist("a".to_owned())] {
+        actor.try_tell(run(|_, _| effect)).unwrap();
+    }
+    actor.stop();
+    assert_eq!(actor.stopped().await, StopReason::Done);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stop_comes_to_an_end_where_the_store_grants_claims_and_takes_no_write() {
+    let store = Meddled::new(MemoryCairn::new().client());
+    store.on_write(|_| Fate::Fail(unavailable()));
+    let system = system(store, 1);
+    let persists_at_its_start = system.spawn(&Starting::kind(|| Effect::persist("a".to_owned())), "one").unwrap();
+    let kind = scripted(&Notes::default()).supervision(Supervision { restarts_max: 2, ..Supervision::default() });
+    let has_many_commands = system.spawn(&kind, "other").unwrap();
+    for _ in 0..100 {
+        has_many_commands.tell(run(|_, _| Effect::persist("a".to_owned()))).await.unwrap();
+    }
+    persists_at_its_start.stop();
+    has_many_commands.stop();
+    fails_within(HOUR, &persists_at_its_start).await;
+    fails_within(HOUR, &has_many_commands).await;
+}
