@@ -139,7 +139,7 @@ impl<C> ActorRef<C> {
     }
 
     /// Asks the actor to stop when it has handled what it was sent before; it takes nothing more. One that can be woken again
-    /// is stopped for good, too.
+    /// is stopped for good, too. Handlers that persist without end hold that up, unless they [ask](crate::Context::is_stopping).
     ///
     /// Akka: `PoisonPill`, `context.stop`
     pub fn stop(&self) {

@@ -162,6 +162,13 @@ impl<B: Behavior> Context<B> {
         self.timers.is_active(key)
     }
 
+    /// Whether its owner has [asked it to stop](ActorRef::stop). A stop waits for all that handlers persist, and no command or timer comes
+    /// any more: so handlers that persist on and on look at this, and end.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.mailbox.is_stopping()
+    }
+
     /// Runs a future beside the actor, and sends the actor what it ends with, as soon as there is room, also where the kind refuses
     /// others; nothing if the actor has stopped by then, was superseded, or was given up: so nothing that sleeps takes a journal back. It does
     /// outlive a restart after a failure, and wakes an entity that was passivated, unless another incarnation has claimed its journal since.

@@ -10,7 +10,7 @@ use cairn_client::memory::MemoryCairn;
 use tokio::time::{sleep, timeout};
 
 use crate::common::meddled::{Fate, Meddled, unavailable};
-use crate::common::{Notes, PATIENCE, Starting, persist, run, scripted, system};
+use crate::common::{Notes, PATIENCE, Scripted, Starting, persist, run, scripted, state, system};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -76,4 +76,16 @@ async fn stop_comes_to_an_end_where_the_store_grants_claims_and_takes_no_write()
     has_many_commands.stop();
     fails_within(HOUR, &persists_at_its_start).await;
     fails_within(HOUR, &has_many_commands).await;
+}
+
+#[tokio::test]
+async fn handlers_that_persist_on_and_on_can_tell_that_they_are_to_end() {
+    fn again() -> Effect<Scripted> {
+        Effect::persist_async("a".to_owned()).then(|_, context| if context.is_stopping() { Effect::none() } else { again() })
+    }
+    let actor = system(MemoryCairn::new().client(), 1).spawn(&scripted(&Notes::default()), "actor").unwrap();
+    actor.tell(run(|_, _| again())).await.unwrap();
+    timeout(PATIENCE, async { while state(&actor).await.unwrap().len() < 3 {} }).await.expect("they go on");
+    actor.stop();
+    assert_eq!(timeout(PATIENCE, actor.stopped()).await, Ok(StopReason::Done));
 }
