@@ -53,10 +53,16 @@ enum Next {
     Over,
 }
 
-/// The mailbox of an actor's task. One that is dropped with its runtime would leave it open, and whoever asks or stops it waiting for ever.
-struct Unfinished<C> {
+/// The mailbox of the task of an actor or a view. One that is dropped with its runtime would leave it open, and whoever asks or stops it waiting for ever.
+pub(crate) struct Unfinished<C> {
     mailbox: Arc<Mailbox<C>>,
     is_over: bool,
+}
+
+impl<C> Unfinished<C> {
+    pub(crate) fn of(mailbox: Arc<Mailbox<C>>) -> Self {
+        Self { mailbox, is_over: false }
+    }
 }
 
 impl<C> Drop for Unfinished<C> {
@@ -87,7 +93,7 @@ impl<B: Behavior> Supervisor<B> {
     /// Starts the task of an actor.
     pub(crate) fn start(self, mailbox: Arc<Mailbox<B::Command>>, start: Start) {
         let system = self.system.clone();
-        system.run(self.run(Unfinished { mailbox, is_over: false }, start));
+        system.run(self.run(Unfinished::of(mailbox), start));
     }
 
     async fn run(self, mut task: Unfinished<B::Command>, start: Start) {

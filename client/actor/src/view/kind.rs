@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::{Error, PersistenceId};
+use futures::FutureExt;
 
 use super::cell::Cell;
 use super::{View, ViewIds, ViewRef};
@@ -11,6 +12,7 @@ use crate::format::{Codec, EventFormat};
 use crate::kind::{IDLE_DEFAULT, ROOM_DEFAULT, Supervision};
 use crate::recovery::Recovery;
 use crate::replay_filter::{Anomaly, Filtering, ReplayFilterSettings};
+use crate::supervisor::Unfinished;
 use crate::system::{ActorSystem, parse_persistence_id};
 
 /// Between looks at the journal, or tries to follow it again, by default (contract 3.8).
@@ -251,7 +253,8 @@ impl ActorSystem {
             return Err(Error::Invalid { message });
         }
         let view = ViewRef::new(ViewIds { persistence_id, view_id }, kind.shared.mailbox_room);
-        self.run(Cell::supervise(self.clone(), kind.clone(), view.clone()));
+        let task = Unfinished::of(view.mailbox().clone());
+        self.run(Cell::supervise(self.clone(), kind.clone(), view.clone()).map(move |()| drop(task)));
         Ok(view)
     }
 }

@@ -2,6 +2,7 @@
 
 mod bounded;
 mod busy;
+mod ending;
 mod pushed;
 mod snapshots;
 mod troubled;
