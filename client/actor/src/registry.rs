@@ -94,7 +94,7 @@ impl<B: Behavior> Entities<B> {
 
     /// [Stops](ActorRef::stop) all of these actors for good, and waits until each is through with its mailbox: for a process that is about
     /// to end. From now on every reference, old or new, refuses commands, those that actors pipe to themselves too; what they have stashed is
-    /// dropped. Messages that are not confirmed go out with their actor's next recovery.
+    /// dropped. Messages that are not confirmed go out with their actor's next recovery, [which somebody must bring about](crate::book::delivery).
     ///
     /// Gives those that have ended by a failure or were superseded, with the reason: whatever waited for them is dropped.
     ///

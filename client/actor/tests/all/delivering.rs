@@ -1,5 +1,6 @@
 //! At-least-once delivery from actor to actor (contract 3.3), through crashes and losses.
 
+mod deploying;
 mod giving_up;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -15,6 +16,7 @@ use cairn_actor::effect::Effect;
 use cairn_actor::format::Refusal;
 use cairn_actor::kind::{ActorKind, Supervision};
 use cairn_actor::outbox::{Outbox, Redelivery};
+use cairn_actor::registry::Entities;
 use cairn_actor::retention::Retention;
 use cairn_actor::signal::{DeleteError, Signal, SnapshotError};
 use cairn_actor::store::Store;
@@ -176,6 +178,17 @@ impl World {
 
     /// An entity on this store, which is restarted twice.
     fn spawn_on(&self, store: impl Store, seed: u64, settings: DeliverySettings) -> ActorRef<Command> {
+        self.sender_of(&self.process(store, seed, settings))
+    }
+
+    /// The entity of a process, which gets the confirmations from now on.
+    fn sender_of(&self, process: &Entities<Sender>) -> ActorRef<Command> {
+        let actor = process.get("sender").unwrap();
+        *self.confirm_to.lock().unwrap() = Some(actor.clone());
+        actor
+    }
+
+    fn process(&self, store: impl Store, seed: u64, settings: DeliverySettings) -> Entities<Sender> {
         let (notes, is_deaf, started) = (self.notes.clone(), self.is_deaf.clone(), self.started);
         let (confirm_to, send_time) = (self.confirm_to.clone(), self.send_time);
         let kind = ActorKind::new(
@@ -203,9 +216,7 @@ impl World {
         let retention = Retention::disabled().snapshot_when(|_, event, _| matches!(event, Event::Confirmed(WITH_A_SNAPSHOT)));
         let kind =
             kind.snapshots(Cbor).retention(retention).supervision(Supervision { restarts_max: 2, ..Supervision::default() });
-        let actor = system(store, seed).entities(kind).get("sender").unwrap();
-        *self.confirm_to.lock().unwrap() = Some(actor.clone());
-        actor
+        system(store, seed).entities(kind)
     }
 
     /// The highest number: how many events there are.
