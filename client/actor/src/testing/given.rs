@@ -119,6 +119,12 @@ enum Registered<B: Behavior> {
     Stop,
 }
 
+impl<B: Behavior> Registered<B> {
+    fn stores(&self) -> bool {
+        matches!(self, Self::Persist(_, counts) if counts.iter().any(|count| *count > 0))
+    }
+}
+
 impl<B: Behavior> Scenario<B> {
     /// Has each event become bytes and come back by this format: one that cannot, or that no journal takes, is rejected, and the others take
     /// as many numbers as they are stored as events. One that comes back as another is applied as that one, as at a recovery; those that an
@@ -345,7 +351,7 @@ impl<B: Behavior> Scenario<B> {
     /// What is registered runs when the effect is carried out: its events are stored then.
     fn carry_out(&mut self, effect: Effect<B>) {
         self.steps(effect);
-        self.drain();
+        self.drain_while(|_| true);
     }
 
     /// What stands behind a failure is not done.
@@ -366,7 +372,7 @@ impl<B: Behavior> Scenario<B> {
             Step::Stash(command) => self.stashed.put_aside(command),
             Step::Unstash(count) => self.stashed.bring_back(count),
             Step::Maintain(maintain) => self.maintained.push(maintain),
-            Step::Stop => self.registered.push_back(Registered::Stop),
+            Step::Stop => self.register(Registered::Stop),
             Step::Fail(reason) => self.finish(End::Failed(reason)),
         }
     }
@@ -383,19 +389,16 @@ impl<B: Behavior> Scenario<B> {
         let counts = self.stored_counts(&mut persist.events);
         self.context.pending_events += counts.as_ref().map_or(0, Vec::len);
         match counts {
-            Ok(counts) if counts.iter().all(|count| *count == 0) => self.register(Registered::Persist(persist, counts)),
-            Ok(counts) => self.registered.push_back(Registered::Persist(persist, counts)),
+            Ok(counts) => self.register(Registered::Persist(persist, counts)),
             Err(error) => self.register(Registered::Rejected(persist.events.into_vec(), error)),
         }
     }
 
     /// What waits for nothing runs at once.
     fn register(&mut self, registered: Registered<B>) {
-        let waits = !self.registered.is_empty();
         self.registered.push_back(registered);
-        if !waits {
-            self.drain();
-        }
+        // A write leaves an actor, and a stop ends it, only when the whole effect is carried out.
+        self.drain_while(|next| !next.stores() && !matches!(next, Registered::Stop));
     }
 
     /// For each event as how many it is stored, as one if there is no format; and puts what comes back in its place.
@@ -420,20 +423,21 @@ impl<B: Behavior> Scenario<B> {
         Ok(counts)
     }
 
-    fn drain(&mut self) {
+    fn drain_while(&mut self, is_due: impl Fn(&Registered<B>) -> bool) {
         if std::mem::replace(&mut self.is_draining, true) {
             return;
         }
         // How many of those in front went in one write with what runs now.
         let mut written: usize = 0;
         while self.end.is_none()
+            && self.registered.front().is_some_and(&is_due)
             && let Some(registered) = self.registered.pop_front()
         {
-            written = match (written.checked_sub(1), &registered) {
-                (None, Registered::Persist(_, counts)) if counts.iter().any(|count| *count > 0) => {
+            written = match written.checked_sub(1) {
+                None if registered.stores() => {
                     self.registered.iter().take_while(|next| !matches!(next, Registered::Stop)).count()
                 }
-                (left, _) => left.unwrap_or(0),
+                left => left.unwrap_or(0),
             };
             match registered {
                 Registered::Persist(persist, counts) => self.persist(persist, counts),

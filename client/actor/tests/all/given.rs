@@ -62,6 +62,19 @@ async fn what_went_in_one_write_with_an_event_whose_handler_fails_is_persisted_a
     drop(scenario(&Notes::default()).when(run(move |_, _| effect())).then_events(&stored));
 }
 
+#[tokio::test(start_paused = true)]
+async fn what_a_handler_that_runs_at_once_persists_is_stored_behind_the_rest_of_the_effect_as_in_an_actor() {
+    let effect = |notes: &Notes| {
+        let effect = Effect::defer(|_, _| Effect::persist(event("a"))).and(Effect::none().then(note(notes, "next")));
+        run(|_, _| effect)
+    };
+    let (alone, within) = (Notes::default(), Notes::default());
+    let actor = system(MemoryCairn::new().client(), 1).spawn(&scripted(&within), "actor").unwrap();
+    actor.tell(effect(&within)).await.unwrap();
+    drop(scenario(&alone).when(effect(&alone)).then_state(&state(&actor).await.unwrap()));
+    assert_eq!(alone.all(), within.all());
+}
+
 #[test]
 fn what_a_behavior_tells_itself_is_handled() {
     let tells_itself = run(|_, context| {
