@@ -32,8 +32,9 @@
 //! assert_eq!(answer, Some(42));
 //! ```
 
+mod then;
+
 use std::collections::VecDeque;
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
@@ -51,6 +52,7 @@ use crate::effect::{Defer, Effect, Few, Handler, Maintain, Persist, Step};
 use crate::format::EventFormat;
 use crate::mailbox::{Mailbox, MailboxBound, Taken};
 use crate::stash::Stashed;
+use then::Expected;
 
 /// Commands that the actor may send itself in a test.
 const BOUND: MailboxBound = MailboxBound::waiting(1024);
@@ -80,6 +82,7 @@ pub fn given<B: Behavior>(behavior: B) -> Scenario<B> {
         maintained: Vec::new(),
         stashed: Stashed::new(),
         end: None,
+        expected: Expected::default(),
     }
 }
 
@@ -100,6 +103,7 @@ pub struct Scenario<B: Behavior> {
     maintained: Vec<Maintain>,
     stashed: Stashed<B::Command>,
     end: Option<End>,
+    expected: Expected,
 }
 
 /// How the actor ended.
@@ -262,47 +266,6 @@ impl<B: Behavior> Scenario<B> {
         &self.behavior
     }
 
-    /// Checks what was persisted, whatever the atomic writes.
-    ///
-    /// Akka: `expectNextPersisted`, `expectNextPersistedType`, `expectNextPersistedClass`, `expectPersisted`
-    ///
-    /// # Panics
-    /// If it was something else.
-    #[track_caller]
-    pub fn then_events(self, expected: &[B::Event]) -> Self
-    where
-        B::Event: PartialEq + Debug,
-    {
-        let persisted: Vec<_> = self.persisted.iter().flatten().collect();
-        assert_eq!(persisted, expected.iter().collect::<Vec<_>>(), "the events");
-        self
-    }
-
-    /// Checks that nothing was persisted.
-    ///
-    /// Akka: `hasNoEvents`, `expectNothingPersisted`
-    ///
-    /// # Panics
-    /// If something was.
-    #[track_caller]
-    pub fn then_no_events(self) -> Self {
-        assert!(self.persisted.is_empty(), "{} atomic writes, where there should be none", self.persisted.len());
-        self
-    }
-
-    /// Checks the state.
-    ///
-    /// # Panics
-    /// If it is another.
-    #[track_caller]
-    pub fn then_state(self, expected: &B::State) -> Self
-    where
-        B::State: PartialEq + Debug,
-    {
-        assert_eq!(&self.state, expected, "the state");
-        self
-    }
-
     /// Ends the recovery if that is not over, and forgets what was seen before.
     fn begin(&mut self) {
         self.recover();
@@ -313,6 +276,7 @@ impl<B: Behavior> Scenario<B> {
         self.persisted.clear();
         self.rejected.clear();
         self.maintained.clear();
+        self.expected = Expected::default();
     }
 
     /// Ends the recovery if it is not over.

@@ -59,7 +59,7 @@ async fn what_went_in_one_write_with_an_event_whose_handler_fails_is_persisted_a
     actor.tell(run(move |_, _| effect())).await.unwrap();
     let stored = state(&actor).await.unwrap();
     assert_eq!(stored, ["a", "b"]);
-    drop(scenario(&Notes::default()).when(run(move |_, _| effect())).then_events(&stored));
+    drop(scenario(&Notes::default()).when(run(move |_, _| effect())).then_failed().then_events(&stored));
 }
 
 #[tokio::test(start_paused = true)]
@@ -108,7 +108,7 @@ fn event_that_no_journal_takes_is_rejected_as_in_an_actor() {
         "{:?}",
         after.rejected()
     );
-    let _ = after.then_events(&[event("a")]).then_state(&vec![event("a")]);
+    let _ = after.then_rejected().then_events(&[event("a")]).then_state(&vec![event("a")]);
 }
 
 /// Remembers the last event.
@@ -308,4 +308,19 @@ fn end_and_requests_are_seen() {
 #[should_panic(expected = "the events")]
 fn other_events_than_expected_are_told() {
     let _ = scenario(&Notes::default()).when(run(|_, _| Effect::persist(event("a")))).then_events(&[event("b")]);
+}
+
+#[test]
+#[should_panic(expected = "the actor has failed, which `then_failed` expects: broken")]
+fn the_right_events_do_not_hide_that_the_actor_has_failed() {
+    let fails = run(|_, _| Effect::persist(event("a")).then(|_, _| Effect::fail("broken")));
+    let _ = scenario(&Notes::default()).when(fails).then_events(&[event("a")]);
+}
+
+#[test]
+#[should_panic(expected = "events were rejected")]
+fn a_rejection_is_not_taken_for_a_command_without_events_unless_it_is_expected_in_that_step() {
+    let rejected = || run(|_, _| Effect::persist(event("!")));
+    let scenario = scenario(&Notes::default()).formatted_by(Text);
+    let _ = scenario.when(rejected()).then_rejected().when(rejected()).then_no_events();
 }
