@@ -20,7 +20,7 @@ pub enum Who {
     Node(u64),
     /// The one that leads this shard; one that runs if nobody does.
     Leader(u16),
-    /// The first that runs and does not lead this shard.
+    /// The first that runs and does not lead this shard; in a test of your own, one that is not cut off, paused, stuck or stopping already.
     Follower(u16),
 }
 

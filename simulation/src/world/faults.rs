@@ -409,7 +409,11 @@ impl World {
             }),
             Who::Follower(shard) => {
                 let leader = self.leader(shard).map(|leader| leader.id());
-                self.machines.iter().find(|machine| Some(machine.id()) != leader && machine.node().is_some()).cloned()
+                // Who hits two followers means two.
+                let is_out =
+                    |machine: &Machine| !machine.runs_on() || self.active.iter().any(|active| active.takes_out(machine.id()));
+                let follows = |machine: &&Machine| Some(machine.id()) != leader && machine.node().is_some();
+                self.machines.iter().filter(follows).find(|machine| !(self.guests.are_here() && is_out(machine))).cloned()
             }
         };
         // Who has left is out of reach.

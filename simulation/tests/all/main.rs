@@ -3,6 +3,7 @@
 
 mod commands;
 mod durable_state;
+mod proving;
 mod readme;
 
 // The test that the book of persistent actors shows. It looks for the account of the first chapter at the root.
