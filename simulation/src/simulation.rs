@@ -107,7 +107,7 @@ impl Simulation {
     }
 
     /// A fault at a moment, counted from the beginning of the world; the cluster is up after some two seconds. The run fails if no machine
-    /// is there then that it could hit, or if all closures have ended before, unless faults are [drawn](Self::swarm) as well. What goes on
+    /// is there then that it could hit, if it is over before the closures begin or all have ended before it, unless faults are [drawn](Self::swarm) as well. What goes on
     /// for a time hits a node that is down when it comes up. When the minute of drawn faults ends, all that go on then are healed, yours too.
     #[must_use]
     pub fn fault_at(mut self, at: Duration, lasts: Duration, fault: Fault) -> Self {

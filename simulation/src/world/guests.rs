@@ -167,7 +167,22 @@ impl World {
             Request::Restart(node) => Some(if self.restart(node) { node } else { 0 }),
             Request::Ready => (self.all_ready() && !self.is_stop_due()).then_some(0),
             Request::Leader(shard) => self.leader(shard).map(|leader| leader.id()),
-            Request::Begun => (self.all_ready() || self.now() >= FAULTS_FROM).then_some(0),
+            Request::Begun if self.all_ready() || self.now() >= FAULTS_FROM => {
+                self.miss_those_that_are_over();
+                Some(0)
+            }
+            Request::Begun => None,
+        }
+    }
+
+    /// Closures begin now: none of them meets a planned fault that has ended.
+    fn miss_those_that_are_over(&self) {
+        let is_over = |Scheduled { at, lasts, fault }: &&Scheduled| {
+            let outlasts_its_time = !fault.is_sure() || matches!(fault, Fault::ClockJump { .. } | Fault::RollingRestart);
+            !outlasts_its_time && at.saturating_add(*lasts) <= self.now()
+        };
+        if let Some(planned) = self.plan.faults.iter().find(is_over).filter(|_| self.guests.due.is_some()) {
+            self.miss(planned, "was over when the closures began, which `tolerating_faults_in_vain` allows");
         }
     }
 
