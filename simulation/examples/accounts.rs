@@ -71,7 +71,7 @@ pub(crate) fn main() {
             for crashes in crashes {
                 crashes.subscribe().wait_for(|count| *count == LIVES_OF_A_BRANCH).await?;
             }
-            cluster.heal().await;
+            cluster.heal_for_good().await;
             let accounts = open(&cluster).accounts;
             settle(&accounts).await?;
             // Anew: an account that was asked early may have been paid since.

@@ -39,7 +39,7 @@ pub(crate) fn main() {
         let report = simulation.run(move |cluster| async move {
             // What is acknowledged after the audit has begun nobody would look for.
             tellers_done.wait_for(|count| *count == TELLERS).await?;
-            cluster.heal().await;
+            cluster.heal_for_good().await;
             audit(&cluster.client(), &all).await
         });
         let transfers = acknowledged.lock().expect("nobody panicked").len() as u64;

@@ -149,9 +149,15 @@ impl Cluster {
         NodeId(hit)
     }
 
-    /// Makes everything whole again: links, disks, and nodes that are down start.
+    /// Makes everything whole again: links, disks, and nodes that are down start. Faults that are planned or drawn for later still come.
     pub async fn heal(&self) {
         self.ask(Request::Heal).await;
+    }
+
+    /// As [`Cluster::heal`], and no [drawn](crate::Simulation::swarm) fault comes any more: for a check that needs a cluster which serves. A
+    /// script fails that has one [planned](crate::Simulation::fault_at) for later.
+    pub async fn heal_for_good(&self) {
+        self.ask(Request::HealForGood).await;
     }
 
     /// Waits until the world is where closures begin: the cluster is up, or faults are about to come.
@@ -181,6 +187,8 @@ pub(crate) enum Request {
     /// To start a node; the answer is that node, 0 if there is none.
     Restart(u64),
     Heal,
+    /// To heal, and to begin no planned fault any more.
+    HealForGood,
     /// To be told when every node is ready.
     Ready,
     /// To be told who leads a shard, as soon as somebody does.

@@ -96,7 +96,8 @@ impl Simulation {
 
     /// Faults drawn from the seed, as in the cluster's own tests: crashes, power cuts, partitions, failing disks and whatever else
     /// there is, for a minute of the world's time or until all closures have ended. The run fails if that is before four kinds of them
-    /// struck, as it would prove little: let closures work for most of that minute.
+    /// struck, as it would prove little: let closures work for most of that minute. Which kinds is drawn, too, and many a seed has no
+    /// partition: run several, and look into [`Report::faults`].
     ///
     /// Whether they achieved anything only you can tell. A cluster that serves nobody loses nothing either: count what was acknowledged,
     /// and assert after the run that it is enough, as `simulation/examples/ledger.rs` does.

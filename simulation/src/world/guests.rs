@@ -113,10 +113,16 @@ impl World {
             self.begin_faults();
             self.step()?;
         }
-        if let Some(fault) = self.plan.faults.get(self.next_fault) {
-            self.miss(fault, "had not begun when all closures had ended");
-        }
+        self.drop_planned_faults("had not begun when all closures had ended");
         self.serve_guests()
+    }
+
+    /// None of them begins any more, which a script may not allow.
+    fn drop_planned_faults(&mut self, why: &str) {
+        if let Some(fault) = self.plan.faults.get(self.next_fault) {
+            self.miss(fault, why);
+        }
+        self.next_fault = self.plan.faults.len();
     }
 
     /// H1 for guests: what they do proves little if a kind of fault that they asked for never struck, or few kinds of drawn ones did. What
@@ -163,6 +169,10 @@ impl World {
             Request::Heal => {
                 self.heal();
                 Some(0)
+            }
+            Request::HealForGood => {
+                self.drop_planned_faults("had not begun when all was healed for good");
+                self.grant(Request::Heal)
             }
             Request::Restart(node) => Some(if self.restart(node) { node } else { 0 }),
             Request::Ready => (self.all_ready() && !self.is_stop_due()).then_some(0),

@@ -41,7 +41,7 @@ fn no_change_of_a_durable_state_is_lost_and_none_that_was_refused_is_made_whatev
         let report = Simulation::new(seed).swarm().run(|cluster| async move {
             let id = PersistenceId::new("list")?;
             let offers = join_all((0..PROCESSES).map(|process| add_items(&cluster, &id, process))).await.concat();
-            cluster.heal().await;
+            cluster.heal_for_good().await;
             let last = lists(&cluster, PROCESSES).get(&id).await?.value.unwrap_or_default();
             for (list, answer) in offers.iter().filter(|(_, answer)| !matches!(answer, Err(StateError::Unknown(_)))) {
                 assert_eq!(last.starts_with(list), answer.is_ok(), "{answer:?} to {list:?}, and in the end {last:?}");

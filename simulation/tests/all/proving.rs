@@ -24,3 +24,19 @@ fn a_partition_that_has_only_held_up_the_birth_of_the_cluster_fails_the_test() {
     let partition = Fault::Partition { who: Who::Node(1), cut: Cut::Isolate };
     Simulation::new(1).fault_at(Duration::ZERO, Duration::from_secs(1), partition).run(async |_| Ok(()));
 }
+
+#[test]
+fn a_clock_that_has_jumped_before_the_closures_begin_is_met_by_them() {
+    let jump = Fault::ClockJump { who: Who::Node(1), micros: 1_000_000 };
+    Simulation::new(1).fault_at(Duration::from_millis(100), Duration::ZERO, jump).run(async |_| Ok(()));
+}
+
+#[test]
+#[should_panic(expected = "before 4 kinds of faults had struck, after 0")]
+fn no_drawn_fault_comes_once_all_is_healed_for_good() {
+    Simulation::new(1).swarm().run(|cluster| async move {
+        cluster.heal_for_good().await;
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        Ok(())
+    });
+}
