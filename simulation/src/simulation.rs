@@ -131,7 +131,7 @@ impl Simulation {
     }
 
     /// Lets a panic pass that somebody catches, as the supervisor of an actor does: for tests of supervision. Else it fails the run, as it may be
-    /// an assertion of yours.
+    /// an assertion of yours. One that ends a task of your own fails the run in any case.
     #[must_use]
     pub fn tolerating_panics(mut self) -> Self {
         self.guests.tolerates_panics = true;

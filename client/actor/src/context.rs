@@ -1,10 +1,12 @@
 //! What an actor knows of itself while it handles something.
 
 use std::future::Future;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_client::{PersistenceId, SequenceNumber};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use crate::actor_ref::ActorRef;
@@ -184,8 +186,10 @@ impl<B: Behavior> Context<B> {
         }
         let (mailbox, run) = (self.mailbox.clone(), self.mailbox.run());
         tokio::spawn(async move {
+            // Caught here: a runtime may be made to end with any task that panics, as those of a simulation are.
+            let Ok(command) = AssertUnwindSafe(future).catch_unwind().await else { return };
             // Nobody is there to try again: so it waits. An actor that has stopped has no use for it.
-            drop(mailbox.push_waiting(future.await, Some(run)).await);
+            drop(mailbox.push_waiting(command, Some(run)).await);
         });
     }
 }

@@ -89,3 +89,19 @@ async fn handlers_that_persist_on_and_on_can_tell_that_they_are_to_end() {
     actor.stop();
     assert_eq!(timeout(PATIENCE, actor.stopped()).await, Ok(StopReason::Done));
 }
+
+#[test]
+fn a_piped_future_that_panics_does_not_end_a_runtime_like_those_of_a_simulation() {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().start_paused(true).unhandled_panic(tokio::runtime::UnhandledPanic::ShutdownRuntime);
+    runtime.build().unwrap().block_on(async {
+        let actor = system(MemoryCairn::new().client(), 1).spawn(&scripted(&Notes::default()), "actor").unwrap();
+        let pipes = run(|_, context| {
+            context.pipe_to_self(async { panic!("on purpose") });
+            Effect::none()
+        });
+        actor.tell(pipes).await.unwrap();
+        sleep(PATIENCE).await;
+        persist(&actor, "a").await.unwrap();
+    });
+}
