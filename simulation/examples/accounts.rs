@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cairn_actor::kind::WriteRetry;
 use cairn_actor::{ActorSystem, Entities};
 use cairn_simulation::{Cluster, Simulation};
 use tokio::sync::watch;
@@ -30,6 +31,8 @@ const CRASH_AFTER_MAX: Duration = Duration::from_millis(50);
 const ACCOUNTS: u64 = 4;
 /// How long a branch waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// How long an account tries to find out what became of a write. By default that outlasts every outage here, and none would ever fail.
+const WRITE_TIME: Duration = Duration::from_secs(2);
 /// How long the last payments may take to arrive once all is healed.
 const SETTLED_MAX: Duration = Duration::from_secs(120);
 /// Of the payments of a world, so many are acknowledged at least: one that serves nobody loses nothing, and proves nothing.
@@ -115,7 +118,10 @@ async fn pay(cluster: &Cluster, process: &str, acknowledged: Acknowledged) -> En
 /// The accounts as one process has them. Once a process: its seed is the same each time, and two systems must not share one.
 fn open(cluster: &Cluster) -> Branch {
     let seed = cluster.dice("accounts").number(0, u64::MAX);
-    Branch::open(&ActorSystem::builder(cluster.client()).seed(seed).build())
+    Branch::open(
+        &ActorSystem::builder(cluster.client()).seed(seed).build(),
+        WriteRetry { time: WRITE_TIME, ..WriteRetry::default() },
+    )
 }
 
 /// Waits until every payment has arrived, and its payer knows. Gives the sum of the balances that the accounts told then.

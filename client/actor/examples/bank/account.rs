@@ -11,6 +11,7 @@ use std::time::Duration;
 use cairn_actor::adapter::Format;
 use cairn_actor::codec::{Cbor, Versioned};
 use cairn_actor::delivery::{DeliveryId, DeliverySettings, DeliverySnapshot, UnconfirmedDelivery};
+use cairn_actor::kind::WriteRetry;
 use cairn_actor::outbox::{Outbox, Redelivery};
 use cairn_actor::retention::Retention;
 use cairn_actor::{ActorKind, ActorSystem, Behavior, Context, Effect, Entities, ReplyTo};
@@ -52,11 +53,12 @@ impl Shared {
 }
 
 impl Branch {
-    pub fn open(system: &ActorSystem) -> Self {
+    pub fn open(system: &ActorSystem, write_retry: WriteRetry) -> Self {
         let shared = Arc::new(Shared::default());
         let made = shared.clone();
         let format = Format::new(Versioned::new("account-event", Cbor));
         let kind = ActorKind::new(move |id| Account::new(id, made.clone()), format)
+            .write_retry(write_retry)
             .snapshots(Versioned::new("account", Cbor))
             .retention(Retention::snapshot_every(SNAPSHOT_EVERY, 2));
         let accounts = system.entities(kind);

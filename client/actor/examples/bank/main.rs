@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use account::{Branch, Command, Seen, account_name};
 use anyhow::{Context, ensure};
+use cairn_actor::kind::WriteRetry;
 use cairn_actor::{ActorSystem, Entities};
 use cairn_client::Cairn;
 use clap::Parser;
@@ -64,7 +65,7 @@ async fn main() -> anyhow::Result<()> {
     } else {
         Cairn::connect(arguments.endpoints.clone()).await?
     };
-    let branch = Branch::open(&ActorSystem::new(cairn.clone()));
+    let branch = Branch::open(&ActorSystem::new(cairn.clone()), WriteRetry::default());
     let before = total(&branch.accounts, arguments.accounts).await?;
     println!("{} accounts have {before} in all", arguments.accounts);
 
@@ -184,7 +185,7 @@ async fn settle(accounts: &Entities<account::Account>, count: u64) -> anyhow::Re
 
 /// Recovers every account as another process would, and shows it; what they have in all.
 async fn show(cairn: &Cairn, count: u64) -> anyhow::Result<u64> {
-    let accounts = Branch::open(&ActorSystem::new(cairn.clone())).accounts;
+    let accounts = Branch::open(&ActorSystem::new(cairn.clone()), WriteRetry::default()).accounts;
     println!("{:>10} {:>9} {:>8} {:>12}", "account", "balance", "events", "recovered in");
     let mut total = 0;
     for number in 1..=count {
