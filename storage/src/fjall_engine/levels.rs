@@ -24,6 +24,10 @@ pub(super) const LEVELS: usize = 7;
 pub(super) const FILE_BYTES: u64 = 64 * 1024 * 1024;
 /// So many runs of ingestions are merged.
 const RUNS_MERGED_MIN: usize = 4;
+/// So many of them, if each is heavy.
+const HEAVY_RUNS_MERGED_MIN: usize = 6;
+/// A run of so many bytes is heavy: it holds the events of many journals, and one more for reads to look into costs less than its merges.
+const HEAVY_RUN_BYTES: u64 = 1024 * 1024;
 /// A large level is merged with what takes at least this part of its size: else a large table would run out of levels.
 const RATIO_MAX: u64 = 8;
 /// A level of more than so many bytes is a large one.
@@ -129,7 +133,8 @@ impl Levels {
 
     fn of_the_runs(&self) -> Option<Merge> {
         let into = self.reach(0).unwrap_or_else(|| self.above_the_top());
-        (self.runs >= RUNS_MERGED_MIN).then_some(Merge::Whole { from: 0, into })
+        let are_heavy = self.bytes[0] >= HEAVY_RUN_BYTES * self.runs as u64;
+        (self.runs >= if are_heavy { HEAVY_RUNS_MERGED_MIN } else { RUNS_MERGED_MIN }).then_some(Merge::Whole { from: 0, into })
     }
 
     /// The level that is begun next; the top, where there is none above it.
@@ -206,7 +211,8 @@ mod tests {
                 while let Some(merge) = self.levels.due_above(self.lent.unwrap_or(LEVELS)).first() {
                     self.make(*merge);
                 }
-                assert!(self.levels.runs < RUNS_MERGED_MIN, "{:?}", self.levels);
+                let runs_merged_min = if run_bytes < HEAVY_RUN_BYTES { RUNS_MERGED_MIN } else { HEAVY_RUNS_MERGED_MIN };
+                assert!(self.levels.runs < runs_merged_min, "{:?}", self.levels);
             }
         }
 
@@ -235,11 +241,11 @@ mod tests {
     fn a_key_is_written_a_few_dozen_times_however_much_is_stored() {
         // Merged with all that is there, the keys of the first three would be written 125, 1,250 and 125,000 times.
         for (runs, run_bytes, times_max) in [
-            (1_000, 25 * KIB, 9),
-            (10_000, 25 * KIB, 14),
+            (1_000, 25 * KIB, 6),
+            (10_000, 25 * KIB, 10),
             (1_000_000, 25 * KIB, 40),
-            (200, 4 * MIB, 6),
-            (1_000, 4 * MIB, 14),
+            (200, 4 * MIB, 4),
+            (1_000, 4 * MIB, 11),
             (100_000, 4 * MIB, 40),
         ] {
             let model = Model::after(runs, run_bytes);
@@ -299,11 +305,12 @@ mod tests {
     #[test]
     fn a_merge_takes_the_levels_along_that_it_would_be_worth_next_as_far_as_they_fit_and_are_not_lent() {
         let first = |bytes, lent| with_runs(bytes).due_above(lent)[0];
-        let levels = |last_bytes| [3 * MIB, 0, 0, 0, 4 * MIB, 13 * MIB, last_bytes];
-        assert_eq!(first(levels(100 * MIB), LEVELS), Merge::Whole { from: 0, into: 5 });
-        assert_eq!(first(levels(27 * MIB), LEVELS - 1), Merge::Whole { from: 0, into: 5 });
-        assert_eq!(first([3 * MIB, 0, 0, 0, 0, 9 * MIB, 20 * MIB], LEVELS), Merge::Whole { from: 0, into: 6 });
-        assert_eq!(first([3 * MIB, 0, 0, 0, 0, 90 * MIB, 200 * MIB], LEVELS), Merge::Whole { from: 0, into: 4 });
+        let levels = |last_bytes| [3 * MIB, 0, 0, 0, 2 * MIB, 7 * MIB, last_bytes];
+        assert_eq!(first(levels(24 * MIB), LEVELS), Merge::Whole { from: 0, into: 6 });
+        assert_eq!(first(levels(25 * MIB), LEVELS), Merge::Whole { from: 0, into: 5 });
+        assert_eq!(first(levels(24 * MIB), LEVELS - 1), Merge::Whole { from: 0, into: 5 });
+        let large = Levels { runs: HEAVY_RUNS_MERGED_MIN, ..with_runs([60 * MIB, 0, 0, 0, 0, 70 * MIB, 150 * MIB]) };
+        assert_eq!(large.due().next(), Some(Merge::Whole { from: 0, into: 5 }));
     }
 
     #[test]
@@ -312,5 +319,14 @@ mod tests {
         assert!(Levels { stacked: None, ..levels }.due().any(|merge| merge == Merge::Part { from: 5 }));
         assert_eq!(levels.due().collect::<Vec<_>>(), [Merge::Whole { from: 5, into: 5 }]);
         assert_eq!(levels.due_above(5), [Merge::Whole { from: 0, into: 3 }]);
+    }
+
+    #[test]
+    fn heavy_runs_wait_for_two_more() {
+        let is_due = |runs, run_bytes| {
+            let levels = Levels { runs, stacked: None, bytes: [runs as u64 * run_bytes, 0, 0, 0, 0, 0, MIB] };
+            levels.due().next().is_some()
+        };
+        assert_eq!([is_due(4, MIB - 1), is_due(4, MIB), is_due(5, MIB), is_due(6, MIB)], [true, false, false, true]);
     }
 }
