@@ -3,7 +3,7 @@
 //! fjall itself would move the values of all stale files in one merge, and is told not to (decision 58); and it syncs new files but not
 //! their folder. Both are made up for by a compaction filter: a value that is replaced by itself goes to a new file, and the filter is
 //! finished when the last file has its name, before the merge takes effect. fjall asks for the filter on the thread that merges, and tells
-//! nothing of the merge: so that thread keeps it ready.
+//! nothing of the merge: so that thread keeps it ready. As the rows pass it, it also has what is merged written back early.
 //!
 //! Invariant: no row changes, whichever files are chosen and whatever is taken to lie in them.
 
@@ -19,7 +19,8 @@ use lsm_tree::compaction::filter::Context;
 use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Verdict};
 use lsm_tree::{AnyTree, SeqNo};
 
-use super::{VALUES_DIR, WriteBack};
+use super::VALUES_DIR;
+use super::write_back::{RunsWriteBack, WriteBack};
 use crate::engine::Manner;
 use crate::keys::varint;
 
@@ -39,7 +40,8 @@ pub(super) fn merge<E: From<io::Error>>(
 ) -> Result<(), E> {
     let (dir, (synced, outcome)) = (table.path().join(VALUES_DIR), channel());
     let (tree, emptied, values_dir) = (table.tree.clone(), emptied.clone(), File::open(&dir)?);
-    READY.set(Some(Mover { tree, emptied, write_back: WriteBack::new(dir, Manner::Eager), values_dir, synced }));
+    let (write_back, runs_write_back) = (WriteBack::new(dir, Manner::Eager), RunsWriteBack::new(table));
+    READY.set(Some(Mover { tree, emptied, write_back, runs_write_back, values_dir, synced }));
     let made = make();
     // Where there was nothing to merge nobody has asked for it.
     READY.set(None);
@@ -76,6 +78,7 @@ struct Mover {
     tree: AnyTree,
     emptied: Files,
     write_back: WriteBack,
+    runs_write_back: RunsWriteBack,
     values_dir: File,
     /// The end of a filter cannot fail the merge: its caller is told.
     synced: Sender<io::Result<()>>,
@@ -92,6 +95,7 @@ impl Mover {
 
 impl CompactionFilter for Mover {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
+        self.runs_write_back.wrote();
         let may_move = !self.emptied.is_empty() && item.is_indirection();
         if !may_move || !self.file_of(item.key())?.is_some_and(|file| self.emptied.contains(&file)) {
             return Ok(Verdict::Keep);

@@ -1,4 +1,4 @@
-//! Starts writing of the newest file of values to the disk before it is synced.
+//! Starts writing of files to the disk before they are synced: of the newest file of values, and of the sorted runs that a merge writes.
 //!
 //! Without it a flush leaves megabytes to its last sync, and the log's small syncs wait behind them: measured as 14 ms instead
 //! of 2 ms for one sync in a hundred. A checkpoint is gigabytes, which come as fast as they are taken: of those the disk is given one small piece at a
@@ -11,11 +11,18 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
+use fjall::{AbstractTree, Keyspace};
+use lsm_tree::AnyTree;
+
+use super::{RUNS_DIR, SEPARATION_BYTES};
 use crate::engine::Manner;
 
 /// What has reached a file ends at a multiple of this, as far as it is written back, in bytes: no page is larger. The page behind it is still
 /// being filled, and would be written twice, or dropped and read again.
 const PAGE_BYTES_MAX: u64 = 64 * 1024;
+
+/// fjall ends a file of a merge behind so many bytes at the earliest.
+const RUN_FILE_FULL_BYTES: u64 = 64_000_000;
 
 /// So much is started at a time, in bytes. Of a gentle writer one piece is on its way, or one value that is larger, and what has arrived leaves
 /// the page cache.
@@ -26,7 +33,7 @@ fn piece_bytes(manner: Manner) -> usize {
     }
 }
 
-/// Watches one ingestion or merge.
+/// Watches the values of one ingestion or merge.
 pub(super) struct WriteBack {
     dir: PathBuf,
     manner: Manner,
@@ -48,8 +55,8 @@ impl WriteBack {
             return;
         }
         self.pending_bytes = 0;
-        if let Some(Err(error)) = self.newest().map(|file| start_whole_pages(&file, self.manner)) {
-            tracing::debug!(%error, "writing was not started early");
+        if let Some(file) = self.newest() {
+            start_early(&file, self.manner);
         }
     }
 
@@ -66,6 +73,52 @@ impl WriteBack {
     fn highest_listed(&self) -> Option<u64> {
         let names = std::fs::read_dir(&self.dir).ok()?;
         names.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).max()
+    }
+}
+
+/// Watches the sorted runs of one merge.
+pub(super) struct RunsWriteBack {
+    tree: AnyTree,
+    dir: PathBuf,
+    /// Files are numbered; those of the merge are among those of flushes. From this one on none was looked at.
+    next: u64,
+    watched: Vec<u64>,
+    rows: usize,
+}
+
+impl RunsWriteBack {
+    /// Of a merge that is about to begin.
+    pub(super) fn new(table: &Keyspace) -> Self {
+        let (tree, dir) = (table.tree.clone(), table.path().join(RUNS_DIR));
+        Self { next: tree.next_table_id(), tree, dir, watched: Vec::new(), rows: 0 }
+    }
+
+    /// A row is written. May block.
+    pub(super) fn wrote(&mut self) {
+        self.rows += 1;
+        // Larger values are not in the runs.
+        if self.rows.is_multiple_of(piece_bytes(Manner::Eager) / SEPARATION_BYTES as usize) {
+            self.start();
+        }
+    }
+
+    /// Starts what is new in the files that are being written, and forgets the others: a compaction writes thousands.
+    fn start(&mut self) {
+        let next = self.tree.next_table_id();
+        self.watched.extend(std::mem::replace(&mut self.next, next)..next);
+        let version = self.tree.current_version();
+        self.watched.retain(|number| {
+            let Ok(file) = File::open(self.dir.join(number.to_string())) else { return false };
+            start_early(&file, Manner::Eager);
+            let is_full = file.metadata().is_ok_and(|file| file.len() >= RUN_FILE_FULL_BYTES);
+            !is_full && version.iter_tables().all(|run| run.id() != *number)
+        });
+    }
+}
+
+fn start_early(file: &File, manner: Manner) {
+    if let Err(error) = start_whole_pages(file, manner) {
+        tracing::debug!(%error, "writing was not started early");
     }
 }
 
@@ -102,6 +155,29 @@ fn start(_: &File, _: u64, _: Manner) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fjall_engine::{FjallEngine, FjallSettings};
+
+    #[test]
+    fn of_the_sorted_runs_those_are_watched_that_are_being_written() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
+        let table = engine.database.keyspace("t", || engine.options()).expect("opens");
+        let mut write_back = RunsWriteBack::new(&table);
+        let (dir, first) = (write_back.dir.clone(), write_back.next);
+        let mut watched = || {
+            write_back.start();
+            write_back.watched.clone()
+        };
+        let mut ingestion = table.start_ingestion().expect("begins");
+        ingestion.write("key", "value").expect("writes");
+        assert_eq!(watched(), [first]);
+        ingestion.finish().expect("ingests");
+        let _next = table.start_ingestion().expect("begins");
+        assert_eq!(watched(), [first + 1], "the first is a part of the table");
+        let next = File::options().write(true).open(dir.join((first + 1).to_string())).expect("is there");
+        next.set_len(RUN_FILE_FULL_BYTES).expect("grows");
+        assert_eq!(watched(), [], "the second is full");
+    }
 
     #[test]
     fn the_newest_file_is_followed_without_listing_the_folder_again() {
