@@ -11,7 +11,7 @@ use cairn_storage::fjall_engine::places_aside;
 use cairn_storage::fs::{Fs, MemoryFs, OsFs};
 use cairn_storage::log::{LogWriter, spawn_log_thread};
 use cairn_storage::tables::{AppliedObserver, CairnRules, Rules};
-use cairn_storage::{Engine, EngineError, FjallEngine, FjallSettings, MemoryDisk, MemoryEngine};
+use cairn_storage::{Engine, EngineError, FjallEngine, MemoryDisk, MemoryEngine};
 use rand::TryRngCore;
 use rand::rngs::OsRng;
 
@@ -143,9 +143,8 @@ pub struct FjallFactory;
 
 impl EngineFactory for FjallFactory {
     fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
-        let settings = FjallSettings { cache_bytes: settings.table_cache_bytes, ..FjallSettings::default() };
         wait_for_predecessor(dir);
-        let (engine, renewed) = FjallEngine::open_or_renew(dir, settings)?;
+        let (engine, renewed) = FjallEngine::open_or_renew(dir, settings.of_fjall())?;
         if let Some(renewed) = renewed {
             let (damage, aside) = (renewed.damage, renewed.aside.display());
             tracing::error!(%damage, %aside, "the tables do not open: they were put aside, and come back from the log or from a peer");

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cairn_machine::ShardId;
 use cairn_raft::GroupSettings;
+use cairn_storage::FjallSettings;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -187,6 +188,8 @@ pub struct StorageSettings {
     pub memtable_bytes: usize,
     /// Memory of the tables for blocks read from disk, in bytes. Default: 16 MiB.
     pub table_cache_bytes: u64,
+    /// Whether tables that are made from now on compress their small rows, as single events are: less disk, more CPU. Default: no.
+    pub compressed: bool,
     /// Heads of journals kept in memory, for each shard: 300 bytes each, 2 KiB after many writers and snapshots. Default: 65536.
     pub heads_cached_max: usize,
     /// So many events over all shards, deleted permanently at one time, give their space back also where they are as little as a 64th of
@@ -316,6 +319,14 @@ impl Default for RaftSettings {
     }
 }
 
+impl StorageSettings {
+    /// What they ask of fjall.
+    #[must_use]
+    pub fn of_fjall(&self) -> FjallSettings {
+        FjallSettings { cache_bytes: self.table_cache_bytes, is_compressed: self.compressed, ..FjallSettings::default() }
+    }
+}
+
 impl Default for StorageSettings {
     fn default() -> Self {
         Self {
@@ -323,6 +334,7 @@ impl Default for StorageSettings {
             log_cache_bytes_max: 8 * 1024 * 1024,
             memtable_bytes: 8 * 1024 * 1024,
             table_cache_bytes: 16 * 1024 * 1024,
+            compressed: false,
             heads_cached_max: 65_536,
             mass_deletion_events_min: 100_000,
             scrub_bytes_per_second: 4 * 1024 * 1024,

@@ -69,11 +69,7 @@ impl FjallFiles {
 
 impl EngineFactory for FjallFiles {
     fn open(&self, _: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
-        let settings = FjallSettings {
-            cache_bytes: settings.table_cache_bytes,
-            compacted_at_once_bytes_max: COMPACTED_AT_ONCE_BYTES_MAX,
-            ..FjallSettings::default()
-        };
+        let settings = FjallSettings { compacted_at_once_bytes_max: COMPACTED_AT_ONCE_BYTES_MAX, ..settings.of_fjall() };
         // How full the system's disk is is nothing to a world.
         let real = FjallEngine::open(self.dir.path(), settings)?.with_free_bytes(|_| Ok(u64::MAX));
         Ok(Arc::new(MeasuredEngine { real, sizes: self.sizes.clone() }))

@@ -495,6 +495,8 @@ fn settings(plan: &Plan, id: u64) -> Settings {
     settings.storage.segment_bytes = SEGMENT_BYTES;
     settings.storage.memtable_bytes = plan.memtable_bytes;
     settings.storage.heads_cached_max = plan.heads_cached.unwrap_or(settings.storage.heads_cached_max);
+    // Replicas need not agree on it.
+    settings.storage.compressed = id.is_multiple_of(2);
     // So few that some of a world's deletions are mass deletions, and others are not.
     settings.storage.mass_deletion_events_min = 16;
     settings.storage.log_cache_bytes_max = plan.log_cache_bytes;

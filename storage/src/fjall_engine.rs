@@ -74,7 +74,7 @@ pub struct FjallSettings {
     pub compacted_at_once_bytes_max: u64,
     /// One pass of a compaction or a sweep moves so many bytes of values at most, or a multiple of the sorted runs, which each pass writes anew.
     pub moved_at_once_bytes_max: u64,
-    /// Compress values: less space, more time.
+    /// Whether the sorted runs of tables that are made from now on are compressed, by LZ4: less space, more time.
     pub is_compressed: bool,
     /// Files kept open.
     pub open_files_max: usize,
@@ -227,7 +227,8 @@ impl FjallEngine {
     fn options(&self) -> KeyspaceCreateOptions {
         let compression = if self.settings.is_compressed { CompressionType::Lz4 } else { CompressionType::None };
         let separation = KvSeparationOptions::default()
-            .compression(compression)
+            // Of a compressed value fjall checks all but its length: with a bit flipped there it would give whatever memory holds behind it.
+            .compression(CompressionType::None)
             .file_target_size(self.settings.value_file_bytes)
             .separation_threshold(SEPARATION_BYTES)
             .staleness_threshold(NEVER_STALE);
@@ -235,8 +236,8 @@ impl FjallEngine {
             .manual_journal_persist(true)
             .compaction_strategy(Arc::new(merging::idle_strategy()))
             .filter_policy(FilterPolicy::all(FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0))))
-            // Data blocks hold keys, and of larger values only where they are: compressed they take as much room, and reads more time.
-            .data_block_compression_policy(CompressionPolicy::disabled())
+            // Single events stand beside their keys, and those of a journal beside each other.
+            .data_block_compression_policy(CompressionPolicy::all(compression))
             .with_kv_separation(Some(separation))
     }
 }

@@ -27,6 +27,35 @@ fn fjall_is_an_engine_when_it_compacts_level_by_level() {
     conformance::run(&|| OnDisk { dir: tempfile::tempdir().expect("a directory"), settings: settings.clone() });
 }
 
+fn compressing() -> FjallSettings {
+    FjallSettings { is_compressed: true, ..FjallSettings::default() }
+}
+
+#[test]
+fn fjall_is_an_engine_when_it_compresses() {
+    conformance::run(&|| OnDisk { dir: tempfile::tempdir().expect("a directory"), settings: compressing() });
+}
+
+#[test]
+fn what_stands_beside_its_key_is_compressed_and_a_table_stays_as_it_was_made() {
+    for (value_bytes, is_compressed) in [(400, true), (4_000, false)] {
+        let row = |number: u32| (compacting::tests::key(number), Bytes::from(number.to_be_bytes().repeat(value_bytes / 4)));
+        let disk_bytes = |made_with: FjallSettings, opened_with: FjallSettings| {
+            let dir = tempfile::tempdir().expect("a directory");
+            drop(FjallEngine::open(dir.path(), made_with).expect("opens").open("t").expect("opens"));
+            let table = FjallEngine::open(dir.path(), opened_with).expect("opens").open("t").expect("opens");
+            table.ingest(&mut (0..2_000).map(row).map(|(key, value)| (key, Some(value)))).expect("ingests");
+            table.ingest(&mut (0..1_000).map(|number| (row(number).0, None))).expect("ingests");
+            assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
+            let rows = table.scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX)).expect("reads");
+            assert!(rows.into_iter().eq((1_000..2_000).map(row)));
+            table.disk_bytes() as usize
+        };
+        assert_eq!(disk_bytes(compressing(), FjallSettings::default()) < 1_000 * value_bytes / 4, is_compressed);
+        assert!(disk_bytes(FjallSettings::default(), compressing()) > 1_000 * value_bytes);
+    }
+}
+
 #[test]
 fn a_compaction_joins_small_files_of_values_when_they_are_many() {
     let dir = tempfile::tempdir().expect("a directory");
