@@ -77,7 +77,7 @@ pub(crate) fn take_whole_write(
     if first.0 == 0 || count == 0 {
         return Err(NOT_ITS_EVENTS);
     }
-    let mut reading = StoredEvents::of_body(&message.slice_ref(body), count, first, begin, timestamp, writer.clone());
+    let mut reading = StoredEvents::of_body(message.slice_ref(body), count, first, begin, timestamp, writer.clone());
     for _ in 0..count {
         // In its place: an event is too large to be moved for nothing.
         events.push(StoredEvent::default());

@@ -205,7 +205,7 @@ impl StoredWrite {
     /// # Errors
     /// [`DecodeError::Malformed`].
     pub fn check_body(&self) -> Result<(), DecodeError> {
-        Events::new(self.first, self.count, &self.body).check()
+        Events::of(self.first, self.count, &self.body).check()
     }
 
     /// Whether its journal never had an event before it, deleted ones included.
@@ -228,7 +228,7 @@ impl StoredWrite {
         if !self.has_tags() {
             return Ok(());
         }
-        Events::new(self.first, self.count, &self.body).visit_tags(self.position, visit)
+        Events::of(self.first, self.count, &self.body).visit_tags(self.position, visit)
     }
 
     /// What was sent.
@@ -253,14 +253,14 @@ impl StoredEvents {
     /// All `count` events of a body, none of them deleted; the first one has this number and this position.
     #[must_use]
     pub fn of_body(
-        body: &Bytes,
+        body: Bytes,
         count: u32,
         first: SequenceNumber,
         position: Position,
         timestamp: Timestamp,
         writer: WriterId,
     ) -> Self {
-        let events = Events::new(first, count, body);
+        let events = Events::of(first, count, body);
         Self { events, position, timestamp, writer, write_first: first, deleted_to: SequenceNumber(0) }
     }
 

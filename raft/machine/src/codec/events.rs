@@ -3,6 +3,7 @@
 //! A byte of flags over all events, then each event: how far its number lies above the one before (0 for the first), its own
 //! flags, serializer id, and what the flags announce. What most events do not have costs them no byte.
 
+use std::borrow::Borrow;
 use std::iter::FusedIterator;
 use std::ops::Range;
 
@@ -106,8 +107,8 @@ fn put_tags(sink: &mut impl Sink, tags: &[String]) {
 
 /// The events of one body, in order; payload bytes share the body's memory. Ends after the first error.
 #[derive(Clone, Debug)]
-pub struct Events {
-    body: Bytes,
+pub struct Events<Body = Bytes> {
+    body: Body,
     at: usize,
     flags: u8,
     previous: SequenceNumber,
@@ -119,8 +120,15 @@ impl Events {
     /// The events of a body of `count` events whose first number is `first`.
     #[must_use]
     pub fn new(first: SequenceNumber, count: u32, body: &Bytes) -> Self {
+        Self::of(first, count, body.clone())
+    }
+}
+
+impl<Body: Borrow<Bytes>> Events<Body> {
+    /// As [`Events::new`], of a body that is given or lent: to share one costs as much as to read a small event.
+    pub(crate) fn of(first: SequenceNumber, count: u32, body: Body) -> Self {
         // The flags byte is read with the first event, so that an empty body is an error there.
-        Self { body: body.clone(), at: 0, flags: 0, previous: first, left: count, started: false }
+        Self { body, at: 0, flags: 0, previous: first, left: count, started: false }
     }
 
     /// Leaves out every event below `from`, without building it. Returns how many.
@@ -153,7 +161,7 @@ impl Events {
 
     /// The next event's parts; there must be one left.
     fn raw(&mut self) -> Result<RawEvent, DecodeError> {
-        let mut reader = Reader::at(&self.body, self.at, WHAT);
+        let mut reader = Reader::at(self.body.borrow(), self.at, WHAT);
         let is_first = !self.started;
         if is_first {
             self.flags = reader.byte()?;
@@ -193,7 +201,7 @@ impl Events {
         while self.left > 0 {
             let RawEvent { payload, adapter_manifest, metadata, tags, .. } = self.raw()?;
             for range in [payload.manifest, adapter_manifest, metadata.map_or(0..0, |metadata| metadata.manifest)] {
-                let bytes = &self.body[range];
+                let bytes = &self.body.borrow()[range];
                 if !bytes.is_ascii() {
                     text(bytes)?;
                 }
@@ -207,14 +215,14 @@ impl Events {
 
     /// Shows the tags of the event whose tags begin there.
     fn each_tag(&self, at: usize, mut visit: impl FnMut(&str)) -> Result<(), DecodeError> {
-        let mut reader = Reader::at(&self.body, at, WHAT);
+        let mut reader = Reader::at(self.body.borrow(), at, WHAT);
         let count = reader.count()?;
         // Clients read bodies too, and a tag takes far more memory than bytes.
         if count > TAGS_MAX {
             return Err(reader.malformed());
         }
         for _ in 0..count {
-            match text(&self.body[reader.bytes_range()?])? {
+            match text(&self.body.borrow()[reader.bytes_range()?])? {
                 "" => return Err(reader.malformed()),
                 tag => visit(tag),
             }
@@ -249,13 +257,13 @@ impl Events {
     #[inline]
     fn fill_payload(&self, payload: &mut Payload, raw: &RawPayload) -> Result<(), DecodeError> {
         payload.serializer_id = raw.serializer_id;
-        payload.bytes = if raw.bytes.is_empty() { Bytes::new() } else { self.body.slice(raw.bytes.clone()) };
+        payload.bytes = if raw.bytes.is_empty() { Bytes::new() } else { self.body.borrow().slice(raw.bytes.clone()) };
         self.fill_text(&mut payload.manifest, &raw.manifest)
     }
 
     #[inline]
     fn fill_text(&self, place: &mut String, range: &Range<usize>) -> Result<(), DecodeError> {
-        let bytes = &self.body[range.clone()];
+        let bytes = &self.body.borrow()[range.clone()];
         if bytes.is_empty() {
             place.clear();
         } else if place.as_bytes() != bytes {
