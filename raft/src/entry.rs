@@ -81,7 +81,7 @@ pub(crate) fn encode_payload(payload: &RaftPayload) -> Bytes {
     }
 }
 
-/// Refuses what an entry of another version carries.
+/// Refuses a record of another version, which its first byte tells.
 pub(crate) fn check_version(bytes: &[u8]) -> Result<(), RecordError> {
     bytes.first().filter(|found| **found != VERSION).map_or(Ok(()), |&found| Err(RecordError::UnknownVersion { found }))
 }
@@ -245,10 +245,7 @@ fn take_text(rest: &mut Bytes) -> Result<String, RecordError> {
 }
 
 fn version(rest: &mut Bytes) -> Result<(), RecordError> {
-    match take_u8(rest, "version")? {
-        VERSION => Ok(()),
-        found => Err(RecordError::UnknownVersion { found }),
-    }
+    check_version(&[take_u8(rest, "version")?])
 }
 
 fn take_u8(rest: &mut Bytes, what: &'static str) -> Result<u8, RecordError> {
