@@ -6,10 +6,11 @@
 //! Values of some size are separated from keys: merging then moves keys and leaves the values where they are, which is what
 //! makes the tables cheap to write. What is merged when is our choice: see `levels`.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
 use bytes::Bytes;
 use fjall::config::{BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry};
@@ -121,12 +122,18 @@ struct Shared {
     viewed: Arc<()>,
     /// Held while a table is compacted.
     compacting: Mutex<()>,
+    /// The folders of the tables that were dropped. fjall knows that too, behind a lock that it holds while it syncs.
+    dropped: Mutex<BTreeSet<PathBuf>>,
     suspicion: Suspicion,
 }
 
 impl Shared {
     fn has_open_view(&self) -> bool {
         Arc::strong_count(&self.viewed) > 1
+    }
+
+    fn dropped(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
+        self.dropped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Names a call that failed. Damage is the reason unless the disk is full.
@@ -185,7 +192,14 @@ impl FjallEngine {
         suspicion.clear();
         let room = Arc::new(Room::of_disk());
         let merger = Merger::start(database.clone(), Arc::clone(&room));
-        let shared = Arc::new(Shared { tables_dir, room, viewed: Arc::default(), compacting: Mutex::new(()), suspicion });
+        let shared = Arc::new(Shared {
+            tables_dir,
+            room,
+            viewed: Arc::default(),
+            compacting: Mutex::new(()),
+            dropped: Mutex::default(),
+            suspicion,
+        });
         let merger = Arc::new(merger.map_err(|error| EngineError::Unopenable { place: place(), reason: error.to_string() })?);
         Ok(Self { database, settings, shared, merger, is_renewed: false })
     }
@@ -320,6 +334,7 @@ impl Engine for FjallEngine {
         let keyspace = self.database.keyspace(name, || self.options()).map_err(self.shared.failed("open a table"))?;
         self.merger.forget(&keyspace);
         self.database.delete_keyspace(keyspace.clone()).map_err(self.shared.failed("drop a table"))?;
+        self.shared.dropped().insert(keyspace.path().to_owned());
         dropping::mark(&keyspace);
         dropping::close_files(&keyspace);
         Ok(())
@@ -472,7 +487,10 @@ struct FjallView {
 
 impl Drop for FjallView {
     fn drop(&mut self) {
-        dropping::close_files(&self.keyspace);
+        // Not of a table that lives on: that waits for its merges, and a checkpoint ends on the thread of consensus.
+        if self.shared.dropped().contains(self.keyspace.path()) {
+            dropping::close_files(&self.keyspace);
+        }
     }
 }
 

@@ -71,6 +71,24 @@ mod tests {
     }
 
     #[test]
+    fn the_view_of_a_table_that_lives_on_ends_without_waiting_for_a_merge() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
+        let (table, keyspace) =
+            (engine.open("t").expect("opens"), engine.database.keyspace("t", || engine.options()).expect("opens"));
+        let (view, (dropped, ended)) = (table.view(), std::sync::mpsc::channel());
+        let ended = std::thread::scope(|scope| {
+            let _as_a_merge_that_ends = keyspace.tree.get_version_history_lock();
+            scope.spawn(move || {
+                drop(view);
+                dropped.send(())
+            });
+            ended.recv_timeout(std::time::Duration::from_secs(60))
+        });
+        assert_eq!(ended, Ok(()), "it does not wait");
+    }
+
+    #[test]
     fn a_dropped_table_that_was_removed_in_part_is_no_damage() {
         let (dir, copy) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
         let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");

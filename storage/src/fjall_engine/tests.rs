@@ -1,7 +1,5 @@
 //! The engine on real files.
 
-use std::collections::BTreeSet;
-
 use super::*;
 use crate::conformance::{self, Reopen};
 
