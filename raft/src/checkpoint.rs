@@ -8,6 +8,8 @@
 
 mod recovery;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use cairn_machine::ShardId;
 use cairn_storage::{Checkpoint, CheckpointCursor, CheckpointError, CheckpointInstall, CompleteCheckpoint, Tables, TablesError};
@@ -139,17 +141,23 @@ async fn put_parts<T>(
 ) -> Result<(), Status> {
     let wrap = |part| wrap(proto::CheckpointPart { part: Some(part) });
     let mut source = Frames::of(checkpoint);
-    let mut frames = 0;
-    put_part(wrap(Part::Head(head)), parts).await?;
+    let (mut frames, time_max) = (0, frame_max(&head));
+    put_part(wrap(Part::Head(head)), parts, time_max).await?;
     while let Some(frame) = source.next().await.map_err(|error| tables_failed(&error))? {
         frames += 1;
-        put_part(wrap(Part::Frame(frame)), parts).await?;
+        put_part(wrap(Part::Frame(frame)), parts, time_max).await?;
     }
-    put_part(wrap(Part::End(frames)), parts).await
+    put_part(wrap(Part::End(frames)), parts, time_max).await
 }
 
-async fn put_part<T>(part: T, parts: &mpsc::Sender<T>) -> Result<(), Status> {
-    match tokio::time::timeout(CHECKPOINT_FRAME_MAX, parts.send(part)).await {
+/// How long a frame of a checkpoint may take: behind one of a large checkpoint more is written at a time.
+fn frame_max(head: &proto::CheckpointHead) -> Duration {
+    let times = CheckpointInstall::run_bytes(head.disk_bytes).div_ceil(CheckpointInstall::run_bytes(0));
+    CHECKPOINT_FRAME_MAX.saturating_mul(u32::try_from(times).unwrap_or(u32::MAX))
+}
+
+async fn put_part<T>(part: T, parts: &mpsc::Sender<T>, time_max: Duration) -> Result<(), Status> {
+    match tokio::time::timeout(time_max, parts.send(part)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err(Status::cancelled("the other side has ended the call")),
         Err(_) => Err(Status::deadline_exceeded("a part of the checkpoint was not taken in time")),
@@ -179,7 +187,7 @@ pub(crate) async fn receive(
 
 /// The first part of every checkpoint.
 pub(crate) async fn take_head(parts: &mut Streaming<proto::CheckpointPart>) -> Result<proto::CheckpointHead, Status> {
-    match next_part(parts).await? {
+    match next_part(parts, CHECKPOINT_FRAME_MAX).await? {
         Part::Head(head) => Ok(head),
         Part::Frame(_) | Part::End(_) => Err(Status::invalid_argument("a checkpoint begins with its head")),
     }
@@ -193,11 +201,11 @@ async fn take_frames(
 ) -> Result<CompleteCheckpoint, Status> {
     let begun = tables.begin_install(head.disk_bytes).await;
     let mut install = begun.map_err(|error| not_installed(&error))?;
-    let mut frames = 0_u64;
+    let (mut frames, time_max) = (0_u64, frame_max(head));
     loop {
-        match next_part(parts).await? {
+        match next_part(parts, time_max).await? {
             Part::Frame(frame) => {
-                write_frame(&mut install, frame).await?;
+                write_frame(&mut install, frame, time_max).await?;
                 frames += 1;
             }
             Part::End(sent) if sent == frames => break,
@@ -211,13 +219,13 @@ async fn take_frames(
     finish.await.map_err(|_| too_late())?.map_err(|error| not_installed(&error))
 }
 
-async fn write_frame(install: &mut CheckpointInstall, frame: Bytes) -> Result<(), Status> {
-    let written = tokio::time::timeout(CHECKPOINT_FRAME_MAX, install.write(frame));
+async fn write_frame(install: &mut CheckpointInstall, frame: Bytes, time_max: Duration) -> Result<(), Status> {
+    let written = tokio::time::timeout(time_max, install.write(frame));
     written.await.map_err(|_| too_late())?.map_err(|error| not_installed(&error))
 }
 
-async fn next_part(parts: &mut Streaming<proto::CheckpointPart>) -> Result<Part, Status> {
-    let part = tokio::time::timeout(CHECKPOINT_FRAME_MAX, parts.message()).await.map_err(|_| too_late())??;
+async fn next_part(parts: &mut Streaming<proto::CheckpointPart>, time_max: Duration) -> Result<Part, Status> {
+    let part = tokio::time::timeout(time_max, parts.message()).await.map_err(|_| too_late())??;
     part.and_then(|part| part.part).ok_or_else(|| Status::data_loss("the checkpoint ended early"))
 }
 
@@ -267,4 +275,15 @@ fn tables_failed(error: &impl std::fmt::Display) -> Status {
 
 fn too_late() -> Status {
     Status::deadline_exceeded("a part of the checkpoint did not come, or was not written, in time")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_has_as_much_more_time_as_more_is_written_behind_it() {
+        let seconds = |disk_bytes| frame_max(&proto::CheckpointHead { disk_bytes, ..Default::default() }).as_secs();
+        assert_eq!([0, 16 << 30, 64 << 30, u64::MAX].map(seconds), [20, 20, 80, 160]);
+    }
 }

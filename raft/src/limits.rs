@@ -47,7 +47,7 @@ pub(crate) const STREAM_OPEN_MAX: Duration = Duration::from_millis(1_000);
 pub(crate) const STREAM_STALL_MAX: Duration = Duration::from_millis(1_000);
 /// The slowest link between nodes that is waited for, in bytes a second: 8 Mbit/s.
 const LINK_BYTES_PER_SECOND_MIN: usize = 1024 * 1024;
-/// One frame of a checkpoint travels and is written within this time.
+/// One frame of a checkpoint travels and is written within this time; one of a very large checkpoint within a multiple.
 pub(crate) const CHECKPOINT_FRAME_MAX: Duration = Duration::from_secs(20);
 /// A follower has this long to switch to a checkpoint that it received whole.
 pub(crate) const CHECKPOINT_FINISH_MAX: Duration = Duration::from_secs(120);

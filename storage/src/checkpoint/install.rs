@@ -16,8 +16,15 @@ use crate::keys::chunk;
 use crate::keys::meta::{self, Membership, Meta};
 use crate::tables::{Generation, Inner, Tables, TablesError, chunk_rows, drop_others, make_current};
 
-/// Rows are ingested when they reach this many bytes.
-const RUN_BYTES: usize = 16 * 1024 * 1024;
+/// Rows are ingested when they reach this many bytes at least,
+const RUN_BYTES_MIN: u64 = 16 * 1024 * 1024;
+/// and this many at most: they are in memory until then.
+const RUN_BYTES_MAX: u64 = 128 * 1024 * 1024;
+/// Between the two a checkpoint is cut into so many runs. Each stays a file, however few its keys are, and what fjall does for one more, or
+/// to choose among them for a merge, grows with the square and the cube of their number.
+const RUNS: u64 = 1024;
+/// Or when they are so many: a small one takes several times its bytes of memory.
+const RUN_ROWS_MAX: usize = 512 * 1024;
 
 /// Why a checkpoint was not installed. The tables are as they were.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -106,7 +113,7 @@ impl CompleteCheckpoint {
 }
 
 impl Tables {
-    /// Begins to install a checkpoint as a new generation, which takes at least so many bytes; 0: it is not known. One at a time.
+    /// Begins to install a checkpoint as a new generation, which takes so many bytes at its sender; 0: it is not known. One at a time.
     ///
     /// # Errors
     /// [`TablesError::TooMany`] while another installation is under way; [`CheckpointError::NoRoom`]; [`TablesError::Broken`].
@@ -125,7 +132,7 @@ impl Tables {
             drop_others(&*next.inner.engine, current)?;
             check_room(&next.inner, bytes)?;
             let table = next.inner.engine.open(&generation.table_name()).map_err(TablesError::from)?;
-            Ok::<_, CheckpointError>(Builder::new(next, table))
+            Ok::<_, CheckpointError>(Builder::new(next, table, CheckpointInstall::run_bytes(bytes)))
         });
         let builder = Some(begun.await.map_err(|error| error.noted(&inner))?);
         Ok(CheckpointInstall { inner, builder })
@@ -161,6 +168,12 @@ impl Tables {
 }
 
 impl CheckpointInstall {
+    /// How many bytes are gathered, and then written behind one frame, of a checkpoint that takes so many.
+    #[must_use]
+    pub fn run_bytes(checkpoint_bytes: u64) -> usize {
+        (checkpoint_bytes / RUNS).clamp(RUN_BYTES_MIN, RUN_BYTES_MAX) as usize
+    }
+
     /// Writes the next frame.
     ///
     /// # Errors
@@ -208,12 +221,13 @@ struct Builder {
     holes: BTreeMap<JournalId, SequenceNumber>,
     rows: Vec<RunRow>,
     rows_bytes: usize,
+    run_bytes: usize,
     last_key: Option<Bytes>,
     next_position: Option<Position>,
 }
 
 impl Builder {
-    fn new(next: NextGeneration, table: Arc<dyn Table>) -> Self {
+    fn new(next: NextGeneration, table: Arc<dyn Table>, run_bytes: usize) -> Self {
         Self {
             next,
             table,
@@ -225,6 +239,7 @@ impl Builder {
             holes: BTreeMap::new(),
             rows: Vec::new(),
             rows_bytes: 0,
+            run_bytes,
             last_key: None,
             next_position: None,
         }
@@ -337,7 +352,7 @@ impl Builder {
         self.last_key = Some(key.clone());
         self.rows_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
         self.rows.push((key, value));
-        if self.rows_bytes >= RUN_BYTES {
+        if self.rows_bytes >= self.run_bytes || self.rows.len() >= RUN_ROWS_MAX {
             self.ingest()?;
         }
         Ok(())
@@ -381,6 +396,15 @@ impl Builder {
 mod tests {
     use crate::checkpoint::tests::{empty_tables, frames};
     use crate::tables::tests::world::{Place, World, event, small};
+
+    #[tokio::test]
+    async fn a_large_checkpoint_is_ingested_in_larger_runs() {
+        let (_engine, tables) = empty_tables().await;
+        for (announced_gib, run_mib) in [(0, 16), (16, 16), (50, 50), (300, 128)] {
+            let install = tables.begin_install(announced_gib << 30).await.expect("begins");
+            assert_eq!(install.builder.as_ref().map(|builder| builder.run_bytes), Some(run_mib << 20));
+        }
+    }
 
     #[tokio::test]
     async fn of_a_journal_of_large_writes_no_more_than_one_waits() {
