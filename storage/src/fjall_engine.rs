@@ -3,8 +3,8 @@
 //! Only ingestions are ever used: fjall's own journal and memtables stay empty, as the Raft log is the write-ahead log. Ordinary
 //! writes together with a single worker thread would also stop it for ever.
 //!
-//! Values of some size are separated from keys: merging then moves keys and leaves the values where they are, which is what
-//! makes the tables cheap to write. What is merged when is our choice: see `levels`.
+//! Values of some size are separated from keys: merging then moves keys and leaves all but a few values where they are, which is
+//! what makes the tables cheap to write. What is merged when is our choice: see `levels`.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -32,6 +32,7 @@ mod compacting;
 mod contents;
 mod counting;
 mod dropping;
+mod joining;
 mod levels;
 mod merging;
 mod moving;

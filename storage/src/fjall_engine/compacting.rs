@@ -19,8 +19,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use fjall::{AbstractTree, Error, LsmError};
 
+use super::joining::small_file_bytes;
 use super::merging::{is_left_to_us, levels_of};
-use super::moving::{self, Files};
+use super::moving::{self, Files, Moves};
 use super::room::{Estimate, FREE_BYTES_MIN, StaleFile, small_files, stale_files};
 use super::{FjallTable, NO_KEY};
 use crate::engine::{Compaction, EngineError, Table};
@@ -30,8 +31,6 @@ use crate::fs;
 const MOVED_FOR_RUNS: u64 = 4;
 /// Values without a key are worth another pass, which writes all sorted runs anew, if they take this part of those.
 const KEYLESS_PART_OF_RUNS: u64 = 16;
-/// A file of values is small if less than this part of a whole one lives in it.
-const SMALL_PART: u64 = 64;
 /// So many small files are worth a pass that joins them.
 const SMALL_FILES_MAX: usize = 256;
 /// How long reads are waited for that have begun before a table was moved on, in milliseconds. Each look is one run more.
@@ -65,7 +64,7 @@ fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Com
     let mut stale = stale_files(&table.keyspace)?;
     stale.retain(|file| file.is_stale_by(table.settings.staleness));
     let stale_bytes: u64 = stale.iter().map(|file| file.stale_bytes).sum();
-    let small = small_files(&table.keyspace, table.settings.value_file_bytes / SMALL_PART)?;
+    let small = small_files(&table.keyspace, small_file_bytes(&table.keyspace))?;
     if small.len() >= SMALL_FILES_MAX {
         let chosen: Files = stale.iter().map(|file| file.number).collect();
         stale.extend(small.into_iter().filter(|file| !chosen.contains(&file.number)));
@@ -191,7 +190,9 @@ fn pass(table: &FjallTable, way: Way, emptied: &Emptied) -> fjall::Result<Passed
     }
     let has_room = || table.shared.room.for_compaction(&table.keyspace).suffices_with(emptied.live_bytes);
     let is_through = match way {
-        Way::AtOnce => moving::merge(&table.keyspace, &emptied.files, || table.keyspace.major_compact()).map(|()| true)?,
+        Way::AtOnce => {
+            moving::merge(&table.keyspace, Moves::out_of(&emptied.files), || table.keyspace.major_compact()).map(|()| true)?
+        }
         Way::LevelByLevel => table.merger.merge_down(&table.database, &table.keyspace, &emptied.files, has_room)?,
     };
     if !let_go(table)? {

@@ -15,6 +15,7 @@
 //! - A table that was made with another strategy is left to fjall's worker.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -25,8 +26,9 @@ use fjall::{AbstractTree, Database, Keyspace};
 use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
 
 use super::dropping::close_files;
+use super::joining::joined;
 use super::levels::{FILE_BYTES, LEVELS, Levels, Merge};
-use super::moving::{self, Files};
+use super::moving::{self, Files, Moves};
 use super::room::Room;
 
 /// More bytes than any level has.
@@ -153,7 +155,7 @@ impl Merger {
             }
             // The last level is written anew in any case: that is where what was removed goes.
             if into == LEVELS - 1 {
-                make_emptying(database, table, whole(from, into), emptied)?;
+                make_moving(database, table, whole(from, into), Moves::out_of(emptied))?;
             } else if levels_of(table).bytes[from] > 0 {
                 make(database, table, whole(from, into))?;
             }
@@ -282,7 +284,15 @@ fn merge_once(database: &Database, room: &Room, table: &Keyspace, lent: usize) -
             return Ok(if matches!(above, Merged::One) { above } else { Merged::NoRoom });
         }
         match merge {
-            Merge::Whole { from, into } => make_whole(database, table, from, into)?,
+            Merge::Whole { from, into } => {
+                let joined = Some(joined(table, from..=into)?).filter(|joined| room.suffices_to_move(table, merge, joined.bytes));
+                make_whole(
+                    database,
+                    table,
+                    from..=into,
+                    Moves { emptied: joined.unwrap_or_default().files, are_optional: true },
+                )?;
+            }
             Merge::Part { from } => make(database, table, Arc::new(strategy_for(before.top().map(|top| from - top))))?,
         }
         if levels_of(table) != before {
@@ -299,13 +309,14 @@ fn remove_replaced_files(database: &Database, table: &Keyspace) -> lsm_tree::Res
 
 /// fjall merges two levels at a time, but any number of runs within them. So those between are first laid on top of the lower one as they
 /// are, the older before the newer.
-fn make_whole(database: &Database, table: &Keyspace, from: usize, into: usize) -> lsm_tree::Result<()> {
+fn make_whole(database: &Database, table: &Keyspace, levels: RangeInclusive<usize>, moves: Moves) -> lsm_tree::Result<()> {
+    let (from, into) = levels.into_inner();
     for level in (from + 1..into).rev() {
         if !lay_on(database, table, level, into)? {
             return Ok(());
         }
     }
-    make(database, table, whole(from, into))
+    make_moving(database, table, whole(from, into), moves)
 }
 
 /// Makes a level the newest run of a lower one, and writes no row; false if it is not empty then. All between them are empty.
@@ -327,16 +338,11 @@ fn narrow(level: usize) -> u8 {
 }
 
 fn make(database: &Database, table: &Keyspace, merge: Arc<dyn CompactionStrategy>) -> lsm_tree::Result<()> {
-    make_emptying(database, table, merge, &Files::new())
+    make_moving(database, table, merge, Moves::default())
 }
 
-fn make_emptying(
-    database: &Database,
-    table: &Keyspace,
-    merge: Arc<dyn CompactionStrategy>,
-    emptied: &Files,
-) -> lsm_tree::Result<()> {
-    moving::merge(table, emptied, || table.tree.compact(merge, database.supervisor.snapshot_tracker.get_seqno_safe_to_gc()))
+fn make_moving(database: &Database, table: &Keyspace, merge: Arc<dyn CompactionStrategy>, moves: Moves) -> lsm_tree::Result<()> {
+    moving::merge(table, moves, || table.tree.compact(merge, database.supervisor.snapshot_tracker.get_seqno_safe_to_gc()))
 }
 
 #[cfg(test)]

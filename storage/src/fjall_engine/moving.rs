@@ -27,21 +27,33 @@ use crate::keys::varint;
 /// Files of values, by fjall's numbers.
 pub(super) type Files = BTreeSet<u64>;
 
+/// Which files the values of a merge leave.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Moves {
+    pub emptied: Files,
+    /// Nobody waits for it, so that a value which cannot be read stays: else it would stop the node after each start, and with it whoever
+    /// saves the others.
+    pub are_optional: bool,
+}
+
+impl Moves {
+    /// Out of files whose space is to be given back.
+    pub(super) fn out_of(emptied: &Files) -> Self {
+        Self { emptied: emptied.clone(), are_optional: false }
+    }
+}
+
 thread_local! {
     /// For the merge that this thread is about to make.
     static READY: Cell<Option<Mover>> = const { Cell::new(None) };
 }
 
-/// Makes one merge of a table, on this thread, in which the values leave the `emptied` files.
-pub(super) fn merge<E: From<io::Error>>(
-    table: &Keyspace,
-    emptied: &Files,
-    make: impl FnOnce() -> Result<(), E>,
-) -> Result<(), E> {
+/// Makes one merge of a table, on this thread.
+pub(super) fn merge<E: From<io::Error>>(table: &Keyspace, moves: Moves, make: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
     let (dir, (synced, outcome)) = (table.path().join(VALUES_DIR), channel());
-    let (tree, emptied, values_dir) = (table.tree.clone(), emptied.clone(), File::open(&dir)?);
+    let (tree, values_dir) = (table.tree.clone(), File::open(&dir)?);
     let (write_back, runs_write_back) = (WriteBack::new(dir, Manner::Eager), RunsWriteBack::new(table));
-    READY.set(Some(Mover { tree, emptied, write_back, runs_write_back, values_dir, synced }));
+    READY.set(Some(Mover { tree, moves, write_back, runs_write_back, values_dir, synced }));
     let made = make();
     // Where there was nothing to merge nobody has asked for it.
     READY.set(None);
@@ -76,7 +88,7 @@ impl CompactionFilter for Bystander {
 
 struct Mover {
     tree: AnyTree,
-    emptied: Files,
+    moves: Moves,
     write_back: WriteBack,
     runs_write_back: RunsWriteBack,
     values_dir: File,
@@ -96,11 +108,17 @@ impl Mover {
 impl CompactionFilter for Mover {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
         self.runs_write_back.wrote();
-        let may_move = !self.emptied.is_empty() && item.is_indirection();
-        if !may_move || !self.file_of(item.key())?.is_some_and(|file| self.emptied.contains(&file)) {
+        let may_move = !self.moves.emptied.is_empty() && item.is_indirection();
+        if !may_move || !self.file_of(item.key())?.is_some_and(|file| self.moves.emptied.contains(&file)) {
             return Ok(Verdict::Keep);
         }
-        let value = item.value()?;
+        let value = match item.value() {
+            Err(error) if self.moves.are_optional => {
+                tracing::error!(%error, "tables are damaged: a merge cannot read a value, and leaves it where it is");
+                return Ok(Verdict::Keep);
+            }
+            value => value?,
+        };
         self.write_back.wrote(value.len());
         Ok(Verdict::ReplaceValue(value))
     }

@@ -1,6 +1,6 @@
 //! Whether the disk has room for what a merge writes.
 //!
-//! A merge writes what stays before it lets go what was there: the sorted runs of its levels, and in a compaction the live values of the
+//! A merge writes what stays before it lets go what was there: the sorted runs of its levels, and the live values of the
 //! files that it empties. Where a disk does not have so much the merge must not begin: it would
 //! fill the disk for the log and for flushes, and those stop the node.
 //!
@@ -81,6 +81,11 @@ impl Room {
         // Above the second level there is none that the runs could go to instead.
         let left_bytes_min = if merge == (Merge::Whole { from: 0, into: 1 }) { 0 } else { FREE_BYTES_MIN };
         run_bytes == 0 || fits(run_bytes, run_bytes.min(left_bytes_min), self.free_bytes(table.path()))
+    }
+
+    /// For a merge that moves so many bytes of values, too, which can wait.
+    pub fn suffices_to_move(&self, table: &Keyspace, merge: Merge, value_bytes: u64) -> bool {
+        fits(levels_of(table).written_bytes(merge) + value_bytes, FREE_BYTES_MIN, self.free_bytes(table.path()))
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::PoisonError;
 use fjall::AbstractTree;
 
 use super::FjallTable;
-use super::moving::{self, Files};
+use super::moving::{self, Moves};
 use crate::engine::EngineError;
 
 /// A table that has so many runs is merged before it gets the next one.
@@ -26,7 +26,7 @@ pub(super) fn make_room(table: &FjallTable) -> Result<(), EngineError> {
     if has_room() {
         return Ok(());
     }
-    moving::merge(&table.keyspace, &Files::new(), || table.keyspace.major_compact())
+    moving::merge(&table.keyspace, Moves::default(), || table.keyspace.major_compact())
         .map_err(table.shared.failed("merge the runs of a table"))
 }
 

@@ -74,7 +74,9 @@ mod tests {
     }
 
     fn open(dir: &Path) -> (FjallEngine, Arc<dyn Table>) {
-        let settings = FjallSettings { moved_at_once_bytes_max: 3 * FILE_BYTES, ..FjallSettings::default() };
+        // No file is small: merges leave them as they are.
+        let value_file_bytes = 32 * FILE_BYTES;
+        let settings = FjallSettings { moved_at_once_bytes_max: 3 * FILE_BYTES, value_file_bytes, ..FjallSettings::default() };
         let engine = FjallEngine::open(dir, settings).expect("opens");
         let table = engine.open("t").expect("opens");
         (engine, table)

@@ -8,7 +8,7 @@ use fjall::KeyspaceCreateOptions;
 
 use super::*;
 use crate::engine::{Compaction, Engine, Scan, Table};
-use crate::fjall_engine::{FjallEngine, FjallSettings, RUNS_DIR};
+use crate::fjall_engine::{FjallEngine, FjallSettings, RUNS_DIR, VALUES_DIR};
 
 const NAME: &str = "t";
 /// The most that stands beside its key.
@@ -174,6 +174,65 @@ async fn a_merge_without_room_waits_and_runs_are_merged_above_it() {
 }
 
 #[tokio::test]
+async fn the_small_files_of_values_that_flushes_leave_are_joined_by_merges_where_there_is_room() {
+    for (free_bytes, files) in [(u64::MAX, 1..=12), (1_000_000, 100..=100)] {
+        let mut bench = Bench::new();
+        bench.engine = bench.engine.with_free_bytes(move |_| Ok(free_bytes));
+        for flush in 0..100u32 {
+            // The first and the last key are those of every flush.
+            let keys = [b"k".to_vec(), [*b"keys", flush.to_be_bytes()].concat(), b"kz".to_vec()].map(Bytes::from);
+            let run = keys.into_iter().zip([1, 500, 1]).map(|(key, times)| (key, Bytes::from(flush.to_be_bytes().repeat(times))));
+            bench.table.ingest(&mut run.clone().map(|(key, value)| (key, Some(value)))).expect("ingests");
+            bench.rows.extend(run);
+            bench.merged().await;
+        }
+        let bench = bench.reopened();
+        assert!(files.contains(&bench.keyspace.blob_file_count()), "{} files", bench.keyspace.blob_file_count());
+        bench.check();
+    }
+}
+
+#[tokio::test]
+async fn each_view_keeps_its_own_value_of_a_key_while_the_files_of_all_are_joined() {
+    let mut bench = Bench::new();
+    let value = |flush: u8| Bytes::from(vec![flush; 2_000]);
+    let mut views = Vec::new();
+    for flush in 0..20 {
+        let run = [b"ka", b"kz"].map(|key| (Bytes::from_static(key), value(flush)));
+        bench.table.ingest(&mut run.iter().cloned().map(|(key, value)| (key, Some(value)))).expect("ingests");
+        bench.rows.extend(run);
+        views.push(bench.table.view());
+        bench.merged().await;
+        bench.check();
+    }
+    assert!(bench.keyspace.blob_file_count() < 20, "some were joined");
+    for (flush, view) in (0..).zip(views) {
+        assert_eq!(view.get(b"kz"), Ok(Some(value(flush))));
+    }
+    assert_eq!(bench.table.compact(&|| true), Ok(Compaction::Done));
+    bench.reopened().check();
+}
+
+#[tokio::test]
+async fn a_value_that_is_damaged_stays_where_it_is_and_fails_no_merge_but_its_read() {
+    let bench = Bench::new();
+    let ingest = |flush: u8| {
+        let run = [vec![b'a'], vec![b'k', flush], vec![b'z']].into_iter().zip([1, 2_000, 1]);
+        bench.table.ingest(&mut run.map(|(key, bytes)| (key.into(), Some(vec![flush; bytes].into())))).expect("ingests");
+    };
+    ingest(0);
+    let first = std::fs::File::options().write(true).open(bench.keyspace.path().join(VALUES_DIR).join("0")).expect("is there");
+    std::os::unix::fs::FileExt::write_all_at(&first, b"wrong", 1_000).expect("is damaged");
+    for flush in 1..20 {
+        ingest(flush);
+        bench.merged().await;
+    }
+    assert!(bench.table.check().is_ok() && bench.keyspace.blob_file_count() < 20);
+    assert_eq!(bench.table.get(&[b'k', 1]), Ok(Some(vec![1; 2_000].into())));
+    assert!(bench.table.get(&[b'k', 0]).is_err());
+}
+
+#[tokio::test]
 async fn a_disk_that_does_not_say_how_full_it_is_fails_no_merge_and_no_compaction() {
     let mut bench = Bench::new();
     bench.engine = bench.engine.with_free_bytes(|_| Err(std::io::ErrorKind::TimedOut.into()));
@@ -236,7 +295,7 @@ fn four_deep() -> Bench {
 fn four_levels_become_one_in_a_merge_that_writes_one_file() {
     let bench = four_deep();
     let files_before = bench.keyspace.tree.next_table_id();
-    make_whole(&bench.engine.database, &bench.keyspace, 0, 6).expect("merges");
+    make_whole(&bench.engine.database, &bench.keyspace, 0..=6, Moves::default()).expect("merges");
     let levels = bench.levels();
     assert_eq!((levels.runs, levels.top(), levels.stacked), (0, Some(6), None));
     assert_eq!(bench.keyspace.tree.next_table_id(), files_before + 1);
