@@ -75,7 +75,8 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: Std
     serve_peers(peer_port, &groups, begun);
     background::release_log_pins(settings, &log, &groups, begun);
 
-    let turns = Turns { flush: Arc::new(Semaphore::new(1)), position: Arc::new(Semaphore::new(BLOCKING_THREADS)) };
+    // A page by position from a cold disk takes seconds: one thread is left to the look-ups that writes wait for.
+    let turns = Turns { flush: Arc::new(Semaphore::new(1)), position: Arc::new(Semaphore::new(BLOCKING_THREADS - 1)) };
     let known_peers = known_peers::read(&*parts.fs, opening.dir).await;
     let tick_origin = tick_origin(settings, parts, &mut random);
     let condemned = Arc::default();
