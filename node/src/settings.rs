@@ -164,7 +164,7 @@ pub struct RaftSettings {
     /// milliseconds; more than a heartbeat counts as a heartbeat. 0: every follower is sent every entry at once. Default: 8.
     pub trailing_ms_max: u64,
     /// Entries kept in the log behind the tables, so that a slow follower needs no checkpoint; what all members hold goes earlier,
-    /// where they are several. Default: 20000.
+    /// where they are several. This bound and the next grow beside tables of more than 4 GiB a shard. Default: 20000.
     pub log_keep_entries: u64,
     /// Bytes of such entries at most, in each shard; up to eight times as many while a follower is behind, and more where it needs a
     /// checkpoint and the disk has room. The log's files take about twice what all shards keep. Default: 64 MiB.

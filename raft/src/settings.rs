@@ -45,6 +45,8 @@ pub struct GroupSettings {
     pub log_keep_entries: u64,
     /// At most so many bytes of flushed entries stay in the log, whatever `log_keep_entries` says.
     pub log_keep_bytes: u64,
+    /// For so many bytes of the tables the log keeps 20,000 entries and 64 MiB at least, whatever those two say, as far as the node can afford it.
+    pub tables_step_bytes: u64,
     /// At least what was written within this time stays in the log, as far as the two bounds above go; of what is older no more than the tables
     /// weigh.
     pub log_keep_time: Duration,
@@ -76,6 +78,8 @@ impl GroupSettings {
             trailing_max: Duration::from_millis(8),
             log_keep_entries: 20_000,
             log_keep_bytes: 64 * 1024 * 1024,
+            // Some forty seconds of a checkpoint.
+            tables_step_bytes: 4 * 1024 * 1024 * 1024,
             log_keep_time: Duration::from_secs(15),
             log_behind_bytes_max: 512 * 1024 * 1024,
             log_segments_max: 2_048,

@@ -129,6 +129,7 @@ pub struct Tables {
 
 pub(crate) struct Inner {
     pub(crate) shard: ShardId,
+    opened_bytes: u64,
     pub(crate) settings: TablesSettings,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) blocking: Arc<dyn Blocking>,
@@ -186,9 +187,11 @@ impl Tables {
         durable: Option<watch::Receiver<Option<u64>>>,
         settings: TablesSettings,
     ) -> Result<Self, TablesError> {
-        let opened = {
+        let (opened_bytes, opened) = {
             let engine = Arc::clone(&engine);
-            blocking.run(move || generations::open_current(&*engine, shard)).await?
+            blocking
+                .run(move || generations::open_current(&*engine, shard).map(|opened| (opened.table.disk_bytes(), opened)))
+                .await?
         };
         let progress = Progress { applied: opened.meta.applied, flushed: opened.meta.applied };
         let newest = newest_position(&opened.meta.shard);
@@ -197,6 +200,7 @@ impl Tables {
         let state = State::new(opened.table, opened.generation, opened.meta, seed, settings.cached_heads_max);
         let inner = Arc::new(Inner {
             shard,
+            opened_bytes,
             engine,
             reads: ReadQueue::start(Arc::clone(&blocking), Arc::clone(&settings.position_turns)),
             blocking,
@@ -232,6 +236,12 @@ impl Tables {
     #[must_use]
     pub fn shard(&self) -> ShardId {
         self.inner.shard
+    }
+
+    /// What they took on disk when they were opened, in bytes.
+    #[must_use]
+    pub fn opened_bytes(&self) -> u64 {
+        self.inner.opened_bytes
     }
 
     /// The last entry applied, in memory. None: the tables are empty, which with a log that was purged means that they are lost.

@@ -118,6 +118,7 @@ impl Group {
         let raft: RaftGroup = raft.map_err(|error| broken(error.to_string()))?;
         // It answers once it has told its state: before that it looks like one that never voted and knows no members.
         life.scope(raft.with_raft_state(|_| ())).await.map_err(|_| broken(core_failure(&raft)))?;
+        let tables_bytes = upkeep::tables_bytes_at_start(&settings, &tables);
         let (reads, reading) = mpsc::channel(READS_WAITING_MAX);
         let (settling_reads, settling) = mpsc::channel(READS_WAITING_MAX);
         let (leadership_sender, leadership) = watch::channel(leadership(&raft));
@@ -131,7 +132,7 @@ impl Group {
             peers,
             shared,
             meter,
-            tables_bytes: AtomicU64::new(u64::MAX),
+            tables_bytes: AtomicU64::new(tables_bytes),
             is_room_short: AtomicBool::new(false),
             is_disk_hung: AtomicBool::new(false),
             log_floor,

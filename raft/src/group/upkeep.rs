@@ -10,12 +10,14 @@
 //! - Of the rest, what was written lately stays, within bounds in entries and bytes: a follower that was only started again needs no
 //!   checkpoint. Of what is older the log keeps no more than the tables weigh, as a checkpoint is the shorter way then: so deleted events
 //!   leave the log too.
+//! - Those bounds grow with large tables: who was away for minutes must not be sent a checkpoint of hours.
 
 use std::pin::pin;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cairn_storage::Tables;
 use openraft::LogIdOptionExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
@@ -25,11 +27,20 @@ use super::Inner;
 use super::hung_disk::DiskProgress;
 use super::members::leave_joint;
 use crate::runtime;
+use crate::settings::GroupSettings;
 use crate::type_config::{RaftLogId, Types};
 
 /// A purge is worth its sync only for so many entries, or so many bytes, or where the log holds all that it may.
 const PURGE_ENTRIES_MIN: u64 = 256;
 const PURGE_BYTES_MIN: u64 = 8 * 1024 * 1024;
+/// Before the tables were measured.
+const TABLES_BYTES_UNKNOWN: u64 = u64::MAX;
+/// For each step in the size of its tables a shard's log keeps so much at least.
+const KEPT_FOR_EACH_STEP: Kept = Kept { entries: 20_000, bytes: 64 * 1024 * 1024 };
+/// That is so many segments of the usual size.
+const SEGMENTS_OF_A_STEP: usize = 4;
+/// The steps of all shards take this part of what makes a node [short](is_short) at most: the rest is for a node that is filled.
+const STEPS_PART: usize = 4;
 /// How long the core may take to note a checkpoint and to purge.
 const COMPACT_MAX: Duration = Duration::from_secs(10);
 /// Between two looks whether it has.
@@ -129,7 +140,7 @@ async fn purge(inner: &Inner, lately: &Lately) {
         inner.settings.log_keep_bytes
     } else {
         inner.receivers.look(&metrics.replication.unwrap_or_default(), kept_from(inner, checkpoint, lately.from));
-        inner.settings.log_behind_bytes_max
+        inner.settings.log_behind_bytes_max.max(kept(inner).bytes.saturating_mul(2))
     };
     let purge_to = purge_to(inner, checkpoint, lately.from);
     let purged_next = metrics.purged.map_or(0, |id| id.index + 1);
@@ -176,10 +187,41 @@ fn purge_to(inner: &Inner, checkpoint: u64, lately_from: u64) -> u64 {
 
 /// From which entry on the log is kept for everybody: followers that are a little behind find in it what they lack, and need no checkpoint.
 fn kept_from(inner: &Inner, checkpoint: u64, lately_from: u64) -> u64 {
-    let settings = &inner.settings;
+    let Kept { entries, bytes } = kept(inner);
     let as_the_tables = keep_from(inner, inner.tables_bytes.load(Ordering::Relaxed)).min(lately_from);
-    let at_most = (checkpoint + 1).saturating_sub(settings.log_keep_entries);
-    keep_from(inner, settings.log_keep_bytes).max(at_most).max(as_the_tables)
+    let at_most = (checkpoint + 1).saturating_sub(entries);
+    keep_from(inner, bytes).max(at_most).max(as_the_tables)
+}
+
+/// How much of the log is kept for everybody at most.
+struct Kept {
+    entries: u64,
+    bytes: u64,
+}
+
+/// As the settings say, or more beside large tables, where there is another member and the node can afford it.
+fn kept(inner: &Inner) -> Kept {
+    let is_alone = || inner.raft.metrics().borrow_watched().membership_config.nodes().count() < 2;
+    let steps = steps(&inner.settings, inner.tables_bytes.load(Ordering::Relaxed));
+    let steps = if steps == 0 || is_alone() || is_short(inner) { 0 } else { steps };
+    Kept {
+        entries: inner.settings.log_keep_entries.max(steps * KEPT_FOR_EACH_STEP.entries),
+        bytes: inner.settings.log_keep_bytes.max(steps * KEPT_FOR_EACH_STEP.bytes),
+    }
+}
+
+/// How many times [`KEPT_FOR_EACH_STEP`] is due beside tables of this size.
+fn steps(settings: &GroupSettings, tables_bytes: u64) -> u64 {
+    let when_short =
+        (settings.log_entries_max / KEPT_FOR_EACH_STEP.entries as usize).min(settings.log_segments_max / SEGMENTS_OF_A_STEP);
+    let steps_max = when_short / STEPS_PART / usize::from(settings.shards);
+    if tables_bytes == TABLES_BYTES_UNKNOWN { 0 } else { (tables_bytes / settings.tables_step_bytes).min(steps_max as u64) }
+}
+
+/// What tables count as until the node has measured them. Large ones are known at once: the first look would let their log go.
+pub(super) fn tables_bytes_at_start(settings: &GroupSettings, tables: &Tables) -> u64 {
+    let bytes = tables.opened_bytes();
+    if steps(settings, bytes) > 0 { bytes } else { TABLES_BYTES_UNKNOWN }
 }
 
 /// From which entry on the log holds so many bytes; 0: it holds less.
@@ -225,5 +267,19 @@ pub(super) async fn purge_now(inner: &Inner) -> Result<(), String> {
         };
         told.map_err(|error| error.to_string())?;
         tokio::time::sleep(COMPACT_LOOK).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_machine::ShardId;
+
+    use super::*;
+
+    #[test]
+    fn what_is_kept_beside_large_tables_makes_no_node_short_by_itself() {
+        let settings = GroupSettings { shards: 2, ..GroupSettings::new(ShardId(0)) };
+        assert_eq!([3, 4, 100, 10_000].map(|gib| steps(&settings, gib << 30)), [0, 1, 25, 50]);
+        assert_eq!(steps(&GroupSettings { log_entries_max: usize::MAX, ..settings }, 10_000 << 30), 64);
     }
 }

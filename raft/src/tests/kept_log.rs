@@ -297,6 +297,34 @@ async fn of_what_was_not_written_lately_the_log_keeps_no_more_than_the_tables_we
     until("the log is shorter", || (status(&world).purged > Some(500)).then_some(())).await;
 }
 
+#[tokio::test]
+async fn beside_large_tables_the_log_keeps_more_for_a_member_that_is_away_also_after_a_start_but_not_where_room_is_short() {
+    const STEP_BYTES: u64 = 1024 * 1024;
+    let mut world = bounded(3, 256 * KILOBYTE);
+    world.nodes.iter_mut().for_each(|node| node.settings.tables_step_bytes = STEP_BYTES);
+    world.start_all().await;
+    let keeper = world.leader().await;
+    world.nodes.iter().for_each(|node| node.group().note_tables_bytes(STEP_BYTES));
+    world.nodes[(keeper + 1) % 3].kill();
+    for numbers in [1..=75, 76..=150] {
+        world.nodes[keeper].kill();
+        world.start(keeper).await;
+        let group = world.nodes[keeper].group();
+        // The first time its tables are empty: they are said to be large. The second time it has to see that by itself.
+        if *numbers.start() == 1 {
+            group.note_tables_bytes(STEP_BYTES);
+        }
+        for number in numbers.clone() {
+            world.write_bytes("a", number, vec![b'x'; 100 * KILOBYTE].into()).await;
+        }
+        until("it is flushed", || (group.status().checkpoint > Some(numbers.end() - 10)).then_some(())).await;
+        assert!(group.status().purged < Some(10), "{:?}", group.status().purged);
+    }
+    let group = world.nodes[keeper].group();
+    group.set_room_short(true);
+    until("the log is as short as it was told", || (group.status().purged > Some(100)).then_some(())).await;
+}
+
 /// What a shard does that is flushed all the time: nothing of it stays.
 pub async fn append_and_purge(shard: &ShardLog, count: u64) {
     let id = |index| EntryId { term: 1, leader: 1, index };
