@@ -198,6 +198,7 @@ fn group_settings(settings: &Settings, shard: ShardId, known_peers: &BTreeSet<St
         log_keep_entries: settings.raft.log_keep_entries,
         log_keep_bytes: settings.raft.log_keep_bytes,
         log_behind_bytes_max: settings.raft.log_keep_bytes.saturating_mul(BEHIND_KEEP_FACTOR).max(BEHIND_BYTES_MIN),
+        log_entries_max: settings.raft.log_entries_max,
         upkeep_bytes: u64::from(settings.storage.segment_bytes) / UPKEEPS_PER_SEGMENT,
         recovery_peers: recovery_peers.into_iter().collect(),
         ..GroupSettings::new(shard)

@@ -169,6 +169,9 @@ pub struct RaftSettings {
     /// Bytes of such entries at most, in each shard; up to eight times as many while a follower is behind, and more where it needs a
     /// checkpoint and the disk has room. The log's files take about twice what all shards keep. Default: 64 MiB.
     pub log_keep_bytes: u64,
+    /// Where the log of all shards has more entries, nothing is kept for a follower behind its checkpoint: each takes 32 bytes of memory.
+    /// Default: 8000000.
+    pub log_entries_max: usize,
     /// Committed entries that a replica may lack and still be ready. Default: 5000.
     pub lag_entries_max: u64,
     /// Whether leaders of shards spread over the nodes by themselves. Default: true.
@@ -304,7 +307,8 @@ impl Default for LimitSettings {
 
 impl Default for RaftSettings {
     fn default() -> Self {
-        let GroupSettings { timing, trailing_max, log_keep_entries, log_keep_bytes, .. } = GroupSettings::new(ShardId(0));
+        let GroupSettings { timing, trailing_max, log_keep_entries, log_keep_bytes, log_entries_max, .. } =
+            GroupSettings::new(ShardId(0));
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         Self {
             heartbeat_interval_ms: millis(timing.heartbeat),
@@ -313,6 +317,7 @@ impl Default for RaftSettings {
             trailing_ms_max: millis(trailing_max),
             log_keep_entries,
             log_keep_bytes,
+            log_entries_max,
             lag_entries_max: 5_000,
             spread_leaders: true,
         }

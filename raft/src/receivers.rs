@@ -90,7 +90,16 @@ impl Receivers {
 
     /// Keeps nothing for them any more.
     pub fn give_up(&self) {
-        self.lock().clear();
+        let is_over =
+            |receiver: &Receiver| matches!(&receiver.checkpoint, Checkpoint::Sent(sending) if sending.strong_count() == 0);
+        for (node_id, _) in std::mem::take(&mut *self.lock()).into_iter().filter(|(_, receiver)| !is_over(receiver)) {
+            tracing::warn!(
+                shard = %self.shard,
+                node_id,
+                "the log keeps nothing more for a follower behind its checkpoint, so that it will need another one: the disk is nearly full, \
+                 or the log has too many files, or more entries than `raft.log_entries_max`"
+            );
+        }
     }
 
     /// The first entry that a receiver lacks, or will lack; none: there is no receiver.

@@ -184,6 +184,7 @@ impl Settings {
             problems.unless(value >= 1, key, "must be at least 1");
             problems.unless(value <= Semaphore::MAX_PERMITS, key, format_args!("must be at most {}", Semaphore::MAX_PERMITS));
         }
+        problems.at_least("raft.log_entries_max", self.raft.log_entries_max as u64, 100_000);
         problems.at_least("storage.mass_deletion_events_min", self.storage.mass_deletion_events_min, 1);
         problems.at_least("storage.scrub_interval_ms", self.storage.scrub_interval_ms, 1);
         problems.at_least("limits.in_flight_bytes_max", limits.in_flight_bytes_max as u64, 8 * 1024 * 1024);
