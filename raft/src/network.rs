@@ -58,6 +58,17 @@ pub(crate) const NOT_NOW_PAUSE: Duration = Duration::from_secs(1);
 /// So many checkpoints may break off before the reason is taken to last; then the pauses double, up to this.
 const TRANSFERS_WITHOUT_PAUSE: u32 = 16;
 const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// The pause for one that declines again and again grows up to this.
+const DECLINED_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// What became of the checkpoints for one follower. openraft tries with the same client until one has arrived.
+#[derive(Clone, Copy, Debug, Default)]
+struct Transfers {
+    /// How many broke off.
+    failed: u32,
+    /// How many it has declined since it took one.
+    declined: u32,
+}
 
 /// Makes the clients of one shard, and is what they share.
 #[derive(Clone)]
@@ -81,7 +92,7 @@ pub(crate) struct PeerNetworks {
 
 impl PeerNetworks {
     fn client(&self, node: &NodeInfo, beats: bool) -> PeerNetwork {
-        PeerNetwork { shared: self.clone(), node: node.clone(), beats, is_unanswered: false, transfers_failed: 0 }
+        PeerNetwork { shared: self.clone(), node: node.clone(), beats, is_unanswered: false, transfers: Transfers::default() }
     }
 }
 
@@ -105,8 +116,7 @@ pub(crate) struct PeerNetwork {
     beats: bool,
     /// Whether the last heartbeat has failed, or was given up.
     is_unanswered: bool,
-    /// Checkpoints that began to travel and did not arrive. openraft tries one with the same client until it has.
-    transfers_failed: u32,
+    transfers: Transfers,
 }
 
 impl PeerNetwork {
@@ -402,7 +412,7 @@ impl NetSnapshot<Types> for PeerNetwork {
         }
         let message = |stream| self.request(stream);
         let last = snapshot.meta.last_log_id;
-        let failed_before = self.transfers_failed;
+        let before = self.transfers;
         let transfer = async {
             let (receivers, node_id) = (&self.shared.receivers, self.node.node_id.0);
             let sending = receivers.send(node_id, last.map_or(0, |last| last.index + 1));
@@ -412,7 +422,7 @@ impl NetSnapshot<Types> for PeerNetwork {
             }
             drop(sending);
             if let Err(status) = &sent {
-                let pause = pause_after(status, failed_before);
+                let pause = pause_after(status, before);
                 if asked_pause(status).is_none() && !pause.is_zero() {
                     tracing::warn!(shard = %self.shared.shard, node_id, ?pause, %status, "checkpoints break off again and again");
                 }
@@ -425,7 +435,11 @@ impl NetSnapshot<Types> for PeerNetwork {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             sent = transfer => sent,
         };
-        self.transfers_failed += u32::from(sent.as_ref().is_err_and(|status| asked_pause(status).is_none()));
+        match &sent {
+            Err(status) if asked_pause(status).is_some() => self.transfers.declined += 1,
+            Err(_) => self.transfers.failed += 1,
+            Ok(_) => self.transfers.declined = 0,
+        }
         let ballot = sent.and_then(|ballot| check_answered(&ballot, &vote).map(|()| ballot));
         let ballot = ballot.map_err(|status| StreamingError::Unreachable(Unreachable::from_string(describe(&status))))?;
         if let Some(last) = last.filter(|_| ballot == vote) {
@@ -436,9 +450,14 @@ impl NetSnapshot<Types> for PeerNetwork {
 }
 
 /// How long the next checkpoint waits. Each try costs a flush here, and a table at the follower, of which fjall keeps traces until it starts again.
-fn pause_after(status: &Status, failed_before: u32) -> Duration {
+fn pause_after(status: &Status, before: Transfers) -> Duration {
     let doubled = |times| NOT_NOW_PAUSE.saturating_mul(2_u32.saturating_pow(times)).min(TRANSFER_PAUSE_MAX);
-    asked_pause(status).or(failed_before.checked_sub(TRANSFERS_WITHOUT_PAUSE).map(doubled)).unwrap_or_default()
+    // One that declines for hours, as it fetches its tables, would have the tables here flushed each second.
+    let grown = NOT_NOW_PAUSE.saturating_mul(before.declined / TRANSFERS_WITHOUT_PAUSE).min(DECLINED_PAUSE_MAX);
+    asked_pause(status)
+        .map(|asked| asked.max(grown))
+        .or(before.failed.checked_sub(TRANSFERS_WITHOUT_PAUSE).map(doubled))
+        .unwrap_or_default()
 }
 
 /// That for a follower which has declined a checkpoint.
@@ -503,7 +522,9 @@ mod tests {
 
     #[test]
     fn checkpoints_that_break_off_again_and_again_are_sent_more_and_more_seldom() {
-        let seconds = |status: Status| [0, 15, 16, 17, 24, 25, u32::MAX].map(|failed| pause_after(&status, failed).as_secs());
+        let seconds = |status: Status| {
+            [0, 15, 16, 17, 24, 25, u32::MAX].map(|failed| pause_after(&status, Transfers { failed, declined: 0 }).as_secs())
+        };
         assert_eq!(seconds(Status::internal("it broke off")), [0, 0, 1, 2, 256, 300, 300]);
         assert_eq!(seconds(Status::resource_exhausted("no room")), [10; 7]);
     }
@@ -517,5 +538,11 @@ mod tests {
             assert_eq!(answered(term).expect_err("is absurd").code(), Code::PermissionDenied);
         }
         assert!(check_answered(&asked, &Ballot::new(u64::MAX, 1)).is_ok(), "nothing overflows");
+    }
+
+    #[test]
+    fn a_follower_that_declines_for_long_is_asked_more_and_more_seldom() {
+        let seconds = |declined| pause_after(&Status::new(NOT_NOW, ""), Transfers { failed: 0, declined }).as_secs();
+        assert_eq!([0, 31, 32, 160, u32::MAX].map(seconds), [1, 1, 2, 10, 60]);
     }
 }
