@@ -184,3 +184,20 @@ fn a_merge_that_stopped_is_taken_for_damage_unless_the_disk_is_full() {
         assert_eq!(Suspicion::of(&dir).is_raised(), expected, "{free_bytes} bytes are free");
     }
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_look_up_in_a_large_ingestion_reads_a_few_blocks_of_it() {
+    let read_bytes = || {
+        let counts = std::fs::read_to_string("/proc/thread-self/io").expect("is there");
+        counts.split_whitespace().nth(1).and_then(|count| count.parse::<u64>().ok()).expect("it begins with what was read")
+    };
+    let dir = tempfile::tempdir().expect("a directory");
+    let engine = FjallEngine::open(dir.path(), FjallSettings { cache_bytes: 0, ..FjallSettings::default() }).expect("opens");
+    let (table, key) = (engine.open("t").expect("opens"), compacting::tests::key);
+    table.ingest(&mut (0..100_000).map(|number| (key(number), Some(Bytes::from_static(&[7; 100]))))).expect("ingests");
+    let before = read_bytes();
+    assert!(table.get(&key(777)).expect("reads").is_some());
+    let read = read_bytes() - before;
+    assert!(read < 32 * 1024, "{read} bytes");
+}
