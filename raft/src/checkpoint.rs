@@ -91,6 +91,7 @@ pub(crate) async fn send(
     let checkpoint = tables.checkpoint().await.map_err(|error| tables_failed(&error))?;
     let (parts, stream) = mpsc::channel(CHECKPOINT_FRAMES_QUEUED_MAX);
     let head = put_head(shard, Some(ballot), &checkpoint)?;
+    let time_max = finish_max(&head);
     let reading = async {
         match put_parts(head, checkpoint, &parts, |part| part).await {
             // Where the other side has ended the call its answer says why.
@@ -98,7 +99,7 @@ pub(crate) async fn send(
             _ => drop(parts),
         }
         // From here on the follower works alone; the answer below ends the wait.
-        tokio::time::sleep(CHECKPOINT_FINISH_MAX).await;
+        tokio::time::sleep(time_max).await;
         Err::<Ballot, _>(Status::deadline_exceeded("the follower did not install the checkpoint in time"))
     };
     let line = link.transfer_line()?;
@@ -154,6 +155,11 @@ async fn put_parts<T>(
 fn frame_max(head: &proto::CheckpointHead) -> Duration {
     let times = CheckpointInstall::run_bytes(head.disk_bytes).div_ceil(CheckpointInstall::run_bytes(0));
     CHECKPOINT_FRAME_MAX.saturating_mul(u32::try_from(times).unwrap_or(u32::MAX))
+}
+
+/// How long its end may take, at which what is left of it is written.
+fn finish_max(head: &proto::CheckpointHead) -> Duration {
+    CHECKPOINT_FINISH_MAX + frame_max(head) - CHECKPOINT_FRAME_MAX
 }
 
 async fn put_part<T>(part: T, parts: &mpsc::Sender<T>, time_max: Duration) -> Result<(), Status> {
@@ -215,7 +221,7 @@ async fn take_frames(
             Part::Head(_) => return Err(Status::invalid_argument("a checkpoint has one head")),
         }
     }
-    let finish = tokio::time::timeout(CHECKPOINT_FINISH_MAX, install.finish());
+    let finish = tokio::time::timeout(finish_max(head), install.finish());
     finish.await.map_err(|_| too_late())?.map_err(|error| not_installed(&error))
 }
 
