@@ -31,6 +31,8 @@ pub(crate) const RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
 pub(crate) const RETRY_DELAY_ASKED_FACTOR: u32 = 4;
 /// As [`RETRY_DELAY_MAX`], while there is nobody to send to: a new leader is there within half a second, and looking is cheap.
 pub(crate) const RETRY_DELAY_UNSENT_MAX: Duration = Duration::from_millis(40);
+/// So many times, which take two seconds: in a longer outage thousands of calls would do little else.
+pub(crate) const RETRIES_UNSENT_QUICK_MAX: u32 = 50;
 /// A leader that could not be reached, or does not lead, is left alone for so long, unless it says itself that it is there: longer than two
 /// tries of a call lie apart. Else whoever comes again would find it trusted, each time, and never ask who leads by now.
 pub(crate) const LEADER_SUSPECTED: Duration = RETRY_DELAY_MAX.saturating_mul(RETRY_DELAY_ASKED_FACTOR + 1);

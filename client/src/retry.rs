@@ -6,7 +6,10 @@ use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tokio::time::Instant;
 
 use crate::attempt::Failed;
-use crate::limits::{HINTS_FOLLOWED_MAX, RETRY_DELAY_ASKED_FACTOR, RETRY_DELAY_MAX, RETRY_DELAY_MIN, RETRY_DELAY_UNSENT_MAX};
+use crate::limits::{
+    HINTS_FOLLOWED_MAX, RETRIES_UNSENT_QUICK_MAX, RETRY_DELAY_ASKED_FACTOR, RETRY_DELAY_MAX, RETRY_DELAY_MIN,
+    RETRY_DELAY_UNSENT_MAX,
+};
 
 /// Delays between tries: growing, with jitter from a seed, and never beyond the deadline.
 pub(crate) struct Retry {
@@ -14,6 +17,7 @@ pub(crate) struct Retry {
     /// While there is nobody to send to. They grow by themselves: a new leader refuses writes until a quorum has heard of it, and who
     /// comes within those milliseconds must not be sent away for the longest delay.
     unsent_delays: ExponentialBackoff,
+    unsent: u32,
     hints_followed: u32,
 }
 
@@ -26,7 +30,7 @@ impl Retry {
             .with_jitter()
             .with_jitter_seed(seed)
             .without_max_times();
-        Self { delays: delays.build(), unsent_delays: delays.build(), hints_followed: 0 }
+        Self { delays: delays.build(), unsent_delays: delays.build(), unsent: 0, hints_followed: 0 }
     }
 
     /// How long to wait after this failure.
@@ -39,7 +43,11 @@ impl Retry {
             Failed::Answered(failure) => {
                 failure.retry_after().unwrap_or_default().min(RETRY_DELAY_MAX * RETRY_DELAY_ASKED_FACTOR)
             }
-            Failed::NotSent(_) => return next(&mut self.unsent_delays).min(RETRY_DELAY_UNSENT_MAX),
+            Failed::NotSent(_) => {
+                self.unsent = self.unsent.saturating_add(1);
+                let delay = next(&mut self.unsent_delays);
+                return if self.unsent <= RETRIES_UNSENT_QUICK_MAX { delay.min(RETRY_DELAY_UNSENT_MAX) } else { delay };
+            }
             Failed::Lost(_) => Duration::ZERO,
         };
         next(&mut self.delays).max(asked)
@@ -74,5 +82,13 @@ mod tests {
         let refused = Failed::Answered(Box::new(Failure::new(Reason::NoLeader, "not yet")));
         let delays: Vec<_> = (0..10).map(|_| retry.delay(&refused)).collect();
         assert!(delays[0] <= 2 * RETRY_DELAY_MIN && delays[9] >= RETRY_DELAY_MAX, "{delays:?}");
+    }
+
+    #[test]
+    fn in_a_long_outage_a_call_tries_a_few_times_a_second() {
+        let mut retry = Retry::new(1);
+        let unsent = Failed::NotSent("nobody leads".to_owned());
+        let delays: Vec<_> = (0..100).map(|_| retry.delay(&unsent)).collect();
+        assert!(delays[49] <= RETRY_DELAY_UNSENT_MAX && delays[50..].iter().all(|delay| *delay >= RETRY_DELAY_MAX), "{delays:?}");
     }
 }
