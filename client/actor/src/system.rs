@@ -35,6 +35,8 @@ struct Shared {
     store: Arc<dyn Store>,
     /// First come, first served.
     recoveries: Arc<Semaphore>,
+    /// Views take one of these before that: their first update may be long, and thousands of them must not stand before all actors.
+    view_recoveries: Arc<Semaphore>,
     random: Mutex<StdRng>,
     /// Where all actors run.
     runtime: OnceLock<Handle>,
@@ -137,7 +139,16 @@ impl ActorSystem {
     pub(crate) async fn recovery_permit(&self) -> OwnedSemaphorePermit {
         self.shared.recoveries.clone().acquire_owned().await.expect("never closed")
     }
+
+    /// Waits until one more view may.
+    pub(crate) async fn view_permit(&self) -> ViewPermit {
+        let of_views = self.shared.view_recoveries.clone().acquire_owned().await.expect("never closed");
+        [of_views, self.recovery_permit().await]
+    }
 }
+
+/// What a view holds while it recovers.
+pub(crate) type ViewPermit = [OwnedSemaphorePermit; 2];
 
 pub(crate) fn parse_persistence_id(text: impl Into<String>) -> Result<PersistenceId, Error> {
     Ok(PersistenceId::new(text.into())?)
@@ -155,7 +166,8 @@ impl Builder {
         self
     }
 
-    /// How many actors may recover at the same time; 50 by default, 1 at least.
+    /// How many actors may recover at the same time; 50 by default, 1 at least. Views count too, until their first update is over, and
+    /// take half of these places at most.
     ///
     /// Akka: `max-concurrent-recoveries`
     #[must_use]
@@ -169,9 +181,11 @@ impl Builder {
     pub fn build(self) -> ActorSystem {
         // The default of the part, for production: anything that needs the same choices again hands in a seed.
         let random = self.seed.map_or_else(StdRng::from_os_rng, |seed| StdRng::seed_from_u64(seed ^ SEED_OF_ACTORS));
+        let recoveries_max = self.recoveries_max.clamp(1, Semaphore::MAX_PERMITS);
         let shared = Shared {
             store: self.store,
-            recoveries: Arc::new(Semaphore::new(self.recoveries_max.clamp(1, Semaphore::MAX_PERMITS))),
+            recoveries: Arc::new(Semaphore::new(recoveries_max)),
+            view_recoveries: Arc::new(Semaphore::new(recoveries_max.div_ceil(2))),
             random: Mutex::new(random),
             runtime: Handle::try_current().map_or_else(|_| OnceLock::new(), OnceLock::from),
         };

@@ -132,7 +132,7 @@ impl<V: View> Cell<V> {
 
     /// Takes the newest snapshot that can be used, as soon as one more may recover, and begins the first update.
     async fn start(system: &ActorSystem, kind: &ViewKind<V>, view_ref: &ViewRef<V::Message>) -> Result<Box<Self>, Ending> {
-        let permit = system.recovery_permit().await;
+        let permit = system.view_permit().await;
         let ids = view_ref.ids();
         let mut view = kind.make(ids);
         let kind = kind.shared().clone();

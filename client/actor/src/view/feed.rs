@@ -9,12 +9,12 @@ use std::time::Duration;
 use cairn_client::{Error, SequenceNumber, StoredEvent};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Sleep, sleep};
 
 use super::{Update, UpdateFailure};
 use crate::actor_ref::ReplyTo;
 use crate::store::Events;
+use crate::system::ViewPermit;
 
 /// Who waits for the end of an update.
 pub(super) type Waiting = Vec<ReplyTo<Result<SequenceNumber, UpdateFailure>>>;
@@ -71,7 +71,7 @@ pub(super) struct Running {
     events: Numbers,
     silence: Silence,
     /// For the first one.
-    _permit: Option<OwnedSemaphorePermit>,
+    _permit: Option<ViewPermit>,
 }
 
 /// What came.
@@ -94,13 +94,7 @@ impl Feed {
 }
 
 impl Running {
-    pub(super) fn new(
-        update: Update,
-        waiting: Waiting,
-        events: Numbers,
-        idle: Duration,
-        permit: Option<OwnedSemaphorePermit>,
-    ) -> Self {
+    pub(super) fn new(update: Update, waiting: Waiting, events: Numbers, idle: Duration, permit: Option<ViewPermit>) -> Self {
         Self { update, waiting, events, silence: Silence::new(idle), _permit: permit }
     }
 

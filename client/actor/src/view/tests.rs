@@ -1,8 +1,8 @@
 //! The cases of contract section 3.8, and what a view adds to them, over a cluster in memory with simulated time.
 
+mod beside;
 mod bounded;
 mod busy;
-mod ending;
 mod pushed;
 mod snapshots;
 mod troubled;

@@ -1,0 +1,28 @@
+//! Views, and what else is in their system.
+
+use super::*;
+
+#[test]
+fn a_view_whose_runtime_has_ended_says_so() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    let (_world, view) = runtime().block_on(async {
+        let world = World::new(&["a"]).await;
+        let view = world.view(None);
+        (world, view)
+    });
+    runtime().block_on(async {
+        let reason = timeout(seconds(60), view.stopped()).await;
+        assert!(matches!(reason, Ok(StopReason::Failed(_))), "{reason:?}");
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn views_whose_first_update_is_long_leave_places_to_actors() {
+    let world = World::new(&["a"]).await;
+    let system = ActorSystem::builder(world.store.clone()).seed(1).recoveries_max(2).build();
+    world.store.next(vec![Trouble::HangAfter(0); 3]);
+    let kind = world.kind().update_idle(seconds(100)).auto_update(AutoUpdate::Off);
+    let _views = ["one", "two", "three"].map(|name| system.spawn_view(&kind, JOURNAL, name).unwrap());
+    sleep(seconds(1)).await;
+    assert!(timeout(seconds(1), system.recovery_permit()).await.is_ok());
+}
