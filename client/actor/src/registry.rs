@@ -129,6 +129,7 @@ impl<C> Mailboxes<C> {
         if self.by_id.len() >= self.look_at {
             self.by_id.retain(|_, mailbox| mailbox.strong_count() > 0);
             self.look_at = (2 * self.by_id.len()).max(LOOK_FROM);
+            self.by_id.shrink_to(self.look_at);
         }
     }
 }
