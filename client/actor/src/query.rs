@@ -133,7 +133,8 @@ impl ReadJournal {
     }
 
     /// The events of the journals of an entity type in slices, both inclusive, after an offset, and those to come. The type is what stands
-    /// before the first `|` of a name, `""` that of names without one; none = all.
+    /// before the first `|` of a name, `""` that of names without one; none = all. An offset comes with an event, and who asks again has all
+    /// read anew that was written since: for a type that is rare, give its events a tag, which has an index.
     ///
     /// # Errors
     /// As [`ReadJournal::events_by_tag`]; [`Error::Invalid`] for slices that are none.
