@@ -15,7 +15,7 @@
 //! - A table that was made with another strategy is left to fjall's worker.
 
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -307,25 +307,26 @@ fn remove_replaced_files(database: &Database, table: &Keyspace) -> lsm_tree::Res
     table.tree.get_version_history_lock().maintenance(table.path(), database.supervisor.snapshot_tracker.get_seqno_safe_to_gc())
 }
 
-/// fjall merges two levels at a time, but any number of runs within them. So those between are first laid on top of the lower one as they
-/// are, the older before the newer.
+/// fjall merges two levels at a time, but any number of runs within them. So those between are first laid on top of the lower one.
 fn make_whole(database: &Database, table: &Keyspace, levels: RangeInclusive<usize>, moves: Moves) -> lsm_tree::Result<()> {
     let (from, into) = levels.into_inner();
-    for level in (from + 1..into).rev() {
-        if !lay_on(database, table, level, into)? {
-            return Ok(());
-        }
+    if lay_on(database, table, from + 1..into, into)? {
+        make_moving(database, table, whole(from, into), moves)?;
     }
-    make_moving(database, table, whole(from, into), moves)
+    Ok(())
 }
 
-/// Makes a level the newest run of a lower one, and writes no row; false if it is not empty then. All between them are empty.
-fn lay_on(database: &Database, table: &Keyspace, level: usize, lower: usize) -> lsm_tree::Result<bool> {
-    let is_empty = || levels_of(table).bytes[level] == 0;
-    if !is_empty() {
+/// Makes levels the newest runs of a lower one, the older before the newer, and writes no row; false if one is not empty then. All between
+/// them and the lower one are empty.
+fn lay_on(database: &Database, table: &Keyspace, levels: Range<usize>, lower: usize) -> lsm_tree::Result<bool> {
+    let is_empty = |level: usize| levels_of(table).bytes[level] == 0;
+    for level in levels.rev().filter(|level| !is_empty(*level)) {
         make(database, table, Arc::new(MoveDown(narrow(level), narrow(lower))))?;
+        if !is_empty(level) {
+            return Ok(false);
+        }
     }
-    Ok(is_empty())
+    Ok(true)
 }
 
 /// All of one level with all of a lower one. Those between them are empty.

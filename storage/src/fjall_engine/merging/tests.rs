@@ -304,11 +304,9 @@ fn four_levels_become_one_in_a_merge_that_writes_one_file() {
 
 #[tokio::test]
 async fn a_merge_of_four_levels_that_is_cut_short_behind_any_step_changes_no_row_and_is_put_right() {
-    for laid in [&[5][..], &[5, 4]] {
+    for laid in [5..6, 1..6] {
         let bench = four_deep();
-        for level in laid {
-            assert!(lay_on(&bench.engine.database, &bench.keyspace, *level, 6).expect("moves"));
-        }
+        assert!(lay_on(&bench.engine.database, &bench.keyspace, laid, 6).expect("moves"));
         assert_eq!(bench.levels().stacked, Some(6));
         bench.check();
         let bench = bench.reopened();
@@ -322,7 +320,7 @@ async fn a_merge_of_four_levels_that_is_cut_short_behind_any_step_changes_no_row
 #[test]
 fn a_compaction_takes_all_runs_of_a_level_that_a_merge_has_left_with_several() {
     let bench = four_deep();
-    assert!(lay_on(&bench.engine.database, &bench.keyspace, 4, 5).expect("moves"));
+    assert!(lay_on(&bench.engine.database, &bench.keyspace, 4..5, 5).expect("moves"));
     assert_eq!(bench.table.compact(&|| true), Ok(Compaction::Done));
     assert_eq!((bench.levels().top(), bench.levels().stacked), (Some(6), None));
     bench.check();
