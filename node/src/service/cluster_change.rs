@@ -172,7 +172,11 @@ async fn give_place(core: &Core, shards: &[Shard], old: NodeId, node: &NodeInfo,
     let_silence_show(core).await;
     steps.pass_return()?;
     for shard in shards_of(core, shards, old) {
-        steps.make(shard, |members| members.get(old).is_none(), || shard.group.replace(old, node.clone())).await?;
+        // A change that broke off in the middle of this shard is ended by its leader, at any moment.
+        let replace = || async move {
+            if has_made_way(core, shard, old, node).await { Ok(()) } else { shard.group.replace(old, node.clone()).await }
+        };
+        steps.make(shard, |members| members.get(old).is_none(), replace).await?;
         steps.did(format!("{node} has the place of node {old} in shard {}", shard.id));
     }
     Ok(())
@@ -183,15 +187,21 @@ async fn give_place(core: &Core, shards: &[Shard], old: NodeId, node: &NodeInfo,
 async fn shards_left(core: &Core, old: NodeId, new: &NodeInfo, steps: &mut Steps) -> Vec<Shard> {
     let mut left = Vec::new();
     for shard in &core.shards {
-        let members = shard.group.status().members;
-        let has_made_way = old == core.own.node_id && members.get(old).is_none() && members.get(new.node_id) == Some(new);
-        if has_made_way && shard.is_removed().await {
+        if has_made_way(core, shard, old, new).await {
             steps.did(format!("{new} has the place of node {old} in shard {} already", shard.id));
         } else {
             left.push(shard.clone());
         }
     }
     left
+}
+
+/// Whether this node is the old one, and the new one has its place in a shard for certain.
+async fn has_made_way(core: &Core, shard: &Shard, old: NodeId, new: &NodeInfo) -> bool {
+    let members = shard.group.status().members;
+    // Where the new one has ended the change as the leader, it has not sent that end to the old one.
+    let may_have_left = members.get(old).is_none() || members.changing && members.is_voter(new.node_id);
+    old == core.own.node_id && may_have_left && members.get(new.node_id) == Some(new) && shard.is_removed().await
 }
 
 /// Those of these shards that a node is to leave: where its addition broke off, some have never known it. If none has, all: their leaders
