@@ -37,7 +37,7 @@ use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 use cairn_machine::{
-    Batch, Decision, PersistenceId, Position, Reply, SaveId, ShardId, ShardState, Slice, Timestamp, apply_batch_by,
+    Batch, Command, Decision, PersistenceId, Position, Reply, SaveId, ShardId, ShardState, Slice, Timestamp, apply_batch_by,
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
@@ -478,6 +478,9 @@ impl Inner {
         batch: Option<&Batch>,
         membership: Option<MembershipChange>,
     ) -> Result<Vec<Reply>, TablesError> {
+        if let Some(batch) = batch {
+            self.state().cached.prefetch(batch.commands.iter().map(Command::persistence_id));
+        }
         let mut loaded = Loaded::default();
         let outcome = loop {
             let (plan, table) = {

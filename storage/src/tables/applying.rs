@@ -213,7 +213,6 @@ impl Plan {
 
 /// What the rules may look up for a batch, as far as neither memory nor `loaded` can answer.
 pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch) -> Plan {
-    state.cached.prefetch(batch.commands.iter().map(Command::persistence_id));
     let mut plan = Plan::default();
     let mut want = |wanted: Wanted| {
         if !loaded.has(&wanted) {
