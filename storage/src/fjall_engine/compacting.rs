@@ -19,10 +19,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use fjall::{AbstractTree, Error, LsmError};
 
-use super::joining::small_file_bytes;
 use super::merging::{is_left_to_us, levels_of};
 use super::moving::{self, Files, Moves};
 use super::room::{Estimate, FREE_BYTES_MIN, StaleFile, small_files, stale_files};
+use super::small_files::small_file_bytes;
 use super::{FjallTable, NO_KEY};
 use crate::engine::{Compaction, EngineError, Table};
 use crate::fs;

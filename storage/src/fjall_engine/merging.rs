@@ -26,10 +26,10 @@ use fjall::{AbstractTree, Database, Keyspace};
 use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
 
 use super::dropping::close_files;
-use super::joining::joined;
 use super::levels::{FILE_BYTES, LEVELS, Levels, Merge};
 use super::moving::{self, Files, Moves};
 use super::room::Room;
+use super::small_files::joined;
 
 /// More bytes than any level has.
 const NEVER_BYTES: f32 = 1e18;
@@ -285,13 +285,10 @@ fn merge_once(database: &Database, room: &Room, table: &Keyspace, lent: usize) -
         }
         match merge {
             Merge::Whole { from, into } => {
-                let joined = Some(joined(table, from..=into)?).filter(|joined| room.suffices_to_move(table, merge, joined.bytes));
-                make_whole(
-                    database,
-                    table,
-                    from..=into,
-                    Moves { emptied: joined.unwrap_or_default().files, are_optional: true },
-                )?;
+                let joined = joined(table, from..=into)?;
+                let has_room = room.for_writing(table, before.written_bytes(merge)).suffices_with(joined.bytes);
+                let emptied = if has_room { joined.files } else { Files::new() };
+                make_whole(database, table, from..=into, Moves { emptied, are_optional: true })?;
             }
             Merge::Part { from } => make(database, table, Arc::new(strategy_for(before.top().map(|top| from - top))))?,
         }

@@ -38,7 +38,7 @@ pub(super) struct Room {
     known_free_bytes: AtomicU64,
 }
 
-/// What a merge of all runs would write now, and what the disk has for it.
+/// What a merge that can wait would write of sorted runs, and what the disk has for it.
 pub(super) struct Estimate {
     pub need_bytes: u64,
     pub free_bytes: u64,
@@ -72,7 +72,11 @@ impl Room {
     }
 
     pub fn for_compaction(&self, table: &Keyspace) -> Estimate {
-        Estimate { need_bytes: levels_of(table).bytes.iter().sum(), free_bytes: self.free_bytes(table.path()) }
+        self.for_writing(table, levels_of(table).bytes.iter().sum())
+    }
+
+    pub fn for_writing(&self, table: &Keyspace, need_bytes: u64) -> Estimate {
+        Estimate { need_bytes, free_bytes: self.free_bytes(table.path()) }
     }
 
     /// A small merge has to leave only as much as it takes: deletions on a disk that is nearly full wait for their runs to be merged.
@@ -81,11 +85,6 @@ impl Room {
         // Above the second level there is none that the runs could go to instead.
         let left_bytes_min = if merge == (Merge::Whole { from: 0, into: 1 }) { 0 } else { FREE_BYTES_MIN };
         run_bytes == 0 || fits(run_bytes, run_bytes.min(left_bytes_min), self.free_bytes(table.path()))
-    }
-
-    /// For a merge that moves so many bytes of values, too, which can wait.
-    pub fn suffices_to_move(&self, table: &Keyspace, merge: Merge, value_bytes: u64) -> bool {
-        fits(levels_of(table).written_bytes(merge) + value_bytes, FREE_BYTES_MIN, self.free_bytes(table.path()))
     }
 }
 
@@ -118,43 +117,53 @@ impl StaleFile {
 
 /// All of them, with estimates of their bytes.
 pub(super) fn stale_files(table: &Keyspace) -> io::Result<Vec<StaleFile>> {
-    measured(table, |values| values.live_rows < values.rows)
+    measured(table, |values| values.live.rows < values.rows)
 }
 
 /// The files of values in which less than so many bytes live, stale or not.
 pub(super) fn small_files(table: &Keyspace, bytes: u64) -> io::Result<Vec<StaleFile>> {
-    measured(table, |values| values.live_bytes < bytes)
+    measured(table, |values| values.live.bytes < bytes)
 }
 
 fn measured(table: &Keyspace, is_wanted: impl Fn(&Values) -> bool) -> io::Result<Vec<StaleFile>> {
     let files = files_of_values(table)?.into_iter().filter(|(_, values)| is_wanted(values));
     let measured = files.map(|(number, values)| {
-        let live_bytes = values.live_bytes + values.live_rows * BESIDE_A_VALUE_BYTES;
+        let live_bytes = values.live.bytes + values.live.rows * BESIDE_A_VALUE_BYTES;
         let stale_bytes = bytes_of(table, number)?.saturating_sub(live_bytes);
-        Ok(StaleFile { number, live_bytes, stale_bytes, stale_rows: values.rows - values.live_rows })
+        Ok(StaleFile { number, live_bytes, stale_bytes, stale_rows: values.rows - values.live.rows })
     });
     measured.collect()
 }
 
-/// What is in a file of values, and what of it sorted runs refer to.
-#[derive(Default)]
+/// What is in a file of values.
 struct Values {
     rows: u64,
-    live_rows: u64,
-    live_bytes: u64,
+    live: Referred,
 }
 
 /// By their numbers.
 fn files_of_values(table: &Keyspace) -> io::Result<BTreeMap<u64, Values>> {
     let version = table.tree.current_version();
-    let files = version.blob_files.iter().map(|file| (file.id(), Values { rows: file.len(), ..Values::default() }));
-    let mut files: BTreeMap<u64, Values> = files.collect();
-    for part in version.iter_tables() {
-        for live in part.list_blob_file_references().map_err(io::Error::other)?.unwrap_or_default() {
-            if let Some(values) = files.get_mut(&live.blob_file_id) {
-                values.live_rows += live.len as u64;
-                values.live_bytes += live.on_disk_bytes;
-            }
+    let referred = referred_by(version.iter_tables()).map_err(io::Error::other)?;
+    let live = |file| referred.get(&file).copied().unwrap_or_default();
+    Ok(version.blob_files.iter().map(|file| (file.id(), Values { rows: file.len(), live: live(file.id()) })).collect())
+}
+
+/// The values of a file that sorted runs refer to.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Referred {
+    pub rows: u64,
+    pub bytes: u64,
+}
+
+/// For each file of values, by its number.
+pub(super) fn referred_by<'a>(parts: impl Iterator<Item = &'a lsm_tree::Table>) -> lsm_tree::Result<BTreeMap<u64, Referred>> {
+    let mut files = BTreeMap::<u64, Referred>::new();
+    for part in parts {
+        for file in part.list_blob_file_references()?.unwrap_or_default() {
+            let referred = files.entry(file.blob_file_id).or_default();
+            referred.rows += file.len as u64;
+            referred.bytes += file.on_disk_bytes;
         }
     }
     Ok(files)

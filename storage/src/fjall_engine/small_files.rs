@@ -12,13 +12,14 @@ use std::ops::RangeInclusive;
 use fjall::{AbstractTree, Keyspace};
 
 use super::moving::Files;
+use super::room::{Referred, referred_by};
 
 /// A file of values is small if less than this part of a whole one lives in it.
 const SMALL_PART: u64 = 64;
 /// So many bytes of values one merge moves at most.
 const MOVED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// A merge that moves any value looks up for each in which file it lies. So many of those take about as long as the flush that made a file.
-const LOOK_UPS_FOR_EACH_FILE_MAX: usize = 128;
+const LOOK_UPS_FOR_EACH_FILE_MAX: u64 = 128;
 
 /// Files that are joined, and how many bytes that moves.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -35,19 +36,15 @@ pub(super) fn small_file_bytes(table: &Keyspace) -> u64 {
 /// By a merge of these levels.
 pub(super) fn joined(table: &Keyspace, levels: RangeInclusive<usize>) -> lsm_tree::Result<Joined> {
     let version = table.tree.current_version();
-    let (mut bytes_of_files, mut values) = (BTreeMap::<u64, u64>::new(), 0);
-    for part in levels.filter_map(|level| version.level(level)).flat_map(|level| level.iter()).flat_map(|run| run.iter()) {
-        for file in part.list_blob_file_references()?.unwrap_or_default() {
-            *bytes_of_files.entry(file.blob_file_id).or_default() += file.on_disk_bytes;
-            values += file.len;
-        }
-    }
-    Ok(the_smallest(bytes_of_files, values, small_file_bytes(table)))
+    let runs = levels.filter_map(|level| version.level(level)).flat_map(|level| level.iter());
+    Ok(the_smallest(&referred_by(runs.flat_map(|run| run.iter()))?, small_file_bytes(table)))
 }
 
-/// As many as may be moved, if they are worth it to a merge of so many values.
-fn the_smallest(bytes_of_files: BTreeMap<u64, u64>, values: usize, small_bytes: u64) -> Joined {
-    let mut small: Vec<_> = bytes_of_files.into_iter().filter(|(_, bytes)| *bytes < small_bytes).collect();
+/// As many as may be moved, if they are worth it to a merge of all these values.
+fn the_smallest(files: &BTreeMap<u64, Referred>, small_bytes: u64) -> Joined {
+    let values: u64 = files.values().map(|referred| referred.rows).sum();
+    let sizes = files.iter().map(|(file, referred)| (*file, referred.bytes));
+    let mut small: Vec<_> = sizes.filter(|(_, bytes)| *bytes < small_bytes).collect();
     small.sort_by_key(|(_, bytes)| *bytes);
     let mut joined = Joined::default();
     for (file, bytes) in small {
@@ -56,7 +53,7 @@ fn the_smallest(bytes_of_files: BTreeMap<u64, u64>, values: usize, small_bytes: 
             joined.bytes += bytes;
         }
     }
-    if values <= joined.files.len().saturating_sub(1) * LOOK_UPS_FOR_EACH_FILE_MAX { joined } else { Joined::default() }
+    if values <= joined.files.len().saturating_sub(1) as u64 * LOOK_UPS_FOR_EACH_FILE_MAX { joined } else { Joined::default() }
 }
 
 #[cfg(test)]
@@ -67,7 +64,7 @@ mod tests {
 
     #[test]
     fn small_files_are_joined_if_they_are_several_and_no_more_than_may_be_moved() {
-        let of = |bytes: &[u64]| the_smallest((0..).zip(bytes.iter().copied()).collect(), bytes.len(), MIB);
+        let of = |bytes: &[u64]| the_smallest(&(0..).zip(bytes.iter().map(|&bytes| Referred { rows: 1, bytes })).collect(), MIB);
         assert_eq!(of(&[7, MIB, 5]), Joined { files: [0, 2].into(), bytes: 12 });
         assert_eq!(of(&[7, MIB, MIB]), Joined::default());
         assert_eq!(of(&[MIB / 2; 100]), Joined { files: (0..32).collect(), bytes: MOVED_BYTES_MAX });
@@ -75,7 +72,10 @@ mod tests {
 
     #[test]
     fn a_merge_of_many_values_joins_files_only_when_they_are_many() {
-        let joins = |files, values| !the_smallest((0..files).map(|file| (file, 1_000)).collect(), values, MIB).files.is_empty();
+        let joins = |files, values| {
+            let referred = |file| (file, Referred { rows: if file == 0 { values - (files - 1) } else { 1 }, bytes: 1_000 });
+            !the_smallest(&(0..files).map(referred).collect(), MIB).files.is_empty()
+        };
         assert_eq!([joins(4, 384), joins(4, 385), joins(5, 385)], [true, false, true]);
     }
 }
