@@ -83,7 +83,7 @@ struct Inner {
     peers: Arc<Peers>,
     shared: Arc<Shared>,
     meter: Arc<LogMeter>,
-    /// What the tables take on disk, as far as it was told.
+    /// What the tables take on disk, as they were opened or as it was told since.
     tables_bytes: AtomicU64,
     /// The log's disk has no room to spare.
     is_room_short: AtomicBool,
@@ -332,8 +332,8 @@ impl Group {
         upkeep::purge_now(&self.inner).await
     }
 
-    /// Tells what the tables take on disk, in bytes: of what was not written lately the log keeps no more than that. Until it is told, the log
-    /// keeps what the settings say. To measure it is not the group's own work, as that waits for a disk which may hang.
+    /// Tells what the tables take on disk, in bytes: of what was not written lately the log keeps no more than that. Until it is told, their
+    /// size at the opening counts. To measure it is not the group's own work, as that waits for a disk which may hang.
     pub fn note_tables_bytes(&self, bytes: u64) {
         self.inner.tables_bytes.store(bytes, Ordering::Relaxed);
     }

@@ -118,7 +118,7 @@ impl Group {
         let raft: RaftGroup = raft.map_err(|error| broken(error.to_string()))?;
         // It answers once it has told its state: before that it looks like one that never voted and knows no members.
         life.scope(raft.with_raft_state(|_| ())).await.map_err(|_| broken(core_failure(&raft)))?;
-        let tables_bytes = upkeep::tables_bytes_at_start(&settings, &tables);
+        let tables_bytes = tables.opened_bytes();
         let (reads, reading) = mpsc::channel(READS_WAITING_MAX);
         let (settling_reads, settling) = mpsc::channel(READS_WAITING_MAX);
         let (leadership_sender, leadership) = watch::channel(leadership(&raft));

@@ -17,7 +17,6 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_storage::Tables;
 use openraft::LogIdOptionExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
@@ -33,8 +32,6 @@ use crate::type_config::{RaftLogId, Types};
 /// A purge is worth its sync only for so many entries, or so many bytes, or where the log holds all that it may.
 const PURGE_ENTRIES_MIN: u64 = 256;
 const PURGE_BYTES_MIN: u64 = 8 * 1024 * 1024;
-/// Before the tables were measured.
-const TABLES_BYTES_UNKNOWN: u64 = u64::MAX;
 /// For each step in the size of its tables a shard's log keeps so much at least.
 const KEPT_FOR_EACH_STEP: Kept = Kept { entries: 20_000, bytes: 64 * 1024 * 1024 };
 /// That is so many segments of the usual size.
@@ -215,13 +212,7 @@ fn steps(settings: &GroupSettings, tables_bytes: u64) -> u64 {
     let when_short =
         (settings.log_entries_max / KEPT_FOR_EACH_STEP.entries as usize).min(settings.log_segments_max / SEGMENTS_OF_A_STEP);
     let steps_max = when_short / STEPS_PART / usize::from(settings.shards);
-    if tables_bytes == TABLES_BYTES_UNKNOWN { 0 } else { (tables_bytes / settings.tables_step_bytes).min(steps_max as u64) }
-}
-
-/// What tables count as until the node has measured them. Large ones are known at once: the first look would let their log go.
-pub(super) fn tables_bytes_at_start(settings: &GroupSettings, tables: &Tables) -> u64 {
-    let bytes = tables.opened_bytes();
-    if steps(settings, bytes) > 0 { bytes } else { TABLES_BYTES_UNKNOWN }
+    (tables_bytes / settings.tables_step_bytes).min(steps_max as u64)
 }
 
 /// From which entry on the log holds so many bytes; 0: it holds less.

@@ -282,6 +282,7 @@ async fn of_what_was_not_written_lately_the_log_keeps_no_more_than_the_tables_we
     node.settings.log_keep_time = LOOK_INTERVAL;
     node.memtable_bytes_max = 100 * KILOBYTE;
     world.start_all().await;
+    world.nodes[0].group().note_tables_bytes(10_000_000);
     world.leader().await;
     for number in 1..=600 {
         world.write_bytes("a", number, vec![b'x'; 10 * KILOBYTE].into()).await;
