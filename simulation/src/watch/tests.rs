@@ -32,8 +32,7 @@ fn entry(id: EntryId) -> Record {
 
 /// A batch that was written as one.
 fn frame(batch: u64) -> Frame {
-    let (opening, records) = (Vec::new(), Vec::new());
-    Frame { kind: FrameKind::Data, segment: 1, offset: 0, bytes: 0, generation: 1, batch, opening, records }
+    Frame { kind: FrameKind::Data, segment: 1, offset: 0, bytes: 0, generation: 1, batch, records: Vec::new() }
 }
 
 /// An entry that was applied when nobody led in a greater term than this.

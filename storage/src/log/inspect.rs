@@ -6,30 +6,36 @@
 use bytes::Bytes;
 use cairn_machine::ShardId;
 
-use super::frame::{self, Found, FrameHeader, HEADER_BYTES, NotAHeader};
+use super::frame::{self, Found, FrameHeader, HEADER_BYTES};
 use super::last::{Slot, newest_slot};
-use super::opening::{Opening, WrittenShard};
+use super::opening::Opening;
 use super::record::{self, RecordKind, Records};
 use crate::EntryId;
 
 pub use super::frame::FrameKind;
 
 /// The frames of one segment file, from its first on; ends at the first place where no whole frame of the same use of the file stands.
-#[must_use]
-pub fn frames(segment: Bytes) -> Frames {
-    Frames { segment, offset: 0, of: None, end: None }
+/// It never panics, whatever the bytes.
+pub fn frames(segment: Bytes) -> impl Iterator<Item = Frame> {
+    let first = header_of(&segment);
+    let at = move |number, generation, offset| match frame::look(&segment, number, generation, offset) {
+        Found::Frame(header, body) => take(header, &body),
+        Found::Torn(_) | Found::Stale | Found::Nothing(_) => None,
+    };
+    let first = first.and_then(|first| at(first.segment, None, 0));
+    std::iter::successors(first, move |before| at(before.segment, Some(before.generation), before.offset + before.bytes))
 }
 
 /// The frame that bytes begin with, wherever in its segment it stands: what one write of the log's writer carries. None if they begin
 /// with no whole frame.
 #[must_use]
 pub fn frame(bytes: &Bytes) -> Option<Frame> {
-    let header = FrameHeader::decode(&bytes[..HEADER_BYTES.min(bytes.len())]).ok()?;
+    let header = header_of(bytes)?;
     if header.frame_bytes() > bytes.len() {
         return None;
     }
     let body = bytes.slice(HEADER_BYTES..header.frame_bytes());
-    if frame::body_checksum(&body) == header.body_checksum { take(header, &body).ok() } else { None }
+    if frame::body_checksum(&body) == header.body_checksum { take(header, &body) } else { None }
 }
 
 /// The last batch that the bytes of a log's file [`LAST_NAME`](super::LAST_NAME) know of; none if they are not whole.
@@ -39,36 +45,6 @@ pub fn noted_batch(last: &Bytes) -> Option<u64> {
         Slot::Whole(_, reached) => Some(reached.batch),
         Slot::Nothing | Slot::OtherVersion(_) => None,
     }
-}
-
-/// See [`frames`]. It never panics, whatever the bytes.
-#[derive(Clone, Debug)]
-pub struct Frames {
-    segment: Bytes,
-    offset: usize,
-    /// Number and generation, once the first frame is known.
-    of: Option<(u32, u64)>,
-    end: Option<FramesEnd>,
-}
-
-/// Why there are no more frames.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FramesEnd {
-    /// Nothing was written behind.
-    Blank,
-    /// A whole header for this place, whose body is not whole.
-    Torn {
-        /// The batch that was to stand here.
-        batch: u64,
-    },
-    /// What an earlier use of the file left.
-    Stale,
-    /// Bytes that are no header.
-    Garbage,
-    /// A frame of a format that is not known here.
-    UnsupportedVersion(u8),
-    /// A frame with a good checksum that does not hold what it should.
-    Malformed(String),
 }
 
 /// One frame: a batch that was written and synced as one.
@@ -86,27 +62,8 @@ pub struct Frame {
     pub generation: u64,
     /// Dense over the whole log, from 1.
     pub batch: u64,
-    /// What each shard's log had come to, in an opening frame; else empty.
-    pub opening: Vec<ShardOpening>,
-    /// The records, in the other frames.
+    /// None in an opening frame.
     pub records: Vec<Record>,
-}
-
-/// What a shard's log had come to when a segment began.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShardOpening {
-    /// Which shard.
-    pub shard: ShardId,
-    /// Its vote, as consensus encoded it.
-    pub vote: Option<Bytes>,
-    /// The last entry known to be committed.
-    pub committed: Option<EntryId>,
-    /// The last entry that has left the log.
-    pub purged: Option<EntryId>,
-    /// The last entry.
-    pub last: Option<EntryId>,
-    /// The first live index, if entries are live: they stand in this segment or in older ones.
-    pub first: Option<u64>,
 }
 
 /// One record.
@@ -157,97 +114,25 @@ pub enum Content {
     },
 }
 
-impl Frames {
-    /// Why there are no more; none while there may be.
-    #[must_use]
-    pub fn end(&self) -> Option<&FramesEnd> {
-        self.end.as_ref()
-    }
-
-    /// Where the next frame is looked for; at the end, where the frames end.
-    #[must_use]
-    pub fn offset(&self) -> usize {
-        self.offset
-    }
-
-    fn look(&self) -> Result<Frame, FramesEnd> {
-        let (number, generation) = match self.of {
-            Some((number, generation)) => (number, Some(generation)),
-            None => (first_number(&self.segment)?, None),
-        };
-        match frame::look(&self.segment, number, generation, self.offset) {
-            Found::Frame(header, body) => take(header, &body).map_err(FramesEnd::Malformed),
-            Found::Torn(header) => Err(FramesEnd::Torn { batch: header.batch }),
-            Found::Stale => Err(FramesEnd::Stale),
-            Found::Nothing(not) => Err(not.into()),
-        }
-    }
+fn header_of(bytes: &[u8]) -> Option<FrameHeader> {
+    FrameHeader::decode(&bytes[..HEADER_BYTES.min(bytes.len())]).ok()
 }
 
-impl Iterator for Frames {
-    type Item = Frame;
-
-    fn next(&mut self) -> Option<Frame> {
-        if self.end.is_some() {
-            return None;
-        }
-        match self.look() {
-            Ok(frame) => {
-                self.offset += frame.bytes;
-                self.of = Some((frame.segment, frame.generation));
-                Some(frame)
-            }
-            Err(end) => {
-                self.end = Some(end);
-                None
-            }
-        }
-    }
-}
-
-impl From<NotAHeader> for FramesEnd {
-    fn from(not: NotAHeader) -> Self {
-        match not {
-            NotAHeader::Blank => Self::Blank,
-            NotAHeader::Garbage => Self::Garbage,
-            NotAHeader::Version(version) => Self::UnsupportedVersion(version),
-        }
-    }
-}
-
-/// Which segment the bytes say they are.
-fn first_number(segment: &[u8]) -> Result<u32, FramesEnd> {
-    Ok(FrameHeader::decode(&segment[..HEADER_BYTES.min(segment.len())])?.segment)
-}
-
-fn take(header: FrameHeader, body: &Bytes) -> Result<Frame, String> {
-    let (mut opening, mut records) = (Vec::new(), Vec::new());
-    if header.kind == FrameKind::Opening {
-        let decoded = Opening::decode(body.clone()).ok_or("the opening is malformed")?;
-        opening.extend(decoded.shards.into_iter().map(ShardOpening::from));
-    } else {
-        for record in Records::of(body, header.records) {
-            let (_, record) = record?;
-            records.push(Record::of(record).ok_or("a record without its entry's id")?);
-        }
-    }
-    Ok(Frame {
+/// None if the body does not hold what it should.
+fn take(header: FrameHeader, body: &Bytes) -> Option<Frame> {
+    let records = match header.kind {
+        FrameKind::Opening => Opening::decode(body.clone()).map(|_| Vec::new()),
+        _ => Records::of(body, header.records).map(|record| Record::of(record.ok()?.1)).collect(),
+    };
+    Some(Frame {
         kind: header.kind,
         segment: header.segment,
         offset: header.offset as usize,
         bytes: header.frame_bytes(),
         generation: header.generation,
         batch: header.batch,
-        opening,
-        records,
+        records: records?,
     })
-}
-
-impl From<(ShardId, WrittenShard)> for ShardOpening {
-    fn from((shard, written): (ShardId, WrittenShard)) -> Self {
-        let WrittenShard { vote, committed, purged, last, first } = written;
-        Self { shard, vote, committed, purged, last, first }
-    }
 }
 
 impl Record {
