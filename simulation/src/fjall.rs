@@ -92,10 +92,6 @@ impl Engine for MeasuredEngine {
         self.real.drop_table(name)
     }
 
-    fn disk_bytes(&self) -> Result<u64, EngineError> {
-        Ok(self.sizes.lock().values().map(|size| size.bytes).sum())
-    }
-
     delegate! {
         to self.real {
             fn tables(&self) -> Result<Vec<String>, EngineError>;

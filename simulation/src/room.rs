@@ -46,7 +46,6 @@ impl Engine for EngineOnDisk {
         to self.real {
             fn tables(&self) -> Result<Vec<String>, EngineError>;
             fn drop_table(&self, name: &str) -> Result<(), EngineError>;
-            fn disk_bytes(&self) -> Result<u64, EngineError>;
             fn damages(&self) -> u64;
         }
     }

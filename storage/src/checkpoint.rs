@@ -24,7 +24,7 @@ pub use install::{CheckpointError, CheckpointInstall, CompleteCheckpoint};
 use crate::blocking::BlockingExt;
 use crate::engine::{Row, Scan, TableView};
 use crate::entry::EntryId;
-use crate::keys::meta::{Membership, Meta};
+use crate::keys::meta::Meta;
 use crate::keys::{self, Family, chunk};
 use crate::tables::{Inner, Tables, TablesError, read_meta};
 use frame::{FrameKind, Link};
@@ -106,24 +106,6 @@ impl Checkpoint {
     #[must_use]
     pub fn disk_bytes(&self) -> u64 {
         self.disk_bytes
-    }
-
-    /// The membership in force at that entry.
-    #[must_use]
-    pub fn membership(&self) -> Option<&Membership> {
-        self.meta.membership.as_ref()
-    }
-
-    /// The ids of all nodes that were ever members.
-    #[must_use]
-    pub fn seen_nodes(&self) -> &Bytes {
-        &self.meta.seen_nodes
-    }
-
-    /// The hash over every decision up to that entry.
-    #[must_use]
-    pub fn state_hash(&self) -> u128 {
-        self.meta.shard.chain
     }
 
     /// The next frame, and where to go on; none after the last one. Begin with the default cursor.

@@ -232,12 +232,6 @@ pub trait Engine: Send + Sync {
     /// The node stops.
     fn drop_table(&self, name: &str) -> Result<(), EngineError>;
 
-    /// Bytes on disk of all tables.
-    ///
-    /// # Errors
-    /// The node stops.
-    fn disk_bytes(&self) -> Result<u64, EngineError>;
-
     /// How often damage was found when it was opened: what was damaged is aside, and the tables begin without it.
     fn damages(&self) -> u64 {
         0

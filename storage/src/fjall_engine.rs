@@ -344,10 +344,6 @@ impl Engine for FjallEngine {
         Ok(())
     }
 
-    fn disk_bytes(&self) -> Result<u64, EngineError> {
-        self.database.disk_space().map_err(self.shared.failed("measure the tables"))
-    }
-
     fn damages(&self) -> u64 {
         self.is_renewed.into()
     }

@@ -143,10 +143,6 @@ impl Engine for MemoryEngine {
         Ok(())
     }
 
-    fn disk_bytes(&self) -> Result<u64, EngineError> {
-        Ok(lock(&self.disk.0.tables).values().map(|table| table.disk_bytes()).sum())
-    }
-
     fn room_bytes(&self) -> Result<u64, EngineError> {
         match &mut *lock(&self.disk.0.looks_with_room) {
             Some(0) => return Ok(0),

@@ -15,7 +15,6 @@ mod applied;
 mod applying;
 mod chunk_cache;
 mod compacting;
-mod damage;
 mod error;
 mod flushing;
 mod generations;
@@ -58,7 +57,6 @@ use state::State;
 
 pub use applied::{AppliedEntry, AppliedObserver};
 pub use applying::Applying;
-pub(crate) use damage::Damages;
 pub use error::TablesError;
 pub use generations::Generation;
 pub use observers::Subscription;
@@ -154,7 +152,7 @@ pub(crate) struct Inner {
     slices: JournalCache<Slice, SLICES_CACHED_MAX>,
     reclaim: Mutex<reclaiming::Queue>,
     mass_deletion: Mutex<MassDeletion>,
-    damages: Damages,
+    damages: AtomicU64,
     flushes: AtomicU64,
     unplanned_reads: AtomicU64,
     is_compacting: AtomicBool,
@@ -219,7 +217,7 @@ impl Tables {
             slices: JournalCache::new(),
             reclaim: Mutex::new(reclaiming::Queue::new(opened.removals, opened.rows_removed, joining)),
             mass_deletion: Mutex::new(MassDeletion::new(settings.mass_deletion_events_min, Instant::now())),
-            damages: Damages::default(),
+            damages: AtomicU64::new(0),
             flushes: AtomicU64::new(0),
             unplanned_reads: AtomicU64::new(0),
             is_compacting: AtomicBool::new(false),
@@ -330,7 +328,7 @@ impl Tables {
             runs,
             flushes: self.inner.flushes.load(Ordering::Relaxed),
             journals_to_reclaim,
-            damages: self.inner.damages.count(),
+            damages: self.inner.damages.load(Ordering::Relaxed),
             unplanned_reads: self.inner.unplanned_reads.load(Ordering::Relaxed),
         }
     }
@@ -435,10 +433,11 @@ impl Inner {
 
     /// Takes note of what went wrong in a read: damage is counted, a failure of the engine stops the tables.
     pub(crate) fn note(&self, error: TablesError) -> TablesError {
-        match error {
-            TablesError::Broken { .. } => self.fail(error),
-            error => self.damages.note(error),
+        if let TablesError::Damaged { what } = &error {
+            self.damages.fetch_add(1, Ordering::Relaxed);
+            tracing::error!(what, "tables are damaged");
         }
+        if matches!(error, TablesError::Broken { .. }) { self.fail(error) } else { error }
     }
 
     /// Waits until the active memtable has room.

@@ -91,10 +91,6 @@ impl Engine for TornEngine {
         self.engine.drop_table(name)
     }
 
-    fn disk_bytes(&self) -> Result<u64, EngineError> {
-        self.engine.disk_bytes()
-    }
-
     fn room_bytes(&self) -> Result<u64, EngineError> {
         self.engine.room_bytes()
     }

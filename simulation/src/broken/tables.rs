@@ -92,7 +92,6 @@ impl Engine for BrokenEngine {
     delegate! {
         to self.real {
             fn tables(&self) -> Result<Vec<String>, EngineError>;
-            fn disk_bytes(&self) -> Result<u64, EngineError>;
             fn damages(&self) -> u64;
             fn room_bytes(&self) -> Result<u64, EngineError>;
         }

@@ -124,7 +124,6 @@ impl Engine for WatchedEngine {
         to self.real {
             fn tables(&self) -> Result<Vec<String>, EngineError>;
             fn drop_table(&self, name: &str) -> Result<(), EngineError>;
-            fn disk_bytes(&self) -> Result<u64, EngineError>;
             fn damages(&self) -> u64;
             fn room_bytes(&self) -> Result<u64, EngineError>;
         }

@@ -57,7 +57,6 @@ async fn an_installed_checkpoint_is_the_source() {
         world.durable.send_replace(Some(entry.index));
         let checkpoint = world.tables().checkpoint().await.expect("is made");
         assert_eq!(checkpoint.applied(), Some(entry));
-        assert_eq!(checkpoint.state_hash(), world.tables().state_hash().1);
 
         let (engine, mut tables) = empty_tables().await;
         let complete = install(&tables, &frames(&checkpoint).await).await.expect("is whole");
