@@ -5,7 +5,8 @@
 //! Invariants
 //! - An ingestion is seen and survives as a whole or not at all, and is durable when it returns.
 //! - Ingestions of one table are seen and survive in the order in which they were made.
-//! - Every error is final: the state on disk is not known any more, so the node stops.
+//! - Every error is final: the state on disk is not known any more, so the node stops. Only a table that a checkpoint was being installed
+//!   into is dropped instead, where the disk is full.
 
 use std::sync::Arc;
 
@@ -93,6 +94,20 @@ impl<'a> Scan<'a> {
     #[must_use]
     pub fn is_full(&self, rows: &[Row]) -> bool {
         rows.len() >= self.rows_max || rows.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() >= self.bytes_max
+    }
+
+    /// Takes what is found, each with its bytes, up to a limit. None is asked for beyond it: that may read a value.
+    pub(crate) fn take<T, E>(&self, found: impl Iterator<Item = Result<(T, usize), E>>) -> Result<Vec<T>, E> {
+        let (mut taken, mut bytes) = (Vec::new(), 0);
+        for one in found.take(self.rows_max) {
+            let (one, its_bytes) = one?;
+            taken.push(one);
+            bytes += its_bytes;
+            if bytes >= self.bytes_max {
+                break;
+            }
+        }
+        Ok(taken)
     }
 }
 

@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use bytes::Bytes;
 use fjall::config::{BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy};
 use fjall::{
-    AbstractTree, CompressionType, Database, Iter, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode, Readable,
-    Snapshot, UserValue,
+    AbstractTree, CompressionType, Database, Guard, Iter, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode,
+    Readable, Snapshot, UserKey, UserValue,
 };
 
 use crate::engine::{Ascending, Compaction, Engine, EngineError, Manner, Order, Row, RunRow, Scan, Scrub, Table, TableView};
@@ -508,16 +508,13 @@ impl TableView for FjallView {
     }
 }
 
-/// Opens an iterator; none for an empty range, which fjall does not accept.
-fn range<'a>(scan: Scan<'a>, open: impl FnOnce(&'a [u8], &'a [u8]) -> Iter) -> Option<Iter> {
-    (scan.from < scan.to && scan.rows_max > 0).then(|| open(scan.from, scan.to))
-}
-
-fn next(iter: &mut Iter, order: Order) -> Option<fjall::Guard> {
-    match order {
-        Order::Ascending => iter.next(),
-        Order::Descending => iter.next_back(),
-    }
+/// Goes through a scan's range in its order. An empty one is not opened: fjall does not accept it.
+fn range<'a>(scan: Scan<'a>, open: impl FnOnce(&'a [u8], &'a [u8]) -> Iter) -> impl Iterator<Item = Guard> {
+    let mut iter = (scan.from < scan.to).then(|| open(scan.from, scan.to));
+    std::iter::from_fn(move || match scan.order {
+        Order::Ascending => iter.as_mut()?.next(),
+        Order::Descending => iter.as_mut()?.next_back(),
+    })
 }
 
 /// A value as it may be kept for long: one that stands beside its key is a slice of their whole block.
@@ -525,34 +522,20 @@ fn detached(value: UserValue) -> Bytes {
     if value.len() < SEPARATION_BYTES as usize { Bytes::copy_from_slice(&value) } else { value.into() }
 }
 
-fn collect_rows(shared: &Shared, iter: Option<Iter>, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
-    let mut rows = Vec::new();
-    let Some(mut iter) = iter else { return Ok(rows) };
-    let mut bytes = 0;
-    while let Some(guard) = next(&mut iter, scan.order) {
-        let (key, value) = guard.into_inner().map_err(shared.failed("scan"))?;
-        bytes += key.len() + value.len();
-        rows.push((Bytes::from(key), detached(value)));
-        if rows.len() >= scan.rows_max || bytes >= scan.bytes_max {
-            break;
-        }
-    }
-    Ok(rows)
+fn collect_rows(shared: &Shared, found: impl Iterator<Item = Guard>, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
+    let row = |(key, value): (UserKey, UserValue)| {
+        let bytes = key.len() + value.len();
+        ((Bytes::from(key), detached(value)), bytes)
+    };
+    scan.take(found.map(|guard| guard.into_inner().map(row))).map_err(shared.failed("scan"))
 }
 
-fn collect_keys(shared: &Shared, iter: Option<Iter>, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError> {
-    let mut keys = Vec::new();
-    let Some(mut iter) = iter else { return Ok(keys) };
-    let mut bytes = 0;
-    while let Some(guard) = next(&mut iter, scan.order) {
-        let key = guard.key().map_err(shared.failed("scan keys"))?;
-        bytes += key.len();
-        keys.push(Bytes::from(key));
-        if keys.len() >= scan.rows_max || bytes >= scan.bytes_max {
-            break;
-        }
-    }
-    Ok(keys)
+fn collect_keys(shared: &Shared, found: impl Iterator<Item = Guard>, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError> {
+    let key = |key: UserKey| {
+        let bytes = key.len();
+        (Bytes::from(key), bytes)
+    };
+    scan.take(found.map(|guard| guard.key().map(key))).map_err(shared.failed("scan keys"))
 }
 
 fn sync_dir(dir: &Path) -> Result<(), EngineError> {

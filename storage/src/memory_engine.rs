@@ -185,11 +185,11 @@ impl TableView for MemoryTable {
     }
 
     fn scan(&self, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
-        Ok(scan_rows(&self.read(), scan))
+        scan_rows(&self.read(), scan)
     }
 
     fn scan_keys(&self, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError> {
-        Ok(scan_row_keys(&self.read(), scan))
+        scan_row_keys(&self.read(), scan)
     }
 }
 
@@ -269,11 +269,11 @@ impl TableView for MemoryView {
     }
 
     fn scan(&self, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
-        Ok(scan_rows(&self.0, scan))
+        scan_rows(&self.0, scan)
     }
 
     fn scan_keys(&self, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError> {
-        Ok(scan_row_keys(&self.0, scan))
+        scan_row_keys(&self.0, scan)
     }
 }
 
@@ -289,30 +289,12 @@ fn in_order<'a>(rows: &'a Rows, scan: &Scan<'_>) -> Box<dyn Iterator<Item = (&'a
     }
 }
 
-fn scan_rows(rows: &Rows, scan: Scan<'_>) -> Vec<Row> {
-    let mut found = Vec::new();
-    let mut bytes = 0;
-    for (key, value) in in_order(rows, &scan).take(scan.rows_max) {
-        bytes += key.len() + value.len();
-        found.push((key.clone(), value.clone()));
-        if bytes >= scan.bytes_max {
-            break;
-        }
-    }
-    found
+fn scan_rows(rows: &Rows, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
+    scan.take(in_order(rows, &scan).map(|(key, value)| Ok(((key.clone(), value.clone()), key.len() + value.len()))))
 }
 
-fn scan_row_keys(rows: &Rows, scan: Scan<'_>) -> Vec<Bytes> {
-    let mut found = Vec::new();
-    let mut bytes = 0;
-    for (key, _) in in_order(rows, &scan).take(scan.rows_max) {
-        bytes += key.len();
-        found.push(key.clone());
-        if bytes >= scan.bytes_max {
-            break;
-        }
-    }
-    found
+fn scan_row_keys(rows: &Rows, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError> {
+    scan.take(in_order(rows, &scan).map(|(key, _)| Ok((key.clone(), key.len()))))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

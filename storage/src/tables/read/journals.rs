@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cairn_machine::{Head, JournalSummary, PersistenceId};
 
 use super::queue::Size;
-use crate::engine::Scan;
+use crate::engine::{Row, Scan};
 use crate::keys::{self, Family, after_prefix, head};
 use crate::tables::{Inner, Tables, TablesError};
 
@@ -74,21 +74,25 @@ impl Inner {
             None => Bytes::copy_from_slice(&Family::Head.end()),
         };
         let start = start.max(head::prefix(prefix));
-        let rows = self.reads.run(Size::Large, move || table.scan(Scan::ascending(&start, &end, limit, PAGE_BYTES))).await?;
-        merge(rows, memory, limit)
+        let read = move || {
+            let scan = Scan::ascending(&start, &end, limit, PAGE_BYTES);
+            table.scan(scan).map(|rows| (scan.is_full(&rows), rows))
+        };
+        let (is_cut, rows) = self.reads.run(Size::Large, read).await?;
+        merge(&rows, is_cut, memory, limit)
     }
 }
 
 /// Memory's heads over the engine's. Where the engine's page ends early, so does the whole.
 fn merge(
-    rows: Vec<crate::engine::Row>,
+    rows: &[Row],
+    is_cut: bool,
     mut memory: BTreeMap<PersistenceId, Head>,
     limit: usize,
 ) -> Result<JournalsPage, TablesError> {
-    let is_cut = rows.len() >= limit || rows.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() >= PAGE_BYTES;
     let memory_is_cut = memory.len() >= limit;
     let mut found = BTreeMap::new();
-    for (key, value) in &rows {
+    for (key, value) in rows {
         found.insert(head::decode_key(key)?, head::decode(value)?);
     }
     if is_cut && let Some((last, _)) = found.last_key_value() {
