@@ -1,7 +1,6 @@
 //! Copying forward: a slow shard's live entries move to the current segment, so that old segments can go.
 
 use cairn_machine::ShardId;
-use tokio::sync::oneshot;
 
 use super::entry::LogEntry;
 use super::error::LogError;
@@ -63,23 +62,18 @@ fn plan_step(
 }
 
 /// Queues those entries that are still where they were, and waits until they are durable.
-async fn submit_step(shared: &Shared, shard: ShardId, entries: Vec<(LogEntry, Place)>) -> Result<u64, LogError> {
-    let (sender, receiver) = oneshot::channel();
-    let count = {
+async fn submit_step(shared: &Shared, shard: ShardId, mut entries: Vec<(LogEntry, Place)>) -> Result<u64, LogError> {
+    let (count, durable) = {
         let mut state = shared.lock();
         state.check()?;
         let index = &state.shard(shard).index;
-        let mut entries = entries;
         entries.retain(|(entry, place)| index.get(entry.id.index).is_some_and(|now| now.id == entry.id && now.place == *place));
-        let count = entries.len();
-        if count == 0 {
+        if entries.is_empty() {
             return Ok(0);
         }
-        let done = Box::new(move |result| drop(sender.send(result)));
-        state.submit(Operation::Copy { shard, entries, done });
-        count
+        (entries.len(), state.submit_awaited(Operation::Copy { shard, entries }))
     };
     shared.work.notify_one();
-    receiver.await.unwrap_or(Err(LogError::Stopped))?;
+    durable.await?;
     Ok(count as u64)
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_machine::ShardId;
-use tokio::sync::oneshot::{self, Receiver};
 use tokio::sync::watch;
 
 use super::entry::{LogEntry, ShardLogState};
@@ -87,7 +86,7 @@ impl ShardLog {
                 for entry in &entries {
                     index.push(entry.id, Place::pending(serial), Some(entry.payload.clone()));
                 }
-                state.submit(Operation::Append { shard: self.shard, serial, entries, done: on_durable });
+                state.submit(Operation::Append { shard: self.shard, serial, entries }, on_durable);
                 drop(state);
                 self.shared.work.notify_one();
             }
@@ -129,16 +128,16 @@ impl ShardLog {
     /// # Errors
     /// [`LogError::Misplaced`] if that would remove purged or committed entries; as the log's otherwise.
     pub fn truncate_after(&self, last_kept: Option<u64>) -> impl Future<Output = Result<(), LogError>> + Send + use<> {
-        let answer = self.submit(|this, state, done| {
+        self.submit(move |this, state| {
             let shard = state.shard(this.shard);
-            let Some(last) = shard.index.last() else { return Ok(Operation::Barrier { done }) };
+            let Some(last) = shard.index.last() else { return Ok(Operation::Barrier) };
             if last_kept.is_some_and(|kept| kept >= last.index) {
-                return Ok(Operation::Barrier { done });
+                return Ok(Operation::Barrier);
             }
             if let (Some(purged), Some(kept)) = (shard.index.purged(), last_kept)
                 && kept < purged.index
             {
-                return Err((done, this.misplaced(format!("truncate after {kept}: already purged up to {purged}"))));
+                return Err(this.misplaced(format!("truncate after {kept}: already purged up to {purged}")));
             }
             let last_kept = last_kept.and_then(|kept| shard.index.id(kept));
             let lowest = last_kept.or(shard.index.purged());
@@ -146,7 +145,7 @@ impl ShardLog {
                 && lowest.is_none_or(|lowest| lowest.index < committed.index)
             {
                 let text = format!("truncate after {last_kept:?}: committed up to {committed}");
-                return Err((done, this.misplaced(text)));
+                return Err(this.misplaced(text));
             }
             shard.index.truncate(last_kept);
             let durable = lowest.map(|id| id.index);
@@ -155,9 +154,8 @@ impl ShardLog {
                 *now = (*now).min(durable);
                 lower
             });
-            Ok(Operation::Truncate { shard: this.shard, last_kept, done })
-        });
-        durable(answer)
+            Ok(Operation::Truncate { shard: this.shard, last_kept })
+        })
     }
 
     /// Removes every entry up to `up_to`, which may lie behind the end: then the log goes on after it. Resolves when that is
@@ -166,15 +164,14 @@ impl ShardLog {
     /// # Errors
     /// As the log's.
     pub fn purge(&self, up_to: EntryId) -> impl Future<Output = Result<(), LogError>> + Send + use<> {
-        let answer = self.submit(|this, state, done| {
+        self.submit(move |this, state| {
             let shard = state.shard(this.shard);
             if shard.index.purged().is_some_and(|purged| purged.index >= up_to.index) {
-                return Ok(Operation::Barrier { done });
+                return Ok(Operation::Barrier);
             }
             shard.index.purge(up_to);
-            Ok(Operation::Purge { shard: this.shard, up_to, done })
-        });
-        durable(answer)
+            Ok(Operation::Purge { shard: this.shard, up_to })
+        })
     }
 
     /// Saves the vote; resolves when it is synced. At most [`VOTE_BYTES_MAX`] bytes.
@@ -182,14 +179,13 @@ impl ShardLog {
     /// # Errors
     /// [`LogError::Misplaced`] if it is longer; as the log's otherwise.
     pub fn save_vote(&self, vote: Bytes) -> impl Future<Output = Result<(), LogError>> + Send + use<> {
-        let answer = self.submit(|this, state, done| {
+        self.submit(move |this, state| {
             if vote.len() > VOTE_BYTES_MAX {
-                return Err((done, this.misplaced(format!("a vote of {} bytes", vote.len()))));
+                return Err(this.misplaced(format!("a vote of {} bytes", vote.len())));
             }
             state.shard(this.shard).vote = Some(vote.clone());
-            Ok(Operation::Vote { shard: this.shard, vote, done })
-        });
-        durable(answer)
+            Ok(Operation::Vote { shard: this.shard, vote })
+        })
     }
 
     /// Notes the last committed entry. It goes to disk with the next batch, or when the log is idle, once that holds the entry:
@@ -244,29 +240,16 @@ impl ShardLog {
         self.shared.lock().shard(self.shard).durable.subscribe()
     }
 
-    fn submit(
-        &self,
-        prepare: impl FnOnce(&Self, &mut State, OnDurable) -> Result<Operation, (OnDurable, LogError)>,
-    ) -> Receiver<Result<(), LogError>> {
-        let (sender, receiver) = oneshot::channel();
-        let done: OnDurable = Box::new(move |result| drop(sender.send(result)));
+    /// Makes a change in memory now, and gives what waits until it is durable.
+    fn submit<Prepare>(&self, prepare: Prepare) -> impl Future<Output = Result<(), LogError>> + Send + use<Prepare>
+    where
+        Prepare: FnOnce(&Self, &mut State) -> Result<Operation, LogError>,
+    {
         let mut state = self.shared.lock();
-        let answer = match state.check() {
-            Err(error) => Some((done, Err(error))),
-            Ok(()) => match prepare(self, &mut state, done) {
-                Ok(operation) => {
-                    state.submit(operation);
-                    None
-                }
-                Err((done, error)) => Some((done, Err(error))),
-            },
-        };
+        let durable = state.check().and_then(|()| prepare(self, &mut state)).map(|operation| state.submit_awaited(operation));
         drop(state);
-        match answer {
-            Some((done, result)) => done(result),
-            None => self.shared.work.notify_one(),
-        }
-        receiver
+        self.shared.work.notify_one();
+        async { durable?.await }
     }
 
     fn misplaced(&self, reason: String) -> LogError {
@@ -278,9 +261,4 @@ impl std::fmt::Debug for ShardLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ShardLog").field("shard", &self.shard).finish_non_exhaustive()
     }
-}
-
-/// Waits for the writer's answer; a writer that is gone gives none.
-async fn durable(answer: Receiver<Result<(), LogError>>) -> Result<(), LogError> {
-    answer.await.unwrap_or(Err(LogError::Stopped))
 }

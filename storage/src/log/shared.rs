@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use cairn_machine::ShardId;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 use super::entry::LogEntry;
 use super::error::LogError;
@@ -62,7 +62,7 @@ impl Drop for Handles {
 
 pub(super) struct State {
     /// What waits for the writer, in submission order. Bounded by what its submitters admit.
-    pub queue: Vec<Operation>,
+    pub queue: Vec<(Operation, OnDurable)>,
     /// How many operations were ever queued, and how many of them are durable.
     pub submitted: u64,
     pub completed: u64,
@@ -79,7 +79,7 @@ pub(super) struct State {
     pub spare: Option<Spare>,
     /// How far the log has surely come, for the preparer to write into `LAST`.
     pub reached: Option<Reached>,
-    /// Segments that nothing needs, oldest first; one is kept to be used again.
+    /// Segments that nothing needs, oldest first; some are kept to be used again.
     pub freed: VecDeque<(u32, Arc<SegmentFiles>)>,
     /// What ended this log.
     pub broken: Option<LogError>,
@@ -129,45 +129,25 @@ pub(super) enum Operation {
         shard: ShardId,
         serial: u32,
         entries: Vec<LogEntry>,
-        done: OnDurable,
     },
     Truncate {
         shard: ShardId,
         last_kept: Option<EntryId>,
-        done: OnDurable,
     },
     Purge {
         shard: ShardId,
         up_to: EntryId,
-        done: OnDurable,
     },
     Vote {
         shard: ShardId,
         vote: Bytes,
-        done: OnDurable,
     },
     Copy {
         shard: ShardId,
         entries: Vec<(LogEntry, Place)>,
-        done: OnDurable,
     },
     /// Changes nothing, and is answered when everything before it is durable.
-    Barrier {
-        done: OnDurable,
-    },
-}
-
-impl Operation {
-    pub fn into_done(self) -> OnDurable {
-        match self {
-            Self::Append { done, .. }
-            | Self::Truncate { done, .. }
-            | Self::Purge { done, .. }
-            | Self::Vote { done, .. }
-            | Self::Copy { done, .. }
-            | Self::Barrier { done } => done,
-        }
-    }
+    Barrier,
 }
 
 impl Shared {
@@ -263,13 +243,20 @@ impl State {
     }
 
     /// Queues an operation that has taken effect in memory.
-    pub fn submit(&mut self, operation: Operation) {
+    pub fn submit(&mut self, operation: Operation, done: OnDurable) {
         self.submitted += 1;
         if matches!(operation, Operation::Truncate { .. } | Operation::Purge { .. }) {
             self.removal_submitted = self.submitted;
             self.mark_empty_segments();
         }
-        self.queue.push(operation);
+        self.queue.push((operation, done));
+    }
+
+    /// The same for who waits until it is durable. A writer that is gone gives no answer.
+    pub fn submit_awaited(&mut self, operation: Operation) -> impl Future<Output = Result<(), LogError>> + Send + use<> {
+        let (sender, answer) = oneshot::channel();
+        self.submit(operation, Box::new(move |result| drop(sender.send(result))));
+        async { answer.await.unwrap_or(Err(LogError::Stopped)) }
     }
 
     pub fn next_serial(&mut self) -> u32 {

@@ -88,7 +88,7 @@ pub(super) struct WritingLoop {
     /// When it was told last how far the log has come.
     reached_at: Instant,
     /// Taken from the queue, not yet written.
-    backlog: VecDeque<Operation>,
+    backlog: VecDeque<(Operation, OnDurable)>,
     /// How many entries of the first in the backlog are written already.
     front_entries_taken: usize,
     /// Committed entries that were saved and are not yet on disk.
@@ -214,16 +214,16 @@ impl WritingLoop {
         let mut batch = Batch::default();
         self.buffer.clear();
         self.buffer.resize(HEADER_BYTES, 0);
-        while let Some(operation) = self.backlog.pop_front() {
+        while let Some((operation, done)) = self.backlog.pop_front() {
             let taken = std::mem::take(&mut self.front_entries_taken);
             let room = (HEADER_BYTES + body_bytes_max).saturating_sub(self.buffer.len());
             let more = encode_operation(&mut self.buffer, &mut batch, &operation, taken, room);
             if let Some(taken) = more {
                 self.front_entries_taken = taken;
-                self.backlog.push_front(operation);
+                self.backlog.push_front((operation, done));
                 break;
             }
-            self.in_flight.push(operation.into_done());
+            self.in_flight.push(done);
         }
         batch
     }
@@ -422,7 +422,7 @@ impl WritingLoop {
             (state.broken.get_or_insert(error).clone(), std::mem::take(&mut state.queue))
         };
         let later = cause.for_later_callers();
-        let waiting = self.backlog.drain(..).chain(queue).map(Operation::into_done);
+        let waiting = self.backlog.drain(..).chain(queue).map(|(_, done)| done);
         for done in self.in_flight.drain(..).chain(waiting) {
             done(Err(later.clone()));
         }
@@ -456,8 +456,8 @@ fn encode_operation(buffer: &mut BytesMut, batch: &mut Batch, operation: &Operat
         span(offset, buffer.len())
     };
     match operation {
-        Operation::Barrier { .. } => {}
-        Operation::Append { shard, serial, entries, .. } => {
+        Operation::Barrier => {}
+        Operation::Append { shard, serial, entries } => {
             let mut spans = Vec::with_capacity(entries.len() - taken);
             let mut end = taken;
             for entry in &entries[taken..] {
@@ -473,7 +473,7 @@ fn encode_operation(buffer: &mut BytesMut, batch: &mut Batch, operation: &Operat
             }
             return (end < entries.len()).then_some(end);
         }
-        Operation::Copy { shard, entries, .. } => {
+        Operation::Copy { shard, entries } => {
             let mut copies = Vec::with_capacity(entries.len() - taken);
             for (entry, before) in &entries[taken..] {
                 if full(buffer, batch.records, entry.payload.len()) {
@@ -486,21 +486,21 @@ fn encode_operation(buffer: &mut BytesMut, batch: &mut Batch, operation: &Operat
             batch.effects.push(Effect::Copied { shard: *shard, copies });
             return (end < entries.len()).then_some(end);
         }
-        Operation::Truncate { shard, last_kept, .. } => {
+        Operation::Truncate { shard, last_kept } => {
             if full(buffer, batch.records, 0) {
                 return Some(0);
             }
             encode(buffer, &mut batch.records, RecordKind::Truncate, *shard, *last_kept, &[]);
             batch.effects.push(Effect::Truncated { shard: *shard, last_kept: *last_kept });
         }
-        Operation::Purge { shard, up_to, .. } => {
+        Operation::Purge { shard, up_to } => {
             if full(buffer, batch.records, 0) {
                 return Some(0);
             }
             encode(buffer, &mut batch.records, RecordKind::Purge, *shard, Some(*up_to), &[]);
             batch.effects.push(Effect::Purged { shard: *shard, up_to: *up_to });
         }
-        Operation::Vote { shard, vote, .. } => {
+        Operation::Vote { shard, vote } => {
             if full(buffer, batch.records, vote.len()) {
                 return Some(0);
             }
