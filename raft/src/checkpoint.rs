@@ -17,13 +17,13 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
-use crate::entry::MembersRecord;
 use crate::group::Group;
 use crate::limits::{CHECKPOINT_FINISH_MAX, CHECKPOINT_FRAME_MAX, CHECKPOINT_FRAMES_QUEUED_MAX};
 use crate::log_store::raft_log_id;
 use crate::peers::{NOT_NOW, PeerLink};
 use crate::proto;
 use crate::proto::checkpoint_part::Part;
+use crate::state_machine::decode_members;
 use crate::type_config::{Ballot, CheckpointMeta, StoredMembers, Types};
 use crate::wire::{put_ballot, put_log_id, take_ballot, take_log_id};
 
@@ -251,14 +251,8 @@ fn meta_of(installed: &CompleteCheckpoint, head: &proto::CheckpointHead) -> Resu
     if applied.is_none() || applied != head.applied.as_ref().map(take_log_id) {
         return Err(Status::data_loss("the checkpoint does not end where its head says"));
     }
-    let (members_at, record) = match installed.membership() {
-        Some(membership) => {
-            let record = MembersRecord::decode(&membership.bytes, &Bytes::new());
-            let record = record.map_err(|error| Status::data_loss(format!("the checkpoint's members: {error}")))?;
-            (membership.entry.map(raft_log_id), record)
-        }
-        None => Default::default(),
-    };
+    let (members_at, record) = decode_members(installed.membership(), &Bytes::new())
+        .map_err(|error| Status::data_loss(format!("the checkpoint's members: {error}")))?;
     Ok(CheckpointMeta { last_log_id: applied, last_membership: StoredMembers::new(members_at, record.members) })
 }
 

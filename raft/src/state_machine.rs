@@ -12,7 +12,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use cairn_machine::{Batch, NodeId, ShardId};
+use cairn_storage::keys::meta::Membership;
 use cairn_storage::tables::MembershipChange;
 use cairn_storage::{EntryId, Tables};
 use futures::{Stream, StreamExt};
@@ -115,7 +117,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &CheckpointMeta, snapshot: CheckpointHandle) -> Result<(), io::Error> {
         snapshot.install_into(&self.tables).await.map_err(failed)?;
-        let (members, _) = Shared::read_members(&self.tables)
+        let members = members_of(&self.tables)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("checkpoint's members: {error}")))?;
         self.shared.replace(meta.clone(), members);
         tracing::info!(shard = %self.shard, applied = ?meta.last_log_id, "installed a checkpoint");
@@ -156,47 +158,53 @@ pub(crate) struct Shared {
 }
 
 struct SharedState {
-    /// The newest membership applied.
-    current: MembersAt,
-    /// Memberships since the one of the checkpoint, oldest first, the newest included.
+    /// Memberships since the one of the checkpoint, oldest first, the newest that was applied included.
     since_checkpoint: VecDeque<MembersAt>,
     checkpoint: Option<CheckpointMeta>,
+}
+
+impl SharedState {
+    fn new(checkpoint: Option<CheckpointMeta>, members: MembersAt) -> Self {
+        Self { since_checkpoint: VecDeque::from([members]), checkpoint }
+    }
+
+    fn current(&self) -> &MembersAt {
+        self.since_checkpoint.back().expect("the newest is always there")
+    }
+}
+
+/// What tables hold as their membership, beside the ids that were ever `seen`.
+pub(crate) fn decode_members(membership: Option<&Membership>, seen: &Bytes) -> Result<MembersAt, RecordError> {
+    let Some(membership) = membership else { return Ok(MembersAt::default()) };
+    Ok((membership.entry.map(raft_log_id), MembersRecord::decode(&membership.bytes, seen)?))
+}
+
+fn members_of(tables: &Tables) -> Result<MembersAt, RecordError> {
+    decode_members(tables.membership().as_ref(), &tables.seen_nodes())
 }
 
 impl Shared {
     /// As the tables are when they were opened: all that they hold is flushed.
     fn read(tables: &Tables) -> Result<Self, RecordError> {
-        let (current, at) = Self::read_members(tables)?;
-        let checkpoint = at.map(|at| meta(at, &current));
-        let since_checkpoint = VecDeque::from([current.clone()]);
-        Ok(Self { state: Mutex::new(SharedState { current, since_checkpoint, checkpoint }) })
-    }
-
-    /// The members, and how far the tables are flushed.
-    fn read_members(tables: &Tables) -> Result<(MembersAt, Option<EntryId>), RecordError> {
-        let members = match tables.membership() {
-            Some(membership) => {
-                let record = MembersRecord::decode(&membership.bytes, &tables.seen_nodes())?;
-                (membership.entry.map(raft_log_id), record)
-            }
-            None => Default::default(),
-        };
-        Ok((members, tables.flushed()))
+        let members = members_of(tables)?;
+        let checkpoint = tables.flushed().map(|at| meta(at, &members));
+        Ok(Self { state: Mutex::new(SharedState::new(checkpoint, members)) })
     }
 
     /// Node ids ever used in this shard.
     pub fn seen(&self) -> BTreeSet<u64> {
-        self.lock().current.1.seen.clone()
+        self.lock().current().1.seen.clone()
     }
 
     /// Whether a node was a member and is none any more.
     pub fn has_removed(&self, node_id: NodeId) -> bool {
-        let (_, record) = &self.lock().current;
+        let state = self.lock();
+        let (_, record) = state.current();
         record.seen.contains(&node_id.0) && record.members.get_node(&node_id.0).is_none()
     }
 
     fn current(&self) -> MembersAt {
-        self.lock().current.clone()
+        self.lock().current().clone()
     }
 
     fn checkpoint(&self) -> Option<CheckpointMeta> {
@@ -204,10 +212,7 @@ impl Shared {
     }
 
     fn push(&self, at: RaftLogId, record: MembersRecord) {
-        let mut state = self.lock();
-        state.current = (Some(at), record);
-        let current = state.current.clone();
-        state.since_checkpoint.push_back(current);
+        self.lock().since_checkpoint.push_back((Some(at), record));
     }
 
     /// The checkpoint is now what is flushed, with the membership that was in force there.
@@ -229,8 +234,7 @@ impl Shared {
     }
 
     fn replace(&self, checkpoint: CheckpointMeta, members: MembersAt) {
-        *self.lock() =
-            SharedState { current: members.clone(), since_checkpoint: VecDeque::from([members]), checkpoint: Some(checkpoint) };
+        *self.lock() = SharedState::new(Some(checkpoint), members);
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, SharedState> {
@@ -252,8 +256,7 @@ mod tests {
     #[test]
     fn a_checkpoint_that_was_installed_meanwhile_is_not_taken_back() {
         let (at, members) = (|index| EntryId { term: 1, leader: 1, index }, MembersAt::default());
-        let (current, since_checkpoint) = (members.clone(), VecDeque::from([members.clone()]));
-        let state = SharedState { current, since_checkpoint, checkpoint: Some(meta(at(9), &members)) };
+        let state = SharedState::new(Some(meta(at(9), &members)), members.clone());
         let shared = Shared { state: Mutex::new(state) };
         for (flushed, checkpoint) in [(5, 9), (9, 9), (12, 12)] {
             assert_eq!(shared.advance_checkpoint(Some(at(flushed))), meta(at(checkpoint), &members));
