@@ -36,21 +36,18 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::acknowledged;
-use crate::commit_news::CommitNews;
-use crate::divergence::Divergence;
 use crate::entry::Record;
 use crate::error::{Fatal, ProposeError};
 use crate::held_by_all::HeldByAll;
 use crate::identity::NodeInfo;
 use crate::intake::{Intake, Intakes};
-use crate::log_store::{LogFloor, LogMeter};
+use crate::log_store::LogMeter;
 use crate::peers::{Hello, Peers};
-use crate::receivers::Receivers;
+use crate::replicating::Replicating;
 use crate::runtime::Life;
 use crate::settings::GroupSettings;
 use crate::state_machine::{Shared, StateMachine};
 use crate::status::{self, GroupStatus, Leadership, Replication};
-use crate::trailing::Trailing;
 use crate::type_config::{Ballot, RaftLogId, Replies, Types};
 
 pub(crate) use lost_quorum::Silence;
@@ -89,16 +86,10 @@ struct Inner {
     is_room_short: AtomicBool,
     /// As it was at the last look: see [`hung_disk`].
     is_disk_hung: AtomicBool,
-    log_floor: Arc<LogFloor>,
     /// The index behind the last entry that the core was told to purge.
     purge_told_next: AtomicU64,
-    receivers: Arc<Receivers>,
-    held_by_all: Arc<HeldByAll>,
-    divergence: Arc<Divergence>,
+    replicating: Arc<Replicating>,
     heartbeats_heard: AtomicU64,
-    commit_news: Arc<CommitNews>,
-    trailing: Arc<Trailing>,
-    silence: Arc<Silence>,
     /// Room for proposals that are in flight.
     room: Arc<Semaphore>,
     intakes: Intakes,
@@ -365,19 +356,19 @@ impl Group {
     /// Whether a follower is being sent a checkpoint.
     #[cfg(test)]
     pub(crate) fn is_sending_checkpoint(&self) -> bool {
-        self.inner.receivers.are_sent_checkpoints()
+        self.inner.replicating.receivers.are_sent_checkpoints()
     }
 
     /// Whether it leads and says nothing.
     #[cfg(test)]
     pub(crate) fn is_silent(&self) -> bool {
-        self.inner.silence.covers(&Ballot::new_committed(self.term(), 0))
+        self.inner.replicating.silence.covers(&Ballot::new_committed(self.term(), 0))
     }
 
     /// Whether it is so as its quorum is gone.
     #[cfg(test)]
     pub(crate) fn is_silent_for_lost_quorum(&self) -> bool {
-        self.inner.silence.is_for_lost_quorum()
+        self.inner.replicating.silence.is_for_lost_quorum()
     }
 
     /// openraft's handle, to be called within [`Self::life`].
@@ -417,7 +408,7 @@ impl Group {
     /// How many followers this node has found, while it led, to hold another state than its own at the same entry.
     #[must_use]
     pub fn followers_that_differ(&self) -> u64 {
-        self.inner.divergence.count()
+        self.inner.replicating.divergence.count()
     }
 
     /// How many heartbeats have come here since the start. That a node reaches its leader says nothing of the way back.
@@ -443,7 +434,7 @@ impl Group {
 
     /// How far every member does.
     pub(crate) fn held_by_all(&self) -> &HeldByAll {
-        &self.inner.held_by_all
+        &self.inner.replicating.held_by_all
     }
 
     /// The way to the other nodes.

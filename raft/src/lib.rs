@@ -33,6 +33,7 @@ mod pace;
 mod peer_silence;
 mod peers;
 mod receivers;
+mod replicating;
 mod runtime;
 mod seldom;
 mod send_times;

@@ -26,23 +26,17 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
-use crate::acknowledged::Acknowledged;
 use crate::checkpoint::{self, CheckpointHandle};
-use crate::commit_news::CommitNews;
-use crate::divergence::Divergence;
-use crate::group::Silence;
-use crate::held_by_all::HeldByAll;
 use crate::identity::{NodeInfo, Party};
 use crate::lent::{Lender, lend};
 use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, STREAM_OPEN_MAX, STREAM_STALL_MAX, TERM_LEAP_MAX, shared_travel_time};
 use crate::log_store::LogFloor;
 use crate::peers::{NOT_NOW, PeerLink, Peers};
 use crate::proto;
-use crate::receivers::Receivers;
+use crate::replicating::Replicating;
 use crate::runtime;
 use crate::send_times::SendTimes;
-use crate::trailing::{Answers, Trailing};
-use crate::trailing_beats::TrailingBeats;
+use crate::trailing::Answers;
 use crate::type_config::{Ballot, RaftEntry, Types};
 use crate::wire::{put_append, put_transfer, put_vote_request, take_append_result, take_ballot, take_log_id, take_vote_response};
 
@@ -77,15 +71,7 @@ pub(crate) struct PeerNetworks {
     pub shard: ShardId,
     /// How many shards share a link.
     pub shards: u16,
-    pub receivers: Arc<Receivers>,
-    pub acknowledged: Arc<Acknowledged>,
-    pub held_by_all: Arc<HeldByAll>,
-    pub divergence: Arc<Divergence>,
-    pub commit_news: Arc<CommitNews>,
-    pub trailing: Arc<Trailing>,
-    pub trailing_beats: Arc<TrailingBeats>,
-    pub silence: Arc<Silence>,
-    pub log_floor: Arc<LogFloor>,
+    pub replicating: Arc<Replicating>,
     /// Hears of followers that answer a heartbeat after one that they did not.
     pub returned: mpsc::Sender<NodeId>,
 }
@@ -133,7 +119,7 @@ impl PeerNetwork {
     }
 
     fn check_may_speak(&self, ballot: &Ballot) -> Result<(), RPCError<Types>> {
-        if self.shared.silence.covers(ballot) { Err(unreachable(&fallen_silent())) } else { Ok(()) }
+        if self.shared.replicating.silence.covers(ballot) { Err(unreachable(&fallen_silent())) } else { Ok(()) }
     }
 
     async fn send_vote(&self, request: VoteRequest<Types>, option: &RPCOption, pre: bool) -> Result<VoteResponse<Types>, Status> {
@@ -153,7 +139,7 @@ impl PeerNetwork {
     async fn beat(&mut self, request: AppendEntriesRequest<Types>) -> Appended {
         let was_unanswered = std::mem::replace(&mut self.is_unanswered, true);
         self.check_may_speak(&request.vote)?;
-        let (trailing, to) = (&self.shared.trailing_beats, self.node.node_id);
+        let (trailing, to) = (&self.shared.replicating.trailing_beats, self.node.node_id);
         // One that has waited, in a pause or behind another one, says nothing of when the next ones are due.
         if !trailing.trails(to) && !was_unanswered {
             runtime::heartbeat_sent();
@@ -171,15 +157,15 @@ impl PeerNetwork {
         // It may have paused.
         self.check_may_speak(&request.vote)?;
         let line = self.shared.peers.beat_line(&self.node).map_err(|status| unreachable(&status))?;
-        let acknowledged = self.shared.acknowledged.to(self.party(), &request.vote);
+        let acknowledged = self.shared.replicating.acknowledged.to(self.party(), &request.vote);
         let asked = request.vote;
-        let held_by_all = &self.shared.held_by_all;
+        let held_by_all = &self.shared.replicating.held_by_all;
         let answer = line.send(self.shared.shard, request, acknowledged, held_by_all.end()).await;
         let answer = answer.map_err(|status| unreachable(&status))?;
         check_appended(&answer.append, &asked).map_err(|status| unreachable(&status))?;
         held_by_all.note(self.node.node_id, answer.held_end);
         if let Some(applied) = answer.applied {
-            self.shared.divergence.compare(self.node.node_id, applied);
+            self.shared.replicating.divergence.compare(self.node.node_id, applied);
         }
         Ok(answer.append)
     }
@@ -194,14 +180,14 @@ impl PeerNetwork {
         let (shard, to, ballot) = (self.shared.shard, self.party(), first.vote);
         let (first_bytes, stored_index) = (entry_bytes(&first), first.prev_log_id.map_or(0, |id| id.index));
         times.sent(first_bytes);
-        let silence = self.shared.silence.clone();
-        let rest = times.made(rest).take_while(move |request| std::future::ready(!silence.covers(&request.vote)));
-        let (rest, answers) = self.shared.trailing.stream(rest);
-        let rest = times.leaving(self.shared.commit_news.carried_by_entries(rest), entry_bytes);
+        let replicating = self.shared.replicating.clone();
+        let rest = times.made(rest).take_while(move |request| std::future::ready(!replicating.silence.covers(&request.vote)));
+        let (rest, answers) = self.shared.replicating.trailing.stream(rest);
+        let rest = times.leaving(self.shared.replicating.commit_news.carried_by_entries(rest), entry_bytes);
         let (requests, lent) = lend({
-            let acknowledged = self.shared.acknowledged.clone();
+            let replicating = self.shared.replicating.clone();
             futures::stream::once(async move { first }).chain(runtime::keep(rest)).map(move |request| {
-                let acknowledged = acknowledged.to(to, &request.vote);
+                let acknowledged = replicating.acknowledged.to(to, &request.vote);
                 put_append(shard, request, acknowledged)
             })
         });
@@ -209,7 +195,7 @@ impl PeerNetwork {
         // It is open when the first request has come as a whole.
         let patience = STREAM_OPEN_MAX + shared_travel_time(first_bytes, self.shared.shards);
         let opening = tokio::time::timeout(patience, client.append(self.request(lent)));
-        let replies = match above_floor(&self.shared.log_floor, stored_index, opening).await? {
+        let replies = match above_floor(&self.shared.replicating.log_floor, stored_index, opening).await? {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => {
                 link.note(&status);
@@ -217,8 +203,6 @@ impl PeerNetwork {
             }
             Err(_) => return Err(Status::unavailable("the append stream did not open in time")),
         };
-        let (acknowledged, silence, log_floor) =
-            (self.shared.acknowledged.clone(), self.shared.silence.clone(), self.shared.log_floor.clone());
         Ok(AppendSession {
             _requests: requests,
             replies,
@@ -229,9 +213,7 @@ impl PeerNetwork {
             stored_index,
             to,
             ballot,
-            acknowledged,
-            silence,
-            log_floor,
+            replicating: self.shared.replicating.clone(),
         })
     }
 }
@@ -289,9 +271,7 @@ struct AppendSession {
     to: Party,
     /// Of every request on the stream.
     ballot: Ballot,
-    acknowledged: Arc<Acknowledged>,
-    silence: Arc<Silence>,
-    log_floor: Arc<LogFloor>,
+    replicating: Arc<Replicating>,
 }
 
 impl AppendSession {
@@ -304,7 +284,7 @@ impl AppendSession {
         loop {
             let patience = STREAM_STALL_MAX + shared_travel_time(self.times.largest_bytes(), self.shards);
             let reply = tokio::time::timeout(patience, self.replies.message());
-            match above_floor(&self.log_floor, self.stored_index, reply).await? {
+            match above_floor(&self.replicating.log_floor, self.stored_index, reply).await? {
                 Ok(Ok(Some(reply))) => {
                     if !self.times.is_waiting() {
                         return Err(Status::internal("the peer answers what it was not asked"));
@@ -313,14 +293,14 @@ impl AppendSession {
                     let result = take_append_result(&reply)?;
                     check_appended(&result, &self.ballot)?;
                     if let Ok(Some(stored)) = &result {
-                        self.acknowledged.note(self.to, self.ballot, *stored);
+                        self.replicating.acknowledged.note(self.to, self.ballot, *stored);
                         self.answers.stored(stored.index);
                         self.stored_index = stored.index;
-                        check_floor(&self.log_floor, stored.index)?;
+                        check_floor(&self.replicating.log_floor, stored.index)?;
                     }
                     return Ok(Some(result));
                 }
-                Ok(Ok(None)) if self.silence.covers(&self.ballot) => return Err(fallen_silent()),
+                Ok(Ok(None)) if self.replicating.silence.covers(&self.ballot) => return Err(fallen_silent()),
                 Ok(Ok(None)) if self.times.has_ended() && !self.times.is_waiting() => return Ok(None),
                 Ok(Ok(None)) => return Err(Status::unavailable("the peer ended the append stream")),
                 Ok(Err(status)) => return Err(status),
@@ -414,7 +394,7 @@ impl NetSnapshot<Types> for PeerNetwork {
         let last = snapshot.meta.last_log_id;
         let before = self.transfers;
         let transfer = async {
-            let (receivers, node_id) = (&self.shared.receivers, self.node.node_id.0);
+            let (receivers, node_id) = (&self.shared.replicating.receivers, self.node.node_id.0);
             let sending = receivers.send(node_id, last.map_or(0, |last| last.index + 1));
             let sent = checkpoint::send(&link, message, self.shared.shard, &vote, snapshot.snapshot).await;
             if sent.as_ref().is_ok_and(|ballot| *ballot == vote) {
@@ -443,7 +423,7 @@ impl NetSnapshot<Types> for PeerNetwork {
         let ballot = sent.and_then(|ballot| check_answered(&ballot, &vote).map(|()| ballot));
         let ballot = ballot.map_err(|status| StreamingError::Unreachable(Unreachable::from_string(describe(&status))))?;
         if let Some(last) = last.filter(|_| ballot == vote) {
-            self.shared.acknowledged.note(self.party(), vote, last);
+            self.shared.replicating.acknowledged.note(self.party(), vote, last);
         }
         Ok(SnapshotResponse::new(ballot))
     }

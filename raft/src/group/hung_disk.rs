@@ -90,7 +90,7 @@ impl DiskProgress {
         let election_max = inner.settings.timing.election_max;
         if shown == Others::Wait {
             // Whoever is elected then has what was committed.
-            inner.silence.fall(Cause::HungDisk, group.status().vote.term, election_max, std::future::pending()).await;
+            inner.replicating.silence.fall(Cause::HungDisk, group.status().vote.term, election_max, std::future::pending()).await;
         } else if shown == Others::GoOn || tables_looks >= hung_looks.saturating_add(OTHERS_LOOKS) && others_serve(&group).await {
             let is_handed_over = group.hand_over(election_max * HUNG_ELECTIONS).await;
             if is_handed_over {

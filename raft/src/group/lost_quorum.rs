@@ -33,7 +33,7 @@ use super::RaftGroup;
 use crate::identity::NodeInfo;
 use crate::log_store::LogMeter;
 use crate::peers::{Hello, Peers};
-use crate::receivers::Receivers;
+use crate::replicating::Replicating;
 use crate::runtime::{self, NodeInstant};
 use crate::settings::Timing;
 use crate::status::Leadership;
@@ -114,8 +114,7 @@ pub(super) struct QuorumWatch {
     pub peers: Arc<Peers>,
     pub timing: Timing,
     pub leadership: watch::Receiver<Leadership>,
-    pub silence: Arc<Silence>,
-    pub receivers: Arc<Receivers>,
+    pub replicating: Arc<Replicating>,
     pub meter: Arc<LogMeter>,
 }
 
@@ -154,7 +153,7 @@ impl QuorumWatch {
                 continue;
             }
             tracing::warn!(term, "no quorum answers this leader: it is silent for a while, so that another one can be elected");
-            self.silence.fall(Cause::LostQuorum, term, self.timing.election_max, self.quorum_back(is_believed)).await;
+            self.replicating.silence.fall(Cause::LostQuorum, term, self.timing.election_max, self.quorum_back(is_believed)).await;
         }
     }
 

@@ -292,7 +292,7 @@ impl Group {
             return Err(MembersError::Busy { reason: format!("whether node {to} votes is just changing") });
         }
         // No writes are taken until the successor has the whole log.
-        self.inner.trailing.hurry();
+        self.inner.replicating.trailing.hurry();
         let term = self.inner.raft.metrics().borrow_watched().current_term;
         self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|_| MembersError::Stopped)?;
         let step_down =

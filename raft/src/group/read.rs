@@ -109,8 +109,8 @@ impl Group {
         }
         let index = self.read_index(behind, Instant::now() + behind.question_max()).await;
         // The follower waits until it has applied that.
-        self.inner.trailing.hurry();
-        self.inner.commit_news.hurry();
+        self.inner.replicating.trailing.hurry();
+        self.inner.replicating.commit_news.hurry();
         index
     }
 }

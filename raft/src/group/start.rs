@@ -15,26 +15,21 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::lost_quorum::{QuorumWatch, Silence};
+use super::lost_quorum::QuorumWatch;
 use super::{Group, Inner, RaftGroup, hung_up, pulse, read, upkeep};
 use crate::checkpoint;
-use crate::commit_news::CommitNews;
-use crate::divergence::Divergence;
 use crate::error::{Fatal, StartError};
-use crate::held_by_all::HeldByAll;
 use crate::intake::Intakes;
 use crate::limits::{APPEND_ENTRIES_MAX, PROPOSALS_IN_FLIGHT_MAX, READS_WAITING_MAX};
-use crate::log_store::{LogFloor, LogMeter, LogStore};
+use crate::log_store::{LogMeter, LogStore};
 use crate::network::PeerNetworks;
 use crate::pace::Pace;
 use crate::peers::{Behind, Peers};
-use crate::receivers::Receivers;
+use crate::replicating::Replicating;
 use crate::runtime::{Life, Ticks};
 use crate::settings::GroupSettings;
 use crate::state_machine::StateMachine;
 use crate::status::{self, Leadership};
-use crate::trailing::Trailing;
-use crate::trailing_beats::TrailingBeats;
 use crate::type_config::Types;
 
 /// Messages that wait for a shard's core.
@@ -86,32 +81,11 @@ impl Group {
         let meter = Arc::new(LogMeter::of(&log, settings.upkeep_bytes));
         let state_machine = StateMachine::new(tables.clone()).map_err(|error| broken(format!("members: {error}")))?;
         let shared = state_machine.shared();
-        let receivers = Arc::new(Receivers::new(&settings, meter.clone()));
-        let held_by_all = Arc::<HeldByAll>::default();
-        let divergence = Arc::new(Divergence::new(tables.clone()));
-        let commit_news = Arc::<CommitNews>::default();
-        let trailing = Arc::new(Trailing::new(settings.trailing_max));
-        // A read waits no longer for a follower that trails than a commit does.
-        let trailing_beats = Arc::new(TrailingBeats::new(settings.trailing_max / 2));
-        let silence = Arc::<Silence>::default();
-        let log_floor = Arc::<LogFloor>::default();
+        let replicating = Arc::new(Replicating::new(&settings, tables.clone(), meter.clone()));
         let (returned, returns) = mpsc::channel(RETURNS_WAITING_MAX);
-        let networks = PeerNetworks {
-            peers: peers.clone(),
-            shard,
-            shards: settings.shards,
-            receivers: receivers.clone(),
-            acknowledged: Arc::default(),
-            held_by_all: held_by_all.clone(),
-            divergence: divergence.clone(),
-            commit_news: commit_news.clone(),
-            trailing: trailing.clone(),
-            trailing_beats: trailing_beats.clone(),
-            silence: silence.clone(),
-            log_floor: log_floor.clone(),
-            returned,
-        };
-        let store = LogStore::new(log.clone(), meter.clone(), trailing.clone());
+        let networks =
+            PeerNetworks { peers: peers.clone(), shard, shards: settings.shards, replicating: replicating.clone(), returned };
+        let store = LogStore::new(log.clone(), meter.clone(), replicating.trailing.clone());
         let log_reads = store.reads();
         let id = peers.identity().node_id.0;
         let raft = life.scope(Raft::new(id, Arc::new(config), networks, store, state_machine)).await;
@@ -135,15 +109,9 @@ impl Group {
             tables_bytes: AtomicU64::new(tables_bytes),
             is_room_short: AtomicBool::new(false),
             is_disk_hung: AtomicBool::new(false),
-            log_floor,
             purge_told_next: 0.into(),
-            receivers,
-            held_by_all,
-            divergence,
+            replicating,
             heartbeats_heard: 0.into(),
-            commit_news,
-            trailing,
-            silence: silence.clone(),
             room: Arc::new(Semaphore::new(PROPOSALS_IN_FLIGHT_MAX)),
             intakes: Intakes::default(),
             reads,
@@ -162,11 +130,11 @@ impl Group {
         life.spawn(upkeep::run(Arc::downgrade(&inner)));
         life.spawn(follow(inner.raft.clone(), inner.stop.clone(), leadership_sender));
         life.spawn(end_backoffs(inner.raft.clone(), inner.stop.clone(), returns));
-        life.spawn(tell_voters(inner.leadership.clone(), trailing_beats));
+        life.spawn(tell_voters(inner.leadership.clone(), inner.replicating.clone()));
         life.spawn(hung_up::take_turns(inner.raft.clone(), inner.peers.clone(), inner.settings.clone(), inner.turn.subscribe()));
         let (raft, peers, timing) = (inner.raft.clone(), inner.peers.clone(), inner.settings.timing);
-        let (leadership, receivers, meter) = (inner.leadership.clone(), inner.receivers.clone(), inner.meter.clone());
-        life.spawn(QuorumWatch { raft, peers, timing, leadership, silence, receivers, meter }.run(inner.stop.clone()));
+        let (leadership, replicating, meter) = (inner.leadership.clone(), inner.replicating.clone(), inner.meter.clone());
+        life.spawn(QuorumWatch { raft, peers, timing, leadership, replicating, meter }.run(inner.stop.clone()));
         life.spawn(watch_for_failure(Arc::downgrade(&inner), failed_sender));
         Ok(Self { inner })
     }
@@ -216,11 +184,11 @@ async fn end_backoffs(raft: RaftGroup, stop: CancellationToken, mut returns: mps
 }
 
 /// Tells the heartbeats who votes, until the core ends.
-async fn tell_voters(mut leadership: watch::Receiver<Leadership>, trailing_beats: Arc<TrailingBeats>) {
+async fn tell_voters(mut leadership: watch::Receiver<Leadership>, replicating: Arc<Replicating>) {
     loop {
         let members = leadership.borrow_and_update().members.clone();
         let voters = members.voters.iter().map(|voter| voter.node_id).filter(|_| !members.changing);
-        trailing_beats.begin_anew(voters.collect());
+        replicating.trailing_beats.begin_anew(voters.collect());
         if leadership.changed().await.is_err() {
             return;
         }

@@ -102,7 +102,7 @@ fn look_what_all_hold(inner: &Inner) {
     if inner.raft.is_leader() {
         let members = inner.raft.metrics().borrow_watched().membership_config.clone();
         let others = members.nodes().map(|(_, node)| node.node_id).filter(|member| *member != inner.peers.identity().node_id);
-        inner.held_by_all.look(inner.held_end(), others);
+        inner.replicating.held_by_all.look(inner.held_end(), others);
     }
 }
 
@@ -133,10 +133,10 @@ async fn purge(inner: &Inner, lately: &Lately) {
     let Some(checkpoint) = metrics.snapshot.map(|id| id.index) else { return };
     let behind_bytes_max = if is_short(inner) {
         // Before writes are refused, no file can be opened, or no memory is left.
-        inner.receivers.give_up();
+        inner.replicating.receivers.give_up();
         inner.settings.log_keep_bytes
     } else {
-        inner.receivers.look(&metrics.replication.unwrap_or_default(), kept_from(inner, checkpoint, lately.from));
+        inner.replicating.receivers.look(&metrics.replication.unwrap_or_default(), kept_from(inner, checkpoint, lately.from));
         inner.settings.log_behind_bytes_max.max(kept(inner).bytes.saturating_mul(2))
     };
     let purge_to = purge_to(inner, checkpoint, lately.from);
@@ -148,7 +148,7 @@ async fn purge(inner: &Inner, lately: &Lately) {
         return;
     }
     match tell_to_purge(inner, purge_to).await {
-        Ok(told) => inner.log_floor.set(behind_from.min(told + 1)),
+        Ok(told) => inner.replicating.log_floor.set(behind_from.min(told + 1)),
         Err(error) => tracing::debug!(shard = %inner.settings.shard, %error, "the core purged nothing"),
     }
 }
@@ -177,8 +177,8 @@ pub(super) fn is_short(inner: &Inner) -> bool {
 
 /// Up to which entry nobody needs the log.
 fn purge_to(inner: &Inner, checkpoint: u64, lately_from: u64) -> u64 {
-    let kept_from = kept_from(inner, checkpoint, lately_from).max(inner.held_by_all.end());
-    let needed_from = inner.receivers.log_from().map_or(kept_from, |log_from| log_from.min(kept_from));
+    let kept_from = kept_from(inner, checkpoint, lately_from).max(inner.replicating.held_by_all.end());
+    let needed_from = inner.replicating.receivers.log_from().map_or(kept_from, |log_from| log_from.min(kept_from));
     needed_from.saturating_sub(1).min(checkpoint)
 }
 

@@ -24,8 +24,8 @@ use uuid::Uuid;
 
 use super::held_tables::HeldTables;
 use super::network::{Connector, Network};
-use crate::divergence::Divergence;
 use crate::network::{PeerNetwork, PeerNetworks};
+use crate::replicating::Replicating;
 use crate::{
     Founders, Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, Pace, PeerService, Peers, ProposeError,
     StartError, Timing, form,
@@ -225,15 +225,7 @@ impl Node {
             shards: 1,
             peers: self.peers().clone(),
             shard: SHARD,
-            receivers: Arc::default(),
-            acknowledged: Arc::default(),
-            held_by_all: Arc::default(),
-            divergence: Arc::new(Divergence::new(self.group().tables().clone())),
-            commit_news: Arc::default(),
-            trailing: Arc::default(),
-            trailing_beats: Arc::default(),
-            silence: Arc::default(),
-            log_floor: Arc::default(),
+            replicating: Arc::new(Replicating::new(&self.settings, self.group().tables().clone(), Arc::default())),
             returned: tokio::sync::mpsc::channel(1).0,
         };
         networks.new_client(other.node_id.0, other).await

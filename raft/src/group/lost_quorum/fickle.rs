@@ -58,7 +58,10 @@ impl QuorumWatch {
                     term,
                     "a quorum answers this leader only now and then: it is silent for a while, so that a steadier one can be elected"
                 );
-                self.silence.fall(Cause::FickleQuorum, term, election_max, runtime::sleep(election_max * SILENT_ELECTIONS)).await;
+                self.replicating
+                    .silence
+                    .fall(Cause::FickleQuorum, term, election_max, runtime::sleep(election_max * SILENT_ELECTIONS))
+                    .await;
             }
         }
     }

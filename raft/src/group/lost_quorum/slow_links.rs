@@ -43,7 +43,7 @@ impl QuorumWatch {
                 "a quorum takes longer than a heartbeat to answer this leader: it is silent for a while, so that a nearer one can be elected"
             );
             let near = self.until(|| self.is_quorum_near());
-            self.silence.fall(Cause::SlowLinks, term, self.timing.election_max, near).await;
+            self.replicating.silence.fall(Cause::SlowLinks, term, self.timing.election_max, near).await;
             runtime::sleep(interval * (1 << silences)).await;
             watched_since = NodeInstant::now();
         }
@@ -70,7 +70,7 @@ impl QuorumWatch {
         refusing_looks >= REFUSING_LOOKS_MIN
             && committed >= last
             && bytes.is_ok_and(|bytes| travel_time(bytes) < self.timing.election_max * LOOKS)
-            && !self.receivers.are_sent_checkpoints()
+            && !self.replicating.receivers.are_sent_checkpoints()
     }
 
     /// Whether a quorum answers within a heartbeat, whatever its disks do.

@@ -1,0 +1,46 @@
+//! What a shard keeps about its replication beside the core: the group, its tasks and its clients of the peers all look at the same one.
+
+use std::sync::Arc;
+
+use cairn_storage::Tables;
+
+use crate::acknowledged::Acknowledged;
+use crate::commit_news::CommitNews;
+use crate::divergence::Divergence;
+use crate::group::Silence;
+use crate::held_by_all::HeldByAll;
+use crate::log_store::{LogFloor, LogMeter};
+use crate::receivers::Receivers;
+use crate::settings::GroupSettings;
+use crate::trailing::Trailing;
+use crate::trailing_beats::TrailingBeats;
+
+/// See the module, and that of each part.
+pub(crate) struct Replicating {
+    pub receivers: Receivers,
+    pub acknowledged: Acknowledged,
+    pub held_by_all: HeldByAll,
+    pub divergence: Divergence,
+    pub commit_news: CommitNews,
+    pub trailing: Arc<Trailing>,
+    pub trailing_beats: TrailingBeats,
+    pub silence: Silence,
+    pub log_floor: LogFloor,
+}
+
+impl Replicating {
+    pub fn new(settings: &GroupSettings, tables: Tables, meter: Arc<LogMeter>) -> Self {
+        Self {
+            receivers: Receivers::new(settings, meter),
+            acknowledged: Acknowledged::default(),
+            held_by_all: HeldByAll::default(),
+            divergence: Divergence::new(tables),
+            commit_news: CommitNews::default(),
+            trailing: Arc::new(Trailing::new(settings.trailing_max)),
+            // A read waits no longer for a follower that trails than a commit does.
+            trailing_beats: TrailingBeats::new(settings.trailing_max / 2),
+            silence: Silence::default(),
+            log_floor: LogFloor::default(),
+        }
+    }
+}
