@@ -1,11 +1,9 @@
 //! The network: two methods, listen and connect, so that the same node runs over TCP, inside one process, and in a simulation.
 
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
 use async_trait::async_trait;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
 mod duplex;
@@ -51,52 +49,7 @@ pub trait ReadWrite: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> ReadWrite for T {}
 
 /// One connection.
-pub struct Io(Box<dyn ReadWrite>);
-
-impl Io {
-    /// Makes a connection of anything that reads and writes.
-    pub fn new(inner: impl ReadWrite) -> Self {
-        Self(Box::new(inner))
-    }
-}
-
-impl std::fmt::Debug for Io {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Io")
-    }
-}
-
-impl AsyncRead for Io {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for Io {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.0).poll_write_vectored(cx, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0).poll_shutdown(cx)
-    }
-}
+pub type Io = Box<dyn ReadWrite>;
 
 /// TCP, without waiting to fill packets.
 #[derive(Clone, Copy, Debug, Default)]
@@ -111,7 +64,7 @@ impl Network for TcpNetwork {
     }
 
     async fn connect(&self, address: &str) -> io::Result<Io> {
-        cairn_api::connect_tcp(address.to_owned()).await.map(Io::new)
+        Ok(Box::new(cairn_api::connect_tcp(address.to_owned()).await?))
     }
 }
 
@@ -129,6 +82,6 @@ impl Listener for Tcp {
     async fn accept(&mut self) -> io::Result<Io> {
         let (stream, _) = self.listener.accept().await?;
         stream.set_nodelay(true)?;
-        Ok(Io::new(stream))
+        Ok(Box::new(stream))
     }
 }

@@ -136,7 +136,7 @@ impl Network for SimulatedNetwork {
     }
 
     async fn connect(&self, address: &str) -> io::Result<Io> {
-        Ok(Io::new(self.wire(connect(address.to_owned()).await?, End::Opened)))
+        Ok(Box::new(self.wire(connect(address.to_owned()).await?, End::Opened)))
     }
 }
 
@@ -155,7 +155,7 @@ impl Listener for Bound {
 
     async fn accept(&mut self) -> io::Result<Io> {
         let (stream, _) = self.listener.accept().await?;
-        Ok(Io::new(self.network.wire(stream, self.end)))
+        Ok(Box::new(self.network.wire(stream, self.end)))
     }
 }
 

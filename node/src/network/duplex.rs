@@ -50,8 +50,8 @@ impl Network for DuplexNetwork {
         let refused = || io::Error::new(io::ErrorKind::ConnectionRefused, format!("nobody listens at {address}"));
         let listener = locked(&self.listeners).get(address).cloned().ok_or_else(refused)?;
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
-        listener.send(Io::new(far)).await.map_err(|_| refused())?;
-        Ok(Io::new(near))
+        listener.send(Box::new(far)).await.map_err(|_| refused())?;
+        Ok(Box::new(near))
     }
 }
 
@@ -100,7 +100,7 @@ mod tests {
         let taken = network.listen("a:1").await.err().expect("is taken");
         assert_eq!(taken.kind(), io::ErrorKind::AddrInUse);
         drop(listener);
-        let refused = network.connect("a:1").await.expect_err("nobody is there");
+        let refused = network.connect("a:1").await.map(drop).expect_err("nobody is there");
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
         network.listen("a:1").await.expect("listens again");
     }

@@ -101,7 +101,7 @@ impl Network for Secured {
         let io = self.inner.connect(address).await?;
         let name = ServerName::try_from(NAME).expect("it is a name");
         match self.connector.connect(name, io).await {
-            Ok(secured) => Ok(Io::new(secured)),
+            Ok(secured) => Ok(Box::new(secured)),
             // Else the connection broke.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 if self.refusing.is_due() {
@@ -131,7 +131,7 @@ impl Listener for SecuredListener {
 
     async fn accept(&mut self) -> io::Result<Io> {
         let io = self.inner.accept().await?;
-        Ok(Io::new(Accepted::Greeting { greeting: self.acceptor.accept(io), refused: Arc::clone(&self.refused) }))
+        Ok(Box::new(Accepted::Greeting { greeting: self.acceptor.accept(io), refused: Arc::clone(&self.refused) }))
     }
 }
 

@@ -405,7 +405,7 @@ impl Network for Distant {
         let (near, middle) = tokio::io::duplex(256 * 1024);
         let (near_reader, near_writer) = tokio::io::split(middle);
         tokio::spawn(async move { tokio::try_join!(carry(near_reader, far_writer), carry(far_reader, near_writer)) });
-        Ok(Io::new(near))
+        Ok(Box::new(near))
     }
 }
 

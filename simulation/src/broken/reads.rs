@@ -139,7 +139,7 @@ impl Listener for BrokenListener {
     async fn accept(&mut self) -> io::Result<Io> {
         self.reign.is_serving.store(true, Ordering::Relaxed);
         let real = self.real.accept().await?;
-        Ok(Io::new(Wire { real, reign: self.reign.clone() }))
+        Ok(Box::new(Wire { real, reign: self.reign.clone() }))
     }
 }
 

@@ -98,7 +98,7 @@ impl Valves {
 
     /// A connection that a caller has made to an address.
     pub fn fit(&self, caller: u64, address: String, io: Io) -> Io {
-        Io::new(Connection { io, valves: self.clone(), caller, address, was_stopped: None })
+        Box::new(Connection { io, valves: self.clone(), caller, address, was_stopped: None })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
