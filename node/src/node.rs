@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_machine::ShardId;
-use cairn_raft::{GroupStatus, Groups, Identity, Peers};
+use cairn_raft::{GroupStatus, Identity, Peers};
 use cairn_storage::EntryId;
 use cairn_storage::fs::make_dir;
 use cairn_storage::log::{Log, LogError};
 use futures::future::BoxFuture;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -49,13 +49,10 @@ pub struct Node {
 
 struct Inner {
     core: Arc<Core>,
-    groups: Arc<Groups>,
     network: Arc<dyn Network>,
     addresses: Addresses,
-    readiness: watch::Receiver<Vec<NotReady>>,
-    failed: watch::Receiver<Option<Failed>>,
     begun: Arc<Begun>,
-    shutdown: tokio::sync::Mutex<bool>,
+    stopped: OnceCell<()>,
 }
 
 /// Where a node really listens: ports that were 0 in the settings are known now.
@@ -127,7 +124,7 @@ impl Node {
     }
 
     async fn wait_until(&self, is_met: impl Fn(&[NotReady]) -> bool) {
-        let mut readiness = self.inner.readiness.clone();
+        let mut readiness = self.inner.core.readiness.clone();
         // The monitor lives as long as the node; a node that has stopped never becomes ready.
         if readiness.wait_for(|reasons| is_met(reasons)).await.is_err() {
             std::future::pending::<()>().await;
@@ -137,13 +134,13 @@ impl Node {
     /// Why the node is not ready, for people; empty = it is.
     #[must_use]
     pub fn not_ready(&self) -> Vec<String> {
-        self.inner.readiness.borrow().iter().map(ToString::to_string).collect()
+        self.inner.core.readiness.borrow().iter().map(ToString::to_string).collect()
     }
 
     /// Resolves when something broke that cannot be repaired in the process: the process must end with an error, and be started
     /// again.
     pub async fn failed(&self) -> Failed {
-        let mut failed = self.inner.failed.clone();
+        let mut failed = self.inner.begun.failed.subscribe();
         let failure = failed.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());
         match failure {
             Some(failure) => failure,
@@ -191,11 +188,7 @@ impl Node {
         let inner = Arc::clone(&self.inner);
         // On a task of its own: stopped by half it would serve nobody, and keep its data directory.
         let stopping = tokio::spawn(async move {
-            let mut is_done = inner.shutdown.lock().await;
-            if !*is_done {
-                inner.shutdown().await;
-                *is_done = true;
-            }
+            inner.stopped.get_or_init(|| inner.shutdown()).await;
         });
         if let Err(error) = stopping.await {
             tracing::error!(%error, "stop the node");
@@ -209,7 +202,7 @@ impl Inner {
         tracing::info!("stopping");
         self.core.draining.cancel();
         // While it drains and flushes its groups look as fit to lead as ever.
-        self.groups.set_serves(false);
+        self.core.groups.set_serves(false);
         self.hand_over(deadline).await;
         self.core.stopping.cancel();
         while self.core.admission.commands() > 0 && Instant::now() < deadline {
@@ -222,13 +215,13 @@ impl Inner {
 
     async fn hand_over(&self, deadline: Instant) {
         let half = deadline.saturating_duration_since(Instant::now()) / 2;
-        let groups = self.groups.all();
+        let groups = self.core.groups.all();
         let handed_over = groups.iter().filter(|group| group.is_leader()).map(|group| group.hand_over(half));
         futures::future::join_all(handed_over).await;
     }
 
     async fn flush(&self, deadline: Instant) {
-        for group in self.groups.all() {
+        for group in self.core.groups.all() {
             match tokio::time::timeout_at(deadline, group.tables().flush()).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => tracing::warn!(shard = %group.shard(), %error, "flush the tables"),
@@ -255,7 +248,6 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
     let mut random = StdRng::from_seed(parts.seed);
     let identity = take_directory(&settings, &parts, &dir, &mut random, &begun).await?;
     let metrics = Metrics::new(settings.cluster.shards);
-    let failed = begun.failed.subscribe();
     let (readiness_sender, readiness) = watch::channel(vec![NotReady::Recovering(0)]);
     let Begun { stop, cut, .. } = &*begun;
 
@@ -320,19 +312,10 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
         failed: &begun.failed,
     };
     background.spawn(&begun);
-    server::spawn(ports.client, Arc::clone(&core), readiness.clone(), &begun);
+    server::spawn(ports.client, Arc::clone(&core), readiness, &begun);
     groups.set_serves(true);
     tracing::info!(node = %identity.node_id, client = addresses.client, peer = addresses.peer, "started");
-    let inner = Inner {
-        core,
-        groups,
-        network: parts.network,
-        addresses,
-        readiness,
-        failed,
-        begun,
-        shutdown: tokio::sync::Mutex::new(false),
-    };
+    let inner = Inner { core, network: parts.network, addresses, begun, stopped: OnceCell::new() };
     Ok(Node { inner: Arc::new(inner) })
 }
 
