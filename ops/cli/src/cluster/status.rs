@@ -238,15 +238,20 @@ async fn ask(node: &Node, cluster_id: &str, deadline: Duration) -> (Node, Result
         Ok(client) => client.status().await.map_err(obstacle),
         Err(error) => Err(error.to_string()),
     };
-    (node.clone(), status.and_then(|status| of_member(cluster_id, node.node_id, status)))
+    (node.clone(), status.and_then(|status| of_member(cluster_id, node, status)))
 }
 
 /// The address of a node that is gone may belong to its successor by now, or to another cluster, whose shards are none of this one.
-fn of_member(cluster_id: &str, node_id: u64, status: StatusResponse) -> Result<StatusResponse, String> {
+fn of_member(cluster_id: &str, member: &Node, status: StatusResponse) -> Result<StatusResponse, String> {
     if status.cluster_id != cluster_id {
         return Err(format!("cluster {} is there", status.cluster_id));
     }
-    if status.node_id == node_id { Ok(status) } else { Err(format!("node {} is there", status.node_id)) }
+    if status.node_id != member.node_id {
+        return Err(format!("node {} is there", status.node_id));
+    }
+    // An only founder that was wiped is born again by itself, under both ids of its settings.
+    let is_born_again = status.nodes.iter().any(|node| node.node_id == member.node_id && node.birth_id != member.birth_id);
+    if is_born_again { Err("another data directory is there, with a cluster of its own".to_owned()) } else { Ok(status) }
 }
 
 fn node_view(node: &Node, status: &Result<StatusResponse, String>) -> NodeView {
@@ -334,10 +339,13 @@ mod tests {
     #[test]
     fn what_another_cluster_or_node_says_at_the_address_of_a_member_is_not_believed() {
         let of = |cluster_id: &str| StatusResponse { cluster_id: cluster_id.to_owned(), ..status(1, 9, 1, 0, b"") };
-        assert!(of_member("ours", 1, of("ours")).is_ok());
-        let state = node_view(&Node::default(), &of_member("ours", 1, of("theirs"))).state;
+        let member = |node_id, birth_id: &str| Node { node_id, birth_id: birth_id.to_owned(), ..Node::default() };
+        let born = |birth_id| StatusResponse { nodes: vec![member(1, birth_id)], ..of("ours") };
+        assert!(of_member("ours", &member(1, "first"), born("first")).is_ok());
+        let state = node_view(&Node::default(), &of_member("ours", &member(1, ""), of("theirs"))).state;
         assert_eq!(state, "unreachable: cluster theirs is there");
-        assert_eq!(of_member("ours", 2, of("ours")), Err("node 1 is there".to_owned()));
+        assert_eq!(of_member("ours", &member(2, ""), of("ours")), Err("node 1 is there".to_owned()));
+        assert!(of_member("ours", &member(1, "first"), born("second")).is_err_and(|why| why.contains("another data directory")));
     }
 
     #[test]
