@@ -131,28 +131,36 @@ pub async fn run(check: bool, shared: &Shared) -> anyhow::Result<()> {
         ));
     }
     let view = view(&first, node_deadline(shared)).await;
-    match shared.output {
-        Format::Json => shared.output().record(&view)?,
-        Format::Table => {
-            line(format_args!("cluster {}", view.cluster_id))?;
-            shared.output().rows(&view.nodes)?;
-            line(format_args!(""))?;
-            shared.output().rows(&view.shards)?;
-        }
-    }
-    if !view.diverged.is_empty() {
-        return Err(anyhow!(Stop::new(
-            Exit::Damaged,
-            format!("the replicas of shard(s) {:?} differ at the same index", view.diverged)
-        )));
-    }
-    match view.what_is_missing().filter(|_| check) {
-        Some(missing) => Err(anyhow!(Stop::new(Exit::Unavailable, format!("the cluster is not whole: {missing}")))),
-        None => Ok(()),
-    }
+    let printed = view.print(shared);
+    // The verdict goes first: a reader that has left, as `head` does, is no failure.
+    view.verdict(check).and(printed)
 }
 
 impl ClusterView {
+    fn print(&self, shared: &Shared) -> anyhow::Result<()> {
+        match shared.output {
+            Format::Json => shared.output().record(self)?,
+            Format::Table => {
+                line(format_args!("cluster {}", self.cluster_id))?;
+                shared.output().rows(&self.nodes)?;
+                line(format_args!(""))?;
+                shared.output().rows(&self.shards)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn verdict(&self, check: bool) -> anyhow::Result<()> {
+        if !self.diverged.is_empty() {
+            let message = format!("the replicas of shard(s) {:?} differ at the same index", self.diverged);
+            return Err(anyhow!(Stop::new(Exit::Damaged, message)));
+        }
+        match self.what_is_missing().filter(|_| check) {
+            Some(missing) => Err(anyhow!(Stop::new(Exit::Unavailable, format!("the cluster is not whole: {missing}")))),
+            None => Ok(()),
+        }
+    }
+
     /// The first reason for which it is not whole.
     fn what_is_missing(&self) -> Option<String> {
         if self.nodes.is_empty() {
