@@ -46,9 +46,9 @@ impl Divergence {
         }
     }
 
-    /// How many followers were found to differ.
-    pub fn count(&self) -> u64 {
-        self.differing().len() as u64
+    /// The followers that were found to differ, ascending.
+    pub fn found(&self) -> Vec<NodeId> {
+        self.differing().iter().copied().collect()
     }
 
     fn differing(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {

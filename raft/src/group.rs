@@ -405,10 +405,10 @@ impl Group {
         }
     }
 
-    /// How many followers this node has found, while it led, to hold another state than its own at the same entry.
+    /// The followers that this node has found, while it led, to hold another state than its own at the same entry.
     #[must_use]
-    pub fn followers_that_differ(&self) -> u64 {
-        self.inner.replicating.divergence.count()
+    pub fn followers_that_differ(&self) -> Vec<NodeId> {
+        self.inner.replicating.divergence.found()
     }
 
     /// How many heartbeats have come here since the start. That a node reaches its leader says nothing of the way back.

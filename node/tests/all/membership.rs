@@ -1,10 +1,13 @@
 //! Changing the members of a cluster, and who is refused.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::{self, Reason};
-use cairn_storage::MemoryDisk;
+use cairn_machine::{Command, Decision, Timestamp};
+use cairn_node::{Applying, CairnRules, Rules};
 use cairn_storage::fs::MemoryFs;
+use cairn_storage::{MemoryDisk, TablesError};
 use tonic::{Response, Status};
 
 use crate::common::{self, Cluster, Disk, eventually, founder_settings, joining_settings, local, peer_address, reason, strong};
@@ -399,4 +402,27 @@ async fn a_node_of_a_foreign_cluster_neither_joins_nor_disturbs() {
     assert_eq!(cluster.write("account-1", 1, b"x").await.highest, 1);
     let (events, _) = cluster.replay(2, "account-1", strong()).await;
     assert_eq!(events.len(), 1);
+}
+
+/// Decides everything a moment later than the others.
+struct Late;
+
+impl Rules for Late {
+    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, TablesError> {
+        CairnRules.decide(view, command, Timestamp(moment.0 + 1))
+    }
+}
+
+#[tokio::test]
+async fn a_leader_names_the_member_that_it_has_found_to_differ_until_that_is_removed() {
+    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let (leader, differs) = (cluster.leader(0).await, cluster.follower(0).await);
+    cluster.kill(differs);
+    cluster.members.get_mut(&differs).expect("it is one").rules = Arc::new(Late);
+    cluster.start(differs).await;
+    cluster.write("account-1", 1, b"x").await;
+    let names = async |nodes: &[u64]| (cluster.status(leader).await.shard_states[0].differing == nodes).then_some(());
+    eventually("it is named", async || names(&[differs]).await).await;
+    eventually("it is removed", async || cluster.admin(leader).remove(v1::RemoveRequest { node_id: differs }).await.ok()).await;
+    eventually("it is named no more", async || names(&[]).await).await;
 }

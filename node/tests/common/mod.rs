@@ -16,7 +16,7 @@ use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_client::Cairn;
 use cairn_machine::{NodeId, StoredEvent};
-use cairn_node::{DuplexNetwork, FounderSettings, Io, Network, Node, Parts, Settings, StartError};
+use cairn_node::{CairnRules, DuplexNetwork, FounderSettings, Io, Network, Node, Parts, Rules, Settings, StartError};
 use cairn_storage::MemoryDisk;
 use cairn_storage::blocking::{Blocking, Job, ThreadBlocking};
 use cairn_storage::fs::{MemoryFs, OsFs};
@@ -54,6 +54,8 @@ pub struct Member {
     pub room: Arc<AtomicU64>,
     /// How many more jobs of its tables may run; they are taken as they come.
     pub jobs_allowed: Arc<Semaphore>,
+    /// What decides its commands from its next start on.
+    pub rules: Arc<dyn Rules>,
     running: Option<(Node, Runtime)>,
     /// Held by every job of its tables' threads: they outlive its runtime.
     jobs: Arc<()>,
@@ -213,7 +215,9 @@ impl Cluster {
         let room = Arc::new(AtomicU64::new(u64::MAX));
         let jobs_allowed = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
         let network = Arc::new(self.network.clone());
-        self.members.insert(id, Member { settings, disk, network, room, jobs_allowed, running: None, jobs: Arc::default() });
+        let rules = Arc::new(CairnRules);
+        self.members
+            .insert(id, Member { settings, disk, network, room, jobs_allowed, rules, running: None, jobs: Arc::default() });
     }
 
     /// Starts those that are not running, and waits until all are ready.
@@ -232,6 +236,7 @@ impl Cluster {
     pub async fn try_start(&mut self, id: u64) -> Result<(), StartError> {
         let member = self.members.get_mut(&id).expect("is enlisted");
         let mut parts = member.disk.parts(Arc::clone(&member.network), id, &member.room);
+        parts.rules = Arc::clone(&member.rules);
         parts.blocking = Arc::new(Counted {
             threads: parts.blocking,
             allowed: Arc::clone(&member.jobs_allowed),

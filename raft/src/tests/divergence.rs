@@ -28,8 +28,8 @@ async fn a_leader_finds_the_follower_that_holds_another_state_and_not_one_that_i
     world.nodes[behind].held_tables.hold(true);
     world.write_bytes("a", 1, "event".into()).await;
     let found = || world.nodes[leader].group().followers_that_differ();
-    until("it is found", || (found() > 0).then_some(())).await;
+    until("it is found", || (!found().is_empty()).then_some(())).await;
     tokio::time::sleep(3 * world.nodes[leader].settings.timing.heartbeat).await;
-    assert_eq!(found(), 1);
+    assert_eq!(found(), [world.nodes[differs].peers().identity().node_id]);
     world.nodes[behind].held_tables.hold(false);
 }

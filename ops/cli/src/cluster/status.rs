@@ -308,10 +308,12 @@ fn shard_view(shard: u32, statuses: &[&StatusResponse]) -> Option<ShardView> {
     })
 }
 
-/// Whether two replicas of a shard have different states at the same index.
+/// Whether two replicas of a shard have different states at the same index: now, which is rare under load, or as a leader has seen before.
 fn differs(shard: u32, statuses: &[&StatusResponse]) -> bool {
     let states = || statuses.iter().flat_map(|status| &status.shard_states).filter(|state| state.shard == shard);
-    states().any(|one| states().any(|other| one.state_hash_index == other.state_hash_index && one.state_hash != other.state_hash))
+    let are_apart =
+        |one: &Shard, other: &Shard| one.state_hash_index == other.state_hash_index && one.state_hash != other.state_hash;
+    states().any(|one| !one.differing.is_empty() || states().any(|other| are_apart(one, other)))
 }
 
 #[cfg(test)]
@@ -329,6 +331,13 @@ mod tests {
         assert!(differs(0, &[&a, &b]));
         assert!(!differs(0, &[&a, &c]));
         assert!(!differs(0, &[&a, &a]));
+    }
+
+    #[test]
+    fn replicas_that_a_leader_has_seen_to_differ_do_so_at_whatever_indexes_they_are_now() {
+        let (mut leader, follower) = (status(1, 1, 1, 9, b"x"), status(2, 1, 1, 8, b"y"));
+        leader.shard_states[0].differing = vec![2];
+        assert!(differs(0, &[&leader, &follower]));
     }
 
     #[test]
