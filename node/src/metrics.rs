@@ -142,10 +142,10 @@ impl ShardMetrics {
         Self {
             append_duration: shard.histogram(
                 "cairn_append_duration_seconds",
-                "From a command's arrival at its proposer to its answer.",
+                "From the arrival of commands at their proposer to their answer; once for those of a message that share an entry.",
                 &DURATION_BUCKETS,
             ),
-            append_events: shard.counter("cairn_append_events_total", "Events that were stored since the node started."),
+            append_events: shard.counter("cairn_append_events_total", "Events that were stored while this node led the shard."),
             append_failed: shard.counter(
                 "cairn_append_failed_total",
                 "Commands that were proposed and ended without a reply: most of them may be stored all the same.",
@@ -157,7 +157,7 @@ impl ShardMetrics {
                 .counter("cairn_fenced_writes_total", "Atomic writes that were refused because a newer writer has the journal."),
             batch_commands: shard.histogram("cairn_batch_commands", "Commands gathered into one Raft entry.", &COMMANDS_BUCKETS),
             term: shard.gauge("cairn_raft_term", "The shard's term."),
-            is_leader: shard.gauge("cairn_raft_is_leader", "1 where this node leads the shard."),
+            is_leader: shard.gauge("cairn_raft_is_leader", "1 where this node leads the shard, and a quorum answers it."),
             committed: shard.gauge("cairn_raft_committed_index", "The shard's committed index as this node knows it."),
             applied: shard.gauge("cairn_raft_applied_index", "The shard's applied index on this node."),
             leader_changes: shard

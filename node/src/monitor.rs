@@ -232,6 +232,7 @@ impl Monitor {
         self.readiness.borrow().contains(&NotReady::Stopping)
     }
 
+    #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
     fn look(&self, metrics: &[ShardMetrics], seen: &mut [Seen]) {
         let mut reasons = Vec::new();
         if self.failed.borrow().is_some() {
@@ -248,9 +249,11 @@ impl Monitor {
         if self.core.disk.borrow().refuses_writes() {
             reasons.push(NotReady::ReadOnly);
         }
-        for ((shard, status), (metrics, seen)) in self.core.shards.iter().zip(&statuses).zip(metrics.iter().zip(seen)) {
-            self.sample(shard, status, metrics, seen);
+        for (index, seen) in seen.iter_mut().enumerate() {
+            self.sample(&self.core.shards[index], &statuses[index], self.heard[index].probed(), &metrics[index], seen);
         }
+        self.core.metrics.in_flight_commands.set(self.core.admission.commands() as f64);
+        self.core.metrics.in_flight_bytes.set(self.core.admission.bytes() as f64);
         self.readiness.send_if_modified(|known| {
             let changed = *known != reasons;
             if changed {
@@ -280,14 +283,18 @@ impl Monitor {
     }
 
     #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
-    fn sample(&self, shard: &Shard, status: &GroupStatus, metrics: &ShardMetrics, seen: &mut Seen) {
+    fn sample(&self, shard: &Shard, status: &GroupStatus, probed: Probed, metrics: &ShardMetrics, seen: &mut Seen) {
         metrics.term.set(status.term as f64);
-        metrics.is_leader.set(if shard.group.is_leader() { 1.0 } else { 0.0 });
+        // One that is cut off hears of no successor, and takes itself for the leader all the while.
+        let leads = shard.group.is_leader();
+        metrics.is_leader.set(if leads && probed.lacks.is_some() { 1.0 } else { 0.0 });
         metrics.committed.set(status.committed.unwrap_or(0) as f64);
         metrics.applied.set(status.applied.unwrap_or(0) as f64);
-        // Positions are dense. What was there at the start is not counted: it would look like a burst of writes.
+        // Positions are dense. What was there at the start, or comes with a checkpoint, would look like a burst of writes.
         let newest = shard.newest_position();
-        metrics.append_events.inc_by(seen.position.replace(newest).map_or(0, |before| newest.0.saturating_sub(before.0)));
+        if let Some(before) = seen.position.replace(newest).filter(|_| leads) {
+            metrics.append_events.inc_by(newest.0.saturating_sub(before.0));
+        }
         seen.hung_since = shard.group.is_disk_hung().then(|| seen.hung_since.unwrap_or_else(Instant::now));
         let leader = status.leader.as_ref().map(|leader| (leader.node_id, status.term));
         if leader.is_some() && leader != seen.leader {
@@ -304,11 +311,7 @@ impl Monitor {
         seen.followers = status.replication.keys().copied().collect();
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
     async fn upkeep(&self, damages_counted: &mut u64) {
-        let metrics = &self.core.metrics;
-        metrics.in_flight_commands.set(self.core.admission.commands() as f64);
-        metrics.in_flight_bytes.set(self.core.admission.bytes() as f64);
         let mut damages = 0;
         for (shard, heard) in self.core.shards.iter().zip(self.heard.iter()) {
             // Without a quorum nobody could make its tables good, and what can still be read of them may be all there is.
@@ -320,7 +323,7 @@ impl Monitor {
             damages += statistics.damages + shard.group.followers_that_differ().len() as u64;
         }
         // On top of what was found when the engine was opened.
-        metrics.corruption.inc_by(damages - *damages_counted);
+        self.core.metrics.corruption.inc_by(damages - *damages_counted);
         *damages_counted = damages;
     }
 }

@@ -195,7 +195,7 @@ async fn grpc_health_follows_readiness() {
 
 #[tokio::test]
 async fn metrics_carry_the_names_that_dashboards_use() {
-    let cluster = cluster_of_three().await;
+    let cluster = cluster_of_three_with(common::calm).await;
     for number in 1..=3 {
         cluster.write("account-1", number, b"x").await;
     }
@@ -230,6 +230,26 @@ async fn metrics_carry_the_names_that_dashboards_use() {
         assert!(text.contains(name), "{name} is missing in:\n{text}");
     }
     assert!(!text.contains("account-1"), "no persistence id is a label");
+}
+
+#[tokio::test]
+async fn over_all_nodes_each_event_counts_once_and_a_leader_only_while_it_has_a_quorum() {
+    let mut cluster = cluster_of_three_with(common::calm).await;
+    let leader = cluster.leader(0).await;
+    let says = async |cluster: &Cluster, node, name, value: u64| {
+        let line = format!("{name}{{shard=\"0\"}} {value}\n");
+        http(cluster, node, &get("/metrics")).await.contains(&line).then_some(())
+    };
+    cluster.write("account-1", 1, b"x").await;
+    let applied = cluster.node(leader).status()[0].applied.expect("it has applied the write");
+    eventually("the leader counts it", async || says(&cluster, leader, "cairn_append_events_total", 1).await).await;
+    for follower in [leader % 3 + 1, (leader + 1) % 3 + 1] {
+        eventually("it has looked since", async || says(&cluster, follower, "cairn_raft_applied_index", applied).await).await;
+        assert!(says(&cluster, follower, "cairn_append_events_total", 0).await.is_some());
+        assert!(says(&cluster, leader, "cairn_raft_is_leader", 1).await.is_some());
+        cluster.kill(follower);
+    }
+    eventually("it leads nobody", async || says(&cluster, leader, "cairn_raft_is_leader", 0).await).await;
 }
 
 #[tokio::test]
