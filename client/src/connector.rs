@@ -3,10 +3,12 @@
 
 use std::future::Future;
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_api::CLUSTER_ID_METADATA;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -77,7 +79,10 @@ pub(crate) async fn connect(
     address: String,
     timeout: Duration,
 ) -> Result<TokioIo<Box<dyn Io>>, NotConnected> {
-    let connected = tokio::time::timeout(timeout, connector.connect(address.clone())).await;
+    // It runs in the one task of its channel, which nobody starts again.
+    let connecting = AssertUnwindSafe(async { connector.connect(address.clone()).await }).catch_unwind();
+    let connecting = connecting.map(|ended| ended.unwrap_or_else(|_| Err(io::Error::other("the connector has panicked"))));
+    let connected = tokio::time::timeout(timeout, connecting).await;
     let connected = connected.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no connection in time")));
     connected.map(TokioIo::new).map_err(|error| NotConnected { address, error })
 }

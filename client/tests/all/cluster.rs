@@ -136,6 +136,17 @@ async fn so_is_one_that_has_led_elsewhere_for_the_connection_of_recoveries_alone
     assert!(begun.elapsed() >= Duration::from_secs(1), "it was never misled");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_connector_that_has_panicked_is_asked_again() {
+    let cluster = MemoryCairn::new();
+    let (nodes, connects) = (cluster.clone(), AtomicUsize::new(0));
+    let connector = move |address: String| {
+        assert!(connects.fetch_add(1, Ordering::Relaxed) > 0, "on purpose");
+        nodes.connect(address)
+    };
+    cluster.builder().connector(connector).build().unwrap().journal("a").unwrap().claim().await.unwrap();
+}
+
 /// Runs a call on a runtime of its own, which ends with it.
 fn on_own_runtime<T>(call: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap().block_on(call)
