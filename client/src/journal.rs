@@ -6,9 +6,7 @@ use std::time::Duration;
 use cairn_api::v1::{self, pipeline_response::response};
 use cairn_api::{Freshness, HighestReply};
 use cairn_machine::limits::SNAPSHOT_CHUNK_BYTES_MAX;
-use cairn_machine::{
-    Claim, ClaimReply, DeleteReply, DeleteTo, Invalid, PersistenceId, SequenceNumber, Slice, WriterEpoch, WriterId,
-};
+use cairn_machine::{Claim, ClaimReply, DeleteReply, DeleteTo, PersistenceId, SequenceNumber, Slice, WriterEpoch, WriterId};
 use prost::Message;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -199,9 +197,6 @@ impl Journal {
     /// Makes a writer that was made without an epoch the journal's, unless it is already: only where its first write would be stored. Returns
     /// its epoch.
     async fn take_over(&self, writer: &WriterId, highest: SequenceNumber, deadline: Instant) -> Result<WriterEpoch, Error> {
-        if writer.is_empty() {
-            return Err(Invalid::WriterId { reason: "empty" }.into());
-        }
         let known = self.read_settled(deadline).await?;
         if known.writer == *writer {
             return Ok(known.epoch);

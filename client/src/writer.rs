@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_machine::{PersistenceId, SequenceNumber, WriteOutcome, WriterEpoch, WriterId};
+use cairn_machine::{Invalid, PersistenceId, SequenceNumber, WriteOutcome, WriterEpoch, WriterId};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -131,8 +131,9 @@ impl JournalWriter {
 
     /// Stores one event and waits until it is synced on a quorum.
     ///
-    /// Dropping the call does not take the write back: it is tried on, before any later one, and ends the writer if its outcome is unknown at
-    /// its deadline. For less patience, give the journal a [shorter deadline](Journal::with_deadline).
+    /// Dropping the call does not take back a write that was [submitted](Self::submit): it is tried on, before any later one, and ends the
+    /// writer if its outcome is unknown at its deadline. One that still waited for room is never sent: [`submitted`](Self::submitted) has not
+    /// moved then. For less patience, give the journal a [shorter deadline](Journal::with_deadline).
     ///
     /// # Errors
     /// See [`Error`]. [`Error::Invalid`] and [`Error::Unavailable`] leave the writer as it was.
@@ -151,7 +152,7 @@ impl JournalWriter {
     }
 
     /// Sends one event without waiting for the answer; many may be in flight. Waits only while the client has as much in flight
-    /// as it may have.
+    /// as it may have; dropped meanwhile, it has sent nothing.
     ///
     /// # Errors
     /// [`Error::Invalid`] if it is over a limit; the error with which the writer ended, if it did; [`Error::Unavailable`] or
@@ -199,13 +200,17 @@ impl JournalWriter {
     /// its first write would: only if the highest number is found to be the one that the writer was made with.
     ///
     /// The caller finds out what became of its writes by reading up to that number: the new claim fences those that are still on
-    /// their way, so that none of them is stored any more.
+    /// their way, so that none of them is stored any more. It may do so also where the call fails or is dropped: the writer has ended
+    /// then, until another call succeeds.
     ///
     /// # Errors
     /// [`Error::Fenced`] if the journal belongs to another writer by now; [`Error::Conflict`] if others have written to it before a writer
     /// without an epoch could; [`Error::Unavailable`]; [`Error::Unknown`], after which it may be tried again; [`Error::Invalid`] for a
-    /// writer without an epoch and without a name, which nothing can fence.
+    /// writer without an epoch and without a name, which nothing can fence: it stays as it was.
     pub async fn resume(&mut self) -> Result<SequenceNumber, Error> {
+        if self.core.epoch.is_none() && self.core.writer.is_empty() {
+            return Err(Invalid::WriterId { reason: "empty" }.into());
+        }
         let mut outcomes = Vec::new();
         self.core.lock().window.abandon(&mut outcomes);
         hand_out(outcomes);

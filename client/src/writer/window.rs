@@ -339,6 +339,7 @@ impl Window {
         if !self.entries.is_empty() {
             self.give_up_from(0, "abandoned by its writer", outcomes);
         }
+        self.ended.get_or_insert_with(|| Error::Unknown { message: "the writer has begun to resume".to_owned() });
     }
 
     /// The last number that was given out.

@@ -90,6 +90,18 @@ async fn who_has_written_since_it_was_made_keeps_the_journal() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_writer_whose_resuming_was_dropped_is_not_told_that_another_one_has_the_journal() {
+    let cluster = MemoryCairn::new();
+    let mut writer = cluster.client().journal("account").unwrap().claim().await.unwrap();
+    cluster.inject(|_| Fault::LoseAnswer);
+    assert!(tokio::time::timeout(Duration::from_secs(1), writer.resume()).await.is_err());
+    cluster.inject(|_| Fault::None);
+    assert!(matches!(writer.append("0").await, Err(Error::Unknown { .. })));
+    assert_eq!(writer.resume().await.unwrap(), SequenceNumber(0));
+    assert_eq!(writer.append("0").await.unwrap().first, SequenceNumber(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_predecessor_does_not_stand_in_its_way_and_a_successor_does() {
     let journal = MemoryCairn::new().client().journal("account").unwrap();
     journal.claim().await.unwrap().append("0").await.unwrap();
@@ -107,4 +119,5 @@ async fn without_a_name_either_it_cannot_be_told_from_others() {
     let journal = MemoryCairn::new().client().journal("account").unwrap();
     let mut writer = journal.writer(WriterId::default(), None, SequenceNumber(0));
     assert!(matches!(writer.resume().await, Err(Error::Invalid { .. })));
+    writer.append("it goes on as before").await.unwrap();
 }
