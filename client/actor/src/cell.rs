@@ -238,6 +238,8 @@ impl<B: Behavior> Cell<B> {
     }
 
     fn on_recovered(&mut self, replayed: u64) {
+        // Before the user's code, which may panic at each start.
+        self.note_owed();
         if self.snapshot_if(self.kind.shared().retention.due_after_recovery(replayed)) == Save::IsWaitedFor {
             self.pending.wait_for_save(Few::default());
         }

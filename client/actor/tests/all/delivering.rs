@@ -2,6 +2,7 @@
 
 mod deploying;
 mod giving_up;
+mod owing;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -150,6 +151,8 @@ struct World {
     started: Instant,
     /// How long it takes to send a message.
     send_time: Duration,
+    /// Whether sending panics.
+    is_broken: Arc<AtomicBool>,
 }
 
 /// No message has this id, and its confirmation makes a snapshot due.
@@ -169,7 +172,15 @@ impl World {
     fn new() -> Self {
         let is_deaf = Arc::new(AtomicBool::new(false));
         let (notes, cluster, confirm_to) = (Notes::default(), MemoryCairn::new(), Arc::default());
-        Self { notes, cluster, is_deaf, confirm_to, started: Instant::now(), send_time: Duration::ZERO }
+        Self {
+            notes,
+            cluster,
+            is_deaf,
+            confirm_to,
+            started: Instant::now(),
+            send_time: Duration::ZERO,
+            is_broken: Arc::default(),
+        }
     }
 
     fn spawn(&self, seed: u64, settings: DeliverySettings) -> ActorRef<Command> {
@@ -190,11 +201,13 @@ impl World {
 
     fn process(&self, store: impl Store, seed: u64, settings: DeliverySettings) -> Entities<Sender> {
         let (notes, is_deaf, started) = (self.notes.clone(), self.is_deaf.clone(), self.started);
-        let (confirm_to, send_time) = (self.confirm_to.clone(), self.send_time);
+        let (confirm_to, send_time, is_broken) = (self.confirm_to.clone(), self.send_time, self.is_broken.clone());
         let kind = ActorKind::new(
             move |persistence_id| {
                 let (is_deaf, confirm_to, sent) = (is_deaf.clone(), confirm_to.clone(), notes.clone());
+                let is_broken = is_broken.clone();
                 let send = move |delivery: UnconfirmedDelivery<(), String>| {
+                    assert!(!is_broken.load(Ordering::Relaxed), "on purpose");
                     sent.add(format!("{} after {} s", delivery.message, started.elapsed().as_secs_f32()));
                     if !send_time.is_zero() {
                         // The clock has moved after the first poll.
@@ -385,105 +398,6 @@ async fn events_that_no_snapshot_stands_for_are_not_deleted_so_that_no_id_is_giv
     send(&actor, "b").await;
     let notes = world.notes.all();
     assert!(notes[1] == "not deleted" && notes[2].starts_with("b 2"), "{notes:?}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn entity_that_owes_messages_sends_them_after_an_outage_that_outlasts_its_restarts() {
-    let (world, store, actor) = owing(DeliverySettings::default()).await;
-    take_away(&store, Fault::None);
-    actor.tell(Command::Crash).await.unwrap_or_else(|_| panic!("it runs"));
-    seconds(600.0).await;
-    assert_eq!(actor.ask(PATIENCE, Command::Unconfirmed).await, Err(AskError::NoAnswer), "whoever asks meanwhile is told");
-    store.heal();
-    world.is_deaf.store(false, Ordering::Relaxed);
-    seconds(60.0).await;
-    assert_eq!(world.notes.all().len(), 2, "{:?}", world.notes.all());
-    assert_eq!(world.stored().await, 2, "it is confirmed, and nobody had to ask for it");
-}
-
-#[tokio::test(start_paused = true)]
-async fn message_whose_write_was_of_unknown_outcome_is_sent_after_the_outage_too() {
-    let world = World::new();
-    let store = FaultyStore::new(world.cluster.client());
-    let actor = world.spawn_on(store.clone(), 1, DeliverySettings::default());
-    assert_eq!(unconfirmed(&actor).await, 0);
-    take_away(&store, Fault::LoseAnswer);
-    let sent = actor.ask(PATIENCE, |reply_to| Command::Send("a".to_owned(), reply_to)).await;
-    assert_eq!(sent, Err(AskError::NoAnswer));
-    seconds(600.0).await;
-    store.heal();
-    seconds(60.0).await;
-    assert_eq!(world.notes.all().len(), 1, "{:?}", world.notes.all());
-    assert_eq!(world.stored().await, 2);
-}
-
-#[tokio::test(start_paused = true)]
-async fn message_that_is_stored_behind_an_event_whose_handler_panics_is_sent_after_the_outage_too() {
-    let panics = || {
-        let events = [Event::Confirmed(0), Event::Sent("a".to_owned())];
-        Effect::persist_all(events).for_each(|_, _, _| panic!("on purpose, before the message is applied"))
-    };
-    assert_sent_after_an_outage(panics, Fault::None).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn message_that_is_stored_behind_a_snapshot_whose_handler_panics_is_sent_after_the_outage_too() {
-    let panics = || {
-        let first = Effect::persist_async(Event::Confirmed(WITH_A_SNAPSHOT)).then(|_, _| panic!("on purpose, after the save"));
-        first.and(Effect::persist_async(Event::Sent("a".to_owned())))
-    };
-    assert_sent_after_an_outage(panics, Fault::None).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn message_whose_write_is_under_way_when_its_actor_fails_is_sent_after_the_outage_too() {
-    let fails = || Effect::persist_async(Event::Sent("a".to_owned()));
-    assert_sent_after_an_outage(fails, Fault::DelayAnswer(Duration::from_secs(1))).await;
-}
-
-/// An effect stores a message, its actor crashes before that is applied, and finds no store for longer than it is restarted.
-async fn assert_sent_after_an_outage(effect: fn() -> Effect<Sender>, write: Fault) {
-    let world = World::new();
-    let store = FaultyStore::new(world.cluster.client());
-    let actor = world.spawn_on(store.clone(), 1, DeliverySettings::default());
-    assert_eq!(unconfirmed(&actor).await, 0);
-    take_away(&store, write);
-    for command in [Command::Do(effect), Command::Crash] {
-        actor.tell(command).await.unwrap_or_else(|_| panic!("it runs"));
-        seconds(0.1).await;
-    }
-    let stored = world.stored().await;
-    assert!(stored > 0, "the message is stored");
-    seconds(600.0).await;
-    assert!(world.notes.all().is_empty(), "{:?}", world.notes.all());
-    store.heal();
-    seconds(60.0).await;
-    assert_eq!(world.notes.all().len(), 1, "{:?}", world.notes.all());
-    assert_eq!(world.stored().await, stored + 1, "it is confirmed, and nobody had to ask for it");
-}
-
-#[tokio::test(start_paused = true)]
-async fn entity_whose_message_was_not_stored_owes_nothing_and_is_given_up() {
-    let world = World::new();
-    let store = FaultyStore::new(world.cluster.client());
-    let actor = world.spawn_on(store.clone(), 1, DeliverySettings::default());
-    assert_eq!(unconfirmed(&actor).await, 0);
-    take_away(&store, Fault::Fail(Error::Invalid { message: "on purpose".to_owned() }));
-    let sent = actor.ask(PATIENCE, |reply_to| Command::Send("a".to_owned(), reply_to)).await;
-    assert_eq!(sent, Err(AskError::NoAnswer));
-    seconds(600.0).await;
-    assert_eq!(store.calls(Call::Recover), 1 + 1 + 2, "it is restarted for its write, twice for the outage, and then rests");
-}
-
-#[tokio::test(start_paused = true)]
-async fn entity_that_owes_messages_stops_during_an_outage_if_its_owner_says_so() {
-    let (_world, store, actor) = owing(DeliverySettings::default()).await;
-    take_away(&store, Fault::None);
-    actor.tell(Command::Crash).await.unwrap_or_else(|_| panic!("it runs"));
-    seconds(600.0).await;
-    actor.stop();
-    let stopped = tokio::time::timeout(Duration::from_secs(60), actor.stopped()).await;
-    assert!(matches!(stopped, Ok(StopReason::Failed(_))), "{stopped:?}");
 }
 
 #[tokio::test(start_paused = true)]
