@@ -78,7 +78,7 @@ pub fn typed<E: Send + 'static>(
         let is_over = item.is_err();
         Some((item, (!is_over).then_some(read)))
     });
-    until_error.filter(|item| std::future::ready(!item.as_ref().is_ok_and(Vec::is_empty))).boxed()
+    until_error.filter(|item| std::future::ready(!item.as_ref().is_ok_and(Vec::is_empty))).fuse().boxed()
 }
 
 fn decoded<E: 'static>(envelope: Envelope<StoredEvent>, format: &dyn EventFormat<E>) -> Result<Vec<Envelope<E>>, QueryError> {

@@ -42,5 +42,6 @@ async fn typed_events_are_those_of_the_format_and_what_it_cannot_read_ends_the_s
         );
         assert!(matches!(events.try_next().await, Err(QueryError::Format { sequence_number: SequenceNumber(3), .. })));
         assert!(events.next().await.is_none(), "it ends after its first error");
+        assert!(events.next().await.is_none(), "and stays so, for a loop that selects");
     }
 }
