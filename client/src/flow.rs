@@ -126,9 +126,10 @@ impl<C: Cursor> Running<C> {
 }
 
 /// Makes a read in a task of its own, which ends when this is dropped: its tries and pauses take their time, however seldom its caller polls.
-pub(crate) async fn attended<T: Send + 'static>(
-    read: impl Future<Output = Result<T, Error>> + Send + 'static,
-) -> Result<T, Error> {
+///
+/// # Errors
+/// Those of the read; [`Error::Unavailable`] if its runtime ends.
+pub async fn attended<T: Send + 'static>(read: impl Future<Output = Result<T, Error>> + Send + 'static) -> Result<T, Error> {
     let ended = AbortOnDropHandle::new(tokio::spawn(read)).await;
     ended.unwrap_or_else(|ended| Err(Error::Unavailable { message: ended.to_string() }))
 }

@@ -51,6 +51,9 @@ pub use cairn_machine::{
 pub use cluster::Cluster;
 pub use connector::{Connecting, Connector, Io};
 pub use error::Error;
+// The actor layer has streams that make reads of their own.
+#[doc(hidden)]
+pub use flow::attended;
 pub use follow::{Follow, FollowShard, FollowShardRequest, InShard, ShardEvent};
 pub use journal::{Deletion, Journal};
 // The actor layer has such deadlines too.

@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::ops::RangeInclusive;
 
-use cairn_client::{Cairn, Criteria, Error, PersistenceId, Position, SequenceNumber, Snapshot, SnapshotInfo, StoredEvent};
-use futures::future::try_join_all;
+use cairn_client::{
+    Cairn, Criteria, Error, PersistenceId, Position, SequenceNumber, Snapshot, SnapshotInfo, StoredEvent, attended,
+};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 
@@ -144,11 +145,10 @@ impl ReadJournal {
             selection.clone().journals(&cairn).try_filter(|journal| ready(journal.snapshots > 0 && journal.known.highest.0 > 0));
         let starts = listed.map_ok(move |journal| {
             let after = positions.get(&journal.shard).copied();
-            Start::after(cairn.clone(), journal.persistence_id, after)
+            // Left half done by a reader that is busy, or has dropped its `next`, a load would pass its deadline.
+            attended(Start::after(cairn.clone(), journal.persistence_id, after))
         });
-        // None is left half done while the reader is busy: its deadline would pass.
-        let loaded = starts.try_chunks(SNAPSHOTS_AHEAD_MAX).map_err(|failed| failed.1).and_then(try_join_all);
-        let starts = loaded.map_ok(|starts| stream::iter(starts.into_iter().flatten().map(Ok))).try_flatten();
+        let starts = starts.try_buffered(SNAPSHOTS_AHEAD_MAX).try_filter_map(|start| ready(Ok(start)));
         let listed = selection.journals(&self.cairn).try_filter(|journal| ready(journal.snapshots > 0));
         let deletions = listed.map_ok(|journal| (journal.persistence_id, journal.known.deleted_to));
         Ok(Reader::stream(self.cairn.clone(), starts.boxed(), events, deletions.boxed(), u64::MAX))
@@ -255,7 +255,8 @@ impl Reader {
         if last >= gap_to {
             return Ok(None);
         }
-        let snapshot = newest_snapshot(&self.cairn, persistence_id, last.0 + 1..=self.to).await?;
+        let (cairn, of, numbers) = (self.cairn.clone(), persistence_id.clone(), last.0 + 1..=self.to);
+        let snapshot = attended(async move { newest_snapshot(&cairn, &of, numbers).await }).await?;
         if let Some(snapshot) = &snapshot {
             self.last.insert(persistence_id.clone(), snapshot.info.sequence_number);
         }

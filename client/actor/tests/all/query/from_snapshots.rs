@@ -174,3 +174,16 @@ async fn a_snapshot_fills_the_part_of_a_gap_that_its_writer_did_not_leave() {
         assert_eq!(all(stream).await, ["a..2", "a..5", "a-7"]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_that_leaves_while_a_snapshot_is_loaded_gets_it_when_it_is_back() {
+    let cluster = MemoryCairn::new();
+    let world = World::of(cluster.client());
+    world.retained("a", 2, 2, 0).await;
+    let mut stream = world.read.events_by_slices_from_snapshots(None, ALL, &Offset::START).await.expect("begins");
+    cluster.break_streams_after(Some(0));
+    assert!(tokio::time::timeout(SILENCE, stream.next()).await.is_err());
+    cluster.break_streams_after(None);
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    assert_eq!(next(&mut stream, 1).await, ["a..2"]);
+}
