@@ -35,8 +35,8 @@ struct Mailboxes<C> {
     by_id: HashMap<PersistenceId, Weak<Mailbox<C>>>,
     /// How many names there may be before the next look.
     look_at: usize,
-    /// Whether all were asked to stop: no other one starts then.
-    are_stopped: bool,
+    /// Those that were there when all were asked to stop: no other one starts then. Kept for whoever asks once more what became of them.
+    stopped: Option<Vec<Arc<Mailbox<C>>>>,
 }
 
 impl<B: Behavior> Clone for Entities<B> {
@@ -47,7 +47,7 @@ impl<B: Behavior> Clone for Entities<B> {
 
 impl<B: Behavior> Entities<B> {
     pub(crate) fn new(supervisor: Supervisor<B>) -> Self {
-        let mailboxes = Mutex::new(Mailboxes { by_id: HashMap::new(), look_at: LOOK_FROM, are_stopped: false });
+        let mailboxes = Mutex::new(Mailboxes { by_id: HashMap::new(), look_at: LOOK_FROM, stopped: None });
         let starter = Arc::new(supervisor.clone());
         Self { shared: Arc::new(Shared { supervisor, starter, mailboxes }) }
     }
@@ -74,7 +74,7 @@ impl<B: Behavior> Entities<B> {
         }
         let bound = self.shared.supervisor.kind().shared().mailbox;
         let mailbox = Arc::new(Mailbox::resting(persistence_id.clone(), bound, self.shared.starter.clone()));
-        if mailboxes.are_stopped {
+        if mailboxes.stopped.is_some() {
             mailbox.stop(StopReason::Done);
         }
         mailboxes.by_id.insert(persistence_id.clone(), Arc::downgrade(&mailbox));
@@ -99,17 +99,11 @@ impl<B: Behavior> Entities<B> {
     /// Gives those that have ended by a failure or were superseded, with the reason: whatever waited for them is dropped.
     ///
     /// While the store is away or full, each command that waits takes as long as its retries do, up to the last restart: whoever cannot wait
-    /// sets itself a time.
+    /// sets itself a time, and may call again for the same answer.
     ///
     /// Akka: `GracefulShutdown` of a shard region
     pub async fn stop_all(&self) -> Vec<(PersistenceId, StopReason)> {
-        let mut living: Vec<_> = {
-            let mut mailboxes = self.mailboxes();
-            mailboxes.are_stopped = true;
-            mailboxes.by_id.values().filter_map(Weak::upgrade).collect()
-        };
-        // So that a simulation repeats.
-        living.sort_unstable_by(|one, other| one.persistence_id().cmp(other.persistence_id()));
+        let living = self.mailboxes().close();
         living.iter().for_each(|mailbox| mailbox.ask(Asked::Stop));
         let mut given_up = Vec::new();
         for mailbox in living {
@@ -125,6 +119,17 @@ impl<B: Behavior> Entities<B> {
 }
 
 impl<C> Mailboxes<C> {
+    /// Lets no other one start, and gives those that were there then.
+    fn close(&mut self) -> Vec<Arc<Mailbox<C>>> {
+        let living = || {
+            let mut living: Vec<_> = self.by_id.values().filter_map(Weak::upgrade).collect();
+            // So that a simulation repeats.
+            living.sort_unstable_by(|one, other| one.persistence_id().cmp(other.persistence_id()));
+            living
+        };
+        self.stopped.get_or_insert_with(living).clone()
+    }
+
     fn forget_the_unused(&mut self) {
         if self.by_id.len() >= self.look_at {
             self.by_id.retain(|_, mailbox| mailbox.strong_count() > 0);

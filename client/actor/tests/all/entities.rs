@@ -411,5 +411,9 @@ async fn who_stops_all_entities_hears_of_those_that_drop_their_commands() {
     persist(&former, "a").await.unwrap();
     persist(&system(world.store.clone(), 2).spawn(&scripted(&world.notes), "actor").unwrap(), "b").await.unwrap();
     former.tell(run(|_, _| Effect::persist("stale".to_owned()))).await.unwrap();
-    assert_eq!(entities.stop_all().await, [(former.persistence_id().clone(), StopReason::Superseded)]);
+    let given_up = [(former.persistence_id().clone(), StopReason::Superseded)];
+    drop(former);
+    assert_eq!(entities.stop_all().await, given_up);
+    seconds(1).await;
+    assert_eq!(entities.stop_all().await, given_up, "so does who asks again, as after a time-out");
 }
