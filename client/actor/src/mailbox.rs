@@ -12,6 +12,7 @@
 //! - Of two incarnations that claim under one name the earlier one goes no further than that.
 
 use std::collections::VecDeque;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -393,8 +394,10 @@ impl<C> Mailbox<C> {
     pub(crate) fn stop(&self, reason: StopReason) {
         self.room.close();
         self.lock().life = Life::Stopped(reason);
-        self.clear();
+        // A command may panic as it is dropped.
+        let cleared = std::panic::catch_unwind(AssertUnwindSafe(|| self.clear()));
         self.changed.notify_waiters();
+        cleared.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     }
 
     /// Waits until it is stopped for good.

@@ -94,7 +94,7 @@ impl<M> ViewRef<M> {
     /// Akka: `Update` as a message
     ///
     /// # Errors
-    /// See [`UpdateError`]. An update that nobody waits for any more is done all the same.
+    /// See [`UpdateError`]. An update that has got into the mailbox is done also where nobody waits for it any more.
     pub async fn update(&self, deadline: Duration, update: Update) -> Result<SequenceNumber, UpdateError> {
         Ok(self.actor().ask(deadline, |reply_to| Letter::Update(update, reply_to)).await??)
     }

@@ -10,7 +10,7 @@ use cairn_client::memory::MemoryCairn;
 use tokio::time::{sleep, timeout};
 
 use crate::common::meddled::{Fate, Meddled, unavailable};
-use crate::common::{Notes, PATIENCE, Scripted, Starting, persist, run, scripted, state, system};
+use crate::common::{Notes, PATIENCE, Scripted, Starting, make, persist, run, scripted, state, system};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -104,4 +104,23 @@ fn a_piped_future_that_panics_does_not_end_a_runtime_like_those_of_a_simulation(
         sleep(PATIENCE).await;
         persist(&actor, "a").await.unwrap();
     });
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_waits_for_a_stop_hears_of_it_although_a_command_panics_as_it_is_dropped() {
+    struct MustBeHandled;
+    impl Drop for MustBeHandled {
+        fn drop(&mut self) {
+            panic!("on purpose");
+        }
+    }
+    let actor = system(MemoryCairn::new().client(), 1).spawn(&scripted(&Notes::default()), "actor").unwrap();
+    actor.recovered().await.unwrap();
+    let (guard, waits) = (MustBeHandled, actor.clone());
+    // Apart from its deadline, whose timer would have it looked at once more.
+    let waiting = tokio::spawn(async move { waits.stopped().await });
+    tokio::task::yield_now().await;
+    make(&actor, |_, _| Effect::stop()).await;
+    make(&actor, move |_, _| unreachable!("it comes behind the stop: {:p}", &guard)).await;
+    assert_eq!(timeout(Duration::from_secs(60), waiting).await.unwrap().unwrap(), StopReason::Done);
 }
