@@ -254,6 +254,21 @@ async fn a_minority_answers_no_strong_read_and_takes_no_write() {
 }
 
 #[tokio::test]
+async fn a_command_that_is_in_the_log_at_its_deadline_is_unknown() {
+    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    cluster.write("account-1", 1, b"first").await;
+    let leader = cluster.leader(0).await;
+    // Without the one that leaders are handed to, nothing is committed while the leader's disk hangs.
+    cluster.kill(if leader == 1 { 2 } else { 1 });
+    let Disk::Memory { fs, .. } = &cluster.members[&leader].disk else { unreachable!("they are in memory") };
+    fs.hold_syncs(true);
+    assert_eq!(reason(cluster.journal(leader).write(timed(write_request("account-1", 2, b"late"))).await), Reason::Unknown);
+    fs.hold_syncs(false);
+    eventually("it is stored all the same", async || (cluster.payloads(leader, "account-1").await.len() == 2).then_some(()))
+        .await;
+}
+
+#[tokio::test]
 async fn the_highest_number_at_any_node_waits_for_a_write_that_was_given_up_in_the_log_and_a_reader_need_not() {
     const MOMENT: Duration = Duration::from_millis(200);
     let mut cluster = Cluster::of_calm_founders(3, 1).await;
