@@ -64,6 +64,16 @@ async fn a_call_of_a_foreign_cluster_node_or_birth_is_refused_and_moves_no_term(
     world.write("a", 1).await;
 }
 
+#[tokio::test]
+async fn a_node_that_has_lost_what_it_acknowledged_gives_no_vote_while_it_ends() {
+    let world = World::born(3).await;
+    let (lost, candidate) = (&world.nodes[0], world.nodes[1].identity());
+    let request = vote_request(lost.group().status().term + 1, 2);
+    lost.group().note_lost("on purpose".to_owned());
+    let refused = vote(&world, candidate, Party::from(&lost.info), request).await.expect_err("it does not vote");
+    assert_eq!(refused.code(), Code::DataLoss, "{refused}");
+}
+
 /// The first connection leads to this address, whichever is asked for.
 struct Misled(Connector, Mutex<Option<String>>);
 
