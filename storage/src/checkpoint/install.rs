@@ -1,10 +1,13 @@
 //! Installing a checkpoint: frame by frame into a new generation, which becomes current in one step when it is complete.
+//!
+//! Positions are held to be dense, and a journal to have no hole between two writes. That it lacks its first or last ones its readers find, here
+//! as at the sender: it would take memory for each journal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use cairn_machine::{DecodeError, JournalId, Position, SequenceNumber, StoredWrite};
+use cairn_machine::{DecodeError, JournalId, Position, SequenceNumber, ShardState, StoredWrite};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::frame::{FrameKind, Link};
@@ -223,7 +226,7 @@ struct Builder {
     rows_bytes: usize,
     run_bytes: usize,
     last_key: Option<Bytes>,
-    next_position: Option<Position>,
+    next_position: Position,
 }
 
 impl Builder {
@@ -241,7 +244,7 @@ impl Builder {
             rows_bytes: 0,
             run_bytes,
             last_key: None,
-            next_position: None,
+            next_position: ShardState::default().next_position,
         }
     }
 
@@ -299,11 +302,10 @@ impl Builder {
 
     fn check_positions(&mut self, record: &Record) -> Result<(), CheckpointError> {
         let Record::Positions(writes) = record else { return Ok(()) };
-        let first = writes.first().map(|write| write.position);
-        if self.next_position.is_some() && self.next_position != first {
+        if writes.first().is_none_or(|first| first.position != self.next_position) {
             return Err(refused("its positions have a hole"));
         }
-        self.next_position = writes.last().map(|write| write.end());
+        self.next_position = writes[writes.len() - 1].end();
         Ok(())
     }
 
@@ -382,7 +384,7 @@ impl Builder {
         }
         self.ingest()?;
         let meta = self.meta.take().ok_or_else(|| refused("it says nothing of the shard as a whole"))?;
-        if self.next_position.is_some_and(|next| next != meta.shard.next_position) {
+        if self.next_position != meta.shard.next_position {
             return Err(refused("its positions end early"));
         }
         // Last: a table without this row is an empty one.

@@ -13,7 +13,7 @@ use crate::blocking::InlineBlocking;
 use crate::engine::Engine;
 use crate::entry::EntryId;
 use crate::fjall_engine::{FjallEngine, FjallSettings};
-use crate::keys::position;
+use crate::keys::{Family, position};
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
 use crate::tables::tests::world::{Place, SHARD, World, check, delete, event, furnished, id, open, small, write, writer};
 use crate::tables::{MembershipChange, Tables, TablesError};
@@ -310,6 +310,28 @@ async fn a_digest_tells_whether_the_positions_of_a_write_are_listed_that_reaches
     let (key, value) = position::encode(&[writes[0].removed()]);
     table.ingest(&mut std::iter::once((key, Some(value)))).expect("ingests");
     assert_ne!(world.tables().digest().await.expect("is made"), digest);
+}
+
+#[tokio::test]
+async fn a_checkpoint_of_tables_that_have_lost_a_row_is_refused() {
+    let cases = [
+        (Family::Chunk, 1, "a write of journal 1 is missing"),
+        (Family::Position, 0, "its positions have a hole"),
+        (Family::Position, 1, "its positions have a hole"),
+        (Family::Position, 2, "its positions end early"),
+    ];
+    for (family, which, why) in cases {
+        let mut world = World::new(Place::memory(), small(1 << 20)).await;
+        for _ in 0..3 {
+            world.append("a", 5).await;
+            world.flush().await;
+        }
+        world.take_away(family, which);
+        let sent = frames(&world.tables().checkpoint().await.expect("is made")).await;
+        let (_engine, tables) = empty_tables().await;
+        let refusal = install(&tables, &sent).await.err().map(|error| error.to_string());
+        assert!(refusal.as_ref().is_some_and(|refusal| refusal.contains(why)), "{family:?} {which}: {refusal:?}");
+    }
 }
 
 #[tokio::test]

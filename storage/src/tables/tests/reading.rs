@@ -12,12 +12,6 @@ use crate::memory_engine::MemoryDisk;
 use crate::tables::joining::Joining;
 use crate::tables::{PositionsRead, Replay, TablesError, TablesSettings};
 
-pub(super) async fn take_away(world: &World, family: Family, which: usize) {
-    let table = world.tables().inner.table();
-    let keys = table.scan_keys(Scan::ascending(&family.start(), &family.end(), 1_000, usize::MAX)).expect("scans");
-    table.ingest(&mut std::iter::once((keys[which].clone(), None))).expect("ingests");
-}
-
 pub(super) fn is_damaged<T>(outcome: Result<T, TablesError>) -> bool {
     matches!(outcome, Err(TablesError::Damaged { .. }))
 }
@@ -31,7 +25,7 @@ async fn a_missing_chunk_is_damage_wherever_it_is() {
             world.flush().await;
         }
         world.append("a", 5).await;
-        take_away(&world, Family::Chunk, which).await;
+        world.take_away(Family::Chunk, which);
         let tables = world.tables();
         assert!(is_damaged(tables.read_events(&id("a"), replay_from(1)).await), "chunk {which}");
         let missing = SequenceNumber(which as u64 * 5 + 3);
@@ -58,7 +52,7 @@ async fn a_missing_write_that_reaches_beyond_a_deletion_is_damage_for_who_reads_
         world.flush().await;
         world.reclaimed().await;
         world.append("a", applied_later).await;
-        take_away(&world, Family::Chunk, 0).await;
+        world.take_away(Family::Chunk, 0);
         let (table, read) = (world.tables().inner.table(), PositionsRead::ALL);
         let later = format!("{flushed_later} flushed and {applied_later} applied later");
         assert!(is_damaged(world.tables().read_positions(read).await), "{later}");
@@ -75,7 +69,7 @@ async fn missing_records_of_positions_are_damage() {
             world.append("a", 5).await;
             world.flush().await;
         }
-        take_away(&world, Family::Position, which).await;
+        world.take_away(Family::Position, which);
         let read = PositionsRead::ALL;
         assert!(is_damaged(world.tables().read_positions(read).await), "record {which}");
     }
@@ -89,7 +83,7 @@ async fn a_missing_chunk_of_a_snapshot_is_damage_and_a_deleted_snapshot_is_gone(
     world.flush().await;
     let latest = world.tables().latest_snapshot(&id("a"), Criteria::LATEST).await.expect("reads").expect("was saved");
     assert_eq!(world.tables().read_snapshot_chunk(&latest, 0).await.expect("reads"), b"state".as_slice());
-    take_away(&world, Family::SnapshotChunk, 0).await;
+    world.take_away(Family::SnapshotChunk, 0);
     assert!(is_damaged(world.tables().read_snapshot_chunk(&latest, 0).await));
     // Replaced by another save at the same number.
     world.apply(vec![save("a", 1, 2, 1, SnapshotData::Inline(Bytes::from_static(b"newer")))]).await;
@@ -258,7 +252,7 @@ async fn of_journals_in_slices_that_are_not_asked_for_no_event_is_loaded() {
     world.write("b", &[event(1, &["all"])]).await;
     world.flush().await;
     // That of the second journal.
-    take_away(&world, Family::Chunk, 1).await;
+    world.take_away(Family::Chunk, 1);
     let slice = Slice::of(&id("a")).number();
     let read = PositionsRead { slices: Some((slice, slice)), ..PositionsRead::ALL };
     for page in [world.tables().read_positions(read).await, world.tables().read_tag("all", read).await] {
@@ -332,7 +326,7 @@ async fn a_chunk_holds_many_small_writes_and_a_read_of_memory_never_asks_the_eng
     let rows = table.scan_keys(Scan::ascending(&Family::Chunk.start(), &Family::Chunk.end(), 99, usize::MAX)).expect("scans");
     assert_eq!(rows.len(), 4, "200 events in chunks of up to 64");
     world.write("a", &[event(201, &[])]).await;
-    take_away(&world, Family::Chunk, 3).await;
+    world.take_away(Family::Chunk, 3);
     let tail = world.tables().read_events(&id("a"), replay_from(201)).await.expect("the tail is in memory");
     assert_eq!(tail.events.len(), 1);
     world.apply(vec![write("b", &[event(1, &[])])]).await;

@@ -7,7 +7,7 @@ use cairn_machine::{Command, Position, Refusal, Reply, SaveId, SequenceNumber, S
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::reading::{is_damaged, take_away};
+use super::reading::is_damaged;
 use super::world::{Place, World, delete, event, id, save, small, write};
 use crate::engine::{Compaction, Scan};
 use crate::keys::{Family, position};
@@ -197,7 +197,7 @@ async fn positions_behind_damage_are_joined_and_it_is_told_once_a_round() {
     world.apply(vec![delete("a", 1, true), delete("b", 8, true)]).await;
     world.flush().await;
     world.reclaimed().await;
-    take_away(&world, Family::Chunk, 0).await;
+    world.take_away(Family::Chunk, 0);
     let mut joining = Joining::default();
     let mut step = || joining.step(&*world.tables().inner.table());
     assert!(is_damaged(step()), "a write that reaches beyond the deletion is missing");

@@ -198,6 +198,13 @@ impl World {
         chunks.iter().map(|(_, value)| chunk::decode(value).expect("decodes")[0].first.0).collect()
     }
 
+    /// Loses a row that was flushed.
+    pub(crate) fn take_away(&self, family: Family, which: usize) {
+        let table = self.tables().inner.table();
+        let keys = table.scan_keys(Scan::ascending(&family.start(), &family.end(), 1_000, usize::MAX)).expect("scans");
+        table.ingest(&mut std::iter::once((keys[which].clone(), None))).expect("ingests");
+    }
+
     /// Joins the positions of removed events, as the flusher does when they are many.
     pub(crate) fn join_positions(&self) {
         Joining::default().step(&*self.tables().inner.table()).expect("joins");
