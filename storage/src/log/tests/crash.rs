@@ -121,6 +121,24 @@ async fn what_a_failed_sync_left_in_the_page_cache_is_made_durable_by_opening() 
 }
 
 #[tokio::test]
+async fn a_spare_that_a_killed_process_has_just_named_keeps_its_name_once_the_log_is_open() {
+    let fs = MemoryFs::new();
+    let running = start(&fs, small()).await;
+    append(&running.log.shard(A), entries(1, 0..1, 100)).await.expect("append");
+    let (dir, named) = (Path::new(DIR), Path::new(DIR).join("0000000002.segment"));
+    until("the spare is there", || fs.exists(&named).now_or_never().is_some_and(|is_there| is_there.expect("look"))).await;
+    running.kill().await;
+    let preparing = named.with_extension("preparing");
+    fs.rename(&named, &preparing).await.expect("rename");
+    fs.sync_dir(dir).await.expect("sync");
+    fs.rename(&preparing, &named).await.expect("rename");
+    let opened = open(&fs, small()).await.expect("open");
+    fs.crash(|| false);
+    assert!(fs.exists(&named).await.expect("look"), "what is acknowledged in it would be lost");
+    drop(opened);
+}
+
+#[tokio::test]
 async fn a_power_cut_behind_a_kill_leaves_one_slot_of_last() {
     const SHARDS: u16 = 64;
     let settings = || LogSettings { segment_bytes: 32 << 10, shards_max: SHARDS, ..small() };
