@@ -185,3 +185,18 @@ impl From<Invalid> for Error {
         Self::Invalid { message: invalid.to_string() }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_error_is_definite_behind_which_the_command_may_have_been_applied() {
+        let message = String::new;
+        let (unknown, damaged) = (Error::Unknown { message: message() }, Error::Damaged { message: message() });
+        for error in [unknown, damaged, Error::Forgotten, Error::Protocol { message: message() }] {
+            assert!(!error.is_definite(), "{error:?}");
+        }
+        assert!(Error::Unavailable { message: message() }.is_definite());
+    }
+}

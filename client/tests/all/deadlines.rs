@@ -26,6 +26,7 @@ async fn every_command_tells_unknown_from_unavailable_at_its_deadline() {
         after: Some(SequenceNumber(1)),
         atomic_writes: Vec::new(),
     };
+    let large = Payload { bytes: vec![0; 100_000].into(), ..Payload::default() };
     let overloaded = Fault::Refuse(Box::new(Failure::overloaded("test", Duration::from_millis(3))));
     for (fault, is_applied) in [(Fault::LoseAnswer, true), (Fault::Silence, true), (overloaded, false)] {
         cluster.inject(move |_| fault.clone());
@@ -34,6 +35,11 @@ async fn every_command_tells_unknown_from_unavailable_at_its_deadline() {
             ("write", cairn.write(&write).await.map(drop)),
             ("delete", journal.delete_to(SequenceNumber(1), Deletion::Logical).await.map(drop)),
             ("save", journal.save_snapshot(NewSnapshot::default()).await.map(drop)),
+            (
+                "save by a call",
+                journal.save_snapshot(NewSnapshot { payload: large.clone(), ..NewSnapshot::default() }).await.map(drop),
+            ),
+            ("delete a snapshot", journal.delete_snapshot(SequenceNumber(1), None).await.map(drop)),
             ("delete snapshots", journal.delete_snapshots(Criteria::LATEST).await.map(drop)),
             ("recover", journal.recover().start().await.map(drop)),
         ];

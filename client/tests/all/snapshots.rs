@@ -487,3 +487,12 @@ async fn a_save_that_is_overtaken_again_and_again_has_failed_unless_a_try_of_it_
     let lost = saved_after(Some(Fault::LoseRequest)).await;
     assert!(matches!(lost, Err(Error::Unknown { .. })), "{lost:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_save_that_is_forgotten_behind_a_lost_answer_is_not_made_anew() {
+    let cluster = MemoryCairn::new();
+    let mut faults = [Fault::LoseAnswer, Fault::Refuse(Box::new(Refusal::Forgotten.into()))].into_iter();
+    cluster.inject(move |_| faults.next().unwrap_or(Fault::None));
+    let saved = cluster.client().journal("account").unwrap().save_snapshot(snapshot(1, vec![1])).await;
+    assert_eq!(saved, Err(Error::Forgotten));
+}
