@@ -8,7 +8,7 @@ mod support;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use cairn_client::{Cairn, NewEvent};
 use cairn_simulation::{Outside, history_lines};
 use rustix::process::Signal;
-use support::{Cluster, now, pause, skip, wait_for};
+use support::{Cluster, now, pause, skip, traces_or_skips, wait_for};
 use tempfile::TempDir;
 
 const MIB: u64 = 1024 * 1024;
@@ -180,9 +180,8 @@ async fn write_until(cairn: Cairn, number: usize, over: Arc<AtomicBool>) -> (u64
 #[test]
 fn a_sync_that_fails_ends_the_node_and_nothing_acknowledged_is_lost() {
     let _turn = take_turns();
-    let is_there = Command::new("strace").args(["-e", "trace=none", "true"]).stderr(Stdio::null()).status();
-    if !is_there.is_ok_and(|status| status.success()) {
-        return skip("strace is not there, or may not trace");
+    if !traces_or_skips() {
+        return;
     }
     let folder = Folder::new();
     let mut cluster = laid_out(&folder.cluster());

@@ -11,3 +11,4 @@ mod demo;
 mod layering;
 mod membership;
 mod surroundings;
+mod synced_names;

@@ -332,3 +332,13 @@ pub fn read_to_end(mut pipe: impl Read) -> String {
     pipe.read_to_string(&mut text).expect("output is text");
     text
 }
+
+/// Whether system calls can be traced here; else the test is [skipped](skip).
+pub fn traces_or_skips() -> bool {
+    let traced = Command::new("strace").args(["-e", "trace=none", "true"]).stderr(Stdio::null()).status();
+    let traces = traced.is_ok_and(|status| status.success());
+    if !traces {
+        skip("strace is not there, or may not trace");
+    }
+    traces
+}
