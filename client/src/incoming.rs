@@ -63,8 +63,7 @@ impl Router {
         Opened: Future<Output = Result<Messages<M>, Failed>>,
         Received: Future<Output = Result<T, Incomplete>>,
     {
-        // The other half is for another node.
-        let silence_max = (deadline - Instant::now()) / 2;
+        let silence_max = self.silence_max(deadline - Instant::now());
         let mut retry = None;
         let mut may_be_applied = false;
         loop {

@@ -262,9 +262,8 @@ impl Cursor for ReplayCursor {
         None
     }
 
-    /// Half of what a call has: the other half is for another node.
     fn silence_max(&self) -> Duration {
-        self.client().call_deadline() / 2
+        self.client().router().silence_max(self.client().call_deadline())
     }
 
     fn broken(&mut self) {

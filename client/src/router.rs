@@ -21,8 +21,8 @@ use crate::cairn::deadline_in;
 use crate::connector::Connector;
 use crate::error::Error;
 use crate::limits::{
-    DOUBT_INTERVAL_MIN, MEMBERS_INTERVAL, RECONNECT_INTERVAL_MIN, REFRESH_INTERVAL_MIN, SILENCE_DOUBTED, STATUS_GRACE,
-    STATUS_TIMEOUT,
+    DOUBT_INTERVAL_MIN, FOLLOW_SILENCE_MAX, MEMBERS_INTERVAL, RECONNECT_INTERVAL_MIN, REFRESH_INTERVAL_MIN, SILENCE_DOUBTED,
+    STATUS_GRACE, STATUS_TIMEOUT,
 };
 use crate::node::Node;
 use crate::pipeline::IsDeposed;
@@ -460,6 +460,12 @@ impl Router {
     /// How long one try of a call may take.
     pub(crate) fn attempt_timeout(&self) -> Duration {
         self.attempt_timeout
+    }
+
+    /// How long a node may say nothing to a read that has so much time. The other half is for another node; and who gives a read more time
+    /// does not want to wait longer for one that hangs.
+    pub(crate) fn silence_max(&self, time: Duration) -> Duration {
+        (time / 2).min(FOLLOW_SILENCE_MAX.max(self.attempt_timeout))
     }
 
     /// The shards that the cluster has, once known.

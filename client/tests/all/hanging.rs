@@ -38,3 +38,19 @@ async fn a_snapshot_is_loaded_from_the_next_leader() {
     let (loaded, ()) = tokio::join!(journal.load_snapshot(Criteria::LATEST), lead_elsewhere(&cluster));
     assert_eq!(loaded.unwrap().unwrap().bytes.len(), 2_000_000);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_without_a_deadline_leaves_a_node_that_hangs_too() {
+    let (cluster, cairn) = hanging(1);
+    let journal = cairn.with_deadline(Duration::MAX).journal("account").unwrap();
+    let payload = Payload { bytes: vec![7; 2_000_000].into(), ..Payload::default() };
+    journal.save_snapshot(NewSnapshot { payload, ..NewSnapshot::default() }).await.unwrap();
+    let mut writer = journal.claim().await.unwrap();
+    for _ in 0..8 {
+        writer.append(vec![7; 500_000]).await.unwrap();
+    }
+    let reads = async { tokio::join!(journal.load_snapshot(Criteria::LATEST), journal.replay(..).start().collect_all()) };
+    let (read, ()) = tokio::join!(tokio::time::timeout(Duration::from_secs(60), reads), lead_elsewhere(&cluster));
+    let (loaded, replayed) = read.expect("both go on elsewhere");
+    assert!(loaded.unwrap().is_some() && replayed.unwrap().len() == 8);
+}
