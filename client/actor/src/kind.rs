@@ -172,6 +172,13 @@ impl Default for Supervision {
     }
 }
 
+impl WriteRetry {
+    pub(crate) fn checked(self) -> Self {
+        assert!(!self.time.is_zero(), "the first try of a write has some time");
+        self
+    }
+}
+
 impl Default for WriteRetry {
     fn default() -> Self {
         Self {
@@ -290,8 +297,12 @@ impl<B: Behavior> ActorKind<B> {
     /// raise both for large snapshots on a slow link, which [all that recover at once](crate::system::Builder::recoveries_max) share.
     ///
     /// Akka: `recovery-event-timeout`, `recovery-timeout`
+    ///
+    /// # Panics
+    /// If it is no time at all.
     #[must_use]
     pub fn recovery_idle(self, recovery_idle: Duration) -> Self {
+        assert!(!recovery_idle.is_zero(), "a journal has some time");
         self.with(|shared| shared.recovery_idle = recovery_idle)
     }
 
@@ -324,9 +335,12 @@ impl<B: Behavior> ActorKind<B> {
     }
 
     /// How long a write whose outcome is not known is handed in again.
+    ///
+    /// # Panics
+    /// If it has no time at all: the first try counts too.
     #[must_use]
     pub fn write_retry(self, write_retry: WriteRetry) -> Self {
-        self.with(|shared| shared.write_retry = write_retry)
+        self.with(|shared| shared.write_retry = write_retry.checked())
     }
 
     /// What becomes of an actor that failed.

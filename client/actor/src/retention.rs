@@ -94,7 +94,8 @@ impl<S, E> Retention<S, E> {
         Self { every: None, when: None, waits_for_saves: true }
     }
 
-    /// A snapshot at every number that so many divide, of which so many are kept.
+    /// A snapshot at every number that so many divide, of which so many are kept. Cairn takes 10,000 of a journal at most, and the oldest
+    /// goes only behind the next save: with so many kept, every later save is refused.
     ///
     /// Akka: `RetentionCriteria.snapshotEvery`.
     ///

@@ -80,9 +80,12 @@ impl<S: 'static> DurableStates<S> {
     }
 
     /// How long a change whose outcome is not known is handed in again; by default as long as an actor's.
+    ///
+    /// # Panics
+    /// If it has no time at all: the first try counts too.
     #[must_use]
     pub fn write_retry(self, write_retry: WriteRetry) -> Self {
-        Self { write_retry, ..self }
+        Self { write_retry: write_retry.checked(), ..self }
     }
 
     /// A state, with every change that was answered before.
