@@ -200,17 +200,9 @@ impl<B: Behavior> Clone for Shared<B> {
             make: self.make.clone(),
             events: self.events.clone(),
             snapshots: self.snapshots.clone(),
-            recovery: self.recovery,
-            recovery_idle: self.recovery_idle,
-            mailbox: self.mailbox,
-            stash_room: self.stash_room,
-            stash_overflow: self.stash_overflow,
-            write_retry: self.write_retry,
-            supervision: self.supervision,
-            passivate_after: self.passivate_after,
             retention: self.retention.clone(),
             filtering: self.filtering.clone(),
-            history: self.history,
+            ..*self
         }
     }
 }
@@ -364,9 +356,7 @@ impl<B: Behavior> ActorKind<B> {
     }
 
     fn with(mut self, set: impl FnOnce(&mut Shared<B>)) -> Self {
-        let mut shared = Arc::unwrap_or_clone(self.shared);
-        set(&mut shared);
-        self.shared = Arc::new(shared);
+        set(Arc::make_mut(&mut self.shared));
         self
     }
 

@@ -109,13 +109,8 @@ impl<V: View> Clone for Shared<V> {
             make: self.make.clone(),
             events: self.events.clone(),
             snapshots: self.snapshots.clone(),
-            auto_update: self.auto_update,
-            recovery: self.recovery,
             filtering: self.filtering.clone(),
-            update_idle: self.update_idle,
-            mailbox_room: self.mailbox_room,
-            stash_room: self.stash_room,
-            supervision: self.supervision,
+            ..*self
         }
     }
 }
@@ -217,9 +212,7 @@ impl<V: View> ViewKind<V> {
     }
 
     fn with(mut self, set: impl FnOnce(&mut Shared<V>)) -> Self {
-        let mut shared = Arc::unwrap_or_clone(self.shared);
-        set(&mut shared);
-        self.shared = Arc::new(shared);
+        set(Arc::make_mut(&mut self.shared));
         self
     }
 
