@@ -1,7 +1,5 @@
 //! Listing journals, page by page.
 
-use std::sync::Arc;
-
 use cairn_api::{Freshness, Listing, v1};
 use futures::{Stream, TryStreamExt, stream};
 
@@ -9,7 +7,7 @@ use crate::cairn::Cairn;
 use crate::error::Error;
 use crate::flow::attended;
 use crate::limits::LIST_PAGE_JOURNALS;
-use crate::node::Node;
+use crate::node::tries;
 use crate::router::{Effect, Target};
 
 /// The journals whose persistence id begins with a prefix, in bytewise order. Pages are read as they are needed; each page is as
@@ -105,13 +103,7 @@ impl Journals {
             limit: self.page_journals_max,
             freshness: Some(self.freshness.into()),
         };
-        let attempt = move |node: Arc<Node>| {
-            let request = request.clone();
-            async move {
-                let listed = node.journal().list(node.request(request)).await;
-                Ok(listed?.into_inner())
-            }
-        };
+        let attempt = tries(request, |node, request| async move { node.journal().list(request).await });
         let (client, target) = (self.client.clone(), self.target.clone());
         let page = attended(async move { client.router().call(&target, Effect::Read, client.deadline(), attempt).await }).await?;
         let listings: Result<Vec<_>, _> = page.journals.into_iter().map(Listing::try_from).collect();

@@ -14,6 +14,8 @@ use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::pipeline_response::response;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_api::v1::{Reason, ShortAnswer};
+use futures::FutureExt;
+use futures::future::Map;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::service::interceptor::InterceptedService;
@@ -172,3 +174,16 @@ impl std::fmt::Debug for Node {
         write!(f, "Node({})", self.address)
     }
 }
+
+/// One try of a call that sends a message, for the router to make at any node, as often as it takes.
+pub(crate) fn tries<M: Clone, Answer, Sent: Future<Output = Result<tonic::Response<Answer>, tonic::Status>>>(
+    message: M,
+    send: impl Fn(Arc<Node>, tonic::Request<M>) -> Sent,
+) -> impl Fn(Arc<Node>) -> Try<Sent, Answer> {
+    move |node| {
+        let request = node.request(message.clone());
+        send(node, request).map(|answer| Ok(answer?.into_inner()))
+    }
+}
+
+type Try<Sent, Answer> = Map<Sent, fn(<Sent as Future>::Output) -> Result<Answer, Failed>>;

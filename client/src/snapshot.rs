@@ -21,7 +21,7 @@ use crate::error::Error;
 use crate::incoming::{Incoming, Incomplete};
 use crate::journal::Journal;
 use crate::limits::{OVERTAKEN_TRIES_MAX, PIPELINED_SAVE_BYTES_MAX, UPLOAD_TRIES_MAX};
-use crate::node::Node;
+use crate::node::{Node, tries};
 use crate::pipeline::RequestKind;
 use crate::router::Effect;
 use crate::save_turns::Place;
@@ -217,13 +217,7 @@ impl Journal {
             freshness: Some(self.freshness().into()),
             in_pages: true,
         };
-        let attempt = |node: Arc<Node>| {
-            let request = request.clone();
-            async move {
-                let listed = node.snapshots().list(node.request(request)).await;
-                Ok(listed?.into_inner())
-            }
-        };
+        let attempt = tries(request, |node, request| async move { node.snapshots().list(request).await });
         self.client().router().call(&self.read_target(), Effect::Read, deadline, attempt).await
     }
 
@@ -250,14 +244,8 @@ impl Journal {
             epoch,
         };
         let request = v1::DeleteSnapshotRequest::from(delete);
-        let attempt = |node: Arc<Node>| {
-            let request = request.clone();
-            async move {
-                let deleted = node.snapshots().delete(node.request(request)).await;
-                Ok(deleted?.into_inner().deleted)
-            }
-        };
-        self.client().router().call(&self.target(), Effect::Command, deadline, attempt).await
+        let attempt = tries(request, |node, request| async move { node.snapshots().delete(request).await });
+        Ok(self.client().router().call(&self.target(), Effect::Command, deadline, attempt).await?.deleted)
     }
 
     /// Deletes the snapshots within the bounds. It first reads how many saves there were, with those that the leader has taken in: one that is
@@ -298,13 +286,7 @@ impl Journal {
                 _ => Err(Error::of_another_kind()),
             };
         }
-        let attempt = |node: Arc<Node>| {
-            let request = request.clone();
-            async move {
-                let saved = node.snapshots().save(node.request(request)).await;
-                Ok(saved?.into_inner())
-            }
-        };
+        let attempt = tries(request, |node, request| async move { node.snapshots().save(request).await });
         let saved = self.client().router().call_as_part(&self.target(), Effect::Command, may_be_saved, deadline, attempt).await?;
         SaveReply::try_from(saved).map_err(Error::unreadable)
     }
@@ -332,14 +314,10 @@ impl Journal {
                 bytes: bytes.slice(start..end),
             };
             let request = v1::UploadRequest::from(chunk);
-            let attempt = |node: Arc<Node>| {
-                let request = request.clone();
-                async move {
-                    let uploaded = node.snapshots().upload(node.request(request)).await;
-                    Ok(uploaded?.into_inner().chunks)
-                }
-            };
-            match self.client().router().call_as_part(&self.target(), Effect::Read, may_be_saved, deadline, attempt).await {
+            let attempt = tries(request, |node, request| async move { node.snapshots().upload(request).await });
+            let uploaded =
+                self.client().router().call_as_part(&self.target(), Effect::Read, may_be_saved, deadline, attempt).await;
+            match uploaded.map(|uploaded| uploaded.chunks) {
                 Ok(chunks) if chunks > index => index = chunks.min(count),
                 Ok(chunks) => return Err(Error::protocol(format!("{chunks} chunks after number {index} was sent"))),
                 Err(Error::UploadIncomplete { chunks }) if losses < UPLOAD_TRIES_MAX && chunks < index => {

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::journal::Journal;
 use crate::limits::{WITHDRAWAL_TIME_KEPT, WITHDRAWAL_TIME_MAX};
-use crate::node::Node;
+use crate::node::tries;
 use crate::router::Effect;
 
 /// The withdrawal of an upload, ready to be made. Dropped, it is made in the background.
@@ -25,10 +25,7 @@ impl Withdrawal {
     pub(super) fn of(journal: &Journal, save_id: SaveId, turn: OwnedSemaphorePermit) -> Self {
         let (router, target) = (Arc::clone(journal.client().router()), journal.target());
         let request = v1::WithdrawRequest::from(WithdrawUpload { persistence_id: journal.persistence_id().clone(), save_id });
-        let attempt = move |node: Arc<Node>| {
-            let request = request.clone();
-            async move { Ok(node.snapshots().withdraw(node.request(request)).await?) }
-        };
+        let attempt = tries(request, |node, request| async move { node.snapshots().withdraw(request).await });
         Self(Some(Box::pin(async move {
             // Where it fails the shard drops the upload by itself, later.
             drop(router.call(&target, Effect::Command, Instant::now() + WITHDRAWAL_TIME_MAX, attempt).await);
