@@ -158,8 +158,7 @@ impl Journal {
         let mut tries = 0;
         loop {
             let known = self.read_at_the_leader(deadline).await?;
-            let claim = Claim { persistence_id: self.persistence_id.clone(), writer: writer.clone(), epoch_read: known.epoch };
-            match self.send_claim(claim, deadline).await {
+            match self.send_claim(&known, &writer, deadline).await {
                 Ok(reply) => return Ok(self.claimed_writer(writer, reply.epoch, reply.highest)),
                 Err(Error::EpochMoved { .. }) if tries < CLAIM_TRIES_MAX => tries += 1,
                 Err(error) => return Err(error),
@@ -236,8 +235,7 @@ impl Journal {
 
     /// Claims the journal, only if nobody else has claimed it since it was known so.
     async fn claim_as_known(&self, known: &HighestReply, writer: &WriterId, deadline: Instant) -> Result<ClaimReply, Error> {
-        let claim = Claim { persistence_id: self.persistence_id.clone(), writer: writer.clone(), epoch_read: known.epoch };
-        self.send_claim(claim, deadline).await.map_err(|error| match error {
+        self.send_claim(known, writer, deadline).await.map_err(|error| match error {
             Error::EpochMoved { epoch, writer } => Error::Fenced { epoch, writer, highest: known.highest },
             error => error,
         })
@@ -319,7 +317,8 @@ impl Journal {
         Request { target: self.target(), kind, body: message.encode_to_vec().into(), deadline }
     }
 
-    async fn send_claim(&self, claim: Claim, deadline: Instant) -> Result<ClaimReply, Error> {
+    async fn send_claim(&self, known: &HighestReply, writer: &WriterId, deadline: Instant) -> Result<ClaimReply, Error> {
+        let claim = Claim { persistence_id: self.persistence_id.clone(), writer: writer.clone(), epoch_read: known.epoch };
         let request = self.command(RequestKind::Claim, &v1::ClaimRequest::from(claim), deadline);
         match request.call(self.client.router()).await? {
             response::Kind::Claim(response) => ClaimReply::try_from(response).map_err(Error::unreadable),

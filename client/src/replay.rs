@@ -171,7 +171,7 @@ impl ReplayCursor {
     /// A stream begins, of this state.
     fn opened(&mut self, state: State) -> Result<(), Error> {
         self.is_opening = false;
-        let Some(first) = self.state.filter(|_| self.has_begun) else {
+        let Some(first) = self.state else {
             self.state = Some(state);
             return Ok(());
         };

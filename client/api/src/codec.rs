@@ -66,46 +66,14 @@ macro_rules! bounded {
     ($($message:ident),* $(,)?) => { $(impl Bounded for crate::v1::$message {})* };
 }
 
-bounded!(
-    AddRequest,
-    ChangeResponse,
-    ClaimRequest,
-    ClaimResponse,
-    DeleteSnapshotRequest,
-    DeleteSnapshotsRequest,
-    DeleteSnapshotsResponse,
-    DeleteToRequest,
-    DeleteToResponse,
-    FollowRequest,
-    FollowResponse,
-    FollowShardRequest,
-    FollowShardResponse,
-    HighestRequest,
-    HighestResponse,
-    ListRequest,
-    ListResponse,
-    ListSnapshotsRequest,
-    ListSnapshotsResponse,
-    LoadRequest,
-    LoadResponse,
-    PipelineResponse,
-    RecoverRequest,
-    RecoverResponse,
-    RemoveRequest,
-    ReplaceRequest,
-    ReplayRequest,
-    ReplayResponse,
-    SaveRequest,
-    SaveResponse,
-    StatusRequest,
-    StatusResponse,
-    TransferLeaderRequest,
-    UploadRequest,
-    UploadResponse,
-    WithdrawRequest,
-    WithdrawResponse,
-    WriteResponse,
-);
+bounded! {
+    AddRequest, ChangeResponse, ClaimRequest, ClaimResponse, DeleteSnapshotRequest, DeleteSnapshotsRequest,
+    DeleteSnapshotsResponse, DeleteToRequest, DeleteToResponse, FollowRequest, FollowResponse, FollowShardRequest,
+    FollowShardResponse, HighestRequest, HighestResponse, ListRequest, ListResponse, ListSnapshotsRequest,
+    ListSnapshotsResponse, LoadRequest, LoadResponse, PipelineResponse, RecoverRequest, RecoverResponse, RemoveRequest,
+    ReplaceRequest, ReplayRequest, ReplayResponse, SaveRequest, SaveResponse, StatusRequest, StatusResponse,
+    TransferLeaderRequest, UploadRequest, UploadResponse, WithdrawRequest, WithdrawResponse, WriteResponse,
+}
 
 /// Encodes as prost does, and decodes what has been counted.
 #[derive(Clone, Debug)]

@@ -1,6 +1,6 @@
 //! Cairn's public wire schema, and its conversion from and to the vocabulary of the rules.
 //!
-//! Why a crate of its own: server and client must agree, so each conversion exists once, in both directions, next to the schema.
+//! Why a crate of its own: server and client must agree, so what both of them convert stands once, next to the schema.
 //! Input is parsed here: what comes out of a conversion is within every limit of [`cairn_machine::limits`], and what goes over one is
 //! refused with the name of the field, its size and the limit. A node has the rules check a command once more before it is proposed, as
 //! what is committed is applied.

@@ -124,9 +124,3 @@ impl From<DeleteSnapshotsReply> for v1::DeleteSnapshotsResponse {
         Self { deleted: reply.deleted }
     }
 }
-
-impl From<v1::DeleteSnapshotsResponse> for DeleteSnapshotsReply {
-    fn from(wire: v1::DeleteSnapshotsResponse) -> Self {
-        Self { deleted: wire.deleted }
-    }
-}

@@ -4,8 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use cairn_client::{
-    Cairn, Criteria, Deletion, Error, Journal, NewSnapshot, PersistenceId, SequenceNumber, Snapshot, StoredEvent, Write,
-    WriteReply,
+    Cairn, Criteria, Deletion, Error, Journal, NewSnapshot, PersistenceId, SequenceNumber, Snapshot, Write, WriteReply,
 };
 use futures::StreamExt;
 
@@ -18,10 +17,6 @@ fn claimed(cairn: &Cairn, persistence_id: &PersistenceId, claim: Option<&Claim>)
         None => journal,
         Some(claim) => journal.in_the_name_of(&claim.writer, Some(claim.epoch)),
     }
-}
-
-fn events(stream: impl futures::Stream<Item = Result<StoredEvent, Error>> + Send + 'static) -> Events {
-    stream.boxed()
 }
 
 impl JournalStore for Cairn {
@@ -50,7 +45,7 @@ impl JournalStore for Cairn {
                 }
                 None => (None, journal.highest_acknowledged().await?.highest),
             };
-            Ok(Recovered { claim, snapshot: recovered.snapshot, events: events(recovered.events), highest })
+            Ok(Recovered { claim, snapshot: recovered.snapshot, events: recovered.events.boxed(), highest })
         })
     }
 
@@ -63,11 +58,11 @@ impl JournalStore for Cairn {
     }
 
     fn replay(&self, persistence_id: &PersistenceId, numbers: RangeInclusive<u64>, max: u64) -> Events {
-        events(self.journal_of(persistence_id.clone()).replay(numbers).max(max).start())
+        self.journal_of(persistence_id.clone()).replay(numbers).max(max).start().boxed()
     }
 
     fn follow(&self, persistence_id: &PersistenceId, from: SequenceNumber) -> Events {
-        events(self.journal_of(persistence_id.clone()).follow(from.0))
+        self.journal_of(persistence_id.clone()).follow(from.0).boxed()
     }
 
     fn highest(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber> {
