@@ -17,7 +17,7 @@ use clap::{Args, ValueEnum};
 use crate::connect::connect;
 use crate::destination::Destination;
 use crate::node_client::NodeClient;
-use crate::output::{Format, Output, Row, remark};
+use crate::output::{Format, Row, remark};
 use crate::shared::Shared;
 
 /// How long a node may take to say what it uses: a node under full load answers late.
@@ -143,12 +143,12 @@ fn tell(report: &cairn_bench::Report, json: Option<Option<Destination>>, shared:
              (standard error {standard_error:.3})"
         ));
     }
-    let output = if matches!(json, Some(None)) { Output { format: Format::Json } } else { shared.output() };
+    let output = if matches!(json, Some(None)) { Format::Json } else { shared.output };
     if let Some(mut json) = json.flatten() {
         json.write_all(&serde_json::to_vec_pretty(report)?).context("write the report as JSON")?;
         json.finish()?;
     }
-    match output.format {
+    match output {
         Format::Json => output.record(report),
         Format::Table => output.rows(&report.points),
     }

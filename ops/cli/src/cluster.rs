@@ -10,7 +10,7 @@ use cairn_machine::{NodeId, ShardId};
 use clap::Subcommand;
 
 use crate::connect::connect;
-use crate::output::Output;
+use crate::output::Format;
 use crate::shared::Shared;
 use serde::Serialize;
 
@@ -80,13 +80,13 @@ pub async fn run(command: &ClusterCommand, shared: &Shared) -> anyhow::Result<()
             connected(shared).await?.transfer_leader(shard.map(ShardId), to.map(NodeId)).await?
         }
     };
-    show(shared.output(), steps)
+    show(shared.output, steps)
 }
 
 async fn connected(shared: &Shared) -> anyhow::Result<Cluster> {
     Ok(connect(shared).await?.cluster())
 }
 
-fn show(output: Output, steps: Vec<String>) -> anyhow::Result<()> {
+fn show(output: Format, steps: Vec<String>) -> anyhow::Result<()> {
     output.record_or_lines(&Changed { steps: steps.clone() }, &steps)
 }

@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 
 use crate::exit::Stop;
 use crate::log_lines;
-use crate::output::{Format, Output, Row, line, plain};
+use crate::output::{Format, Row, line, plain};
 use crate::settings::{self, Effective, Flag, Loaded, Problem, Sources};
 
 /// `cairn config ..`
@@ -127,10 +127,10 @@ impl Row for Effective {
 ///
 /// # Errors
 /// Everything that is wrong with the settings.
-pub fn run(command: &ConfigCommand, output: Output) -> anyhow::Result<()> {
+pub fn run(command: &ConfigCommand, output: Format) -> anyhow::Result<()> {
     match command {
         ConfigCommand::Check(arguments) => output.rows(&arguments.load()?.effective()),
-        ConfigCommand::Default => match output.format {
+        ConfigCommand::Default => match output {
             Format::Table => line(format_args!("{}", DEFAULT_FILE.trim_end())),
             Format::Json => output.record(&Settings::default()),
         },

@@ -148,7 +148,7 @@ struct HighestView {
 async fn highest(persistence_id: &str, shared: &Shared) -> anyhow::Result<()> {
     let journal = connect(shared).await?.journal(persistence_id)?;
     let known = journal.highest().await?;
-    shared.output().record(&HighestView {
+    shared.output.record(&HighestView {
         persistence_id: persistence_id.to_owned(),
         highest: known.highest.0,
         deleted_to: known.deleted_to.0,
@@ -175,7 +175,7 @@ async fn delete_to(persistence_id: &str, to: DeleteBound, permanent: bool, share
         DeleteBound::To(number) => SequenceNumber(number),
     };
     let deleted = journal.delete_to(to, deletion).await?;
-    shared.output().record(&DeletedView {
+    shared.output.record(&DeletedView {
         persistence_id: persistence_id.to_owned(),
         deleted_to: deleted.deleted_to.0,
         highest: deleted.highest.0,
@@ -248,7 +248,7 @@ async fn list(prefix: &str, limit: Option<usize>, shared: &Shared) -> anyhow::Re
         if page.is_empty() && shown > 0 {
             return Ok(());
         }
-        shared.output().page(&page)?;
+        shared.output.page(&page)?;
         shown += page.len();
         if page.len() < PAGE_JOURNALS {
             return Ok(());

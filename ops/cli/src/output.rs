@@ -32,41 +32,35 @@ pub trait Item: Serialize {
     fn text(&self) -> String;
 }
 
-/// Writes results to standard output.
-#[derive(Clone, Copy, Debug)]
-pub struct Output {
-    /// How they look.
-    pub format: Format,
-}
-
-impl Output {
+/// Each writes to standard output.
+impl Format {
     /// Several results, at once.
     pub fn rows<R: Row>(self, rows: &[R]) -> anyhow::Result<()> {
-        match self.format {
-            Format::Json => self.json(&rows),
-            Format::Table => line(format_args!("{}", table(R::COLUMNS, rows.iter().map(Row::cells)))),
+        match self {
+            Self::Json => self.json(&rows),
+            Self::Table => line(format_args!("{}", table(R::COLUMNS, rows.iter().map(Row::cells)))),
         }
     }
 
     /// Several results of a stream: a table of their own for people, a line each for programs.
     pub fn page<R: Row>(self, rows: &[R]) -> anyhow::Result<()> {
-        match self.format {
-            Format::Json => rows.iter().try_for_each(json_line),
-            Format::Table => self.rows(rows),
+        match self {
+            Self::Json => rows.iter().try_for_each(json_line),
+            Self::Table => self.rows(rows),
         }
     }
 
     /// One result of a stream: a line.
     pub fn item(self, item: &impl Item) -> anyhow::Result<()> {
-        match self.format {
-            Format::Json => json_line(item),
-            Format::Table => line(format_args!("{}", one_line(&item.text()))),
+        match self {
+            Self::Json => json_line(item),
+            Self::Table => line(format_args!("{}", one_line(&item.text()))),
         }
     }
 
     /// One result: names and values for people, an object for programs.
     pub fn record(self, record: &impl Serialize) -> anyhow::Result<()> {
-        if self.format == Format::Json {
+        if self == Self::Json {
             return self.json(record);
         }
         line(format_args!("{}", names_and_values(&serde_json::to_value(record)?)))
@@ -74,9 +68,9 @@ impl Output {
 
     /// A record for programs, lines for people.
     pub fn record_or_lines(self, record: &impl Serialize, lines: &[String]) -> anyhow::Result<()> {
-        match self.format {
-            Format::Json => self.json(record),
-            Format::Table => lines.iter().try_for_each(|each| line(format_args!("{}", one_line(each)))),
+        match self {
+            Self::Json => self.json(record),
+            Self::Table => lines.iter().try_for_each(|each| line(format_args!("{}", one_line(each)))),
         }
     }
 

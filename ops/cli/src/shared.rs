@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::output::{Format, Output};
+use crate::output::Format;
 
 /// Where the nodes of `cairn dev` listen for clients.
 const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
@@ -55,10 +55,5 @@ impl Shared {
             "the cluster at {} (--endpoints or CAIRN_ENDPOINTS says where, `cairn dev` starts one)",
             self.endpoints.join(", ")
         )
-    }
-
-    /// Where results go.
-    pub fn output(&self) -> Output {
-        Output { format: self.output }
     }
 }

@@ -213,7 +213,7 @@ async fn save(cairn: &Cairn, bytes: Vec<u8>, arguments: &SaveArguments, shared: 
         timestamp: arguments.timestamp,
     };
     let saved = progress::of_snapshot("save", journal, async |journal| journal.save_snapshot(snapshot).await).await?;
-    shared.output().record(&SavedView {
+    shared.output.record(&SavedView {
         persistence_id: arguments.persistence_id.clone(),
         sequence_number: arguments.sequence_number,
         timestamp: saved.timestamp,
@@ -239,14 +239,14 @@ async fn load(persistence_id: &str, file: &Path, bounds: &Bounds, shared: &Share
     };
     to.write_all(&snapshot.bytes).with_context(|| format!("write {}", file.display()))?;
     to.finish()?;
-    shared.output().record(&SnapshotView::of(&snapshot.info))
+    shared.output.record(&SnapshotView::of(&snapshot.info))
 }
 
 async fn list(persistence_id: &str, bounds: &Bounds, shared: &Shared) -> anyhow::Result<()> {
     let journal = connect(shared).await?.journal(persistence_id)?;
     let snapshots = journal.snapshots(bounds.criteria()).await?;
     let views: Vec<_> = snapshots.iter().map(SnapshotView::of).collect();
-    shared.output().rows(&views)
+    shared.output.rows(&views)
 }
 
 async fn delete(persistence_id: &str, which: &Which, bounds: &Bounds, shared: &Shared) -> anyhow::Result<()> {
@@ -255,7 +255,7 @@ async fn delete(persistence_id: &str, which: &Which, bounds: &Bounds, shared: &S
         Some(number) => journal.delete_snapshot(SequenceNumber(number), None).await?,
         None => delete_existing(&journal, bounds.criteria()).await?,
     };
-    shared.output().record(&DeletedView { persistence_id: persistence_id.to_owned(), deleted })
+    shared.output.record(&DeletedView { persistence_id: persistence_id.to_owned(), deleted })
 }
 
 /// Deletes the snapshots that are there now. An error names the last one's number: who tries again with that as a bound deletes no

@@ -139,12 +139,12 @@ pub async fn run(check: bool, shared: &Shared) -> anyhow::Result<()> {
 impl ClusterView {
     fn print(&self, shared: &Shared) -> anyhow::Result<()> {
         match shared.output {
-            Format::Json => shared.output().record(self)?,
+            Format::Json => shared.output.record(self)?,
             Format::Table => {
                 line(format_args!("cluster {}", self.cluster_id))?;
-                shared.output().rows(&self.nodes)?;
+                shared.output.rows(&self.nodes)?;
                 line(format_args!(""))?;
-                shared.output().rows(&self.shards)?;
+                shared.output.rows(&self.shards)?;
             }
         }
         Ok(())

@@ -75,7 +75,7 @@ pub async fn run(arguments: &AppendArguments, shared: &Shared) -> anyhow::Result
     let (Some(first), Some(last)) = (appended.first(), appended.last()) else {
         return Err(anyhow!(Stop::input("there is no event to append")));
     };
-    let told = shared.output().record(&AppendedView {
+    let told = shared.output.record(&AppendedView {
         persistence_id: arguments.persistence_id.clone(),
         first: first.first.0,
         last: last.last.0,

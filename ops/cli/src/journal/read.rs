@@ -80,7 +80,7 @@ pub async fn read(arguments: &ReadArguments, shared: &Shared) -> anyhow::Result<
     };
     let mut events = source.replay(&persistence_id, range).take(arguments.max.unwrap_or(usize::MAX));
     while let Some(event) = events.try_next().await? {
-        shared.output().item(&EventView::of(&persistence_id, event))?;
+        shared.output.item(&EventView::of(&persistence_id, event))?;
     }
     Ok(())
 }
@@ -96,13 +96,13 @@ pub async fn tail(arguments: &TailArguments, shared: &Shared) -> anyhow::Result<
             let journal = cairn.journal(persistence_id.as_str())?;
             let mut events = journal.follow(arguments.from);
             while let Some(event) = events.next().await? {
-                shared.output().item(&EventView::of(journal.persistence_id(), event))?;
+                shared.output.item(&EventView::of(journal.persistence_id(), event))?;
             }
         }
         (None, Some(shard)) => {
             let mut events = cairn.follow_shard(ShardId(shard), Position(arguments.after)).start();
             while let Some(event) = events.next().await? {
-                shared.output().item(&EventView::of(&event.persistence_id, event.stored))?;
+                shared.output.item(&EventView::of(&event.persistence_id, event.stored))?;
             }
         }
         (None, None) => {}

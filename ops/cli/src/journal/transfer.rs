@@ -90,7 +90,7 @@ pub async fn import_file(file: &Path, in_flight: u16, shared: &Shared) -> anyhow
     let imported = import(InputWrites::new(input), &cairn, &bar, pace).await;
     bar.bar.finish_and_clear();
     let imported = imported.map_err(|error| stopped(file, error))?;
-    shared.output().record(&ImportedView { events: imported.events, atomic_writes: imported.atomic_writes })
+    shared.output.record(&ImportedView { events: imported.events, atomic_writes: imported.atomic_writes })
 }
 
 /// What is imported, and a bar that shows how much of it was read.
@@ -134,7 +134,7 @@ pub async fn export_file(file: &Path, prefix: &str, order: Order, from: &FromNod
         let events = export_told(&source, prefix, order, &mut out, &progress::of_unknown("export")).await;
         let events = events.with_context(|| format!("export to {}", file.display()))?;
         out.finish()?;
-        shared.output().record(&ExportedView { events, file: file.to_owned() })?;
+        shared.output.record(&ExportedView { events, file: file.to_owned() })?;
     } else {
         // Events that come on a terminal show by themselves how it goes on.
         let bar = if io::stdout().is_terminal() { ProgressBar::hidden() } else { progress::of_unknown("export") };
