@@ -66,7 +66,8 @@ impl From<Exit> for ExitCode {
 }
 
 /// An error that carries its exit code.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
 pub struct Stop {
     /// The code.
     pub exit: Exit,
@@ -84,11 +85,3 @@ impl Stop {
         Self::new(Exit::Input, message)
     }
 }
-
-impl std::fmt::Display for Stop {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Stop {}

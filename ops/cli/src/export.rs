@@ -96,9 +96,7 @@ impl Losses {
 }
 
 async fn by_id<W: Write, P: Fn(u64)>(source: &Source, prefix: &str, writer: &mut LineWriter<'_, W, P>) -> Result<()> {
-    let journals = futures::stream::try_unfold(source.journals(prefix), |mut journals| async move {
-        Ok(journals.next().await?.map(|journal| (journal.persistence_id, journals)))
-    });
+    let journals = source.journals(prefix).into_stream().map_ok(|journal| journal.persistence_id);
     let begin = |persistence_id: PersistenceId| async move {
         let mut events = Events::new(source, persistence_id);
         // The first message of it is fetched here, before its turn comes.

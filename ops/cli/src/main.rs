@@ -1,7 +1,7 @@
 //! Cairn's one binary: a node, a local cluster, and the operator's commands.
 //!
 //! Where to start reading: `arguments` holds every command; each family of commands has a file of its name; `exit` has the table
-//! of exit codes. `import`, `lines` and `local` are shared: the demo, the commands and the tests use the same code.
+//! of exit codes. `import`, `lines` and `local` are shared: the demo uses the same code as the commands.
 
 mod allocator;
 mod arguments;

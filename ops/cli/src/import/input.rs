@@ -10,7 +10,7 @@ use std::io;
 
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX};
 use cairn_machine::{AtomicWrite, Event, Invalid, PersistenceId, SequenceNumber, check_event, check_size};
-use tokio::io::{AsyncBufRead, AsyncBufReadExt};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 
 use crate::lines::{Line, LineError};
 
@@ -24,9 +24,9 @@ pub struct InputWrite {
     pub persistence_id: PersistenceId,
     /// The line of its first event, from 1.
     pub line: u64,
-    /// The events, for whoever compares what is stored with what was sent.
+    /// The events that are sent.
     pub events: Vec<Event>,
-    /// The same events, encoded.
+    /// The same events as the rules have checked and measured them.
     pub atomic_write: AtomicWrite,
 }
 
@@ -177,22 +177,10 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
     /// Reads until the end of a line stands in `bytes`; false at the end of the input.
     async fn read_line(&mut self) -> Result<bool, InputError> {
         let line = self.line + 1;
-        loop {
-            let found = self.input.fill_buf().await.map_err(|source| InputError::Read { line, source })?;
-            if found.is_empty() {
-                return Ok(!self.bytes.is_empty());
-            }
-            let end = found.iter().position(|&byte| byte == b'\n').map(|index| index + 1);
-            let taken = end.unwrap_or(found.len());
-            self.bytes.extend_from_slice(&found[..taken]);
-            self.input.consume(taken);
-            if self.bytes.len() > LINE_BYTES_MAX {
-                return Err(InputError::TooLong { line });
-            }
-            if end.is_some() {
-                return Ok(true);
-            }
-        }
+        // What a call has read that was dropped is there still.
+        let mut bounded = (&mut self.input).take((LINE_BYTES_MAX + 1).saturating_sub(self.bytes.len()) as u64);
+        bounded.read_until(b'\n', &mut self.bytes).await.map_err(|source| InputError::Read { line, source })?;
+        if self.bytes.len() > LINE_BYTES_MAX { Err(InputError::TooLong { line }) } else { Ok(!self.bytes.is_empty()) }
     }
 
     /// Takes the line that was read into the open atomic write; gives back the one that it closed.
