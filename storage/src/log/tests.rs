@@ -14,6 +14,7 @@ use crate::fs::{MemoryFs, OpenMode};
 mod cramped;
 mod crash;
 mod damage;
+mod forged;
 mod format;
 mod inspect;
 mod model;
