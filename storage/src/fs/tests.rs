@@ -214,3 +214,14 @@ async fn a_new_folder_is_its_owners_alone() {
     crate::fjall_engine::FjallEngine::open(&tables, Default::default()).expect("they are made");
     assert_eq!([dir, tables].map(|dir| std::fs::metadata(dir).expect("it is there").permissions().mode() & 0o777), [0o700; 2]);
 }
+
+#[tokio::test]
+async fn nothing_of_a_longer_file_that_a_crash_has_left_beside_it_gets_into_one_that_is_written_atomically() {
+    let (dir, disks) = disks().await;
+    for fs in disks {
+        let left = fs.open(&dir.path().join("a.tmp"), OpenMode::Create).await.expect("open");
+        left.write_at(0, Bytes::from_static(b"an earlier try")).await.expect("write");
+        write_file_atomically(&*fs, &dir.path().join("a"), Bytes::from_static(b"new")).await.expect("write");
+        assert_eq!(read_file(&*fs, &dir.path().join("a"), 100).await.expect("read"), &b"new"[..]);
+    }
+}

@@ -1,5 +1,7 @@
 //! Segments: given back, used again, and held by none longer than needed.
 
+use futures::future::try_join_all;
+
 use super::*;
 use crate::log::preparer::{BUSY_TIME, FREED_KEPT_MAX};
 
@@ -289,4 +291,67 @@ async fn a_frame_is_written_to_the_end_of_its_page_and_no_further() {
     overwrite(&fs, name, 8191, &[7, 7]).await;
     append(&shard, entries(1, 1..2, 3000)).await.expect("append");
     assert_eq!(file_bytes(&fs, name).await[8191..8193], [0, 7]);
+}
+
+#[tokio::test]
+async fn what_is_truncated_or_purged_while_it_is_read_for_a_copy_is_not_copied() {
+    let fs = MemoryFs::new();
+    let settings = || LogSettings { cache_bytes_max: 0, ..small() };
+    let running = start(&fs, settings()).await;
+    let slow = running.log.shard(B);
+    append(&slow, entries(1, 0..3, 100)).await.expect("append");
+    append(&running.log.shard(A), entries(1, 0..20, 300)).await.expect("append");
+    fs.hold_reads(true);
+    let mut copying = Box::pin(running.log.copy_forward(B));
+    assert!(futures::poll!(&mut copying).is_pending());
+    slow.purge(id(1, 0)).await.expect("purge");
+    slow.truncate_after(Some(1)).await.expect("truncate");
+    append(&slow, entries(2, 2..3, 100)).await.expect("append");
+    fs.hold_reads(false);
+    assert_eq!(copying.await.expect("copy"), 1);
+    running.kill().await;
+    let (log, _writer, _) = open(&fs, settings()).await.expect("open");
+    assert_eq!(content(&log, B).await.expect("read").entries, [entries(1, 1..2, 100), entries(2, 2..3, 100)].concat());
+}
+
+#[tokio::test]
+async fn more_votes_truncations_purges_or_copies_than_a_segment_holds_may_wait_at_once() {
+    const MANY: u64 = 200;
+    let fs = MemoryFs::new();
+    let running = start(&fs, small()).await;
+    let a = running.log.shard(A);
+    append(&a, entries(1, 0..3 * MANY, 10)).await.expect("append");
+    assert!(running.log.copy_forward(A).await.expect("copy") > MANY);
+    try_join_all((0..MANY).map(|vote| a.save_vote(vote.to_string().into()))).await.expect("votes");
+    try_join_all((2 * MANY..3 * MANY).rev().map(|kept| a.truncate_after(Some(kept)))).await.expect("truncations");
+    try_join_all((0..MANY).map(|index| a.purge(id(1, index)))).await.expect("purges");
+    let expected = content(&running.log, A).await.expect("read");
+    running.kill().await;
+    let (log, _writer, _) = open(&fs, small()).await.expect("open");
+    assert_eq!(content(&log, A).await.expect("read"), expected);
+}
+
+#[tokio::test]
+async fn a_log_notes_its_commit_at_the_end_however_little_room_its_segment_has() {
+    for bytes in (1_600..2_000).step_by(8) {
+        let fs = MemoryFs::new();
+        let running = start(&fs, small()).await;
+        let a = running.log.shard(A);
+        append(&a, entries(1, 0..1, 2_000)).await.expect("append");
+        append(&a, entries(1, 1..2, bytes)).await.expect("append");
+        a.save_committed(Some(id(1, 1)));
+        running.shut_down().await;
+        let (log, _writer, report) = open(&fs, small()).await.expect("open");
+        assert_eq!((log.shard(A).state().committed, report.closed), (Some(id(1, 1)), true), "{bytes}");
+    }
+}
+
+#[tokio::test]
+async fn a_segment_that_was_in_the_making_goes_at_the_next_start() {
+    let fs = MemoryFs::new();
+    start(&fs, small()).await.shut_down().await;
+    let left = Path::new(DIR).join("0000000007.preparing");
+    fs.open(&left, OpenMode::Create).await.expect("is made");
+    open(&fs, small()).await.expect("open");
+    assert!(!fs.exists(&left).await.expect("look"));
 }
