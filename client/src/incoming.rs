@@ -42,6 +42,15 @@ impl From<Error> for Incomplete {
 }
 
 impl<M> Incoming<M> {
+    /// As from a node that sends these, and ends the stream as if all were well.
+    #[cfg(test)]
+    pub(crate) fn of(messages: impl Iterator<Item = M> + Send + 'static) -> Self
+    where
+        M: 'static,
+    {
+        Self { messages: Box::pin(futures::stream::iter(messages.map(Ok))), address: String::new(), silence_max: Duration::MAX }
+    }
+
     /// The next message; none at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<M>, Failed> {
         Ok(next_unless_silent(&mut self.messages, &self.address, self.silence_max).await?.transpose()?)

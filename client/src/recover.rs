@@ -208,3 +208,22 @@ fn replayed(message: v1::RecoverResponse) -> Result<v1::ReplayResponse, Status> 
         _ => Err(Status::internal("a recovery out of order")),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use recover_response::Kind;
+
+    use super::*;
+    use crate::memory::MemoryCairn;
+    use crate::snapshot::tests::info;
+
+    #[tokio::test]
+    async fn a_recovery_does_not_begin_with_a_part_of_its_snapshot() {
+        let request = MemoryCairn::new().client().journal("account").expect("a good id").recover();
+        for (bytes, is_whole) in [(3, false), (4, true)] {
+            let kinds = [Kind::Snapshot(info()), Kind::SnapshotData(vec![7; bytes].into()), Kind::Events(Default::default())];
+            let incoming = Incoming::of(kinds.into_iter().map(|kind| v1::RecoverResponse { kind: Some(kind) }));
+            assert_eq!(request.head(incoming, None).await.is_ok(), is_whole);
+        }
+    }
+}

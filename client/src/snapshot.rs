@@ -404,3 +404,26 @@ impl Arriving {
         Snapshot { info: self.info, bytes: self.bytes.freeze() }
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::memory::MemoryCairn;
+
+    /// Of a snapshot of four bytes.
+    pub(crate) fn info() -> v1::SnapshotInfo {
+        v1::SnapshotInfo { persistence_id: "account".to_owned(), bytes_total: 4, ..Default::default() }
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_of_another_length_than_was_announced_is_not_handed_out() {
+        let journal = MemoryCairn::new().client().journal("account").expect("a good id");
+        let received = async |bytes: usize| {
+            let kinds = [v1::load_response::Kind::Snapshot(info()), v1::load_response::Kind::Data(vec![7; bytes].into())];
+            receive(&journal, Incoming::of(kinds.into_iter().map(|kind| v1::LoadResponse { kind: Some(kind) }))).await
+        };
+        assert!(matches!(received(3).await, Err(Incomplete::Failed(_))), "it is tried again");
+        assert!(matches!(received(4).await, Ok(Some(_))));
+        assert!(matches!(received(5).await, Err(Incomplete::Error(Error::Protocol { .. }))));
+    }
+}

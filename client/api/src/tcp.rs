@@ -72,6 +72,13 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn small_requests_do_not_wait_for_a_packet_to_fill() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let stream = connect_tcp(listener.local_addr().expect("it has one").to_string()).await.expect("connects");
+        assert!(stream.nodelay().expect("it is told"));
+    }
+
     async fn first(ports: &[u16]) -> (io::Result<u16>, Duration) {
         let begun = Instant::now();
         let addresses = ports.iter().map(|port| SocketAddr::from(([127, 0, 0, 1], *port))).collect();

@@ -7,6 +7,7 @@ mod hanging;
 mod overtaken;
 mod reading;
 mod recovering;
+mod refused;
 mod resuming;
 mod short_reads;
 mod snapshots;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_client::memory::{Command, Fault, MemoryCairn};
-use cairn_client::{Error, Journal, NewEvent, Refusal, SequenceNumber, Write, WriteOutcome, WriterId};
+use cairn_client::{Error, Journal, NewEvent, Refusal, SequenceNumber, Write, WriteOutcome, WriterEpoch, WriterId};
 use tokio::sync::Notify;
 
 fn importer() -> WriterId {
@@ -120,4 +120,42 @@ async fn without_a_name_either_it_cannot_be_told_from_others() {
     let mut writer = journal.writer(WriterId::default(), None, SequenceNumber(0));
     assert!(matches!(writer.resume().await, Err(Error::Invalid { .. })));
     writer.append("it goes on as before").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_time_it_resumes_it_has_another_name_and_fences_what_it_sent_before() {
+    let journal = MemoryCairn::new().client().journal("account").unwrap();
+    let mut writer = journal.claim().await.unwrap();
+    for _ in 0..2 {
+        let mut before = journal.writer(writer.writer_id().clone(), writer.epoch(), SequenceNumber(0));
+        writer.resume().await.unwrap();
+        assert_ne!(writer.writer_id(), before.writer_id());
+        assert!(matches!(before.append("late").await, Err(Error::Fenced { .. })));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resuming_whose_last_claim_was_made_unbeknown_succeeds_when_it_is_tried_again() {
+    let cluster = MemoryCairn::new();
+    let journal = cluster.builder().deadline(Duration::from_secs(5)).build().unwrap().journal("account").unwrap();
+    let mut writer = journal.writer(importer(), None, SequenceNumber(0));
+    cluster.inject(|command| match command {
+        Command::Claim(claim) if claim.writer != importer() => Fault::LoseAnswer,
+        _ => Fault::None,
+    });
+    assert!(matches!(writer.resume().await, Err(Error::Unknown { .. })));
+    cluster.inject(|_| Fault::None);
+    assert_eq!(writer.resume().await.unwrap(), SequenceNumber(0));
+    writer.append("0").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_name_and_the_epoch_together_make_a_writer_the_one_that_may_resume() {
+    let journal = MemoryCairn::new().client().journal("account").unwrap();
+    journal.claim().await.unwrap();
+    let owner = journal.claim_as(importer()).await.unwrap();
+    for (name, epoch) in [(importer(), Some(WriterEpoch(1))), (WriterId::new("another").unwrap(), owner.epoch())] {
+        let resumed = journal.writer(name, epoch, SequenceNumber(0)).resume().await;
+        assert!(matches!(resumed, Err(Error::Fenced { .. })), "{resumed:?}");
+    }
 }

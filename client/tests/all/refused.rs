@@ -1,0 +1,85 @@
+//! What a refusal says of a write, of those behind it, and of their earlier tries.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cairn_api::v1::Failure;
+use cairn_client::memory::{Command, Fault, MemoryCairn};
+use cairn_client::{Appended, Error, NewSnapshot, Payload, Refusal, SequenceNumber, WriterEpoch, WriterId};
+
+use crate::common::fault_writes;
+
+/// What becomes of the events 3 and 4 where their first tries are lost, and the next ones find the journal at this number.
+async fn in_conflict_behind_lost_tries(highest: u64) -> [Result<Appended, Error>; 2] {
+    let cluster = MemoryCairn::new();
+    let mut writer = cluster.client().journal("account").unwrap().claim().await.unwrap();
+    writer.append_all(["1", "2"]).await.unwrap();
+    let conflict = Refusal::Conflict { highest: SequenceNumber(highest), writer: WriterId::default(), epoch: WriterEpoch(1) };
+    fault_writes(
+        &cluster,
+        move |place| if place == 0 { Fault::LoseRequest } else { Fault::Refuse(Box::new(conflict.clone().into())) },
+    );
+    let (first, second) = (writer.submit("3").await.unwrap(), writer.submit("4").await.unwrap());
+    [first.await, second.await]
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_conflict_settles_the_first_write_and_not_a_lost_try_of_the_next() {
+    let outcomes = in_conflict_behind_lost_tries(3).await;
+    assert!(matches!(outcomes, [Err(Error::Conflict { .. }), Err(Error::Unknown { .. })]), "{outcomes:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_conflict_with_a_journal_that_may_yet_come_to_the_number_settles_no_lost_try() {
+    let outcomes = in_conflict_behind_lost_tries(1).await;
+    assert!(matches!(outcomes, [Err(Error::Unknown { .. }), Err(Error::Unknown { .. })]), "{outcomes:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_that_was_fenced_sends_nothing_more() {
+    let cluster = MemoryCairn::new();
+    let journal = cluster.client().journal("account").unwrap();
+    let mut old = journal.claim().await.unwrap();
+    journal.claim().await.unwrap();
+    let sent = fault_writes(&cluster, |_| Fault::None);
+    for _ in 0..2 {
+        assert!(matches!(old.append("stale").await, Err(Error::Fenced { .. })));
+    }
+    assert_eq!(sent.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_was_only_turned_away_is_not_applied_when_its_writer_resumes() {
+    let cluster = MemoryCairn::new();
+    let mut writer = cluster.client().journal("account").unwrap().claim().await.unwrap();
+    fault_writes(&cluster, |_| Fault::Refuse(Box::new(Failure::overloaded("test", Duration::from_secs(2)))));
+    let submitted = writer.submit("0").await.unwrap();
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    writer.resume().await.unwrap();
+    let outcome = submitted.await;
+    assert!(matches!(outcome, Err(Error::Unavailable { .. })), "{outcome:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_under_an_empty_name_is_refused_and_is_not_one_without_a_claim() {
+    let journal = MemoryCairn::new().client().journal("account").unwrap();
+    assert!(matches!(journal.recover().claim_as(WriterId::default()).start().await, Err(Error::Invalid { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn chunks_that_a_shard_has_dropped_under_an_upload_are_sent_again_but_not_for_ever() {
+    for (drops, is_saved) in [(1, true), (usize::MAX, false)] {
+        let (cluster, mut left) = (MemoryCairn::new(), drops);
+        cluster.inject(move |command| match command {
+            Command::SnapshotChunk(chunk) if chunk.index == 2 && left > 0 => {
+                left -= 1;
+                Fault::Refuse(Box::new(Refusal::UploadIncomplete { chunks: 0 }.into()))
+            }
+            _ => Fault::None,
+        });
+        let payload = Payload { bytes: vec![7; 1_200_000].into(), ..Payload::default() };
+        let journal = cluster.client().journal("account").unwrap();
+        let saved = journal.save_snapshot(NewSnapshot { payload, ..NewSnapshot::default() }).await;
+        assert!(if is_saved { saved.is_ok() } else { matches!(saved, Err(Error::UploadIncomplete { .. })) }, "{saved:?}");
+    }
+}
