@@ -331,6 +331,8 @@ async fn deliveries_outlive_the_events_in_a_snapshot() {
     send(&actor, "b").await;
     actor.tell(Command::Confirm(1)).await.unwrap_or_else(|_| panic!("it runs"));
     actor.tell(Command::Save).await.unwrap_or_else(|_| panic!("it runs"));
+    seconds(1.0).await;
+    assert_eq!(world.cluster.client().journal("sender").unwrap().highest().await.unwrap().removed_to.0, 3, "no event is left");
     actor.tell(Command::Crash).await.unwrap_or_else(|_| panic!("it runs"));
     assert_eq!(unconfirmed(&actor).await, 1);
     send(&actor, "c").await;
