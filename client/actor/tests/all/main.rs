@@ -13,6 +13,7 @@ mod told;
 mod valves;
 
 mod akka_table;
+mod bounds;
 mod chaos;
 mod delivering;
 mod durable_state;

@@ -568,3 +568,12 @@ async fn an_actor_goes_on_after_a_command_that_it_does_not_handle_and_is_reached
     persist(&myself, "a").await.unwrap();
     assert_eq!(state(&actor).await.unwrap(), ["a"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn what_the_handler_of_each_event_and_that_of_a_rejection_return_is_carried_out() {
+    let actor = World::new().spawn();
+    let echoed = || Effect::persist_all([event("a"), event("b")]).for_each(|each, _, _| Effect::persist(format!("{each}'")));
+    make(&actor, move |_, _| echoed()).await;
+    make(&actor, |_, _| Effect::persist(event("!with a substitute"))).await;
+    assert_eq!(state(&actor).await.unwrap(), ["a", "b", "a'", "b'", "substitute"]);
+}

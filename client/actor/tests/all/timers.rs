@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use cairn_actor::actor_ref::ActorRef;
 use cairn_actor::effect::Effect;
-use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_client::memory::MemoryCairn;
 
+use crate::bounds::on_a_slow_store;
 use crate::common::{Notes, Tell, make, run, scripted, state, system};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -15,13 +15,6 @@ const SECOND: Duration = Duration::from_secs(1);
 fn entity() -> ActorRef<Tell> {
     let kind = scripted(&Notes::default()).passivate_after(SECOND * 60);
     system(MemoryCairn::new().client(), 1).entities(kind).get("actor").unwrap()
-}
-
-/// Each write takes a second.
-fn on_a_slow_store() -> ActorRef<Tell> {
-    let store = FaultyStore::new(MemoryCairn::new().client());
-    store.inject(|call, _| Fault::Delay(if call == Call::Write { SECOND } else { Duration::ZERO }));
-    system(store, 1).spawn(&scripted(&Notes::default()), "actor").unwrap()
 }
 
 fn persists(event: &'static str) -> Tell {

@@ -81,7 +81,7 @@ impl Behavior for Scripted {
         _: &mut Context<Self>,
     ) -> Effect<Self> {
         self.notes.add(format!("rejected {}", rejected.events.join(" ")));
-        Effect::none()
+        if rejected.events == ["!with a substitute"] { Effect::persist("substitute".to_owned()) } else { Effect::none() }
     }
 
     fn on_persist_failure(&mut self, failure: &PersistFailure<'_, String>, _: &mut Context<Self>) {

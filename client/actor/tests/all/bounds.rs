@@ -1,0 +1,65 @@
+//! What an actor holds, sends at once and lets wait is bounded, however fast its commands come.
+
+use std::time::Duration;
+
+use cairn_actor::actor_ref::ActorRef;
+use cairn_actor::effect::Effect;
+use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
+use cairn_client::memory::MemoryCairn;
+
+use crate::common::{Notes, Tell, make, run, scripted, state, system};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Each write takes a second.
+pub fn on_a_slow_store() -> ActorRef<Tell> {
+    let store = FaultyStore::new(MemoryCairn::new().client());
+    store.inject(|call, _| Fault::Delay(if call == Call::Write { SECOND } else { Duration::ZERO }));
+    system(store, 1).spawn(&scripted(&Notes::default()), "actor").unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_wait_once_thousands_of_events_wait_for_the_store() {
+    let (actor, handled) = (on_a_slow_store(), Notes::default());
+    for _ in 0..5_000 {
+        let handled = handled.clone();
+        make(&actor, move |_, _| {
+            handled.add("");
+            Effect::persist_async(String::new())
+        })
+        .await;
+    }
+    tokio::time::sleep(SECOND / 2).await;
+    assert_eq!(handled.all().len(), 4_096);
+    assert_eq!(state(&actor).await.unwrap().len(), 5_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_that_are_together_more_than_a_write_may_be_go_in_several() {
+    let actor = on_a_slow_store();
+    for _ in 0..10 {
+        make(&actor, |_, _| Effect::persist_async("x".repeat(900_000))).await;
+    }
+    assert_eq!(state(&actor).await.unwrap().len(), 10);
+}
+
+/// Takes a write, and has put the next one of its kind into the mailbox by then.
+fn endless() -> Tell {
+    run(|_, context| {
+        context.myself().try_tell(endless()).unwrap_or_else(|_| panic!("there is room"));
+        Effect::persist("busy".to_owned())
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timer_comes_although_the_mailbox_is_never_empty() {
+    let actor = on_a_slow_store();
+    make(&actor, |_, context| {
+        context.start_timer("key", SECOND * 3, run(|_, _| Effect::persist("timer".to_owned())));
+        Effect::none()
+    })
+    .await;
+    actor.tell(endless()).await.unwrap_or_else(|_| panic!("it runs"));
+    tokio::time::sleep(SECOND * 10).await;
+    assert!(state(&actor).await.unwrap().contains(&"timer".to_owned()));
+}
