@@ -397,7 +397,7 @@ impl Builder {
 #[cfg(test)]
 mod tests {
     use crate::checkpoint::tests::{empty_tables, frames};
-    use crate::tables::tests::world::{Place, World, event, small};
+    use crate::tables::tests::world::{Place, World, check, event, furnished, small};
 
     #[tokio::test]
     async fn a_large_checkpoint_is_ingested_in_larger_runs() {
@@ -406,6 +406,21 @@ mod tests {
             let install = tables.begin_install(announced_gib << 30).await.expect("begins");
             assert_eq!(install.builder.as_ref().map(|builder| builder.run_bytes), Some(run_mib << 20));
         }
+    }
+
+    #[tokio::test]
+    async fn a_checkpoint_of_many_runs_is_whole_and_little_of_it_waits() {
+        const RUN_BYTES: usize = 500;
+        let world = furnished(Place::memory(), small(4_000)).await;
+        let (_engine, tables) = empty_tables().await;
+        let mut install = tables.begin_install(0).await.expect("begins");
+        install.builder.as_mut().expect("it is idle").run_bytes = RUN_BYTES;
+        for frame in frames(&world.tables().checkpoint().await.expect("is made")).await {
+            install.write(frame).await.expect("is the next frame");
+            assert!(install.builder.as_ref().is_some_and(|builder| builder.rows_bytes < RUN_BYTES));
+        }
+        tables.switch(install.finish().await.expect("it is whole")).await.expect("switches");
+        check(&tables, &world.model).await;
     }
 
     #[tokio::test]

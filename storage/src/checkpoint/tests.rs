@@ -335,6 +335,19 @@ async fn a_checkpoint_of_tables_that_have_lost_a_row_is_refused() {
 }
 
 #[tokio::test]
+async fn a_removal_does_not_explain_a_hole_that_reaches_beyond_it() {
+    let mut world = World::new(Place::memory(), small(1 << 20)).await;
+    for _ in 0..3 {
+        world.append("a", 5).await;
+        world.flush().await;
+    }
+    world.take_away(Family::Chunk, 1);
+    world.apply(vec![delete("a", 3, true)]).await;
+    let sent = frames(&world.tables().checkpoint().await.expect("is made")).await;
+    assert!(is_refused(install(&empty_tables().await.1, &sent).await));
+}
+
+#[tokio::test]
 async fn a_checkpoint_is_whole_although_a_deletion_took_writes_that_were_never_flushed() {
     let mut world = World::new(Place::memory(), small(1 << 20)).await;
     world.append("a", 40).await;

@@ -210,6 +210,20 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    #[test]
+    fn a_write_whose_numbers_do_not_hold_together_is_malformed() {
+        let decoded = |first, last, count| {
+            let (previous, first, last) = (SequenceNumber(0), SequenceNumber(first), SequenceNumber(last));
+            let (journal, position, timestamp) = (JournalId(1), Position(1), Timestamp(0));
+            let (writer, body) = (WriterId::default(), Bytes::new());
+            decode(&encode(&[StoredWrite { journal, previous, first, last, count, position, timestamp, writer, body }]))
+        };
+        assert!(decoded(1, 3, 3).is_ok());
+        for (first, last, count) in [(0, 2, 3), (1, 3, 0), (1, 3, 4), (1, u64::MAX, 3)] {
+            assert_eq!(decoded(first, last, count), Err(malformed(WHAT)), "{first} to {last}, {count} events");
+        }
+    }
+
     proptest! {
         #[test]
         fn keys_round_trip(journal: u64, last: u64, has_tags: bool) {

@@ -183,6 +183,18 @@ mod tests {
     }
 
     #[test]
+    fn a_value_of_another_version_and_a_key_of_another_shape_are_not_read() {
+        let version = |value: &'static [u8]| check_version(&mut Bytes::from_static(value), "row", 1);
+        assert_eq!([version(&[1]), version(&[])], [Ok(()), Err(malformed("row"))]);
+        assert_eq!(version(&[2]), Err(DecodeError::UnknownFormat { what: "row", found: 2, known: 1 }));
+        let whole = position::key(cairn_machine::Position(7));
+        assert!(position::decode_key(&whole).is_ok());
+        for other in [&whole[..8], &[&whole[..], &[0]].concat(), &beginning::key(cairn_machine::Position(7))] {
+            assert!(position::decode_key(other).is_err(), "{other:?}");
+        }
+    }
+
+    #[test]
     fn the_end_of_a_prefix_is_above_everything_that_begins_with_it() {
         assert_eq!(after_prefix(b"ab"), Some(b"ac".to_vec()));
         assert_eq!(after_prefix(&[1, 255, 255]), Some(vec![2]));

@@ -171,6 +171,16 @@ mod tests {
     }
 
     #[test]
+    fn of_one_journal_the_newest_few_chunks_are_kept_and_counted() {
+        let cache = ChunkCache::new(Seeded(1), usize::MAX);
+        for first in (1..100).step_by(2) {
+            cache.take_from(chunk(1, first), SequenceNumber(first));
+        }
+        assert_eq!(cache.kept().bytes, JOURNAL_CHUNKS_MAX * 1_000);
+        assert_eq!([2, 100].map(|number| cache.take(JournalId(1), SequenceNumber(number)).is_some()), [false, true]);
+    }
+
+    #[test]
     fn a_chunk_beyond_the_bound_is_kept_alone() {
         let cache = ChunkCache::new(Seeded(1), 999);
         for journal in [1, 2] {
