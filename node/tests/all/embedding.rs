@@ -342,6 +342,14 @@ async fn a_cluster_of_one_whose_tables_are_damaged_says_that_they_are_lost_and_k
     }
 }
 
+#[tokio::test]
+async fn a_program_that_embeds_a_node_has_its_settings_checked_too() {
+    let mut settings = Settings::embedded(None);
+    settings.cluster.shards = 3;
+    let started = Node::start(settings, Parts::memory().expect("randomness")).await;
+    assert!(matches!(started, Err(StartError::Settings { .. })), "{:?}", started.err());
+}
+
 /// It has no founders in its settings: it remembers who its peers were.
 #[tokio::test]
 async fn a_node_that_joined_and_lost_its_tables_gets_them_from_a_peer_too() {

@@ -254,6 +254,24 @@ async fn a_minority_answers_no_strong_read_and_takes_no_write() {
 }
 
 #[tokio::test]
+async fn a_minority_loads_no_snapshot_and_opens_no_follow() {
+    let hasty = |settings: &mut cairn_node::Settings| settings.limits.request_deadline_ms = 1_000;
+    let mut cluster = Cluster::of_founders_with(3, 1, |_| Disk::memory(), hasty).await;
+    let alone = cluster.follower(0).await;
+    (1..=3).filter(|id| *id != alone).for_each(|id| cluster.kill(id));
+    let persistence_id = || "account-1".to_owned();
+    let load = v1::LoadRequest { persistence_id: persistence_id(), criteria: Some(Criteria::LATEST.into()), freshness: None };
+    let follow = v1::FollowRequest { persistence_id: persistence_id(), from: 1 };
+    let (mut snapshots, mut of_journal, mut of_shard) =
+        (cluster.snapshots(alone), cluster.journal(alone), cluster.journal(alone));
+    let answers =
+        tokio::join!(snapshots.load(load), of_journal.follow(follow), of_shard.follow_shard(v1::FollowShardRequest::default()));
+    for refused in [reason(answers.0), reason(answers.1), reason(answers.2)] {
+        assert!(matches!(refused, Reason::NoLeader | Reason::NotLeader | Reason::Behind), "{refused:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_command_that_is_in_the_log_at_its_deadline_is_unknown() {
     let mut cluster = Cluster::of_calm_founders(3, 1).await;
     cluster.write("account-1", 1, b"first").await;
