@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::network::Connector;
 use super::world::{Node, SHARD, World, until};
 use crate::birth::left_out;
-use crate::identity::{Identity, NodeInfo, Party};
+use crate::identity::{Identity, Party};
 use crate::limits::{BEATS_IN_FLIGHT_MAX, RECONNECT_INTERVAL_MIN, STREAM_STALL_MAX};
 use crate::peers::{Behind, PeerConnector, Peers};
 use crate::{Birth, BirthError, Groups, NodeCard, PeerService, Timing, form, proto};
@@ -260,17 +260,17 @@ fn serve(world: &World, groups: &Arc<Groups>, address: &str) {
 
 /// Two founders without a shard, of which one advertises another address than the founders have.
 fn founders(elsewhere: usize, advertised: &str) -> (World, [Arc<Groups>; 2]) {
-    founders_with(elsewhere, |node| node.peer_address = advertised.to_owned())
+    founders_with(elsewhere, |card| card.node.peer_address = advertised.to_owned())
 }
 
-fn founders_with(changed: usize, change: impl Fn(&mut NodeInfo)) -> (World, [Arc<Groups>; 2]) {
+fn founders_with(changed: usize, change: impl Fn(&mut NodeCard)) -> (World, [Arc<Groups>; 2]) {
     let mut world = World::new(2);
     world.found();
     let groups = [0, 1].map(|index| {
         let Node { info, cluster_id, founders, .. } = &world.nodes[index];
         let mut card = NodeCard { cluster_id: *cluster_id, node: info.clone(), shards: 1, founders: founders.clone() };
         if index == changed {
-            change(&mut card.node);
+            change(&mut card);
         }
         let groups = Arc::new(Groups::new(card, &[]));
         serve(&world, &groups, &info.peer_address);
@@ -291,9 +291,16 @@ async fn a_founder_that_advertises_the_address_of_another_node_keeps_the_cluster
 
 #[tokio::test]
 async fn founders_that_tell_clients_the_same_address_keep_the_cluster_from_being_born() {
-    let (world, groups) = founders_with(1, |node| node.client_address = "client-1:1".to_owned());
+    let (world, groups) = founders_with(1, |card| card.node.client_address = "client-1:1".to_owned());
     let refused = form(&groups[0], &caller(&world, world.nodes[0].identity()), false).await;
     assert!(matches!(&refused, Err(BirthError::Disagreement { reason, .. }) if reason.contains("client-1:1")), "{refused:?}");
+}
+
+#[tokio::test]
+async fn founders_with_different_numbers_of_shards_keep_the_cluster_from_being_born() {
+    let (world, groups) = founders_with(1, |card| card.shards = 2);
+    let refused = form(&groups[0], &caller(&world, world.nodes[0].identity()), false).await;
+    assert!(matches!(&refused, Err(BirthError::Disagreement { reason, .. }) if reason.contains("2 shards")), "{refused:?}");
 }
 
 /// It may have been started a moment later, or anew.
@@ -410,6 +417,22 @@ async fn a_checkpoint_out_of_order_or_other_than_its_head_says_is_refused_and_th
     assert_eq!(*world.nodes[target].group().failed().borrow(), None, "nothing broke");
     world.write("a", 31).await;
     world.converge("a", &(1..=31).collect::<Vec<_>>()).await;
+}
+
+#[tokio::test]
+async fn neither_a_checkpoint_under_the_ballot_of_another_node_nor_a_change_from_another_cluster_is_taken() {
+    let world = World::born_calm(3).await;
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    let (honest, target) = (world.nodes[1].identity(), Some(Party::from(&world.nodes[0].info)));
+    let ballot = proto::Ballot { term: world.nodes[0].group().status().term + 1, node_id: 3, committed: true };
+    let (head, _) = checkpoint_of(&world.nodes[1], ballot).await;
+    let (member, foreign) = (caller(&world, honest), caller(&world, Identity { cluster_id: Uuid::from_u128(7), ..honest }));
+    let parts = tokio_stream::iter([proto::CheckpointPart { part: Some(proto::checkpoint_part::Part::Head(head)) }]);
+    let installed = member.link("peer-1:1").unwrap().client().checkpoint(member.request(parts, target)).await.map(drop);
+    let change = foreign.request(proto::ChangeMembersRequest::default(), target);
+    let changed = foreign.link("peer-1:1").unwrap().client().change_members(change).await.map(drop);
+    assert_eq!([installed, changed].map(|answer| answer.map_err(|status| status.code())), [Err(Code::PermissionDenied); 2]);
 }
 
 /// A cluster whose voters were all wiped but one: the empty ones do not make a leader of it by voting for it.
