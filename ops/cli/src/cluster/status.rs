@@ -123,7 +123,13 @@ impl Row for ShardView {
 /// # Errors
 /// If no node answers, or replicas differ; where it is to `check`, if the cluster is not whole.
 pub async fn run(check: bool, shared: &Shared) -> anyhow::Result<()> {
-    let first = any_status(shared).await?;
+    let mut first = any_status(shared).await?;
+    if check && first.nodes.len() == 1 {
+        // An only founder that was wiped takes itself for the whole cluster.
+        let ask = async |address| NodeClient::new(address, node_deadline(shared)).ok()?.status().await.ok();
+        let mut others = join_all(shared.endpoints.iter().map(String::as_str).map(ask)).await.into_iter().flatten();
+        first = others.find(|other| disowns(other, &first)).unwrap_or(first);
+    }
     if first.nodes.is_empty() {
         remark(format_args!(
             "cairn: node {} is part of no cluster yet: it waits for the other founders, or to be added",
@@ -257,9 +263,21 @@ fn of_member(cluster_id: &str, member: &Node, status: StatusResponse) -> Result<
     if status.node_id != member.node_id {
         return Err(format!("node {} is there", status.node_id));
     }
-    // An only founder that was wiped is born again by itself, under both ids of its settings.
-    let is_born_again = status.nodes.iter().any(|node| node.node_id == member.node_id && node.birth_id != member.birth_id);
-    if is_born_again { Err("another data directory is there, with a cluster of its own".to_owned()) } else { Ok(status) }
+    if knows_another_birth(&status, member) {
+        Err("another data directory is there, with a cluster of its own".to_owned())
+    } else {
+        Ok(status)
+    }
+}
+
+/// An only founder that was wiped is born again by itself, under both ids of its settings.
+fn knows_another_birth(status: &StatusResponse, member: &Node) -> bool {
+    status.nodes.iter().any(|node| node.node_id == member.node_id && node.birth_id != member.birth_id)
+}
+
+/// Whether a node knows a member of another one's cluster by another data directory.
+fn disowns(status: &StatusResponse, other: &StatusResponse) -> bool {
+    status.cluster_id == other.cluster_id && other.nodes.iter().any(|member| knows_another_birth(status, member))
 }
 
 fn node_view(node: &Node, status: &Result<StatusResponse, String>) -> NodeView {
@@ -363,6 +381,8 @@ mod tests {
         assert_eq!(state, "unreachable: cluster theirs is there");
         assert_eq!(of_member("ours", &member(2, ""), of("ours")), Err("node 1 is there".to_owned()));
         assert!(of_member("ours", &member(1, "first"), born("second")).is_err_and(|why| why.contains("another data directory")));
+        let foreign = StatusResponse { cluster_id: "theirs".to_owned(), ..born("first") };
+        assert_eq!([born("first"), born("second"), foreign].map(|other| disowns(&other, &born("second"))), [true, false, false]);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::Signal;
 
-use crate::support::{Cluster, Process, cairn, wait_for};
+use crate::support::{Cluster, Process, cairn, send, wait_for};
 
 /// A node that waits to be taken in: its peer address and its process.
 fn waiting_node(cluster: &Cluster, dir: &Path, node_id: u64) -> (String, String, Process) {
@@ -141,4 +141,33 @@ fn dev_comes_back_with_a_cluster_from_which_a_node_was_removed() {
     cluster.run(&["cluster", "remove", "3"]).ok();
     assert_eq!(cluster.stop(), 0);
     Cluster::dev(&dir.path().join("cluster"), &[]).run(&["journal", "append", "order-1", "one"]).ok();
+}
+
+#[test]
+fn a_check_fails_where_the_only_founder_was_wiped_and_is_born_again_whoever_is_asked_first_and_whoever_reads() {
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let dir = temporary.path().join("cluster");
+    let founder = Cluster::lay_out(&dir, &["--nodes", "1"]);
+    let mut cluster = Cluster::nodes_of(&dir, &founder, 1);
+    cluster.ready();
+    let (added, peer, process) = waiting_node(&cluster, temporary.path(), 2);
+    wait_for("the waiting node is taken in", || (cluster.run(&["cluster", "add", &peer]).code == 0).then_some(()));
+    let check = ["cluster", "status", "--check"];
+    wait_for("the cluster is whole", || (cluster.run(&check).code == 0).then_some(()));
+
+    // A call of it would tell the founder that there is a cluster already.
+    send(&process.0, Signal::STOP);
+    cluster.kill_node(1);
+    std::fs::remove_dir_all(dir.join("node-1")).expect("the node is dead");
+    cluster.start_node(1);
+    cluster.ready();
+    send(&process.0, Signal::CONT);
+    for endpoints in [format!("{founder},{added}"), format!("{added},{founder}")] {
+        cluster.endpoints = endpoints;
+        wait_for("it is told", || {
+            Some(cluster.run(&check)).filter(|told| told.code == 5 && told.err.contains("another data directory"))
+        });
+    }
+    let (_, unread) = std::io::pipe().expect("a pipe");
+    assert_eq!(cluster.command(&check).stdout(unread).output().expect("the binary runs").status.code(), Some(5));
 }
