@@ -18,6 +18,11 @@ use kameo::supervision::{RestartPolicy, SupervisionStrategy};
 
 type Actors = ActorRef<Persistent<Counter>>;
 
+/// What comes behind a command waits for room, and so meets the end.
+fn cramped(world: &World) -> Setup<Counter> {
+    Setup::new(world.system(1), world.kind().mailbox_room(1), NAME)
+}
+
 fn setup(world: &World) -> Setup<Counter> {
     Setup::new(world.system(1), world.kind(), NAME)
 }
@@ -64,7 +69,7 @@ async fn a_behaviour_that_fails_ends_its_actor_as_a_panic_does_and_is_not_restar
 async fn a_behaviour_that_is_done_ends_its_actor_normally_whatever_comes_after() {
     for behind in [0, 1, 20] {
         let world = World::new();
-        let actor = Persistent::spawn(setup(&world));
+        let actor = Persistent::spawn(cramped(&world));
         tell(&actor, Command::Add(1)).await;
         tell(&actor, Command::Close).await;
         for _ in 0..behind {
@@ -82,7 +87,7 @@ async fn a_behaviour_that_is_done_ends_its_actor_normally_whatever_comes_after()
 async fn a_superseded_behaviour_ends_its_actor_normally_whatever_comes_after() {
     for behind in [0, 1, 20] {
         let world = World::new();
-        let actor = Persistent::spawn(setup(&world));
+        let actor = Persistent::spawn(cramped(&world));
         tell(&actor, Command::Add(1)).await;
         assert_eq!(total(&actor).await, 1);
         world.supersede().await;

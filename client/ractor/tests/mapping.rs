@@ -89,6 +89,11 @@ impl Supervised {
     }
 }
 
+/// What comes behind a command waits for room, and so meets the end.
+fn cramped(world: &World) -> Setup<Counter> {
+    Setup::new(world.system(1), world.kind().mailbox_room(1), NAME)
+}
+
 fn setup(world: &World) -> Setup<Counter> {
     Setup::new(world.system(1), world.kind(), NAME)
 }
@@ -118,8 +123,9 @@ async fn a_behaviour_that_fails_ends_its_actor_as_a_failure_and_is_not_restarted
 #[tokio::test]
 async fn a_supervisor_may_start_it_again_with_all_its_events() {
     let (world, mut supervised) = (World::new(), Supervised::new().await);
+    let setup = setup(&world);
     for failures in 0..3 {
-        let actor = supervised.spawn(setup(&world)).await.expect("starts");
+        let actor = supervised.spawn(setup.clone()).await.expect("starts");
         assert_eq!(total(&actor).await, failures);
         cast(&actor, Command::Add(1));
         cast(&actor, Command::Fail);
@@ -146,7 +152,7 @@ async fn who_failed_and_is_started_again_leaves_the_journal_to_who_has_taken_it_
 async fn a_behaviour_that_is_done_ends_its_actor_normally_whatever_comes_after() {
     for behind in [0, 1, 20] {
         let (world, mut supervised) = (World::new(), Supervised::new().await);
-        let actor = supervised.spawn(setup(&world)).await.expect("starts");
+        let actor = supervised.spawn(cramped(&world)).await.expect("starts");
         cast(&actor, Command::Add(1));
         cast(&actor, Command::Close);
         for _ in 0..behind {

@@ -140,7 +140,7 @@ struct World {
 
 impl World {
     async fn new(events: &[&'static str]) -> Self {
-        let memory = MemoryCairn::new();
+        let memory = MemoryCairn::with_nodes(3);
         let cairn = memory.client();
         let actor = cairn.journal(JOURNAL).unwrap().claim().await.unwrap();
         let store = Troubled::new(cairn);
@@ -566,7 +566,8 @@ async fn a_leader_that_changes_does_not_disturb_a_view() {
     let mut world = World::new(&["a"]).await;
     world.view(None);
     world.expect(&["a-1 at start"]).await;
-    for event in ["b", "c", "d"] {
+    for (leader, event) in [(1, "b"), (2, "c"), (0, "d")] {
+        world.memory.lead(leader);
         world.memory.break_connections();
         world.persist(&[event]).await;
     }

@@ -14,7 +14,7 @@ use cairn_actor::recovery::RecoveryFailure;
 use cairn_actor::signal::Signal;
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_client::memory::MemoryCairn;
-use cairn_client::{Criteria, Deletion, Error, NewEvent, PersistenceId, SequenceNumber, WriterEpoch, WriterId};
+use cairn_client::{Criteria, Deletion, Error, NewEvent, PersistenceId, SequenceNumber, Write, WriterEpoch, WriterId};
 use tokio::time::Instant;
 
 const RETRY: WriteRetry = WriteRetry {
@@ -425,6 +425,7 @@ async fn loser_that_panics_when_it_is_told_does_not_take_the_journal_back() {
         old.tell(command).await.unwrap();
         let stopped = tokio::time::timeout(Duration::from_secs(600), old.stopped()).await;
         assert_eq!(stopped, Ok(StopReason::Superseded), "{command}");
+        assert_eq!(world.store.recovering().order.len(), 1, "it has not tried");
         persist(&newer, "d").await.unwrap();
     }
 }
@@ -464,13 +465,13 @@ async fn loser_whose_save_is_fenced_still_hears_what_became_of_its_writes() {
 async fn actor_whose_number_another_writer_took_is_told_and_stops() {
     let world = World::new();
     let actor = world.spawn(&world.kind());
-    state(&actor).await.unwrap();
-    let client = world.cluster.client();
-    let mut other = client.journal("actor").unwrap().claim().await.unwrap();
-    other.append(NewEvent::from("x")).await.unwrap();
-    assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
+    persist(&actor, "a").await.unwrap();
+    // In its own name: under any other one it would be fenced, and meet no conflict.
+    let atomic_writes = vec![vec![NewEvent::from("x").numbered(SequenceNumber(2))]];
+    world.cluster.client().write(&Write { after: None, atomic_writes, ..world.store.raw_writes().remove(0) }).await.unwrap();
+    assert_eq!(persist(&actor, "b").await, Err(AskError::NoAnswer));
     assert_eq!(actor.stopped().await, StopReason::Superseded);
-    assert_eq!(world.notes.all()[1..], ["Superseded a at 1..=1"]);
+    assert_eq!(world.notes.all()[1..], ["Superseded b at 2..=2"]);
 }
 
 #[tokio::test(start_paused = true)]

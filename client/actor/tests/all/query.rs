@@ -464,14 +464,17 @@ async fn a_live_tag_stream_outlives_changes_of_the_leader_and_resumes_from_every
     let world = World::of(cluster.client());
     let mut green = world.read.events_by_tag("green", &Offset::START).await.expect("begins");
     cluster.break_streams_after(Some(3));
+    let mut seen = Vec::new();
     for round in 0..6u16 {
         for name in ["a", "b", "c", "d"] {
             world.persist(name, ["a green apple", "a green banana", "no colour"]).await;
         }
+        // It is open from its first poll on.
+        seen.extend(take(&mut green, 7).await);
         cluster.lead(round % 3);
         cluster.break_connections();
     }
-    let seen = take(&mut green, 48).await;
+    seen.extend(take(&mut green, 6).await);
     let key = |envelope: &Envelope<StoredEvent>| (envelope.persistence_id.clone(), envelope.sequence_number);
     let keys: Vec<_> = seen.iter().map(key).collect();
     assert_eq!(keys.iter().collect::<BTreeSet<_>>().len(), 48, "each once");

@@ -396,12 +396,12 @@ async fn manual_recovery_begins_when_its_owner_says_so() {
     let (actor, recovery) = system.spawn_waiting(&world.kind(), "actor").unwrap();
     let asked = actor.clone();
     let answer = tokio::spawn(async move { state(&asked).await });
-    tokio::time::sleep(Duration::from_secs(3600)).await;
-    assert_eq!(world.notes.all(), [""; 0]);
+    tokio::time::sleep(Duration::from_secs(300)).await;
+    assert!(world.notes.all().is_empty() && !answer.is_finished());
     recovery.start(Recovery { to: SequenceNumber(1), ..Recovery::default() });
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(world.notes.all(), ["recovered a at 2"]);
-    assert!(answer.is_finished());
+    assert_eq!(answer.await.unwrap().unwrap(), ["a"]);
     let (actor, recovery) = system.spawn_waiting(&world.kind(), "another").unwrap();
     drop(recovery);
     assert_eq!(actor.stopped().await, StopReason::Done);
