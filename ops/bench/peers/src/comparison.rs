@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::plan::Point;
 use crate::report::{ContenderSamples, Flow, Report, Sample};
-use crate::statistics::{median, range, ratios};
+use crate::statistics::{median, ratios};
 
 /// Which way is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -129,8 +129,6 @@ pub struct Figure {
     pub name: String,
     /// The median of its rounds.
     pub median: Option<f64>,
-    /// The least and the greatest of its rounds.
-    pub range: Option<(f64, f64)>,
     /// How many times better ours is: the median of the ratios of each round. None for ours itself.
     pub ours_is_better: Option<f64>,
     /// Why there is no figure.
@@ -156,7 +154,7 @@ impl Comparison {
                 })
             });
             let why_not = samples.lacks.clone().or_else(|| samples.failed.as_ref().map(|_| "failed".to_owned()));
-            Figure { name: samples.name.clone(), median: median(&told), range: range(&told), ours_is_better, why_not }
+            Figure { name: samples.name.clone(), median: median(&told), ours_is_better, why_not }
         });
         Some(Self { figures: figures.collect() })
     }
@@ -304,7 +302,7 @@ pub(crate) mod tests {
         let comparison = Comparison::of(&report(), Point::Failover, &Measure::WAIT, "cairn").expect("the point is there");
         assert_eq!(comparison.figure("other").and_then(|figure| figure.why_not.as_deref()), Some("no automatic failover"));
         let ours = comparison.figure("cairn").expect("it took part");
-        assert_eq!((ours.median, ours.range), (Some(500.0), Some((400.0, 600.0))));
+        assert_eq!(ours.median, Some(500.0));
         assert_eq!(Comparison::of(&report(), Point::Disk, &Measure::DISK, "cairn"), None);
     }
 }

@@ -56,14 +56,18 @@ pub trait Contender: Send + Sync {
     async fn start(&self, dir: &Path) -> Result<Arc<dyn System>>;
 }
 
-/// A running cluster, with its clients.
+/// A running cluster, with its clients. A floor only takes writes, and leaves the rest as it is here.
 #[async_trait]
 pub trait System: Send + Sync {
     /// The processes at the roots of the servers; none if the servers are within this process.
-    fn servers(&self) -> Vec<u32>;
+    fn servers(&self) -> Vec<u32> {
+        Vec::new()
+    }
 
     /// Where each node keeps its data.
-    fn data_dirs(&self) -> Vec<PathBuf>;
+    fn data_dirs(&self) -> Vec<PathBuf> {
+        Vec::new()
+    }
 
     /// Where within that it keeps a log of bounded size, which is no part of what an event takes.
     fn log_folder(&self) -> Option<&'static str> {
@@ -76,10 +80,14 @@ pub trait System: Send + Sync {
     async fn writer(&self, journal: &str, patience: Duration) -> Result<Box<dyn Writer>>;
 
     /// Reads a whole journal; how many events it has.
-    async fn replay(&self, journal: &str) -> Result<u64>;
+    async fn replay(&self, _journal: &str) -> Result<u64> {
+        bail!(NOT_MEASURED)
+    }
 
     /// A journal's highest sequence number, linearizable.
-    async fn highest(&self, journal: &str) -> Result<u64>;
+    async fn highest(&self, _journal: &str) -> Result<u64> {
+        bail!(NOT_MEASURED)
+    }
 
     /// Does before a point what an installation that has run for long has behind it, and would else do while it is measured, or lack.
     async fn tidy(&self) -> Result<()> {
@@ -87,10 +95,14 @@ pub trait System: Send + Sync {
     }
 
     /// Asks every node to write out what only its log holds, and to give back what it need not keep. What it does by itself is waited for by the caller.
-    async fn settle(&self) -> Result<()>;
+    async fn settle(&self) -> Result<()> {
+        Ok(())
+    }
 
     /// Kills the leader with SIGKILL: of several, the node that leads most.
-    async fn kill_leader(&self) -> Result<()>;
+    async fn kill_leader(&self) -> Result<()> {
+        bail!(NOT_MEASURED)
+    }
 
     /// Kills a node with SIGKILL, starts it again, and waits until it serves; how long that took from its start on.
     async fn restart_node(&self) -> Result<Duration> {
@@ -121,5 +133,7 @@ pub trait Writer: Send {
     ///
     /// # Errors
     /// If nobody answers yet.
-    async fn resume(&mut self) -> Result<u64>;
+    async fn resume(&mut self) -> Result<u64> {
+        bail!(NOT_MEASURED)
+    }
 }

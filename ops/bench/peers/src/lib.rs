@@ -8,7 +8,7 @@
 //! measures; [`Report`] is what comes out, [`Comparison`] what is said of it.
 //!
 //! Invariants
-//! - The runner knows no system, and a system knows no point.
+//! - The runner knows no system, and a system knows of points only which it lacks.
 //! - The loop is closed: each writer waits for its acknowledgement before it sends the next. Where writes are due at a pace, one
 //!   that is late for that is timed from when it was due.
 //! - Only what was acknowledged within the measured time counts in a rate; of writes at a pace, all that was due within it.

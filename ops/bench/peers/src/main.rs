@@ -135,7 +135,7 @@ impl Observer for Telling {
     }
 
     fn failed(&self, point: Option<Point>, error: &anyhow::Error) {
-        let what = if point.is_some() { "failed" } else { "did not start" };
+        let what = if point.is_some() { "failed" } else { "failed as a whole" };
         eprintln!("      {what}: {error:#}");
     }
 }

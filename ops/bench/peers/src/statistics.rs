@@ -20,13 +20,6 @@ pub fn ratios(ours: &[Option<f64>], theirs: &[Option<f64>]) -> Vec<f64> {
     pairs.filter_map(|(ours, theirs)| Some((*ours)? / (*theirs)?)).filter(|ratio| ratio.is_finite() && *ratio > 0.0).collect()
 }
 
-/// The least and the greatest; none of nothing.
-pub(crate) fn range(figures: &[f64]) -> Option<(f64, f64)> {
-    let least = figures.iter().copied().min_by(f64::total_cmp)?;
-    let greatest = figures.iter().copied().max_by(f64::total_cmp)?;
-    Some((least, greatest))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -53,11 +46,5 @@ mod tests {
         // The median of ratios is not the ratio of medians: a slow minute hits both.
         let (ours, theirs) = ([Some(100.0), Some(10.0), Some(20.0)], [Some(50.0), Some(5.0), Some(10.0)]);
         assert_eq!(median(&ratios(&ours, &theirs)), Some(2.0));
-    }
-
-    #[test]
-    fn the_range_is_from_the_least_to_the_greatest() {
-        assert_eq!(range(&[3.0, 1.0, 2.0]), Some((1.0, 3.0)));
-        assert_eq!(range(&[]), None);
     }
 }

@@ -4,12 +4,12 @@
 //! a service has it.
 
 use std::collections::VecDeque;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::Stream;
@@ -166,32 +166,8 @@ impl Drop for Running {
 
 #[async_trait]
 impl System for Running {
-    fn servers(&self) -> Vec<u32> {
-        Vec::new()
-    }
-
-    fn data_dirs(&self) -> Vec<PathBuf> {
-        Vec::new()
-    }
-
     async fn writer(&self, _: &str, _: Duration) -> Result<Box<dyn Writer>> {
         Ok(Box::new(Player(self.asked.clone())))
-    }
-
-    async fn replay(&self, _: &str) -> Result<u64> {
-        bail!("a floor reads nothing")
-    }
-
-    async fn highest(&self, _: &str) -> Result<u64> {
-        bail!("a floor reads nothing")
-    }
-
-    async fn settle(&self) -> Result<()> {
-        Ok(())
-    }
-
-    async fn kill_leader(&self) -> Result<()> {
-        bail!("a floor has no leader")
     }
 
     async fn stop(&self) {
@@ -211,9 +187,5 @@ impl Writer for Player {
         };
         ensure!(back.len() == payload.len(), "an echo gives back what it gets");
         Ok(())
-    }
-
-    async fn resume(&mut self) -> Result<u64> {
-        bail!("a floor does not know what it holds")
     }
 }

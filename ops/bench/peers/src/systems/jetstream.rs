@@ -288,10 +288,6 @@ impl System for Cluster {
         Ok(last(&stream, &subject(journal)).await?.1)
     }
 
-    async fn settle(&self) -> Result<()> {
-        Ok(())
-    }
-
     async fn kill_leader(&self) -> Result<()> {
         self.servers.get(leader(&self.stream).await?).context("no such server")?.kill()
     }

@@ -6,13 +6,13 @@
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -162,32 +162,8 @@ fn sync_batches(file: &File, batches: &Receiver<Arc<Batch>>) {
 
 #[async_trait]
 impl System for Files {
-    fn servers(&self) -> Vec<u32> {
-        Vec::new()
-    }
-
-    fn data_dirs(&self) -> Vec<PathBuf> {
-        Vec::new()
-    }
-
     async fn writer(&self, _: &str, _: Duration) -> Result<Box<dyn Writer>> {
         Ok(Box::new(Submitter(self.0.clone())))
-    }
-
-    async fn replay(&self, _: &str) -> Result<u64> {
-        bail!("a floor reads nothing")
-    }
-
-    async fn highest(&self, _: &str) -> Result<u64> {
-        bail!("a floor reads nothing")
-    }
-
-    async fn settle(&self) -> Result<()> {
-        Ok(())
-    }
-
-    async fn kill_leader(&self) -> Result<()> {
-        bail!("a floor has no leader")
     }
 
     async fn stop(&self) {}
@@ -199,9 +175,5 @@ struct Submitter(Arc<Gatherer>);
 impl Writer for Submitter {
     async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()> {
         self.0.submit(payload, events).await.context("the disk failed")
-    }
-
-    async fn resume(&mut self) -> Result<u64> {
-        bail!("a floor does not know what it holds")
     }
 }
