@@ -92,6 +92,10 @@ pub(crate) struct Replayed<'a> {
 }
 
 impl Replayed<'_> {
+    pub(crate) fn shows(&self, number: u64) -> bool {
+        self.events.binary_search_by_key(&number, |event| event.number).is_ok()
+    }
+
     /// The greatest number about which it says whether it is there; none if it says nothing.
     pub(crate) fn covers_to(&self) -> Option<u64> {
         let last = self.events.last().map(|event| event.number);

@@ -43,7 +43,7 @@ pub struct Machine {
 
 struct Inner {
     id: u64,
-    settings: Mutex<Settings>,
+    settings: Settings,
     disk: SimulatedDisk,
     tables: Tables,
     /// Whether the tables are on the same disk as the log, so that one can fill it for the other.
@@ -96,7 +96,7 @@ impl Machine {
             SimulatedBlocking::new(dice.stream("blocking"), TABLE_WAIT_MAX, plan.table_waits, disk.clone(), has_one_disk);
         let inner = Inner {
             id,
-            settings: Mutex::new(settings),
+            settings,
             disk,
             tables,
             has_one_disk,
@@ -175,12 +175,8 @@ impl Machine {
     #[must_use]
     pub(crate) fn seen(&self) -> Option<Seen> {
         let (node, life) = (self.node()?, self.lives());
-        let limits = self.settings().limits.clone();
+        let limits = self.inner.settings.limits.clone();
         Some(Seen { node: self.inner.id, life, in_flight: node.in_flight(), limits, shards: node.status() })
-    }
-
-    fn settings(&self) -> MutexGuard<'_, Settings> {
-        self.inner.settings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Why the last life ended by itself; asked once.
@@ -240,7 +236,7 @@ impl Machine {
     }
 
     fn begin_life(&self) -> (Settings, Parts) {
-        let settings = self.settings().clone();
+        let settings = self.inner.settings.clone();
         let mut state = self.state();
         state.lives += 1;
         state.ended = None;

@@ -5,19 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, ready};
 
 use async_trait::async_trait;
 use cairn_api::{Freshness, v1};
 use cairn_machine::{PersistenceId, ShardId, Slice};
 use cairn_node::{AppliedEntry, AppliedObserver, Io, Listener, Network, Parts};
 use prost::Message;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Bug;
+use super::wire::Edited;
 use crate::network::CLIENT_PORT;
 
 /// What stands before each message on a stream: whether it is compressed, and its length.
@@ -138,36 +136,8 @@ impl Listener for BrokenListener {
 
     async fn accept(&mut self) -> io::Result<Io> {
         self.reign.is_serving.store(true, Ordering::Relaxed);
-        let real = self.real.accept().await?;
-        Ok(Box::new(Wire { real, reign: self.reign.clone() }))
-    }
-}
-
-struct Wire {
-    real: Io,
-    reign: Arc<Reign>,
-}
-
-impl AsyncRead for Wire {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.real).poll_read(context, buffer))?;
-        self.reign.take_for_granted(&mut buffer.filled_mut()[before..]);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for Wire {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.real).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.real).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.real).poll_shutdown(context)
+        let (stream, reign) = (self.real.accept().await?, self.reign.clone());
+        Ok(Box::new(Edited { stream, edit: move |piece: &mut [u8]| reign.take_for_granted(piece) }))
     }
 }
 

@@ -4,8 +4,8 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use cairn_client::Io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use turmoil::net::TcpStream;
 
 /// One of so many large pieces is damaged.
 const DAMAGES_ONE_OF: u32 = 8;
@@ -13,34 +13,35 @@ const DAMAGES_ONE_OF: u32 = 8;
 const LARGE_BYTES: usize = 600;
 
 /// As [`crate::network::connect`], over a bad wire.
-pub(crate) async fn connect(address: String) -> io::Result<BadWire> {
-    Ok(BadWire { stream: crate::network::connect(address).await?, large: 0 })
+pub(crate) async fn connect(address: String) -> io::Result<impl Io> {
+    let mut large: u32 = 0;
+    let edit = move |piece: &mut [u8]| {
+        if piece.len() >= LARGE_BYTES {
+            large += 1;
+            if large.is_multiple_of(DAMAGES_ONE_OF) {
+                piece[piece.len() / 2] ^= 1;
+            }
+        }
+    };
+    Ok(Edited { stream: crate::network::connect(address).await?, edit })
 }
 
-/// A connection that damages what is read.
-pub(crate) struct BadWire {
-    stream: TcpStream,
-    /// How many large pieces came.
-    large: u32,
+/// A connection on which each piece that is read is edited.
+pub(super) struct Edited<Stream, Edit> {
+    pub stream: Stream,
+    pub edit: Edit,
 }
 
-impl AsyncRead for BadWire {
+impl<Stream: Io, Edit: FnMut(&mut [u8]) + Unpin> AsyncRead for Edited<Stream, Edit> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
-        let piece = &mut buffer.filled_mut()[before..];
-        if piece.len() >= LARGE_BYTES {
-            self.large += 1;
-            if self.large.is_multiple_of(DAMAGES_ONE_OF) {
-                let middle = piece.len() / 2;
-                piece[middle] ^= 1;
-            }
-        }
+        (self.edit)(&mut buffer.filled_mut()[before..]);
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for BadWire {
+impl<Stream: Io, Edit: Unpin> AsyncWrite for Edited<Stream, Edit> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }

@@ -15,12 +15,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
         }
         for replay in &journal.replays {
             let Some(covers_to) = replay.covers_to() else { continue };
-            let found = |number| replay.events.binary_search_by_key(&number, |event| event.number).is_ok();
             for event in replay.events {
                 let Some(attempt) = attempts.get(&event.stamp).and_then(|attempts| attempts.first()) else { continue };
                 // Deletions take prefixes: what follows an event that is there is there too.
-                let missing =
-                    attempt.events.iter().find(|(number, _)| *number > event.number && *number <= covers_to && !found(*number));
+                let missing = attempt
+                    .events
+                    .iter()
+                    .find(|(number, _)| *number > event.number && *number <= covers_to && !replay.shows(*number));
                 if let Some((number, _)) = missing {
                     return Err(format!(
                         "{persistence_id:?}: replay {} shows event {} of an atomic write and not event {number} of it",
@@ -30,7 +31,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
                 // And what precedes it, unless a deletion may have taken it.
                 let missing = attempt.events.iter().find(|(number, _)| {
                     let is_gone = journal.may_be_deleted(*number, replay.ended, replay.include_deleted);
-                    *number < event.number && *number >= replay.from && !is_gone && !found(*number)
+                    *number < event.number && *number >= replay.from && !is_gone && !replay.shows(*number)
                 });
                 if let Some((number, _)) = missing {
                     return Err(format!(
