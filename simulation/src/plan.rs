@@ -2,14 +2,17 @@
 //!
 //! Each seed draws another mixture: a swarm covers more with many unlike worlds than with one that does everything.
 
+mod kinds;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::broken::Bug;
 use crate::dice::Dice;
-use crate::disk::{Access, DiskSpeed, Moment};
-use crate::fault::{Cut, Fault, Loss, NEARLY_FULL_BYTES, Scheduled, Who};
+use crate::disk::DiskSpeed;
+use crate::fault::{Cut, Fault, NEARLY_FULL_BYTES, Scheduled, Who};
+use kinds::{KINDS, Kind};
 
 /// When faults begin: by then the cluster is born.
 pub(crate) const FAULTS_FROM: Duration = Duration::from_secs(3);
@@ -30,8 +33,8 @@ const MINORITY_FROM_NODES: u64 = 5;
 /// A plan has so many kinds of faults at least, and they must strike.
 pub(crate) const KINDS_MIN: usize = 4;
 
-/// How often a kind of fault comes among the others, and its name.
-type Weighted = (u32, &'static str);
+/// How often a kind of fault comes among the others.
+type Weighted = (u32, Kind);
 
 /// A world before it begins.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -191,73 +194,20 @@ fn draw_faults(of_plan: &Dice, plan: &Plan) -> Vec<Scheduled> {
 
 /// The kinds of faults, each with its weight; a plan keeps some of them.
 fn draw_weights(dice: &mut Dice, plan: &Plan) -> Vec<Weighted> {
-    let kinds = [
-        "kill",
-        "power",
-        "all",
-        "stop",
-        "partition",
-        "client cut off",
-        "flap",
-        "hold",
-        "slow links",
-        "disk error",
-        "slow disk",
-        "stuck disk",
-        "full disk",
-        "filling disk",
-        "clock",
-        "hand over",
-        "add",
-        "remove",
-        "replace",
-        "rolling restart",
-        "loss",
-        "pause",
-        "clock rate",
-        "reset",
-        "lost answers",
-        "late delivery",
-        "spikes",
-        "death in a call",
-        "death in a flush",
-        "quorum",
-    ];
-    let mut weights: Vec<Weighted> = kinds.iter().map(|kind| (*dice.weighted(&[(2, 0), (2, 1), (1, 4)]), *kind)).collect();
-    for (weight, kind) in &mut weights {
-        match *kind {
-            "add" | "replace" | "loss" if plan.spares == 0 => *weight = 0,
-            // The files of fjall are not the world's to damage, nor its flushes to fail.
-            "loss" | "death in a flush" if plan.fjall => *weight = 0,
-            // It needs more than others to come about.
-            "loss" => *weight *= 3,
-            // Only who writes much comes to where the disk ends.
-            "filling disk" => *weight *= if plan.load.padding_max < PADDING_LARGE { 0 } else { 4 },
-            _ => {}
-        }
-    }
+    let mut weights = KINDS.map(|kind| (*dice.weighted(&[(2, 0), (2, 1), (1, 4)]) * (kind.factor)(plan), kind));
     // Too narrow a world proves little: kinds that it lacks come in.
     while sure(&weights).len() < KINDS_MIN {
         let at = dice.count(0, weights.len() - 1);
-        if !is_sure(weights[at].1) {
-            continue;
+        if weights[at].1.is_sure {
+            weights[at].0 = weights[at].0.max(1);
         }
-        weights[at].0 = weights[at].0.max(1);
     }
-    weights
-}
-
-/// Whether the others strike depends on what went before, and on the calls that come: see `Fault::is_sure`.
-fn is_sure(kind: &str) -> bool {
-    !matches!(
-        kind,
-        "add" | "remove" | "replace" | "loss" | "disk error" | "filling disk" | "death in a call" | "death in a flush"
-    )
+    weights.into()
 }
 
 /// The kinds of a mixture that strike for certain.
-fn sure(weights: &[Weighted]) -> Vec<&'static str> {
-    weights.iter().filter(|(weight, kind)| *weight > 0 && is_sure(kind)).map(|(_, kind)| *kind).collect()
+fn sure(weights: &[Weighted]) -> Vec<Kind> {
+    weights.iter().filter(|(weight, kind)| *weight > 0 && kind.is_sure).map(|(_, kind)| *kind).collect()
 }
 
 /// One fault after the other, every few seconds.
@@ -270,7 +220,7 @@ fn draw_sequence(dice: &mut Dice, weights: &[Weighted], plan: &Plan) -> Vec<Sche
         // Some kinds come for certain, and early; then it is as the weights have it.
         let is_certain = faults.len() < KINDS_MIN;
         let kind = if is_certain { unused.swap_remove(dice.count(0, unused.len() - 1)) } else { *dice.weighted(weights) };
-        faults.push(Scheduled { at, lasts, fault: draw_fault(dice, kind, plan) });
+        faults.push(Scheduled { at, lasts, fault: kind.draw(dice, plan) });
         at += dice.time(Duration::from_millis(500), Duration::from_secs(6));
     }
     if dice.chance(0.5) {
@@ -296,7 +246,7 @@ fn draw_aftershocks(dice: &mut Dice, weights: &[Weighted], sequence: &[Scheduled
         let at = moment + dice.time(Duration::ZERO, AFTERSHOCK_WITHIN);
         if dice.chance(share) && at < plan.faults_end {
             let (lasts, kind) = (dice.time(Duration::from_millis(100), Duration::from_secs(1)), *dice.weighted(weights));
-            aftershocks.push(Scheduled { at, lasts, fault: draw_fault(dice, kind, plan) });
+            aftershocks.push(Scheduled { at, lasts, fault: kind.draw(dice, plan) });
         }
     }
     aftershocks
@@ -344,73 +294,6 @@ fn draw_remainder(dice: &mut Dice, nodes: u64, shards: u16, attempt_timeout: Dur
         }
     };
     (0..count).map(hit).collect()
-}
-
-fn draw_fault(dice: &mut Dice, kind: &str, plan: &Plan) -> Fault {
-    let below = |dice: &mut Dice, end: u16| u16::try_from(dice.number(0, u64::from(end) - 1)).expect("is small");
-    let shard = below(dice, plan.shards);
-    let who = match dice.number(0, 3) {
-        0 | 1 => Who::Leader(shard),
-        2 => Who::Follower(shard),
-        _ => Who::Node(dice.number(1, plan.nodes)),
-    };
-    let cut = *dice.pick(&[Cut::Isolate, Cut::Isolate, Cut::Mute, Cut::Deaf, Cut::Pair, Cut::Bridge, Cut::FromNodes]);
-    let cut = if plan.nodes >= MINORITY_FROM_NODES && dice.aside("minority").chance(0.4) { Cut::Minority } else { cut };
-    match kind {
-        "kill" => Fault::Crash { who, power_cut: false },
-        "power" => Fault::Crash { who, power_cut: true },
-        "all" => Fault::CrashAll { power_cut: dice.chance(0.7) },
-        "stop" => Fault::Stop { who },
-        "partition" => Fault::Partition { who, cut },
-        "client cut off" => Fault::ClientCutOff { client: below(dice, plan.load.clients) + 1 },
-        "flap" => Fault::Flap { who, cut },
-        "hold" => Fault::Hold { who },
-        "slow links" => Fault::SlowLinks { who, latency_max: dice.time(Duration::from_millis(30), Duration::from_millis(400)) },
-        "disk error" => Fault::DiskError { who, access: *dice.pick(&[Access::Read, Access::Write, Access::Sync, Access::Sync]) },
-        "slow disk" => Fault::SlowDisk { who, sync_max: dice.time(Duration::from_millis(20), Duration::from_millis(300)) },
-        "stuck disk" => Fault::StuckDisk { who },
-        "full disk" => Fault::FullDisk { who, bytes: dice.number(0, NEARLY_FULL_BYTES - 1) },
-        // Somewhere in the log's next segment.
-        "filling disk" => Fault::FullDisk { who, bytes: dice.number(NEARLY_FULL_BYTES, 9_000_000) },
-        "clock" => {
-            let hour = 3_600_000_000;
-            let micros = *dice.pick(&[-hour, -1_000_000, 1_000, 1_000_000, hour]);
-            Fault::ClockJump { who, micros }
-        }
-        "add" => Fault::Add,
-        "remove" => Fault::Remove { who },
-        "replace" => Fault::Replace { who },
-        "rolling restart" => Fault::RollingRestart,
-        "loss" => {
-            // Most of them need a machine that stands by, and come to nothing without one.
-            let losses = [
-                (2, Loss::Wiped),
-                (3, Loss::Old),
-                (2, Loss::OldFile),
-                (1, Loss::Foreign),
-                (3, Loss::Tables),
-                (2, Loss::Flipped),
-                (2, Loss::Truncated),
-            ];
-            Fault::Loss { who, loss: *dice.weighted(&losses) }
-        }
-        "pause" => Fault::Pause { who },
-        "clock rate" => Fault::ClockRate { who, thousandths: *dice.pick(&[800, 900, 1_100, 1_200]) },
-        "reset" => Fault::Reset { who, bytes_sent_max: dice.count(0, 2_000) },
-        "lost answers" => Fault::LostAnswers { who },
-        "late delivery" => Fault::LateDelivery { who },
-        "spikes" => Fault::Spikes { who, latency_max: dice.time(Duration::from_millis(50), Duration::from_millis(800)) },
-        "death in a call" => Fault::DiesIn {
-            who,
-            access: *dice.pick(&[Access::Read, Access::Write, Access::Write, Access::Sync, Access::Sync]),
-            moment: *dice.pick(&[Moment::Before, Moment::After]),
-            calls_before: *dice.aside("calls before").pick(&[0, 0, 1, 3, 10]),
-            power_cut: dice.chance(0.6),
-        },
-        "death in a flush" => Fault::DiesInFlush { who, flushes: dice.number(0, 2) },
-        "quorum" => Fault::CrashQuorum { power_cut: dice.chance(0.7) },
-        _ => Fault::HandOver,
-    }
 }
 
 #[cfg(test)]
