@@ -160,7 +160,6 @@ impl JournalWriter {
     pub async fn submit(&mut self, event: impl Into<NewEvent>) -> Result<Submitted, Error> {
         let event = event.into();
         let submitting = self.core.submit(event.encoded_len_max(), |first, heading| {
-            check_numbers_left(first, 1)?;
             Ok((encode_write(heading, &[[event.numbered(first)]])?, Lasts::One(first)))
         });
         submitting.await
@@ -174,7 +173,7 @@ impl JournalWriter {
         let events: Vec<NewEvent> = events.into_iter().map(Into::into).collect();
         let submitting = self.core.submit(size_of(&events), |first, heading| {
             let mut next = first;
-            let events = number(events, &mut next)?;
+            let events = number(events, &mut next);
             Ok((encode_write(heading, &[events])?, Lasts::One(before(next))))
         });
         submitting.await
@@ -236,7 +235,7 @@ impl JournalWriter {
             let mut next = first;
             let (mut numbered, mut lasts) = (Vec::with_capacity(atomic_writes.len()), Vec::with_capacity(atomic_writes.len()));
             for events in atomic_writes {
-                numbered.push(number(events, &mut next)?);
+                numbered.push(number(events, &mut next));
                 lasts.push(before(next));
             }
             Ok((encode_write(heading, &numbered)?, Lasts::Many(lasts)))
@@ -254,21 +253,13 @@ fn before(number: SequenceNumber) -> SequenceNumber {
     SequenceNumber(number.0 - 1)
 }
 
-fn check_numbers_left(next: SequenceNumber, events: usize) -> Result<(), Error> {
-    if next.0 + events as u64 > SequenceNumber::MAX.0 {
-        return Err(Error::Invalid { message: "the journal has used up its sequence numbers".to_owned() });
-    }
-    Ok(())
-}
-
-fn number(events: Vec<NewEvent>, next: &mut SequenceNumber) -> Result<Vec<cairn_machine::Event>, Error> {
-    check_numbers_left(*next, events.len())?;
+fn number(events: Vec<NewEvent>, next: &mut SequenceNumber) -> Vec<cairn_machine::Event> {
     let numbered = events.into_iter().map(|event| {
         let event = event.numbered(*next);
         *next = SequenceNumber(next.0 + 1);
         event
     });
-    Ok(numbered.collect())
+    numbered.collect()
 }
 
 /// A write on its way: resolves once it is stored, or once it is certain that it is not, or at its deadline.

@@ -83,3 +83,14 @@ async fn chunks_that_a_shard_has_dropped_under_an_upload_are_sent_again_but_not_
         assert!(if is_saved { saved.is_ok() } else { matches!(saved, Err(Error::UploadIncomplete { .. })) }, "{saved:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_has_every_number_up_to_the_last_one_and_none_beyond() {
+    let journal = MemoryCairn::new().client().journal("account").unwrap();
+    let sequence_number = SequenceNumber(SequenceNumber::MAX.0 - 1);
+    journal.save_snapshot(NewSnapshot { sequence_number, ..NewSnapshot::default() }).await.unwrap();
+    let mut writer = journal.recover().start().await.unwrap().writer.unwrap();
+    assert!(matches!(writer.append_all(["last", "beyond"]).await, Err(Error::Invalid { .. })));
+    assert_eq!(writer.append("last").await.unwrap().last, SequenceNumber::MAX);
+    assert!(matches!(writer.append("beyond").await, Err(Error::Invalid { .. })));
+}
