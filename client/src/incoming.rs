@@ -102,3 +102,21 @@ impl Router {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use cairn_api::v1::Failure;
+    use futures::StreamExt;
+
+    use super::*;
+    use crate::memory::MemoryCairn;
+
+    #[tokio::test(start_paused = true)]
+    async fn what_is_replaced_while_it_travels_is_asked_for_again() {
+        let client = MemoryCairn::new().client();
+        let mut tries = [Err(Failure::new(Reason::Gone, "replaced").into()), Ok(7)].into_iter();
+        let open = |_| std::future::ready(Ok(futures::stream::iter(tries.next()).boxed()));
+        let read = |mut incoming: Incoming<u64>| async move { Ok(incoming.next().await?) };
+        assert_eq!(client.router().receive(&Target::Any, Effect::Read, client.deadline(), open, read).await, Ok(Some(7)));
+    }
+}

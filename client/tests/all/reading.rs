@@ -237,14 +237,15 @@ async fn a_replay_of_deleted_events_that_reconnects_is_of_the_state_in_which_it_
 
 #[tokio::test(start_paused = true)]
 async fn a_replay_of_which_all_was_delivered_ends_whatever_became_of_its_connection() {
-    let cluster = MemoryCairn::new();
-    let cairn = cluster.client();
-    let journal = written(&cairn, "account", 2_000).await.journal().clone();
-    cluster.break_streams_after(Some(1));
-    let mut replay = journal.replay(..).max(256).start();
-    replay.next().await.unwrap().unwrap();
-    journal.delete_to(SequenceNumber(300), Deletion::Logical).await.unwrap();
-    assert_eq!(replay.collect_all().await.unwrap().len(), 255);
+    for (to, max) in [(u64::MAX, 256), (256, u64::MAX)] {
+        let cluster = MemoryCairn::new();
+        let journal = written(&cluster.client(), "account", 2_000).await.journal().clone();
+        cluster.break_streams_after(Some(1));
+        let mut replay = journal.replay(..=to).max(max).start();
+        replay.next().await.unwrap().unwrap();
+        journal.delete_to(SequenceNumber(300), Deletion::Logical).await.unwrap();
+        assert_eq!(replay.collect_all().await.unwrap().len(), 255);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,19 +18,23 @@ async fn an_actor_recovers_in_one_call_through_breaks() {
     let cairn = cluster.client();
     let old = written(&cairn, "account", 2_000).await;
     let state = Payload { serializer_id: 4, manifest: "state".to_owned(), bytes: vec![9; 700_000].into() };
-    let snapshot = NewSnapshot { sequence_number: SequenceNumber(500), payload: state, ..NewSnapshot::default() };
+    let snapshot = NewSnapshot { sequence_number: SequenceNumber(100), payload: state, ..NewSnapshot::default() };
     old.journal().save_snapshot(snapshot).await.unwrap();
-    // A break inside the events, and one where the head of the recovery is just through.
-    cluster.break_streams_after(Some(6));
+    // With each claim: a break inside the snapshot; then one where the head of the recovery is just through, and one inside the events.
+    let (nodes, mut ends) = (cluster.clone(), [3].into_iter());
+    cluster.inject(move |_| {
+        nodes.break_streams_after(ends.next().or(Some(6)));
+        Fault::None
+    });
     let mut recovered = cairn.journal("account").unwrap().recover().start().await.unwrap();
     let snapshot = recovered.snapshot.take().unwrap();
-    assert_eq!((snapshot.info.sequence_number.0, snapshot.info.manifest.as_str()), (500, "state"));
+    assert_eq!((snapshot.info.sequence_number.0, snapshot.info.manifest.as_str()), (100, "state"));
     assert_eq!(snapshot.bytes, vec![9; 700_000]);
     let mut events = Vec::new();
     while let Some(stored) = recovered.events.next().await.unwrap() {
         events.push(stored);
     }
-    assert_eq!(numbers(&events), (501..=2_000).collect::<Vec<_>>());
+    assert_eq!(numbers(&events), (101..=2_000).collect::<Vec<_>>());
     assert_eq!(recovered.events.end().unwrap().highest, SequenceNumber(2_000));
     let mut writer = recovered.writer.unwrap();
     assert_eq!(writer.append("2001").await.unwrap().first, SequenceNumber(2_001));

@@ -157,7 +157,10 @@ async fn leader_changes_keep_the_order_with_hundreds_in_flight() {
             cluster.lead((leader + 2) % 3);
             leader = (leader + 2) % 3;
         }
-        // Lets some of it happen while more comes.
+        // Writers that wait for their next try would meet no further fault: time stands still while this goes on.
+        if matches!(round % 60, 10 | 25 | 40 | 45) {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
         tokio::task::yield_now().await;
     }
     for submitted in waiting {
