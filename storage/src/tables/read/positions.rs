@@ -191,6 +191,24 @@ mod tests {
     use crate::keys::position::WriteRef;
     use crate::tables::tests::world::{Place, World, delete, event, positions_all, small};
 
+    #[tokio::test]
+    async fn a_write_that_is_removed_after_its_journal_was_looked_up_is_not_missed() {
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        for _ in 0..3 {
+            world.append("a", 1).await;
+            world.flush().await;
+        }
+        let inner = Arc::clone(&world.tables().inner);
+        let table = inner.table();
+        let wanted = Index::Positions.step(&inner, &*table, Position(1)).expect("reads").wanted;
+        let mut finder = Finder::new(&inner, &*table, Index::Positions, false);
+        assert!(finder.find(&wanted[0]).expect("reads").is_some());
+        world.apply(vec![delete("a", 2, true)]).await;
+        world.flush().await;
+        world.reclaimed().await;
+        assert!(finder.find(&wanted[1]).expect("nothing is damaged").is_none());
+    }
+
     /// Writes of a megabyte, each with one small event that has a tag.
     async fn world_of_large_writes(count: u64) -> World {
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;

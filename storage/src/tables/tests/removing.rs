@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_machine::{Command, Position, Refusal, Reply, SaveId, SequenceNumber, SnapshotChunk, SnapshotData};
+use cairn_machine::{Command, Position, Refusal, Reply, SaveId, SequenceNumber, SnapshotChunk, SnapshotData, WithdrawUpload};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
@@ -319,11 +319,13 @@ async fn chunks_go_with_their_snapshot_and_an_upload_may_begin_again() {
         if flushes {
             world.flush().await;
         }
-        let uploaded = SnapshotData::Uploaded { chunks: 200, bytes_total: 2_000 };
+        let withdraw = WithdrawUpload { persistence_id: id("a"), save_id: SaveId(Uuid::from_u128(1)) };
+        world.apply([Command::WithdrawUpload(withdraw)].into_iter().chain((0..150).map(chunk)).collect()).await;
+        let uploaded = SnapshotData::Uploaded { chunks: 150, bytes_total: 1_500 };
         world.apply(vec![save("a", 1, 1, 0, uploaded)]).await;
         world.check().await;
         world.flush().await;
-        assert_eq!(rows(&world, Family::SnapshotChunk), 200);
+        assert_eq!(rows(&world, Family::SnapshotChunk), 150);
         world.apply(vec![save("a", 1, 2, 1, SnapshotData::Inline(Bytes::from_static(b"small")))]).await;
         world.check().await;
         world.flush().await;

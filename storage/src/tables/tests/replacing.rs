@@ -1,11 +1,11 @@
-//! Reads of a table that something happens to: a checkpoint is switched in, or its disk gives nothing back.
+//! Reads of a table that something happens to: a checkpoint is switched in, events are removed, or its disk gives nothing back.
 
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use cairn_machine::Position;
 
-use super::world::{Place, SHARD, World, event, id, replay_from, small};
+use super::world::{Place, SHARD, World, delete, event, id, replay_from, small};
 use crate::blocking::ThreadBlocking;
 use crate::engine::{Compaction, EngineError, Manner, Row, RunRow, Scan, Table, TableView};
 use crate::tables::{PositionsRead, Tables, TablesError, read_meta};
@@ -170,4 +170,22 @@ async fn a_replay_and_a_checkpoint_that_find_a_table_unreadable_stop_it() {
         assert!(matches!(refused, Err(TablesError::Broken { .. })), "{refused:?}");
         assert!(world.tables().failed().borrow().is_some(), "whoever asks again would find the same");
     }
+}
+
+#[tokio::test]
+async fn a_hole_that_a_deletion_makes_under_a_replay_is_no_damage() {
+    let (here, mut there) = (world().await, world().await);
+    there.apply(vec![delete("a", 5, true)]).await;
+    there.flush().await;
+    there.reclaimed().await;
+    let head = there.tables().head(&id("a")).await.expect("reads").expect("is there");
+    let (inner, real) = (Arc::clone(&here.tables().inner), there.tables().inner.table());
+    assert!(inner.state().head(&id("a")).is_some(), "the replay begins with the head from before");
+    let act: Act = Box::new({
+        let inner = Arc::clone(&inner);
+        move || inner.state_mut().cached.put(&id("a"), &head)
+    });
+    inner.state_mut().table = Arc::new(Interrupted { real, act: Mutex::new(Some(act)), is_readable: true });
+    let page = here.tables().read_events(&id("a"), replay_from(1)).await.expect("nothing is damaged");
+    assert_eq!((page.events.len(), page.watermarks.removed_to.0), (0, 5));
 }
