@@ -444,7 +444,7 @@ async fn a_client_sees_no_error_while_every_node_is_stopped_and_started_in_turn(
         restarted.set(true);
     };
     let ((number, longest), ()) = tokio::join!(writes, restarts);
-    // A debug build beside other tests: a leader that is killed without a word takes longer than this alone.
+    // For a debug build beside other tests.
     assert!(longest < Duration::from_secs(2), "an append took {longest:?}");
     for journal in 0..8 {
         let expected: Vec<_> = (0..number).map(|number| number.to_be_bytes().to_vec()).collect();

@@ -93,6 +93,8 @@ async fn events_from_before_a_restart_do_not_count_as_new_writes() {
     let mut cluster = Cluster::of_founders(1, 1).await;
     cluster.write("account-1", 1, b"x").await;
     cluster.node(1).shutdown().await;
+    let status = cluster.node(1).status().remove(0);
+    assert_eq!(status.flushed, status.applied, "a stop leaves the next start nothing to apply");
     cluster.kill(1);
     cluster.start(1).await;
     cluster.all_ready().await;
@@ -457,6 +459,7 @@ async fn a_failed_sync_ends_the_node_and_the_others_go_on() {
     }
     let failed = tokio::time::timeout(common::WAIT_MAX, cluster.node(follower).failed()).await.expect("it says so");
     tracing::info!(%failed, "as it should");
+    eventually("it is not ready", async || cluster.node(follower).not_ready().contains(&"failed".to_owned()).then_some(())).await;
     cluster.kill(follower);
     cluster.start(follower).await;
     cluster.all_ready().await;

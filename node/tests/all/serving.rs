@@ -187,7 +187,7 @@ async fn everything_survives_when_all_nodes_are_killed_at_once() {
 
 #[tokio::test]
 async fn a_leader_that_stops_hands_over_and_no_write_fails_for_good() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::of_calm_founders(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let leader = cluster.leader(0).await;
     let (channel_of_others, others): (Vec<_>, Vec<_>) = cluster.running().into_iter().map(|id| (cluster.channel(id), id)).unzip();
@@ -218,6 +218,7 @@ async fn a_leader_that_stops_hands_over_and_no_write_fails_for_good() {
     let stop = async {
         eventually("writes are on their way", async || (written.get() >= 50).then_some(())).await;
         cluster.stop(leader).await;
+        assert!(cluster.running().iter().any(|id| !cluster.node(*id).leads().is_empty()), "it has handed over");
         // So the stop comes in the middle, however long it takes.
         last.set(written.get() + 50);
     };

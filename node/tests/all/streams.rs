@@ -515,20 +515,26 @@ async fn a_long_journal_is_replayed_whole_while_it_is_flushed_and_written() {
     cluster.enlist(settings, common::Disk::memory());
     cluster.start(1).await;
     cluster.all_ready().await;
-    let mut pipeline = Pipeline::open(&cluster, 1).await;
-    const EVENTS: i64 = 6_000;
+    // More than any window holds: the replay waits for its reader.
+    const EVENTS: i64 = 700;
+    let bytes = |number: i64| number.to_be_bytes().repeat(2 * 1024);
     for number in 1..=EVENTS {
-        let write = write_request("account-1", number, &number.to_be_bytes().repeat(8));
-        pipeline.send(vec![request(number as u64, Kind::Write(write.into()))]).await;
+        cluster.write("account-1", number, &bytes(number)).await;
     }
-    let Answer::Write(_) = pipeline.answer(EVENTS as u64).await else { panic!("is stored") };
-    let payloads = cluster.payloads(1, "account-1").await;
-    assert_eq!(payloads, (1..=EVENTS).map(|number| number.to_be_bytes().repeat(8)).collect::<Vec<_>>());
-    eventually("the tables were flushed", async || {
-        let status = cluster.status(1).await;
-        (status.shard_states[0].flushed_index > 0).then_some(())
-    })
-    .await;
+    let mut replay = cluster.journal(1).replay(replay_request("account-1", strong())).await.expect("opens").into_inner();
+    let mut page = replay.message().await.expect("goes on");
+    let applied = cluster.node(1).status()[0].applied;
+    for number in EVENTS + 1..=EVENTS + 20 {
+        cluster.write("account-1", number, &bytes(number)).await;
+    }
+    eventually("all of it is flushed", async || (cluster.node(1).status()[0].flushed > applied).then_some(())).await;
+    assert_eq!(cluster.node(1).in_flight().replays, 1, "it is under way");
+    let mut payloads = Vec::new();
+    while let Some(message) = page {
+        payloads.extend(message.events.decode().expect("is readable").into_iter().map(|stored| stored.event.payload.bytes));
+        page = replay.message().await.expect("goes on");
+    }
+    assert!(payloads.into_iter().eq((1..=EVENTS).map(bytes)));
 }
 
 #[tokio::test]

@@ -110,21 +110,24 @@ async fn a_read_that_waits_for_a_lost_leader_goes_on_with_the_next_one() {
     assert!(read < crate::limits::QUESTION_MAX.max(elected * 2), "{read:?}, and the election {elected:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_cut_off_serves_no_strong_read_and_its_old_writes_do_not_come_back() {
-    let world = World::born(3).await;
+    let world = World::born_here(3, 1).await;
     world.write("a", 1).await;
     let leader = world.leader().await;
+    let group = world.nodes[leader].group();
+    let before = group.status().last;
     world.network.isolate(&world.nodes[leader].info.peer_address);
-    let refused = world.nodes[leader].group().read_barrier(Duration::from_millis(500)).await;
+    let stale = group.propose_start(super::world::write("stale", 1));
+    let refused = group.read_barrier(Duration::from_millis(500)).await;
     assert!(matches!(refused, Err(ReadError::NoLeader { .. } | ReadError::Deadline)), "{refused:?}");
+    assert!(group.status().last > before, "it is in its log");
     let others: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
-    let new_leader =
-        until("another leader", || others.iter().copied().find(|index| world.nodes[*index].group().is_leader())).await;
-    assert_ne!(new_leader, leader);
+    world.write_among(&others, "a", 2, "a/2".into()).await;
     world.network.heal();
-    world.write("a", 2).await;
     world.converge("a", &[1, 2]).await;
+    world.converge("stale", &[]).await;
+    assert!(stale.await.is_err());
 }
 
 /// The follower that still hears the old leader is one of every quorum of the others, and votes for nobody while it does.

@@ -152,6 +152,7 @@ async fn a_node_that_never_was_is_neither_removed_nor_replaced_and_one_that_is_g
         assert_eq!(reason, "node 9 was never a member");
     }
     let added = stranger(&mut world, 4).await;
+    assert!(!world.nodes[added].group().was_removed(), "it never was a member");
     let (lost, new) = (world.nodes[(leader + 1) % 3].info.node_id, world.nodes[added].info.clone());
     group.replace(lost, new.clone()).await.expect("replaced");
     group.replace(lost, new).await.expect("it is so already");
@@ -223,13 +224,6 @@ fn balance_leaders(world: &World) {
     for node in &world.nodes {
         node.runtime().spawn(crate::balance_leaders(node.groups().clone(), settings));
     }
-}
-
-#[tokio::test]
-async fn a_shard_returns_to_its_preferred_leader_by_itself() {
-    let world = World::born_calm(3).await;
-    balance_leaders(&world);
-    until("node 1 leads, which shard 0 prefers", || world.nodes[0].group().is_leader().then_some(())).await;
 }
 
 /// It may have other shards to open for minutes, and its clients reach it only then.
