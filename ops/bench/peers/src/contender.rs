@@ -56,18 +56,14 @@ pub trait Contender: Send + Sync {
     async fn start(&self, dir: &Path) -> Result<Arc<dyn System>>;
 }
 
-/// A running cluster, with its clients. A floor only takes writes, and leaves the rest as it is here.
+/// A running cluster, with its clients. A floor only takes writes: reads and leaders it leaves as they are here.
 #[async_trait]
 pub trait System: Send + Sync {
     /// The processes at the roots of the servers; none if the servers are within this process.
-    fn servers(&self) -> Vec<u32> {
-        Vec::new()
-    }
+    fn servers(&self) -> Vec<u32>;
 
     /// Where each node keeps its data.
-    fn data_dirs(&self) -> Vec<PathBuf> {
-        Vec::new()
-    }
+    fn data_dirs(&self) -> Vec<PathBuf>;
 
     /// Where within that it keeps a log of bounded size, which is no part of what an event takes.
     fn log_folder(&self) -> Option<&'static str> {

@@ -4,7 +4,7 @@
 //! a service has it.
 
 use std::collections::VecDeque;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -166,6 +166,14 @@ impl Drop for Running {
 
 #[async_trait]
 impl System for Running {
+    fn servers(&self) -> Vec<u32> {
+        Vec::new()
+    }
+
+    fn data_dirs(&self) -> Vec<PathBuf> {
+        Vec::new()
+    }
+
     async fn writer(&self, _: &str, _: Duration) -> Result<Box<dyn Writer>> {
         Ok(Box::new(Player(self.asked.clone())))
     }

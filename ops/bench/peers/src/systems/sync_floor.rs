@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -162,6 +162,14 @@ fn sync_batches(file: &File, batches: &Receiver<Arc<Batch>>) {
 
 #[async_trait]
 impl System for Files {
+    fn servers(&self) -> Vec<u32> {
+        Vec::new()
+    }
+
+    fn data_dirs(&self) -> Vec<PathBuf> {
+        Vec::new()
+    }
+
     async fn writer(&self, _: &str, _: Duration) -> Result<Box<dyn Writer>> {
         Ok(Box::new(Submitter(self.0.clone())))
     }
