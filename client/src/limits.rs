@@ -91,5 +91,5 @@ pub(crate) const OVERTAKEN_TRIES_MAX: u32 = 256;
 pub(crate) const WITHDRAWAL_TIME_MAX: Duration = Duration::from_secs(5);
 /// So much of a large save's time is kept for that, or an eighth if that is less.
 pub(crate) const WITHDRAWAL_TIME_KEPT: Duration = Duration::from_millis(250);
-/// How long a node may say nothing to whoever follows.
+/// How long a node may say nothing to whoever follows; and to any other read at most, unless its tries have more time.
 pub(crate) const FOLLOW_SILENCE_MAX: Duration = cairn_api::FOLLOW_PROGRESS_INTERVAL.saturating_mul(3);
