@@ -331,7 +331,7 @@ impl Builder {
 
     /// How long one try may take before the call is tried again, perhaps elsewhere; 5 s by default,
     /// an hour at most. That includes the time to send it, beside what else this client has on the way: on a slow link, large writes or many
-    /// snapshots at once need more, or each try is in vain. A read leaves a node that says nothing for 30 s, or for this time if it is longer,
+    /// snapshots at once need more, or each try is in vain. A read leaves a node that says nothing for 15 s, or for this time if it is longer,
     /// and after half of its deadline at the latest.
     #[must_use]
     pub fn attempt_timeout(mut self, attempt_timeout: Duration) -> Self {
