@@ -33,6 +33,7 @@ mod contents;
 mod counting;
 mod dropping;
 mod levels;
+mod listing;
 mod merging;
 mod moving;
 mod room;
@@ -58,6 +59,8 @@ const VALUES_DIR: &str = "blobs";
 const RUNS_DIR: &str = "tables";
 /// fjall's name for the folder of all tables.
 const TABLES_DIR: &str = "keyspaces";
+/// fjall's name for the file that says which manifest of a table is in force.
+const CURRENT_NAME: &str = "current";
 /// fjall's name for the file that it holds while it is open.
 const LOCK_NAME: &str = "lock";
 /// How many damaged databases are kept beside their place. Who finds as many has a disk to look at.

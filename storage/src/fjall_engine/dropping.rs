@@ -28,9 +28,14 @@ pub(super) fn mark(table: &Keyspace) {
     }
 }
 
+/// Whether a folder has the mark of a table that was dropped.
+pub(super) fn is_marked(table: &Path) -> bool {
+    table.join(MARK).exists()
+}
+
 /// Removes the file that makes a marked folder a table, before fjall removes all of them, in any order.
 pub(super) fn unmake_if_marked(table: &Path, current: &Path) -> io::Result<()> {
-    if table.join(MARK).exists() && current.exists() {
+    if is_marked(table) && current.exists() {
         fs::remove_file(current)?;
         File::open(table)?.sync_all()?;
     }
@@ -43,7 +48,7 @@ mod tests {
 
     use super::*;
     use crate::engine::{Engine, Table};
-    use crate::fjall_engine::{FjallEngine, FjallSettings, TABLES_DIR, VALUES_DIR};
+    use crate::fjall_engine::{CURRENT_NAME, FjallEngine, FjallSettings, TABLES_DIR, VALUES_DIR};
 
     fn fill(table: &dyn Table) {
         table.ingest(&mut std::iter::once((Bytes::from("key"), Some(Bytes::from(vec![7; 4096]))))).expect("ingests");
@@ -90,6 +95,12 @@ mod tests {
 
     #[test]
     fn a_dropped_table_that_was_removed_in_part_is_no_damage() {
+        for removed in [&[VALUES_DIR][..], &[CURRENT_NAME, MARK]] {
+            reopen_without(removed);
+        }
+    }
+
+    fn reopen_without(removed: &[&str]) {
         let (dir, copy) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
         let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
         let [dropped, kept] = ["dropped", "kept"].map(|name| engine.open(name).expect("opens"));
@@ -100,8 +111,10 @@ mod tests {
         // The process is killed while the table is held, and the next one while it removes the folder.
         let copied = std::process::Command::new("cp").arg("-R").arg(dir.path().join(".")).arg(copy.path()).status();
         assert!(copied.expect("runs").success());
-        let values = copy.path().join(folder.strip_prefix(dir.path()).expect("is within")).join(VALUES_DIR);
-        fs::remove_dir_all(values).expect("is there");
+        let folder = copy.path().join(folder.strip_prefix(dir.path()).expect("is within"));
+        for path in removed.iter().map(|name| folder.join(name)) {
+            if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }.expect("is there");
+        }
         let reopened = FjallEngine::open(copy.path(), FjallSettings::default()).expect("opens");
         assert_eq!(reopened.tables().expect("lists"), ["kept"]);
         assert!(reopened.open("kept").and_then(|kept| kept.get(b"key")).expect("reads").is_some());

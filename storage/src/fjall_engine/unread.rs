@@ -6,6 +6,7 @@
 //!   as one says, and believes the latter when it gives files of values back.
 //! - fjall checks a block when it reads it, and the checksum that a manifest records for each whole file never. Files are compared with
 //!   that here only where a call has failed before, as it takes reading everything: see [`super::suspicion`], and [`super::scrubbing`].
+//! - fjall takes a table that has lost one small file for one that was never made, and removes it: see [`super::listing`].
 //! - Without any journal fjall counts ingestions from 0 again, and new ones lose against old rows. Nothing is ever written to a
 //!   journal here, but one is there from the creation of a database on.
 
@@ -18,7 +19,8 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
 use super::contents::{Contents, Fields};
 use super::dropping::unmake_if_marked;
-use super::{LOCK_NAME, RUNS_DIR, TABLES_DIR, VALUES_DIR};
+use super::listing::lost_file;
+use super::{CURRENT_NAME, LOCK_NAME, RUNS_DIR, TABLES_DIR, VALUES_DIR};
 
 /// What fjall's file `version` begins with, in the format that is known here. Others are for fjall to refuse.
 const MARKER: [u8; 4] = [b'F', b'J', b'L', 3];
@@ -29,6 +31,7 @@ const CHECKSUM_KIND: u8 = 0;
 
 /// What is wrong with a file of which a byte has changed.
 pub(super) const OTHER_CHECKSUM: &str = "it does not have the checksum that is recorded for it";
+const MISSING: &str = "it is missing";
 
 const HASHED_AT_ONCE_BYTES: usize = 1024 * 1024;
 
@@ -97,8 +100,13 @@ pub(super) fn find_damage(dir: &Path, as_a_whole: bool) -> Result<(), Obstacle> 
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error.into()),
     };
-    for table in tables {
-        check_table(&table?.path(), as_a_whole)?;
+    let tables = tables.map(|table| Ok(table?.path())).collect::<io::Result<Vec<_>>>()?;
+    tables.iter().try_for_each(|table| check_table(table, as_a_whole))?;
+    // Behind that: it may read fjall's list of tables, which is one of them.
+    for table in &tables {
+        if let Some(file) = lost_file(table)? {
+            return Err(wrong(&file, MISSING));
+        }
     }
     Ok(())
 }
@@ -113,7 +121,7 @@ fn has_journal(dir: &Path) -> io::Result<bool> {
 }
 
 fn check_table(table: &Path, as_a_whole: bool) -> Result<(), Obstacle> {
-    let file = table.join("current");
+    let file = table.join(CURRENT_NAME);
     unmake_if_marked(table, &file)?;
     // A table that was being made or dropped has none, and fjall removes what there is of it.
     let Some(current) = read(&file)? else { return Ok(()) };
@@ -201,7 +209,7 @@ fn check_files(table: &Path, named: &Named, as_a_whole: bool) -> Result<(), Obst
 fn what_is_wrong(path: &Path, named: &Named, checksum: Option<u128>) -> io::Result<Option<&'static str>> {
     let file = match File::open(path) {
         Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Some("it is missing")),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Some(MISSING)),
         Err(error) => return Err(error),
     };
     let Some(contents) = Contents::read(&file)? else {

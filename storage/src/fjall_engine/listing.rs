@@ -1,0 +1,79 @@
+//! Which tables fjall keeps when it opens a database.
+//!
+//! It removes the folder of a table that it does not list, or that has no file `current`, as one that was being dropped or made. Its list is a table
+//! too, and where that has no such file it begins an empty one: one lost file would cost all rows, of which there may be no other copy.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use lsm_tree::{AbstractTree, Config, SeqNo, SequenceNumberCounter};
+
+use super::dropping::is_marked;
+use super::{CURRENT_NAME, RUNS_DIR};
+
+/// The folder of fjall's list, beside those of the tables.
+const LIST_DIR: &str = "0";
+/// What the key begins with under which the list has a table's name; its number follows.
+const NAME_KEY: u8 = b'n';
+
+/// The file for lack of which fjall would remove a table that has rows, and was not dropped.
+pub(super) fn lost_file(table: &Path) -> io::Result<Option<PathBuf>> {
+    if is_marked(table) || !has_runs(table)? {
+        return Ok(None);
+    }
+    let list = table.with_file_name(LIST_DIR);
+    let (of_list, own) = (list.join(CURRENT_NAME), table.join(CURRENT_NAME));
+    if !of_list.try_exists()? {
+        return Ok(Some(of_list));
+    }
+    // The mark may have gone before the rest of a dropped table.
+    Ok((!own.try_exists()? && is_listed(&list, table)?).then_some(own))
+}
+
+fn has_runs(table: &Path) -> io::Result<bool> {
+    match fs::read_dir(table.join(RUNS_DIR)) {
+        Ok(mut runs) => Ok(runs.next().is_some()),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+fn is_listed(list: &Path, table: &Path) -> io::Result<bool> {
+    let Some(number) = table.file_name().and_then(|name| name.to_str()?.parse::<u64>().ok()) else { return Ok(false) };
+    let key = [&[NAME_KEY][..], &number.to_be_bytes()].concat();
+    let list = Config::new(list, SequenceNumberCounter::default(), SequenceNumberCounter::default()).open();
+    list.and_then(|list| list.contains_key(key, SeqNo::MAX)).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::engine::{Engine, EngineError};
+    use crate::fjall_engine::{FjallEngine, FjallSettings, TABLES_DIR};
+
+    #[test]
+    fn rows_that_one_lost_file_would_cost_go_aside() {
+        type Loss = fn(&Path) -> io::Result<()>;
+        let losses: [(&str, Loss); 3] = [
+            ("1/current", |tables| fs::remove_file(tables.join("1/current"))),
+            ("0/current", |tables| fs::remove_file(tables.join("0/current"))),
+            ("0/current", |tables| fs::remove_dir_all(tables.join("0"))),
+        ];
+        for (named, lose) in losses {
+            let parent = tempfile::tempdir().expect("a directory");
+            let dir = parent.path().join("tables");
+            let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens");
+            let row = (Bytes::from("key"), Some(Bytes::from("value")));
+            engine.open("t").and_then(|table| table.ingest(&mut std::iter::once(row))).expect("ingests");
+            drop(engine);
+            lose(&dir.join(TABLES_DIR)).expect("is there");
+            let (_engine, renewed) = FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("is renewed");
+            let renewed = renewed.unwrap_or_else(|| panic!("{named}: nothing is said"));
+            assert!(matches!(&renewed.damage, EngineError::Damaged { reason, .. } if reason.contains(named)), "{renewed:?}");
+            assert!(has_runs(&renewed.aside.join(TABLES_DIR).join("1")).expect("lists"), "{named}");
+        }
+    }
+}
