@@ -2,8 +2,6 @@
 
 mod withdrawal;
 
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
 use cairn_api::v1::pipeline_response::response;
 use cairn_api::{HighestReply, SnapshotInfo, v1};
@@ -21,7 +19,7 @@ use crate::error::Error;
 use crate::incoming::{Incoming, Incomplete};
 use crate::journal::Journal;
 use crate::limits::{OVERTAKEN_TRIES_MAX, PIPELINED_SAVE_BYTES_MAX, UPLOAD_TRIES_MAX};
-use crate::node::{Node, tries};
+use crate::node::tries;
 use crate::pipeline::RequestKind;
 use crate::router::Effect;
 use crate::save_turns::Place;
@@ -177,13 +175,9 @@ impl Journal {
             criteria: Some(criteria.into()),
             freshness: Some(self.freshness().into()),
         };
-        let open = |node: Arc<Node>| {
-            let request = request.clone();
-            async move {
-                let loading = node.snapshot_streams().load(node.request(request)).await;
-                Ok(futures::StreamExt::boxed(loading?.into_inner()))
-            }
-        };
+        let open = tries(request, |node, request| async move {
+            Ok(node.snapshot_streams().load(request).await?.map(futures::StreamExt::boxed))
+        });
         let read = |incoming| receive(self, incoming);
         self.client().router().receive(&self.read_target(), Effect::Read, self.deadline(), open, read).await
     }

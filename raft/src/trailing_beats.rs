@@ -19,8 +19,7 @@ use openraft::Instant as _;
 
 use crate::runtime::{self, NodeInstant};
 
-/// How one shard's heartbeats go, to all its followers. By default nobody trails.
-#[derive(Default)]
+/// How one shard's heartbeats go, to all its followers.
 pub(crate) struct TrailingBeats {
     pause_max: Duration,
     state: Mutex<State>,
