@@ -141,7 +141,8 @@ impl Cairn {
     /// keeps many in flight, in order.
     ///
     /// # Errors
-    /// See [`Error`]; a refusal of one of several atomic writes stands in the reply. So does that of one which is over a limit, if no
+    /// See [`Error`]. **The refusal of an atomic write is no error here**, not even that of the only one: it stands in the reply, and
+    /// [`WriteReply::all_stored`] makes one of it. So does that of one which is over a limit, if no
     /// number is expected with `after`: else nothing may be stored behind it, and the whole call is [`Error::Invalid`]. It is
     /// that, too, if all of them are over a limit, as nothing is left to send.
     pub async fn write(&self, write: &Write) -> Result<WriteReply, Error> {
@@ -436,6 +437,14 @@ mod tests {
         let reply = client.write_owned(returned.write).await.expect("it is answered now");
         assert_eq!(reply.highest, SequenceNumber(2));
         assert!(matches!(reply.outcomes[..], [WriteOutcome::Stored { position: Position(1), .. }, WriteOutcome::Stored { .. }]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reply_is_all_stored_unless_an_atomic_write_was_refused() {
+        let client = MemoryCairn::new().client();
+        let stored = async |write: Write| client.write(&write).await.expect("it is answered").all_stored();
+        assert_eq!(stored(write_of([vec![1]])).await, Ok(SequenceNumber(1)));
+        assert!(matches!(stored(write_of([vec![2]])).await, Err(Refusal::Conflict { .. })));
     }
 
     #[tokio::test(start_paused = true)]

@@ -174,7 +174,7 @@ async fn numbers_without_events_are_warned_of_also_between_events_and_up_to_a_bo
         after: Some(SequenceNumber(4)),
         atomic_writes,
     };
-    world.store.write(&write).await.unwrap();
+    world.store.write(&write).await.unwrap().all_stored().unwrap();
     assert_eq!(state(&world.spawn(&world.kind())).await.unwrap().len(), 4 + 20);
     let lines = warnings.lines();
     assert!(lines[0].contains("from=5 to=500") && lines[1].contains("from=502 to=502"), "{lines:?}");

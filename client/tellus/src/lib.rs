@@ -28,9 +28,7 @@ use std::fmt::Display;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cairn_client::{
-    Cairn, Criteria, Error, Event, Journal, NewSnapshot, PersistenceId, SequenceNumber, Write, WriteOutcome, WriterId,
-};
+use cairn_client::{Cairn, Criteria, Error, Event, Journal, NewSnapshot, PersistenceId, SequenceNumber, Write, WriterId};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use tellus::{
@@ -129,11 +127,7 @@ impl EventStore for CairnStore {
         let atomic_writes = if numbered.is_empty() { Vec::new() } else { vec![numbered] };
         let write = Write { persistence_id, writer: self.writer(), epoch: None, after: Some(after), atomic_writes };
         let reply = self.cairn.write(&write).await.map_err(failed)?;
-        let refused = reply.outcomes.into_iter().find_map(|outcome| match outcome {
-            WriteOutcome::Refused(refusal) => Some(refusal),
-            WriteOutcome::Stored { .. } => None,
-        });
-        reply.check.or(refused).map_or(Ok(()), |refusal| Err(failed(refusal.into())))
+        reply.all_stored().map(drop).map_err(|refusal| failed(refusal.into()))
     }
 
     async fn read(&self, id: &TellusId, from_seq_no: SeqNo, limit: NonZeroUsize) -> Result<Vec<StoredEvent>, StoreError> {

@@ -62,7 +62,7 @@ async fn nothing_is_shown_behind_the_last_number_that_there_is() {
     let journal = cairn.journal("account").unwrap();
     let atomic_writes = vec![vec![Event { sequence_number: last, ..Event::default() }]];
     let persistence_id = journal.persistence_id().clone();
-    cairn.write(&Write { persistence_id, writer, epoch: None, after: None, atomic_writes }).await.unwrap();
+    cairn.write(&Write { persistence_id, writer, epoch: None, after: None, atomic_writes }).await.unwrap().all_stored().unwrap();
     assert_eq!(journal.replay(last.0 + 1..).start().collect_all().await.unwrap(), []);
     let mut follow = journal.follow(last.0);
     assert_eq!(follow.next().await.unwrap().unwrap().event.sequence_number, last);

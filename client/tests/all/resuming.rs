@@ -60,7 +60,7 @@ async fn what_it_sent_before_may_land_meanwhile() {
     let (is_claiming, may_claim) = lose_its_claims(&cluster);
     let resuming = tokio::spawn(async move { writer.resume().await });
     is_claiming.notified().await;
-    cluster.client().write(&first_write(&journal)).await.unwrap();
+    cluster.client().write(&first_write(&journal)).await.unwrap().all_stored().unwrap();
     may_claim.store(true, Ordering::Relaxed);
     assert_eq!(resuming.await.unwrap().unwrap(), SequenceNumber(1));
 }

@@ -24,6 +24,7 @@ pub enum Reply {
 
 /// The answer to a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "it may say that nothing was stored: see `all_stored`"]
 pub struct WriteReply {
     /// The journal's highest number after this command.
     pub highest: SequenceNumber,
@@ -31,6 +32,20 @@ pub struct WriteReply {
     pub check: Option<Refusal>,
     /// One outcome for each atomic write, in order.
     pub outcomes: Vec<WriteOutcome>,
+}
+
+impl WriteReply {
+    /// The journal's highest number, if nothing was refused.
+    ///
+    /// # Errors
+    /// The first refusal. Atomic writes before it are stored, and some behind it may be.
+    pub fn all_stored(self) -> Result<SequenceNumber, Refusal> {
+        let refused = self.outcomes.into_iter().find_map(|outcome| match outcome {
+            WriteOutcome::Refused(refusal) => Some(refusal),
+            WriteOutcome::Stored { .. } => None,
+        });
+        self.check.or(refused).map_or(Ok(self.highest), Err)
+    }
 }
 
 /// What became of one atomic write.

@@ -468,7 +468,14 @@ async fn actor_whose_number_another_writer_took_is_told_and_stops() {
     persist(&actor, "a").await.unwrap();
     // In its own name: under any other one it would be fenced, and meet no conflict.
     let atomic_writes = vec![vec![NewEvent::from("x").numbered(SequenceNumber(2))]];
-    world.cluster.client().write(&Write { after: None, atomic_writes, ..world.store.raw_writes().remove(0) }).await.unwrap();
+    world
+        .cluster
+        .client()
+        .write(&Write { after: None, atomic_writes, ..world.store.raw_writes().remove(0) })
+        .await
+        .unwrap()
+        .all_stored()
+        .unwrap();
     assert_eq!(persist(&actor, "b").await, Err(AskError::NoAnswer));
     assert_eq!(actor.stopped().await, StopReason::Superseded);
     assert_eq!(world.notes.all()[1..], ["Superseded b at 2..=2"]);

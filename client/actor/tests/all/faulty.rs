@@ -102,7 +102,7 @@ async fn a_call_is_late_by_as_much_as_was_asked_for_and_silence_never_ends() {
 async fn events_break_off_where_it_was_asked_for() {
     let store = store();
     for number in 1..=5 {
-        store.write(&write(number)).await.expect("is stored");
+        store.write(&write(number)).await.expect("is answered").all_stored().expect("is stored");
     }
     store.next(Call::Replay, Fault::BreakEvents(2, unavailable()));
     store.next(Call::Follow, Fault::BreakEvents(2, unavailable()));

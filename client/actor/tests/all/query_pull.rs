@@ -109,7 +109,7 @@ async fn begin(cairn: &Cairn, names: impl IntoIterator<Item = String>) {
         let writer = WriterId::new("writer").expect("a name");
         let atomic_writes = vec![vec![event]];
         let write = Write { persistence_id: id(name), writer, epoch: None, after: None, atomic_writes };
-        cairn.write(&write).await.expect("is stored");
+        cairn.write(&write).await.expect("is answered").all_stored().expect("is stored");
     };
     stream::iter(names).for_each_concurrent(64, write).await;
 }

@@ -269,7 +269,7 @@ impl JournalStore for Buggy {
                 tokio::task::yield_now().await;
                 self.under_way.lock().expect("no panic").take();
                 if let Some(given_up) = given_up {
-                    JournalStore::write(&self.inner, &given_up).await?;
+                    drop(JournalStore::write(&self.inner, &given_up).await?);
                 }
             }
             if self.bug == Bug::FencesFirst {

@@ -218,7 +218,7 @@ impl Target for Overtaken<'_> {
 
     async fn write(&self, writer: WriterId, after: SequenceNumber, writes: &[InputWrite]) -> Result<WriteReply, Lost> {
         if self.requests.replace(self.requests.get() + 1) == 1 {
-            self.rules.apply((self.first)(writer.clone(), after, writes));
+            self.rules.apply((self.first)(writer.clone(), after, writes)).all_stored().expect("is stored");
         }
         self.rules.write(writer, after, writes).await
     }
@@ -256,7 +256,10 @@ async fn nothing_is_stored_behind_what_an_actor_has_written_since_the_import_beg
 async fn a_journal_in_which_an_import_goes_on_behind_another_writer_is_named_once() {
     let rules = Rules::new(usize::MAX);
     let id = PersistenceId::new("one").expect("a good id");
-    rules.apply(of_somebody(&id, Event { sequence_number: SequenceNumber(1), ..Event::default() }));
+    rules
+        .apply(of_somebody(&id, Event { sequence_number: SequenceNumber(1), ..Event::default() }))
+        .all_stored()
+        .expect("is stored");
     let joined = Joined::default();
     for text in [lines(7..=40), lines(41..=50)] {
         import(InputWrites::new(text.as_bytes()), &rules, &joined, PACE).await.expect("the numbers are free");
@@ -268,7 +271,10 @@ async fn a_journal_in_which_an_import_goes_on_behind_another_writer_is_named_onc
 async fn nothing_is_stored_behind_a_refused_write() {
     let rules = Rules::new(usize::MAX);
     let id = PersistenceId::new("one").expect("a good id");
-    rules.apply(of_somebody(&id, Event { sequence_number: SequenceNumber(1), ..Event::default() }));
+    rules
+        .apply(of_somebody(&id, Event { sequence_number: SequenceNumber(1), ..Event::default() }))
+        .all_stored()
+        .expect("is stored");
     let error = run(&rules, &lines(1..=40)).await.expect_err("number 1 is taken");
     assert!(matches!(&error, ImportError::Refused { line: 1, .. }), "{error}");
     let stored = rules.store.borrow().replay(&id, SequenceNumber(1), SequenceNumber::MAX, 99).expect("stored");
@@ -295,7 +301,7 @@ async fn an_event_of_somebody_else_in_the_way_is_named_and_not_overwritten() {
         payload: Payload { serializer_id: 1, manifest: String::new(), bytes: b"foreign".as_slice().into() },
         ..Event::default()
     };
-    rules.apply(of_somebody(&first.persistence_id, foreign));
+    rules.apply(of_somebody(&first.persistence_id, foreign)).all_stored().expect("is stored");
     let error = run(&rules, &text).await.expect_err("number 1 is below the highest");
     assert!(matches!(&error, ImportError::Refused { line: 1, .. }), "{error}");
     let stored = rules.store.borrow().replay(&first.persistence_id, SequenceNumber(1), SequenceNumber::MAX, 9).expect("stored");

@@ -27,7 +27,7 @@ fn deleting_everything_does_not_swallow_later_events() {
     for permanent in [false, true] {
         let mut store = five_events();
         send(&mut store, delete_to("cart", MAX, permanent));
-        send_write(&mut store, write("cart", "A", singles([6])));
+        send_write(&mut store, write("cart", "A", singles([6]))).all_stored().expect("is stored");
         assert_eq!(numbers(&store, "cart"), [6]);
         assert_eq!(store.highest(&name("cart")), SequenceNumber(6));
     }
@@ -39,7 +39,7 @@ fn deleting_above_the_highest_leaves_it_and_the_next_event() {
     let mut store = five_events();
     send(&mut store, delete_to("cart", SequenceNumber(7), false));
     assert_eq!(store.highest(&name("cart")), SequenceNumber(5));
-    send_write(&mut store, write("cart", "A", singles([6])));
+    send_write(&mut store, write("cart", "A", singles([6]))).all_stored().expect("is stored");
     assert_eq!(numbers(&store, "cart"), [6]);
 }
 
@@ -99,7 +99,7 @@ fn taken_number_is_refused_and_a_retry_is_stored_once() {
 #[test]
 fn superseded_writer_with_a_higher_number_is_fenced() {
     let mut store = five_events();
-    send_write(&mut store, write("cart", "B", singles([6])));
+    send_write(&mut store, write("cart", "B", singles([6]))).all_stored().expect("is stored");
     let late = send_write(&mut store, write("cart", "A", singles([14])));
     assert!(matches!(late.outcomes.as_slice(), [WriteOutcome::Refused(Refusal::Fenced { .. })]), "{late:?}");
     assert_eq!(store.highest(&name("cart")), SequenceNumber(6));
@@ -114,7 +114,7 @@ fn second_of_two_calls_is_never_seen_without_the_first() {
         next.after = Some(SequenceNumber(number - 1));
         // Every third call is lost on its way: its successors must not be stored over the hole.
         if number % 3 != 0 {
-            send_write(&mut store, next);
+            drop(send_write(&mut store, next));
         }
         let seen = numbers(&store, "cart");
         assert_eq!(seen, (1..=seen.len() as u64).collect::<Vec<_>>());
@@ -126,7 +126,7 @@ fn second_of_two_calls_is_never_seen_without_the_first() {
 #[test]
 fn limit_counts_events_shown_and_not_deleted_ones_or_gaps() {
     let mut store = MemoryStore::new();
-    send_write(&mut store, write("cart", "A", singles((1..=9).map(|number| number * 10))));
+    send_write(&mut store, write("cart", "A", singles((1..=9).map(|number| number * 10)))).all_stored().expect("is stored");
     send(&mut store, delete_to("cart", SequenceNumber(35), false));
     let shown = |from, to, max| -> Vec<u64> {
         replay(&store, "cart", from, to, max).iter().map(|event| event.event.sequence_number.0).collect()

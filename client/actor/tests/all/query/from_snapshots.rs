@@ -170,7 +170,7 @@ async fn a_snapshot_fills_the_part_of_a_gap_that_its_writer_did_not_leave() {
         world.retained("a", 3, 5, 5).await;
         let (writer, event) = (WriterId::new("foreign").expect("a name"), NewEvent::from("a-7").numbered(SequenceNumber(7)));
         let write = Write { persistence_id: id("a"), writer, epoch: None, after: None, atomic_writes: vec![vec![event]] };
-        world.cairn.write(&write).await.expect("is stored");
+        world.cairn.write(&write).await.expect("is answered").all_stored().expect("is stored");
         assert_eq!(all(stream).await, ["a..2", "a..5", "a-7"]);
     }
 }
