@@ -18,13 +18,15 @@ mod store;
 use std::fmt;
 
 use cairn_client::SequenceNumber;
+use serde::{Deserialize, Serialize};
 
 pub use behavior::{Durable, DurableBehavior};
 pub use format::{StateFormat, changes};
 pub use store::{DurableStates, Revised, StateError};
 
 /// How often a state was stored or deleted; 0 = never.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct Revision(pub u64);
 
 impl Revision {

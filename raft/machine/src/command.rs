@@ -273,9 +273,10 @@ pub struct Criteria {
     pub sequence_number_min: SequenceNumber,
     /// Highest sequence number.
     pub sequence_number_max: SequenceNumber,
-    /// Lowest timestamp, in the caller's unit.
+    /// Lowest timestamp: milliseconds since 1970 UTC, unless the saves brought their own. That of an event is
+    /// [microseconds](crate::Timestamp::as_millis).
     pub timestamp_min: i64,
-    /// Highest timestamp, in the caller's unit.
+    /// Highest timestamp, in the same unit.
     pub timestamp_max: i64,
 }
 

@@ -1,7 +1,10 @@
 //! The newtypes of the vocabulary: two numbers of different meaning never share a type.
 
 use std::fmt;
+use std::str::FromStr;
+use std::time::{Duration, SystemTime};
 
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::event::Invalid;
@@ -15,7 +18,8 @@ const WRITER_ID_IN_PLACE_BYTES: usize = 38;
 
 /// Names one journal: UTF-8, not blank, at most [`PERSISTENCE_ID_BYTES_MAX`] bytes; compared bytewise, never normalised
 /// (contract 1.3). NUL and any other character is legal.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub struct PersistenceId(Name<PERSISTENCE_ID_IN_PLACE_BYTES>);
 
 impl PersistenceId {
@@ -46,6 +50,28 @@ impl PersistenceId {
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
+    }
+}
+
+impl FromStr for PersistenceId {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<Self, Invalid> {
+        Self::new(text)
+    }
+}
+
+impl TryFrom<String> for PersistenceId {
+    type Error = Invalid;
+
+    fn try_from(text: String) -> Result<Self, Invalid> {
+        Self::new(text)
+    }
+}
+
+impl From<PersistenceId> for String {
+    fn from(persistence_id: PersistenceId) -> Self {
+        persistence_id.as_str().to_owned()
     }
 }
 
@@ -124,7 +150,8 @@ impl fmt::Debug for WriterId {
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[serde(transparent)]
         pub struct $name(pub $inner);
 
         impl fmt::Display for $name {
@@ -188,6 +215,43 @@ impl Position {
     }
 }
 
+impl Timestamp {
+    /// Milliseconds since 1970 UTC, rounded down: the unit of snapshots' timestamps, and so of [`Criteria`](crate::Criteria).
+    #[must_use]
+    pub fn as_millis(self) -> i64 {
+        self.0.div_euclid(1_000)
+    }
+}
+
+impl From<Timestamp> for SystemTime {
+    fn from(Timestamp(micros): Timestamp) -> Self {
+        let distance = Duration::from_micros(micros.unsigned_abs());
+        if micros < 0 { Self::UNIX_EPOCH - distance } else { Self::UNIX_EPOCH + distance }
+    }
+}
+
 /// Names one save of a snapshot, so that a retry of it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SaveId(pub Uuid);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_and_numbers_are_stored_as_their_text_and_digits_and_a_blank_id_is_not_read() {
+        let (text, read) = (r#"["cart|1",7]"#, serde_json::from_str::<(PersistenceId, SequenceNumber)>);
+        let value = ("cart|1".parse().expect("not blank"), SequenceNumber(7));
+        assert_eq!(read(text).expect("is read"), value);
+        assert_eq!(serde_json::to_string(&value).expect("is written"), text);
+        assert!(read(r#"[" ",7]"#).is_err_and(|error| error.to_string().contains("blank")));
+    }
+
+    #[test]
+    fn a_timestamp_is_the_same_moment_in_milliseconds_and_as_a_time() {
+        assert_eq!([1_999, -1].map(|micros| Timestamp(micros).as_millis()), [1, -1]);
+        let [before, after] = [-2, 3].map(|micros| SystemTime::from(Timestamp(micros)));
+        assert_eq!(after.duration_since(SystemTime::UNIX_EPOCH).ok(), Some(Duration::from_micros(3)));
+        assert_eq!(after.duration_since(before).ok(), Some(Duration::from_micros(5)));
+    }
+}

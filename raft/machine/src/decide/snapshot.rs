@@ -198,7 +198,7 @@ fn record(head: &Head, save: &SaveSnapshot, moment: Timestamp) -> SnapshotRecord
     SnapshotRecord {
         journal: head.journal,
         sequence_number: save.sequence_number,
-        timestamp: save.timestamp.unwrap_or_else(|| moment.0.div_euclid(1_000)),
+        timestamp: save.timestamp.unwrap_or_else(|| moment.as_millis()),
         save_id: save.save_id,
         save_number: SaveNumber(head.saves.0 + 1),
         writer: save.writer.clone(),
