@@ -42,7 +42,8 @@ const IN_FLIGHT_BYTES_MAX_LEAST: usize = 8 * 1024 * 1024;
 ///
 /// One for the whole process: all journals share its connections and its bound on what is in flight. Connections run on the runtime that
 /// first needs them, which must be driven for as long as it lives, and are made anew when that has ended.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Cairn {{ deadline: {deadline:?}, .. }}")]
 pub struct Cairn {
     inner: Arc<Inner>,
     deadline: Duration,
@@ -272,13 +273,9 @@ pub(crate) fn deadline_in(time: Duration) -> Instant {
 /// Thirty years: further than any call can wait, and still a moment that clocks can express.
 const FAR: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
-impl std::fmt::Debug for Cairn {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Cairn").field("deadline", &self.deadline).finish_non_exhaustive()
-    }
-}
-
 /// Settings and parts of a client.
+#[derive(derive_more::Debug)]
+#[debug("Builder {{ endpoints: {endpoints:?}, deadline: {deadline:?}, attempt_timeout: {attempt_timeout:?}, .. }}")]
 pub struct Builder {
     endpoints: Vec<String>,
     connector: Arc<dyn Connector>,

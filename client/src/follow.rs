@@ -27,6 +27,8 @@ use held_back::HeldBack;
 /// lost for so long, also where nothing is written: the nodes that are left cannot know what comes, and say so within ten seconds.
 ///
 /// What is deleted before it is read is passed over. The beginning of an atomic write is handed out only when its end is here, too.
+#[derive(derive_more::Debug)]
+#[debug("Follow {{ .. }}")]
 pub struct Follow {
     flow: Flow<JournalCursor>,
 }
@@ -178,6 +180,8 @@ impl InShard for Beginning {
 
 /// The events of a shard, or the journals that begin there, in commit order, without gap or duplicate; goes on by itself as [`Follow`]
 /// does, and as that hands out no beginning of an atomic write without its end.
+#[derive(derive_more::Debug)]
+#[debug("FollowShard {{ .. }}")]
 pub struct FollowShard<T: InShard = ShardEvent> {
     flow: Flow<ShardCursor<T>>,
 }

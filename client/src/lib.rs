@@ -13,6 +13,8 @@
 //! Time is tokio's, connections come from a [`Connector`], random choices from a seed: the same client runs over TCP, over an
 //! embedded node and in a simulation.
 
+#![warn(missing_debug_implementations)]
+
 mod attempt;
 mod cairn;
 mod cluster;
@@ -41,6 +43,7 @@ mod snapshot;
 mod write;
 mod writer;
 
+pub use bytes::Bytes;
 pub use cairn::{Builder, Cairn};
 pub use cairn_api::connect_tcp;
 pub use cairn_api::{Freshness, HighestReply, Listing, SnapshotInfo, v1};

@@ -92,8 +92,8 @@ impl Journals {
     }
 
     /// All that are left, as a stream that ends after its first error.
-    pub fn into_stream(self) -> impl Stream<Item = Result<Listing, Error>> + Send {
-        stream::try_unfold(self, |mut journals| async { Ok(journals.next().await?.map(|listing| (listing, journals))) })
+    pub fn into_stream(self) -> impl Stream<Item = Result<Listing, Error>> + Send + Unpin {
+        Box::pin(stream::try_unfold(self, |mut journals| async { Ok(journals.next().await?.map(|listing| (listing, journals))) }))
     }
 
     async fn fetch(&mut self) -> Result<(), Error> {

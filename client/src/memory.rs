@@ -33,7 +33,8 @@ use world::{StreamEnd, World};
 const SHARDS: u16 = 4;
 
 /// A cluster in memory. Cheap to clone; it lives as long as a clone or a client of it.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("MemoryCairn {{ .. }}")]
 pub struct MemoryCairn {
     world: Arc<World>,
 }

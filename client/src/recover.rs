@@ -42,6 +42,7 @@ enum Claimant {
 }
 
 /// What an actor needs at start.
+#[derive(Debug)]
 pub struct Recovered {
     /// The journal's writer from now on; none if no claim was asked for. Where the snapshot is above the journal's highest number, its events
     /// are numbered from above the snapshot on.

@@ -26,6 +26,8 @@ use crate::router::Target;
 ///
 /// The payloads of events that came in one message share its memory, here as in follows: who keeps a few of many for long keeps them
 /// [`detached`](StoredEvent::detached).
+#[derive(derive_more::Debug)]
+#[debug("Replay {{ .. }}")]
 pub struct Replay {
     pub(crate) flow: Flow<ReplayCursor>,
 }

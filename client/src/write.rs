@@ -100,7 +100,8 @@ pub struct Write {
 }
 
 /// A write that [`Cairn::write_owned`](crate::Cairn::write_owned) gives back, with the error that it came to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{error}")]
 pub struct ReturnedWrite {
     /// What was handed in: to be handed in again, where that can bring an outcome.
     pub write: Write,
@@ -113,6 +114,12 @@ impl ReturnedWrite {
     #[must_use]
     pub fn boxed(write: Write, error: Error) -> Box<Self> {
         Box::new(Self { write, error })
+    }
+}
+
+impl From<Box<ReturnedWrite>> for Error {
+    fn from(returned: Box<ReturnedWrite>) -> Self {
+        returned.error
     }
 }
 

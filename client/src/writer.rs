@@ -36,6 +36,8 @@ pub(crate) use window::Knowledge;
 /// those were dropped, one further write is.
 ///
 /// After an [`Error`] that is not [`Error::is_definite`], or a refusal, it writes no more until [`JournalWriter::resume`].
+#[derive(derive_more::Debug)]
+#[debug("JournalWriter {{ persistence_id: {:?}, epoch: {:?}, .. }}", core.journal.persistence_id(), core.epoch)]
 pub struct JournalWriter {
     core: Arc<Core>,
     /// The name under which it will begin anew: the same in each try, so that one that got through is known.
@@ -265,6 +267,8 @@ fn number(events: Vec<NewEvent>, next: &mut SequenceNumber) -> Vec<cairn_machine
 /// A write on its way: resolves once it is stored, or once it is certain that it is not, or at its deadline.
 ///
 /// Dropping it does not take the write back.
+#[derive(derive_more::Debug)]
+#[debug("Submitted {{ .. }}")]
 #[must_use = "a write may fail"]
 pub struct Submitted {
     core: Arc<Core>,

@@ -15,6 +15,8 @@ use crate::mailbox::{Asked, Mailbox};
 /// A reference to an actor: cheap to clone, and valid while the actor rests, restarts or recovers.
 ///
 /// Akka: `ActorRef`, `ActorRef[Command]`, and for an actor of [`Entities`](crate::registry::Entities) `EntityRef[Command]`.
+#[derive(derive_more::Debug)]
+#[debug("ActorRef({:?})", mailbox.persistence_id())]
 pub struct ActorRef<C> {
     mailbox: Arc<Mailbox<C>>,
 }
@@ -22,12 +24,6 @@ pub struct ActorRef<C> {
 impl<C> Clone for ActorRef<C> {
     fn clone(&self) -> Self {
         Self { mailbox: self.mailbox.clone() }
-    }
-}
-
-impl<C> std::fmt::Debug for ActorRef<C> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("ActorRef").field(self.persistence_id()).finish()
     }
 }
 
@@ -80,13 +76,16 @@ pub enum AskError {
 }
 
 /// Why an actor stopped for good.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StopReason {
     /// It was to: by an effect, or by its owner.
+    #[error("the actor was stopped")]
     Done,
     /// It failed, and its supervision does not restart it, or not any more.
+    #[error("the actor has failed: {0}")]
     Failed(String),
     /// Another incarnation has taken the journal, perhaps in another process.
+    #[error("another incarnation of the actor has taken its journal")]
     Superseded,
 }
 

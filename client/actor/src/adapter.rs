@@ -138,6 +138,8 @@ impl<E, J, F: Fn(&J, &str) -> Result<Vec<E>, Refusal> + Send + Sync + 'static> R
 /// An adapter with the sides that it has, ready to be bound, to several kinds if it is cloned.
 ///
 /// Akka: an entry of `event-adapters`.
+#[derive(derive_more::Debug)]
+#[debug("Adapter {{ .. }}")]
 pub struct Adapter<E, J = E> {
     write: Option<Arc<dyn WriteEventAdapter<E, J>>>,
     read: Option<Arc<dyn ReadEventAdapter<E, J>>>,
@@ -186,6 +188,8 @@ type Read<E, J> = Box<dyn Fn(J, &str) -> Result<Vec<E>, Refusal> + Send + Sync>;
 /// Which adapters take part for which events.
 ///
 /// Akka: `EventAdapters`; `event-adapter-bindings`.
+#[derive(derive_more::Debug)]
+#[debug("EventAdapters {{ .. }}")]
 pub struct EventAdapters<E, J = E> {
     write_unbound: Write<E, J>,
     read_unbound: Read<E, J>,

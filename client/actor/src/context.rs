@@ -20,6 +20,8 @@ type Piped<C> = Mutex<Vec<BoxFuture<'static, C>>>;
 /// What an actor knows of itself.
 ///
 /// Akka: `ActorContext`, and the members of `Eventsourced`
+#[derive(derive_more::Debug)]
+#[debug("Context {{ persistence_id: {:?}, last_sequence_number: {last_sequence_number:?}, .. }}", mailbox.persistence_id())]
 pub struct Context<B: Behavior> {
     mailbox: Arc<Mailbox<B::Command>>,
     /// Where futures are kept that are not to be run; none in an actor, which has a runtime.

@@ -27,6 +27,8 @@ pub(crate) type EachHandler<B> =
 /// What shall happen.
 ///
 /// Akka: `Effect`, `EffectBuilder`, `ReplyEffect`
+#[derive(derive_more::Debug)]
+#[debug("Effect {{ steps: {:?}, .. }}", steps.len())]
 #[must_use = "an effect that is not returned does nothing"]
 pub struct Effect<B: Behavior> {
     pub(crate) steps: Few<Step<B>>,

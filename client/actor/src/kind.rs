@@ -33,6 +33,8 @@ pub(crate) const STATE_NAME: &str = "state";
 /// A kind of actor. Cheap to clone.
 ///
 /// Akka: `EventSourcedBehavior.apply` and what changes what it gives, `Props`
+#[derive(derive_more::Debug)]
+#[debug("ActorKind {{ .. }}")]
 pub struct ActorKind<B: Behavior> {
     shared: Arc<Shared<B>>,
 }

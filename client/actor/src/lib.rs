@@ -9,6 +9,8 @@
 //! [`outbox`] delivers at least once; [`view`] and [`query`] read; [`durable_state`] keeps a state without its history; [`testing`] and
 //! [`tck`] are for tests. Items that correspond to a member of Akka say so.
 
+#![warn(missing_debug_implementations)]
+
 pub mod actor_ref;
 pub mod adapter;
 pub mod akka;

@@ -49,6 +49,8 @@ pub trait Redelivery<C> {
 /// The deliveries of an actor with commands `C`, to destinations `D`, of messages `M`.
 ///
 /// Akka: `AtLeastOnceDelivery`, `AtLeastOnceDeliveryActor`, `AtLeastOnceDeliveryReceiveActor`, `GuaranteedDeliveryActor`
+#[derive(derive_more::Debug)]
+#[debug("Outbox {{ persistence_id: {persistence_id:?}, .. }}")]
 pub struct Outbox<C, D, M> {
     persistence_id: PersistenceId,
     delivery: Delivery<D, M>,

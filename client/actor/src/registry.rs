@@ -21,6 +21,8 @@ const LOOK_FROM: usize = 1024;
 /// The actors of one kind in this process. Cheap to clone.
 ///
 /// Akka: `ClusterSharding` of one process, `EntityRef`
+#[derive(derive_more::Debug)]
+#[debug("Entities {{ .. }}")]
 pub struct Entities<B: Behavior> {
     shared: Arc<Shared<B>>,
 }

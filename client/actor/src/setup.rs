@@ -21,6 +21,8 @@ type Last<C> = Mutex<Option<Arc<Mailbox<C>>>>;
 /// killed before it had the journal ends so too, and drops what it was sent, once the next one is started.
 ///
 /// Each incarnation has a mailbox of its own: what waits there when it fails is dropped, and whoever asked is told so.
+#[derive(derive_more::Debug)]
+#[debug("Setup {{ persistence_id: {persistence_id:?}, .. }}")]
 pub struct Setup<B: Behavior> {
     system: ActorSystem,
     kind: ActorKind<B>,

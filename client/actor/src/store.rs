@@ -86,6 +86,8 @@ pub struct RecoverRequest {
 }
 
 /// What an actor needs at start.
+#[derive(derive_more::Debug)]
+#[debug("Recovered {{ claim: {claim:?}, snapshot: {snapshot:?}, highest: {highest:?}, .. }}")]
 pub struct Recovered {
     /// The claim, if one was asked for.
     pub claim: Option<Claim>,

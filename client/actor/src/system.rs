@@ -26,7 +26,8 @@ const RECOVERIES_MAX_DEFAULT: usize = 50;
 /// used from anywhere. When that runtime ends they stop, as [failed](crate::StopReason::Failed); one that rests does so at its next command, which is lost.
 ///
 /// Akka: `ActorSystem`, `Persistence` extension
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("ActorSystem {{ .. }}")]
 pub struct ActorSystem {
     shared: Arc<Shared>,
 }
@@ -43,6 +44,8 @@ struct Shared {
 }
 
 /// Settings and parts of a system.
+#[derive(derive_more::Debug)]
+#[debug("Builder {{ recoveries_max: {recoveries_max:?}, seed: {seed:?}, .. }}")]
 pub struct Builder {
     store: Arc<dyn Store>,
     recoveries_max: usize,

@@ -24,6 +24,8 @@
 //! Actors that may be done belong under `OneForOne`: a supervisor of kameo that starts several anew together waits for ever for one that has ended before.
 //! Whom its supervisor stops, also as that ends itself, ends with the reason `SupervisorRestart`.
 
+#![warn(missing_debug_implementations)]
+
 use std::ops::ControlFlow;
 
 pub use cairn_actor::Setup;
@@ -38,6 +40,8 @@ use kameo::reply::{BoxReplySender, DelegatedReply, Reply, ReplyError};
 /// A persistent actor as one of kameo's.
 ///
 /// It takes [`Tell`] and [`Ask`]. It is started at once and recovers meanwhile; what it is sent waits.
+#[derive(derive_more::Debug)]
+#[debug("Persistent {{ actor: {actor:?}, .. }}")]
 pub struct Persistent<B: Behavior> {
     actor: ActorRef<B::Command>,
     /// Whether kameo hands on what it was sent: until it has started, kameo keeps that back.
@@ -51,6 +55,8 @@ pub struct Persistent<B: Behavior> {
 pub struct Tell<C>(pub C);
 
 /// A question: a command that carries where to answer. Others are served while the behaviour looks for the answer.
+#[derive(derive_more::Debug)]
+#[debug("Ask {{ .. }}")]
 pub struct Ask<C, R> {
     command: Box<dyn FnOnce(ReplyTo<R>) -> C + Send>,
 }

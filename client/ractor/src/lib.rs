@@ -21,6 +21,8 @@
 //! `ActorTerminated`. With a new setup who was superseded would take the journal back from who has it now, and two processes would do so in
 //! turn for ever.
 
+#![warn(missing_debug_implementations)]
+
 use std::marker::PhantomData;
 
 pub use cairn_actor::Setup;
@@ -28,6 +30,8 @@ use cairn_actor::{Behavior, StopReason, TellError};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 
 /// A persistent actor as one of ractor's.
+#[derive(derive_more::Debug)]
+#[debug("Persistent {{ .. }}")]
 pub struct Persistent<B>(PhantomData<fn() -> B>);
 
 impl<B> Persistent<B> {
@@ -45,6 +49,8 @@ impl<B> Default for Persistent<B> {
 }
 
 /// What ractor keeps of a persistent actor.
+#[derive(derive_more::Debug)]
+#[debug("Running {{ setup: {setup:?}, .. }}")]
 pub struct Running<B: Behavior> {
     setup: Setup<B>,
     /// From `post_start` on.

@@ -22,6 +22,8 @@
 //!   highest number; a snapshot stands at the number of events that it covers.
 //! - What is stored says by itself what it is: serializer id, and the manifest `name#version`.
 
+#![warn(missing_debug_implementations)]
+
 mod stored;
 
 use std::fmt::Display;

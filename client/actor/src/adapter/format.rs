@@ -26,6 +26,8 @@ impl<E, F: Fn(&E) -> Vec<String> + Send + Sync + 'static> Tagger<E> for F {
 /// How the events `E` of an actor are stored: as values `J`, by a codec `C`, through adapters, with tags.
 ///
 /// Akka: the serializer bindings and the event adapters of a journal, and the tagger of a behaviour.
+#[derive(derive_more::Debug)]
+#[debug("Format {{ .. }}")]
 pub struct Format<E, J, C> {
     codec: C,
     adapters: EventAdapters<E, J>,

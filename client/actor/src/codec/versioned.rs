@@ -39,6 +39,8 @@ type Read<T> = Box<dyn Fn(&Payload) -> Result<T, FormatError> + Send + Sync>;
 /// ```
 ///
 /// Akka: `SerializerWithStringManifest`; `JacksonMigration` (`currentVersion`, `transform`).
+#[derive(derive_more::Debug)]
+#[debug("Versioned {{ name: {name:?}, version: {version:?}, .. }}")]
 pub struct Versioned<T, E> {
     name: String,
     version: u32,

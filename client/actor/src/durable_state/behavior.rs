@@ -64,6 +64,7 @@ pub trait DurableBehavior: Sized + Send + 'static {
 }
 
 /// A [`DurableBehavior`] wherever a [`Behavior`] is asked for: by [`given`](crate::testing::given::given), say.
+#[derive(Debug)]
 pub struct Durable<D>(pub D);
 
 impl<D: DurableBehavior> Behavior for Durable<D> {

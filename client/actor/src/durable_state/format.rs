@@ -21,6 +21,8 @@ const UPDATED: &str = "cairn.state";
 const DELETED: &str = "cairn.state.deleted";
 
 /// How states are stored, and under which tags. Cheap to clone.
+#[derive(derive_more::Debug)]
+#[debug("StateFormat {{ tags: {tags:?}, .. }}")]
 pub struct StateFormat<S> {
     codec: Arc<dyn Codec<S>>,
     tags: Vec<String>,

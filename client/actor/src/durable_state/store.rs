@@ -22,6 +22,8 @@ use crate::writing::{WriteFailure, write_until_known};
 /// A read disturbs nobody. A change takes the journal: an actor that has this state is superseded when it next writes.
 ///
 /// Akka: `DurableStateStore`, `DurableStateUpdateStore`
+#[derive(derive_more::Debug)]
+#[debug("DurableStates {{ .. }}")]
 pub struct DurableStates<S> {
     system: ActorSystem,
     format: StateFormat<S>,

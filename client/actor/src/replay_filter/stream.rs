@@ -44,6 +44,8 @@ impl Filtering {
 
 /// The events of a replay without those that the filter leaves out. Anomalies are logged: as errors in the mode
 /// [`Fail`](ReplayFilterMode::Fail), which ends the replay with [`Error::Damaged`], and else as warnings.
+#[derive(derive_more::Debug)]
+#[debug("FilteredEvents {{ persistence_id: {persistence_id:?}, mode: {mode:?}, anomalies: {anomalies:?}, .. }}")]
 pub struct FilteredEvents {
     persistence_id: PersistenceId,
     mode: ReplayFilterMode,

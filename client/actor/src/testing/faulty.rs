@@ -96,6 +96,8 @@ struct Faults {
 }
 
 /// A store that goes wrong on request; clones share what was requested.
+#[derive(derive_more::Debug)]
+#[debug("FaultyStore {{ .. }}")]
 pub struct FaultyStore<S> {
     inner: Arc<S>,
     faults: Arc<Mutex<Faults>>,

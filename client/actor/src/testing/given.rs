@@ -89,6 +89,8 @@ pub fn given<B: Behavior>(behavior: B) -> Scenario<B> {
 /// A behavior, and what became of it.
 ///
 /// Akka: `CommandResult`, `CommandResultWithReply`
+#[derive(derive_more::Debug)]
+#[debug("Scenario {{ .. }}")]
 #[must_use = "nothing is checked yet"]
 pub struct Scenario<B: Behavior> {
     behavior: B,

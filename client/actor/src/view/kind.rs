@@ -80,6 +80,8 @@ impl AutoUpdate {
 /// A kind of view. Cheap to clone.
 ///
 /// Akka: `Props` of a `PersistentView`, and `akka.persistence.view`
+#[derive(derive_more::Debug)]
+#[debug("ViewKind {{ .. }}")]
 pub struct ViewKind<V: View> {
     shared: Arc<Shared<V>>,
 }

@@ -1,6 +1,5 @@
 //! How messages reach a view.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +19,8 @@ pub(super) enum Letter<M> {
 /// A reference to a view: cheap to clone, and valid while the view restarts or updates itself.
 ///
 /// Akka: `ActorRef` of a `PersistentView`
+#[derive(derive_more::Debug)]
+#[debug("ViewRef({:?})", ids.view_id)]
 pub struct ViewRef<M> {
     ids: Arc<ViewIds>,
     mailbox: Arc<Mailbox<Letter<M>>>,
@@ -28,12 +29,6 @@ pub struct ViewRef<M> {
 impl<M> Clone for ViewRef<M> {
     fn clone(&self) -> Self {
         Self { ids: self.ids.clone(), mailbox: self.mailbox.clone() }
-    }
-}
-
-impl<M> fmt::Debug for ViewRef<M> {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("ViewRef").field(&self.ids.view_id).finish()
     }
 }
 
