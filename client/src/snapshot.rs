@@ -39,11 +39,12 @@ pub struct NewSnapshot {
 }
 
 /// A saved state.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, derive_more::Debug, PartialEq, Eq)]
 pub struct Snapshot {
     /// What it is.
     pub info: SnapshotInfo,
     /// Its bytes.
+    #[debug(skip)]
     pub bytes: Bytes,
 }
 
@@ -407,6 +408,13 @@ pub(crate) mod tests {
     /// Of a snapshot of four bytes.
     pub(crate) fn info() -> v1::SnapshotInfo {
         v1::SnapshotInfo { persistence_id: "account".to_owned(), bytes_total: 4, ..Default::default() }
+    }
+
+    #[test]
+    fn a_large_snapshot_is_printed_short() {
+        let snapshot = Snapshot { info: snapshot_info(info()).expect("is whole"), bytes: vec![b'x'; 1_000_000].into() };
+        let printed = format!("{snapshot:?} {:?}", Payload::from(snapshot.clone()));
+        assert!(printed.len() < 600 && printed.contains("xxx\", further_bytes: 999872"), "{printed}");
     }
 
     #[tokio::test]

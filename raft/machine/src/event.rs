@@ -13,7 +13,7 @@ use crate::limits::{
 };
 
 /// A serialised value: the triple must round-trip exactly (contract 1.3).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Payload {
     /// The id of the serializer in the user's actor system.
     pub serializer_id: i32,
@@ -21,6 +21,21 @@ pub struct Payload {
     pub manifest: String,
     /// The bytes; may be empty.
     pub bytes: Bytes,
+}
+
+impl std::fmt::Debug for Payload {
+    /// With the beginning of its bytes alone: they may be hundreds of megabytes, and end up in a log line or a panic.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        const SHOWN_BYTES_MAX: usize = 128;
+        let Self { serializer_id, manifest, bytes } = self;
+        let shown = bytes.slice(..bytes.len().min(SHOWN_BYTES_MAX));
+        let mut fields = f.debug_struct("Payload");
+        fields.field("serializer_id", serializer_id).field("manifest", manifest).field("bytes", &shown);
+        if shown.len() < bytes.len() {
+            fields.field("further_bytes", &(bytes.len() - shown.len()));
+        }
+        fields.finish()
+    }
 }
 
 /// One event as its writer sends it.
