@@ -239,12 +239,18 @@ impl<B: Behavior> Effect<B> {
         self
     }
 
-    /// Runs a handler for each event of the last step that persists, after it was applied and before the next one is.
+    /// Runs a handler for each event of the last step that persists, after it was applied and before the next one is. Several run
+    /// in their order, and then what they give back is done.
     ///
     /// Akka: the handler of `persistAll`
-    pub fn for_each(mut self, handler: impl FnMut(&B::Event, &B::State, &mut Context<B>) -> Self + Send + 'static) -> Self {
+    pub fn for_each(mut self, mut handler: impl FnMut(&B::Event, &B::State, &mut Context<B>) -> Self + Send + 'static) -> Self {
         if let Some(Step::Persist(persist)) = self.steps.iter_mut().rfind(|step| matches!(step, Step::Persist(_))) {
-            persist.each = Some(Box::new(handler));
+            persist.each = Some(match persist.each.take() {
+                None => Box::new(handler),
+                Some(mut before) => {
+                    Box::new(move |event, state, context| before(event, state, context).and(handler(event, state, context)))
+                }
+            });
         }
         self
     }

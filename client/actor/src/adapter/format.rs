@@ -31,7 +31,7 @@ impl<E, F: Fn(&E) -> Vec<String> + Send + Sync + 'static> Tagger<E> for F {
 pub struct Format<E, J, C> {
     codec: C,
     adapters: EventAdapters<E, J>,
-    tagger: Option<Box<dyn Tagger<E>>>,
+    taggers: Vec<Box<dyn Tagger<E>>>,
 }
 
 impl<E: 'static, C: Codec<E>> Format<E, E, C> {
@@ -54,13 +54,13 @@ impl<E: 'static, J: 'static, C: Codec<J>> Format<E, J, C> {
     /// Events go through adapters.
     #[must_use]
     pub fn with_adapters(codec: C, adapters: EventAdapters<E, J>) -> Self {
-        Self { codec, adapters, tagger: None }
+        Self { codec, adapters, taggers: Vec::new() }
     }
 
-    /// Tags events: as the actor persists them, so that whatever an adapter makes of one has its tags.
+    /// Tags events: as the actor persists them, so that whatever an adapter makes of one has its tags. With several taggers it has those of all.
     #[must_use]
     pub fn tagged_by(mut self, tagger: impl Tagger<E>) -> Self {
-        self.tagger = Some(Box::new(tagger));
+        self.taggers.push(Box::new(tagger));
         self
     }
 }
@@ -68,7 +68,7 @@ impl<E: 'static, J: 'static, C: Codec<J>> Format<E, J, C> {
 impl<E: 'static, J: 'static, C: Codec<J>> EventFormat<E> for Format<E, J, C> {
     fn to_journal(&self, event: &E) -> Result<Vec<NewEvent>, FormatError> {
         let mut events = self.adapters.to_journal(event, &self.codec)?;
-        let of_event = self.tagger.as_ref().map(|tagger| tagger.tags(event)).unwrap_or_default();
+        let of_event: Vec<_> = self.taggers.iter().flat_map(|tagger| tagger.tags(event)).collect();
         for new_event in &mut events {
             new_event.tags.extend(of_event.iter().cloned());
             new_event.tags.sort_unstable();

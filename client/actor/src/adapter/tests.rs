@@ -204,9 +204,10 @@ proptest! {
 }
 
 #[test]
-fn tags_of_tagger_and_adapter_are_one_set_on_all_that_is_stored() {
+fn tags_of_taggers_and_adapter_are_one_set_on_all_that_is_stored() {
     let format = Format::with_adapters(Cbor, EventAdapters::through(Signed))
-        .tagged_by(|event: &Paid| vec!["money".to_owned(), format!("{event:?}"), "money".to_owned()]);
+        .tagged_by(|event: &Paid| vec!["money".to_owned(), format!("{event:?}"), "money".to_owned()])
+        .tagged_by(|_: &Paid| vec!["money".to_owned()]);
     assert_eq!(format.to_journal(&Paid::In(5)).unwrap()[0].tags, ["In(5)", "in", "money"]);
     assert_eq!(format.to_journal(&Paid::Out(5)).unwrap()[0].tags, ["Out(5)", "money", "out"]);
 

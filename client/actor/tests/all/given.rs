@@ -76,6 +76,13 @@ async fn what_a_handler_that_runs_at_once_persists_is_stored_behind_the_rest_of_
 }
 
 #[test]
+fn every_handler_for_each_event_runs() {
+    let echo = |mark| move |of: &String, _: &Vec<String>, _: &mut Context<Scripted>| Effect::persist(format!("{of}{mark}"));
+    let effect = Effect::persist_all([event("a"), event("b")]).for_each(echo(1)).for_each(echo(2));
+    drop(scenario(&Notes::default()).when(run(|_, _| effect)).then_events(&["a", "b", "a1", "a2", "b1", "b2"].map(event)));
+}
+
+#[test]
 fn what_a_behavior_tells_itself_is_handled() {
     let tells_itself = run(|_, context| {
         context.myself().try_tell(run(|_, _| Effect::persist(event("b")))).unwrap();
