@@ -4,6 +4,8 @@
 //! - What is stored says by itself how to read it: serializer id and manifest travel with the bytes.
 //! - Nothing is given a number before it is bytes: an event that cannot be serialised leaves no gap.
 
+use std::sync::Arc;
+
 use cairn_client::{NewEvent, Payload, StoredEvent};
 
 /// Why a value did not become bytes, or bytes no value.
@@ -45,6 +47,16 @@ pub trait Codec<T>: Send + Sync + 'static {
     fn decode(&self, payload: &Payload) -> Result<T, FormatError>;
 }
 
+impl<T, C: Codec<T> + ?Sized> Codec<T> for Arc<C> {
+    fn encode(&self, value: &T) -> Result<Payload, FormatError> {
+        (**self).encode(value)
+    }
+
+    fn decode(&self, payload: &Payload) -> Result<T, FormatError> {
+        (**self).decode(payload)
+    }
+}
+
 /// The events of an actor as the journal holds them: codec, adapters and tags in one.
 pub trait EventFormat<E>: Send + Sync + 'static {
     /// What is stored for an event: none stores nothing and takes no number; several take consecutive numbers, all or none.
@@ -59,4 +71,15 @@ pub trait EventFormat<E>: Send + Sync + 'static {
     /// [`FormatError`]: the replay fails.
     #[expect(clippy::wrong_self_convention, reason = "it is called so wherever there are event adapters")]
     fn from_journal(&self, stored: &StoredEvent) -> Result<Vec<E>, FormatError>;
+}
+
+/// One format for an actor, its views and its [queries](crate::query::typed); or one that is chosen while the program runs.
+impl<E, F: EventFormat<E> + ?Sized> EventFormat<E> for Arc<F> {
+    fn to_journal(&self, event: &E) -> Result<Vec<NewEvent>, FormatError> {
+        (**self).to_journal(event)
+    }
+
+    fn from_journal(&self, stored: &StoredEvent) -> Result<Vec<E>, FormatError> {
+        (**self).from_journal(stored)
+    }
 }

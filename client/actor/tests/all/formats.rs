@@ -250,3 +250,13 @@ async fn cbor_that_was_stored_without_a_name_is_read_for_ever() {
     let manifests: Vec<_> = stored(&memory).await.into_iter().map(|stored| stored.event.payload.manifest).collect();
     assert_eq!(manifests, ["", "", "event#1"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_actor_and_a_query_share_a_format_that_was_chosen_while_the_program_ran() {
+    let codec: Arc<dyn Codec<String>> = Arc::new(Json);
+    let (memory, format): (_, Arc<dyn EventFormat<String>>) = (MemoryCairn::new(), Arc::new(Format::new(codec)));
+    let actor = system(memory.client(), 1).spawn(&kind(&Notes::default(), format.clone()), ID).unwrap();
+    make(&actor, |_, _| Effect::persist("a".to_owned())).await;
+    assert_eq!(state(&actor).await.unwrap(), ["a"]);
+    assert_eq!(format.from_journal(&stored(&memory).await[0]).unwrap(), ["a"]);
+}
