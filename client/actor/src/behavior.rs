@@ -174,7 +174,8 @@ pub trait Behavior: Sized + Send + 'static {
         failure.log(context.persistence_id());
     }
 
-    /// Told how a snapshot's save, load or deletion ended, or a deletion of events. Logs failures unless it is overridden.
+    /// Told how a snapshot's save, load or deletion ended, or a deletion of events. Logs failures unless it is overridden:
+    /// an override calls [`Signal::log_failure`] for what it does not handle, or saves that fail go unnoticed.
     ///
     /// Like a command it waits for the handlers of a [`persist`](Effect::persist), so that it decides by a state with those events. Where handlers
     /// persist on and on, the newest 4096 signals are kept for it; where the incarnation fails first, failures among them are logged. A signal which says
@@ -183,7 +184,7 @@ pub trait Behavior: Sized + Send + 'static {
     /// Akka: `receiveSignal`, `signalHandler`, `SignalHandler`, `SaveSnapshotSuccess`, `SaveSnapshotFailure`, and the others that [`Signal`] names
     fn on_signal(&mut self, signal: Signal<Self::State>, state: &Self::State, context: &mut Context<Self>) -> Effect<Self> {
         let _ = state;
-        signal.warn_of_failure(context.persistence_id());
+        signal.log_failure(context.persistence_id());
         Effect::none()
     }
 }
@@ -198,13 +199,15 @@ pub struct PersistRejected<E> {
 }
 
 impl<E> PersistRejected<E> {
-    pub(crate) fn log(&self, persistence_id: &PersistenceId) {
+    /// Logs it, as its hook does by default.
+    pub fn log(&self, persistence_id: &PersistenceId) {
         tracing::error!(%persistence_id, error = %self.error, "events were rejected");
     }
 }
 
 /// Why events were rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum RejectedError {
     /// An event did not become bytes.
     #[error(transparent)]
@@ -227,7 +230,8 @@ pub struct PersistFailure<'a, E> {
 }
 
 impl<E> PersistFailure<'_, E> {
-    pub(crate) fn log(&self, persistence_id: &PersistenceId) {
+    /// Logs it, as its hook does by default.
+    pub fn log(&self, persistence_id: &PersistenceId) {
         let [first, behind @ ..] = &self.atomic_writes[..] else { return };
         tracing::error!(
             %persistence_id,

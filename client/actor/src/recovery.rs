@@ -104,6 +104,7 @@ impl Recovery {
 ///
 /// Akka: `RecoveryFailure`, `RecoveryTimedOut`, the cause of `RecoveryFailed`
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum RecoveryFailure {
     /// The store failed; also if a snapshot is damaged there, and not all events before it are there any more.
     #[error(transparent)]
@@ -157,7 +158,8 @@ pub enum RecoveryFailure {
 }
 
 impl RecoveryFailure {
-    pub(crate) fn log(&self, persistence_id: &PersistenceId) {
+    /// Logs it, as its hook does by default.
+    pub fn log(&self, persistence_id: &PersistenceId) {
         tracing::error!(%persistence_id, failure = %self, "recovery failed");
     }
 

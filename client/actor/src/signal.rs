@@ -10,6 +10,7 @@ use crate::store::is_superseded;
 ///
 /// Akka: `EventSourcedSignal`
 #[derive(Debug)]
+#[non_exhaustive]
 pub enum Signal<S> {
     /// Akka: `SaveSnapshotSuccess`, `SnapshotCompleted`
     SnapshotSaved {
@@ -81,6 +82,7 @@ pub enum Signal<S> {
 
 /// Why a snapshot was not saved or loaded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum SnapshotError {
     /// The kind of actor has no format for snapshots.
     #[error("this kind of actor has no format for snapshots")]
@@ -102,6 +104,7 @@ pub enum SnapshotError {
 
 /// Why events were not deleted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum DeleteError {
     /// The number is above the actor's last one: nothing was asked of the journal.
     #[error("{to} is above the last number {last}")]
@@ -138,8 +141,8 @@ impl<S> Signal<S> {
         is_superseded(error).then_some(error)
     }
 
-    /// Logs it if it tells of a failure.
-    pub(crate) fn warn_of_failure(&self, persistence_id: &PersistenceId) {
+    /// Logs it if it tells of a failure, as [`on_signal`](crate::Behavior::on_signal) does by default: for the signals that an override passes over.
+    pub fn log_failure(&self, persistence_id: &PersistenceId) {
         let (what, error): (_, &dyn std::fmt::Display) = match self {
             Self::SnapshotNotSaved { error, .. } => ("a snapshot was not saved", error),
             Self::SnapshotNotLoaded { error } => ("a snapshot was not loaded", error),

@@ -116,8 +116,7 @@ pub trait View: Sized + Send + 'static {
     ///
     /// Akka: `PersistentView.onReplayError`, `OnReplayError`
     fn update_failed(&mut self, failure: &UpdateFailure, context: &mut ViewContext<Self::Message>) {
-        let ViewIds { persistence_id, view_id } = context.ids();
-        tracing::error!(%persistence_id, %view_id, %failure, "a view was not updated");
+        failure.log(context.ids());
     }
 
     /// Told how a snapshot's save, load or deletion ended. Logs failures unless it is overridden.
@@ -125,7 +124,7 @@ pub trait View: Sized + Send + 'static {
     /// Akka: `SaveSnapshotSuccess`, `SaveSnapshotFailure` and their like
     fn on_signal(&mut self, signal: Signal<Self::State>, state: &mut Self::State, context: &mut ViewContext<Self::Message>) {
         let _ = state;
-        signal.warn_of_failure(context.view_id());
+        signal.log_failure(context.view_id());
     }
 }
 
@@ -159,6 +158,7 @@ impl Default for Update {
 
 /// Why a view was not updated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum UpdateFailure {
     /// The store failed; also if a snapshot is damaged there, and not all events before it are there any more.
     #[error(transparent)]
@@ -196,6 +196,11 @@ pub enum UpdateFailure {
 }
 
 impl UpdateFailure {
+    /// Logs it, as its hook does by default.
+    pub fn log(&self, ViewIds { persistence_id, view_id }: &ViewIds) {
+        tracing::error!(%persistence_id, %view_id, failure = %self, "a view was not updated");
+    }
+
     /// Whether the store was not reached, so that nothing is known to be wrong with the view.
     pub(crate) fn is_outage(&self) -> bool {
         match self {

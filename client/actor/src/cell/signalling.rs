@@ -23,7 +23,7 @@ impl<B: Behavior> Cell<B> {
         let ends_wait = (is_save && origin != Origin::Actor) || self.superseded.is_some();
         if let Some(oldest) = self.maintenance.hold(signal) {
             tracing::warn!(persistence_id = %self.context.persistence_id(), "a signal is dropped: too many are kept back");
-            oldest.warn_of_failure(self.context.persistence_id());
+            oldest.log_failure(self.context.persistence_id());
         }
         if ends_wait && let Some(outcomes) = self.pending.end_wait_for_save() {
             self.on_outcomes(outcomes);
@@ -45,7 +45,7 @@ impl<B: Behavior> Cell<B> {
     /// Of an incarnation that has ended before their turn came.
     pub(super) fn log_untold_signals(&mut self) {
         while let Some(signal) = self.maintenance.take_held_if(|| true) {
-            signal.warn_of_failure(self.context.persistence_id());
+            signal.log_failure(self.context.persistence_id());
         }
     }
 

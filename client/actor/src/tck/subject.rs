@@ -12,6 +12,7 @@ use crate::store::{Answer, Store};
 ///
 /// Akka: `CapabilityFlag`, `JournalCapabilityFlags`, `SnapshotStoreCapabilityFlags`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub enum Capability {
     /// Keeps serializer id, manifest and bytes of a payload apart.
     ///
