@@ -271,14 +271,14 @@ async fn a_journal_in_which_an_import_goes_on_behind_another_writer_is_named_onc
 async fn nothing_is_stored_behind_a_refused_write() {
     let rules = Rules::new(usize::MAX);
     let id = PersistenceId::new("one").expect("a good id");
-    rules
-        .apply(of_somebody(&id, Event { sequence_number: SequenceNumber(1), ..Event::default() }))
-        .all_stored()
-        .expect("is stored");
-    let error = run(&rules, &lines(1..=40)).await.expect_err("number 1 is taken");
-    assert!(matches!(&error, ImportError::Refused { line: 1, .. }), "{error}");
+    // A journal's first request holds one write: the refusal is to be in the second one, with others behind it.
+    run(&rules, &lines(1..=1)).await.expect("the journal is empty");
+    let foreign = of_somebody(&id, Event { sequence_number: SequenceNumber(2), ..Event::default() });
+    rules.apply(foreign).all_stored().expect("is stored");
+    let error = run(&rules, &lines(1..=40)).await.expect_err("number 2 is taken");
+    assert!(matches!(&error, ImportError::Refused { line: 2, .. }), "{error}");
     let stored = rules.store.borrow().replay(&id, SequenceNumber(1), SequenceNumber::MAX, 99).expect("stored");
-    assert_eq!(stored.len(), 1, "only the foreign event is there");
+    assert_eq!(stored.len(), 2, "the first event, and the foreign one");
 }
 
 fn of_somebody(persistence_id: &PersistenceId, event: Event) -> Write {

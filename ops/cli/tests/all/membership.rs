@@ -1,10 +1,11 @@
 //! Nodes that come and go, by the operator's commands, with real processes.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::support::{Cluster, Process, cairn, send, wait_for};
+use crate::support::{Cluster, Process, cairn, now, send, wait_for};
 
 /// A node that waits to be taken in: its peer address and its process.
 fn waiting_node(cluster: &Cluster, dir: &Path, node_id: u64) -> (String, String, Process) {
@@ -88,6 +89,9 @@ fn changes_and_the_status_get_past_a_first_endpoint_that_hangs_or_was_removed() 
     let is_quick = |change: &[&str]| (cluster.run(&[&["--deadline", "4s", "cluster"], change].concat()).code == 0).then_some(());
     cluster.signal(1, Signal::STOP);
     wait_for("another node hands over", || is_quick(&["transfer-leader", "--to", "2"]));
+    let begun = now();
+    cluster.run(&["--deadline", "120s", "cluster", "status"]).ok();
+    assert!(now() - begun < Duration::from_secs(30), "the status has waited for the first endpoint");
 
     // While it is away, so that it does not hear of it.
     let others = endpoints.split_once(',').expect("there are three").1;
