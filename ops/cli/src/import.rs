@@ -136,7 +136,8 @@ impl std::fmt::Display for RefusalText {
 /// Imports everything.
 ///
 /// # Errors
-/// The first thing that went wrong, after every request in flight has been answered. Running it again is safe.
+/// The first thing that went wrong, after every request in flight has been answered; a wrong line when the atomic writes
+/// before it are stored, but for the last one, to which it may belong. Running it again is safe.
 pub async fn import<R, T, O>(
     mut input: InputWrites<R>,
     target: &T,
@@ -152,10 +153,11 @@ where
     let mut in_flight = FuturesUnordered::new();
     let mut imported = Imported::default();
     let mut stopped: Option<ImportError<T::Error>> = None;
-    let mut ended = false;
+    // How the input has ended, once it has.
+    let mut ended: Option<Result<(), InputError>> = None;
     loop {
         let may_send = stopped.is_none() && !queues.ready.is_empty() && in_flight.len() < pace.requests_in_flight_max;
-        let may_read = stopped.is_none() && !ended && queues.have_room(pace.writes_ahead_max);
+        let may_read = stopped.is_none() && ended.is_none() && queues.have_room(pace.writes_ahead_max);
         tokio::select! {
             biased;
             Some(answered) = in_flight.next(), if !in_flight.is_empty() => {
@@ -178,10 +180,11 @@ where
             }
             next = input.next(), if may_read => match next {
                 Ok(Some(write)) => queues.put(write),
-                Ok(None) => ended = true,
-                Err(error) => {
+                // A part of that atomic write may be among what waits.
+                Err(error @ InputError::Apart { .. }) => {
                     stopped.get_or_insert(error.into());
                 }
+                end => ended = Some(end.map(drop)),
             },
             else => break,
         }
@@ -189,6 +192,7 @@ where
     let journals = queues.left.len();
     let first_left = queues.left.into_iter().min_by_key(|(_, line)| *line);
     stopped
+        .or(ended.and_then(Result::err).map(ImportError::from))
         .or(first_left.map(|(persistence_id, line)| ImportError::Left { journals, line, persistence_id }))
         .map_or(Ok(imported), Err)
 }

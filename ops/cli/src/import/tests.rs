@@ -311,9 +311,19 @@ async fn an_event_of_somebody_else_in_the_way_is_named_and_not_overwritten() {
 #[tokio::test]
 async fn a_wrong_line_stops_the_import_after_what_came_before() {
     let rules = Rules::new(usize::MAX);
-    let first = SAMPLE.lines().next().expect("there are lines");
-    let error = run(&rules, &format!("{first}\n{first}x\n")).await.expect_err("line 2 is wrong");
-    assert!(matches!(&error, ImportError::Input(InputError::Line { line: 2, .. })), "{error}");
+    let error = run(&rules, &(lines(1..=40) + "x\n")).await.expect_err("line 41 is wrong");
+    assert!(matches!(&error, ImportError::Input(InputError::Line { line: 41, .. })), "{error}");
+    assert!(rules.exported() == lines(1..=39), "all but the atomic write that the wrong line may belong to");
+}
+
+#[tokio::test]
+async fn a_part_of_an_atomic_write_that_is_known_to_be_torn_is_not_sent() {
+    let rules = Rules::new(usize::MAX);
+    let rest_of_20 = lines(21..=21).replace(r#""write":21"#, r#""write":20"#);
+    let text = lines(1..=20) + &lines(1..=1).replace("one", "other") + &rest_of_20;
+    let error = run(&rules, &text).await.expect_err("its lines are apart");
+    assert!(matches!(&error, ImportError::Input(InputError::Apart { line: 22, .. })), "{error}");
+    assert!(!rules.exported().contains(&lines(20..=20)));
 }
 
 #[tokio::test]
