@@ -2,9 +2,14 @@
 //!
 //!     cargo run --profile simulation -p cairn-simulation --example partition
 
+use std::time::Duration;
+
+use cairn_client::Submitted;
 use cairn_simulation::{Cluster, Cut, Simulation, Who};
 
 const DEPOSITS: usize = 200;
+/// Between two deposits: less than one takes, so that some are acknowledged at the cut, some stored, and some on their way.
+const PAUSE: Duration = Duration::from_millis(1);
 
 pub(crate) fn main() {
     let report = Simulation::new(7).nodes(3).client(follow).run(write);
@@ -14,16 +19,18 @@ pub(crate) fn main() {
     );
 }
 
-/// Writes with many writes in flight, and cuts the leader off when half of them are on their way.
+/// Writes with many writes in flight, and cuts the leader off when half of them are submitted.
 async fn write(cluster: Cluster) -> Result<(), Box<dyn std::error::Error>> {
     let mut account = cluster.client().journal("account-1")?.claim().await?;
-    let mut in_flight = Vec::new();
+    let mut in_flight: Vec<Submitted> = Vec::new();
     for number in 0..DEPOSITS {
         if number == DEPOSITS / 2 {
+            in_flight.remove(0).await?;
             let leader = cluster.partition(Who::Leader(0), Cut::Isolate).await;
             println!("node {leader} leads and is cut off, with {number} deposits submitted");
         }
         in_flight.push(account.submit(format!("deposited {number}")).await?);
+        tokio::time::sleep(PAUSE).await;
     }
     for acknowledged in in_flight {
         acknowledged.await?;

@@ -6,13 +6,13 @@ use cairn_simulation::{Cut, Simulation, Who};
 fn what_was_acknowledged_survives_the_loss_of_the_leader() {
     Simulation::new(7).nodes(3).run(|cluster| async move {
         let mut account = cluster.client().journal("account-1")?.claim().await?;
-        let deposit = account.submit("deposited 100").await?; // in flight
+        account.append("deposited 100").await?; // acknowledged
+        let withdrawal = account.submit("withdrew 30").await?; // in flight
         cluster.partition(Who::Leader(0), Cut::Isolate).await; // nobody reaches it
-        let withdrawal = account.submit("withdrew 30").await?;
-        let acknowledged = [deposit.await?, withdrawal.await?].len();
+        withdrawal.await?; // acknowledged by the next leader
         cluster.heal().await;
         let events = account.journal().replay(..).start().collect_all().await?;
-        assert_eq!(events.len(), acknowledged);
+        assert_eq!(events.len(), 2);
         Ok(())
     });
 }
