@@ -6,7 +6,7 @@
 //!
 //! A bug that the swarm found in the product leaves a scenario here, which must break with the mend taken out, in some of its first eight
 //! seeds. Where that needs steps which a plan does not have, a test takes them:
-//! - a write at a certain moment, in `tests/scripted.rs`: `writers_leave_a_leader_whose_disk_is_nearly_full_and_hangs` and
+//! - a write at a certain moment, in `tests/scripted`: `writers_leave_a_leader_whose_disk_is_nearly_full_and_hangs` and
 //!   `a_quorum_with_room_takes_writes_as_soon_as_it_is_one_again`;
 //! - one call of consensus before another, in `raft/src/tests`: `a_leader_that_is_replaced_by_half_is_replaced_once` and
 //!   `entries_that_a_broken_log_refused_are_an_error_and_not_the_end_of_the_log`.
