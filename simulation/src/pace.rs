@@ -139,10 +139,9 @@ mod tests {
         let mut last = pace.now();
         for rate in [Some(1_200), Some(800), None, Some(800), Some(1_200)] {
             pace.set_rate(rate);
+            assert!(pace.now() >= last);
             tokio::time::advance(Duration::from_millis(7)).await;
-            let now = pace.now();
-            assert!(now >= last);
-            last = now;
+            last = pace.now();
         }
     }
 }

@@ -8,9 +8,18 @@ use crate::{append_for, has_said};
 
 /// What the world said while a machine lost its files, under a writer who did not stop writing.
 fn said_after_loss_of(seed: u64, loss: Loss) -> Report {
+    said_after_loss_behind(0, seed, loss)
+}
+
+/// The same where so many events of 100 kB were stored before, and have had time to leave the logs.
+fn said_after_loss_behind(large_events: u64, seed: u64, loss: Loss) -> Report {
     Simulation::new(seed).spares(1).time_max(Duration::from_secs(60)).run(move |cluster| async move {
         let mut account = cluster.client().journal("account-1")?.claim().await?;
         account.append("before").await?;
+        for _ in 0..large_events {
+            account.append("x".repeat(100_000)).await?;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
         cluster.begin(Fault::Loss { who: Who::Follower(0), loss }).await;
         // It is lost some two seconds from now, and nobody loses anything any more once all is healed.
         for number in 0..60 {
@@ -61,8 +70,9 @@ fn a_node_with_an_older_copy_of_one_file_says_so_and_is_replaced() {
 /// That it serves again, and shows what the others do, is what each run is held to at its end.
 #[test]
 fn a_node_that_comes_back_without_its_tables_gets_them_again_and_stays() {
-    let report = said_after_loss_of(14, Loss::Tables);
+    let report = said_after_loss_behind(120, 14, Loss::Tables);
     assert_eq!(report.faults.get("lost tables"), Some(&1));
+    assert_eq!(report.chronicle.marks.get("tables fetched"), Some(&1));
     assert!(!has_said(&report, "Replace"), "nobody takes its place");
 }
 

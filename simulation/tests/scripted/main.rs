@@ -133,8 +133,10 @@ fn longest_gap_at_a_full_leader(seed: u64) -> Duration {
         let writers = (0..4).map(async |number| {
             // Each has to find out by itself who leads.
             let client = cluster.client_builder().deadline(DISK_HANGS).build()?;
+            let begun = Instant::now();
             let mut account = client.journal(format!("account-{number}"))?.claim().await?;
-            append_for(&mut account, Duration::from_secs(8)).await
+            let claiming = begun.elapsed();
+            append_for(&mut account, Duration::from_secs(8)).await.map(|gap| gap.max(claiming))
         });
         let gaps = futures::future::try_join_all(writers).await?;
         *seen.lock().expect("nobody panics while holding it") = gaps.into_iter().max().unwrap_or_default();
@@ -271,12 +273,19 @@ fn a_paused_leader_is_replaced_and_goes_on_as_a_follower() {
 #[test]
 fn slow_disks_and_jumping_clocks_lose_nothing() {
     Simulation::new(3).shards(2).run(|cluster| async move {
-        cluster.slow_disk(Who::Leader(0), Duration::from_millis(200)).await;
-        cluster.clock_jump(Who::Leader(1), -3_600_000_000).await;
         let mut account = cluster.client().journal("account-1")?.claim().await?;
+        // The journal is of shard 1.
+        cluster.slow_disk(Who::Leader(1), Duration::from_millis(200)).await;
         for number in 0..20 {
+            if number == 10 {
+                cluster.clock_jump(Who::Leader(1), -3_600_000_000).await;
+            }
             account.append(format!("event {number}")).await?;
         }
+        let events = account.journal().replay(..).start().collect_all().await?;
+        assert_eq!(events.len(), 20);
+        assert!(events.is_sorted_by_key(|stored| stored.timestamp));
+        assert_eq!(events[10].timestamp, events[9].timestamp, "the journal's time stands still while the clock is behind it");
         Ok(())
     });
 }
