@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_machine::limits::WRITER_ID_BYTES_MAX;
-use cairn_machine::{AtomicWrite, Command, Event, MemoryStore, Position, SequenceNumber, ShardId, Write};
+use cairn_machine::{AtomicWrite, Command, Event, Position, SequenceNumber, ShardId, Write};
 
 use super::{Checkpoint, CheckpointCursor, CheckpointError, CompleteCheckpoint, FRAME_BYTES_TARGET};
 use crate::blocking::InlineBlocking;
@@ -154,7 +154,8 @@ async fn frames_of_two_checkpoints_do_not_mix() {
     assert!(one.len() >= 3 && other.len() >= 3, "{} and {}", one.len(), other.len());
     let (_engine, tables) = empty_tables().await;
     let mixed: Vec<Bytes> = one[..1].iter().chain(&other[1..]).cloned().collect();
-    assert!(is_refused(install(&tables, &mixed).await));
+    let refusal = install(&tables, &mixed).await.err().expect("is refused");
+    assert!(matches!(&refusal, CheckpointError::Refused { reason } if reason.contains("of another checkpoint")), "{refusal}");
 }
 
 #[tokio::test]
@@ -203,11 +204,15 @@ async fn a_crash_at_any_ingestion_of_an_installation_leaves_the_old_state_or_the
     let world = furnished(Place::memory(), small(4_000)).await;
     let whole = frames(&world.tables().checkpoint().await.expect("is made")).await;
     let applied = world.tables().applied();
+    let mut old = World::new(Place::memory(), small(4_000)).await;
+    old.append("a", 5).await;
+    let older = frames(&old.tables().checkpoint().await.expect("is made")).await;
     let mut outcomes = Vec::new();
     for ingestions in 0..6 {
         let disk = MemoryDisk::new();
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(disk.clone()));
         let tables = open(&engine, &small(4_000), None).await.expect("opens");
+        tables.switch(install(&tables, &older).await.expect("is whole")).await.expect("switches");
         disk.crash_after(ingestions);
         let is_done = match install(&tables, &whole).await {
             Ok(complete) => tables.switch(complete).await.is_ok(),
@@ -218,16 +223,11 @@ async fn a_crash_at_any_ingestion_of_an_installation_leaves_the_old_state_or_the
         // Which generation is current only the next start knows.
         assert!(is_done || tables.begin_install(0).await.is_err(), "tables that have stopped drop nothing");
         let tables = open(&engine, &small(4_000), None).await.expect("opens");
-        match tables.applied() {
-            None => check(&tables, &MemoryStore::new()).await,
-            found => {
-                assert_eq!(found, applied);
-                check(&tables, &world.model).await;
-            }
-        }
-        assert!(!is_done || tables.applied() == applied, "a switch that was answered stays");
+        let is_new = tables.applied() == applied;
+        check(&tables, if is_new { &world.model } else { &old.model }).await;
+        assert!(!is_done || is_new, "a switch that was answered stays");
         assert_eq!(engine.tables().expect("lists").len(), 2);
-        outcomes.push(tables.applied().is_some());
+        outcomes.push(is_new);
     }
     assert!(outcomes.contains(&true) && outcomes.contains(&false), "{outcomes:?}");
 }

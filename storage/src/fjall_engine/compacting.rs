@@ -380,7 +380,29 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_compaction_whose_replaced_files_a_read_keeps_is_not_done() {
+    fn a_compaction_whose_replaced_files_a_view_keeps_is_not_done() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let settings = FjallSettings { compacted_at_once_bytes_max: 0, ..FjallSettings::default() };
+        let engine = FjallEngine::open(dir.path(), settings).expect("opens");
+        let (table, keyspace) = (engine.open("t").expect("opens"), engine.database.keyspace("t", || engine.options()));
+        table.ingest(&mut (0..4_000).map(|number| (key(number), Some(Bytes::from(vec![7; 300]))))).expect("ingests");
+        keyspace.and_then(|keyspace| keyspace.major_compact()).expect("compacts");
+        table.ingest(&mut (0..4_000).step_by(2).map(|number| (key(number), None))).expect("ingests");
+        let ((opened, views), viewed, asked) = (std::sync::mpsc::channel(), Arc::downgrade(&table), AtomicU64::new(0));
+        let _engine = engine.with_free_bytes(move |_| {
+            // The second question for room comes between two levels.
+            if asked.fetch_add(1, Ordering::SeqCst) == 1 {
+                drop(opened.send(viewed.upgrade().expect("it is being compacted").view()));
+            }
+            Ok(u64::MAX)
+        });
+        assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
+        drop(views.try_recv().expect("it was opened"));
+        assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
+    }
+
+    #[test]
+    fn a_compaction_does_not_begin_behind_a_read() {
         let dir = tempfile::tempdir().expect("a directory");
         let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
         let table = engine.open("t").expect("opens");

@@ -5,17 +5,19 @@ use futures::FutureExt;
 use super::*;
 use crate::log::last::LastFile;
 
-/// Performs the first `acts` acts of a history with every kind of call. Says how many were acknowledged, one after the other,
+/// Performs the first `acts` acts of a history of appends, votes, truncations and purges, in which segments are used again.
+/// Says how many were acknowledged, one after the other,
 /// before the log broke.
 async fn perform(log: &Log, acts: usize) -> usize {
     let (a, b) = (log.shard(A), log.shard(B));
     for act in 0..acts {
-        let done = match act % 5 {
+        let done = match act % 6 {
             0 => append(&a, next_entries(&a, 3)).await,
             1 => b.save_vote(Bytes::from(format!("vote {act}"))).await,
             2 => append(&b, next_entries(&b, 2)).await,
             3 => a.truncate_after(Some(a.state().last.expect("not empty").index - 1)).await,
-            _ => a.purge(a.entry_id(a.first_index()).expect("not empty")).await,
+            4 => a.purge(a.entry_id(a.state().last.expect("not empty").index - 1).expect("is there")).await,
+            _ => b.purge(b.state().last.expect("not empty")).await,
         };
         if done.is_err() {
             return act;
@@ -24,7 +26,7 @@ async fn perform(log: &Log, acts: usize) -> usize {
     acts
 }
 
-const ACTS: usize = 30;
+const ACTS: usize = 60;
 
 fn next_entries(shard: &ShardLog, count: u64) -> Vec<LogEntry> {
     let next = shard.state().last.map_or(0, |last| last.index + 1);
@@ -33,13 +35,15 @@ fn next_entries(shard: &ShardLog, count: u64) -> Vec<LogEntry> {
 
 /// What the history comes to after each act, from a log that nothing happens to.
 async fn undisturbed() -> Vec<[Content; 2]> {
-    let mut after = Vec::new();
+    let (mut after, mut is_recycled) = (Vec::new(), false);
     for acts in 0..=ACTS {
         let running = start(&MemoryFs::new(), small()).await;
         assert_eq!(perform(&running.log, acts).await, acts);
         after.push([content(&running.log, A).await.expect("read"), content(&running.log, B).await.expect("read")]);
+        is_recycled |= running.log.shared.lock().spare.as_ref().is_some_and(|spare| spare.recycled);
         running.kill().await;
     }
+    assert!(is_recycled, "no segment is used again");
     after
 }
 

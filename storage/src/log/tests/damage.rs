@@ -1,7 +1,7 @@
 //! Damage of every kind: found and named, or harmless; never a wrong answer.
 
 use super::*;
-use crate::log::frame::{FrameHeader, FrameKind, HEADER_BYTES, body_checksum};
+use crate::log::frame::{FrameHeader, FrameKind, HEADER_BYTES, aligned, body_checksum};
 use crate::log::last::{LastFile, Reached};
 
 /// A small log of two shards over several segments, with every kind of record; and what it holds after each frame.
@@ -309,28 +309,28 @@ async fn damage_met_while_reading_ends_the_log() {
 /// The clock stands still, so that `LAST` does not name the batch that is torn.
 #[tokio::test(start_paused = true)]
 async fn a_payload_that_looks_like_a_frame_is_not_taken_for_one() {
-    // The batch that carries them is torn: now only the generation tells that they are no frames of a later batch.
-    let fs = MemoryFs::new();
+    let (log, _writer, report) = open(&torn_behind_a_header_of(|own| own ^ 1).await, small()).await.expect("open");
+    assert!(report.torn_tail.is_some());
+    assert_eq!(content(&log, A).await.expect("read").entries, entries(1, 0..1, 10));
+    let but_for_the_generation = open(&torn_behind_a_header_of(|own| own).await, small()).await;
+    assert!(matches!(but_for_the_generation, Err(LogError::Damaged { .. })), "it would be one");
+}
+
+/// A log whose second entry is torn, and holds what would be a frame of a later batch in the generation that `generation` makes of the segment's.
+async fn torn_behind_a_header_of(generation: fn(u64) -> u64) -> MemoryFs {
+    let (fs, name) = (MemoryFs::new(), "0000000001.segment");
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
     append(&a, entries(1, 0..1, 10)).await.expect("append");
-    let mut payload = Vec::new();
-    for offset in (0..3000).step_by(8) {
-        let mut header = FrameHeader::decode(&file_bytes(&fs, "0000000001.segment").await).expect("an opening");
-        (header.batch, header.offset, header.generation) = (99, offset, 7);
-        payload.extend_from_slice(&header.encode());
-        if payload.len() > 2000 {
-            break;
-        }
-    }
-    append(&a, vec![entry(1, 1, payload)]).await.expect("append");
+    append(&a, vec![entry(1, 1, vec![1; 512])]).await.expect("append");
     running.kill().await;
-    let bytes = file_bytes(&fs, "0000000001.segment").await;
-    let last = bytes.iter().rposition(|byte| *byte != 0).expect("there are frames");
-    overwrite(&fs, "0000000001.segment", last, &[bytes[last] ^ 1]).await;
-    let (log, _writer, report) = open(&fs, small()).await.expect("open");
-    assert!(report.torn_tail.is_some());
-    assert_eq!(content(&log, A).await.expect("read").entries, entries(1, 0..1, 10));
+    let bytes = file_bytes(&fs, name).await;
+    let opening = FrameHeader::decode(&bytes).expect("an opening");
+    let at = aligned(bytes.windows(512).position(|window| window == [1; 512]).expect("it was written"));
+    let empty = FrameHeader { kind: FrameKind::Closing, body_bytes: 0, records: 0, body_checksum: body_checksum(&[]), ..opening };
+    let forged = FrameHeader { batch: 99, offset: at as u32, generation: generation(opening.generation), ..empty };
+    overwrite(&fs, name, at, &forged.encode()).await;
+    fs
 }
 
 /// A log of one entry, whose spare begins with what `first` makes of the log's opening, and holds a payload that looks like a frame.
@@ -362,17 +362,19 @@ async fn a_payload_that_looks_like_a_frame_is_not_taken_for_one_in_a_spare_that_
 
 #[tokio::test]
 async fn a_torn_opening_whose_cut_met_a_failed_sync_is_cut_by_the_next_start() {
-    let fs = with_a_spare_that_was_used(torn_opening).await;
-    overwrite(&fs, "0000000002.segment", 1024, &[0; HEADER_BYTES]).await;
-    fs.crash(|| true);
-    // That of `LAST` comes first.
-    fs.fail_sync_after(1);
-    assert!(open(&fs, small()).await.is_err());
-    let running = start(&fs, small()).await;
-    append(&running.log.shard(A), entries(1, 1..2, 10)).await.expect("append");
-    running.kill().await;
-    fs.crash(|| false);
-    assert_eq!(reopened(&fs).await[0].entries, entries(1, 0..2, 10));
+    // That of `LAST` comes first, then those of the body and of the header.
+    for syncs in 1..3 {
+        let fs = with_a_spare_that_was_used(torn_opening).await;
+        overwrite(&fs, "0000000002.segment", 1024, &[0; HEADER_BYTES]).await;
+        fs.crash(|| true);
+        fs.fail_sync_after(syncs);
+        assert!(open(&fs, small()).await.is_err());
+        let running = start(&fs, small()).await;
+        append(&running.log.shard(A), entries(1, 1..2, 10)).await.expect("append");
+        running.kill().await;
+        fs.crash(|| false);
+        assert_eq!(reopened(&fs).await[0].entries, entries(1, 0..2, 10));
+    }
 }
 
 #[tokio::test]

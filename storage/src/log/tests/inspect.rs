@@ -1,6 +1,7 @@
 //! Looking into segments.
 
 use super::*;
+use crate::log::frame::{FrameHeader, HEADER_BYTES};
 use crate::log::inspect::{Content, Frame, FrameKind, frame, frames};
 
 fn segment(number: u32) -> Bytes {
@@ -77,13 +78,13 @@ fn a_cut_segment_ends_with_its_last_whole_frame() {
 
 #[test]
 fn what_an_earlier_use_of_the_file_left_is_not_taken_for_frames() {
-    let (first, second) = (segment(1), segment(2));
-    let expected = inspect(second.clone());
-    let opening = expected[0].bytes;
-    // A segment that was begun over another one that had the same opening's length.
-    let mixed = [&second[..opening], &first[opening..]].concat();
-    let found = inspect(mixed.into());
-    assert_eq!(found, expected[..1]);
+    let earlier = segment(1);
+    let opening = FrameHeader::decode(&earlier).expect("an opening");
+    assert!(inspect(earlier.clone()).len() > 1);
+    for later in [FrameHeader { generation: opening.generation ^ 1, ..opening }, FrameHeader { segment: 2, ..opening }] {
+        let begun_anew = [&later.encode(), &earlier[HEADER_BYTES..]].concat();
+        assert_eq!(inspect(begun_anew.into()).len(), 1, "{later:?}");
+    }
 }
 
 #[test]

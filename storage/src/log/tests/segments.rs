@@ -156,7 +156,6 @@ async fn copying_again_and_again_survives_each_restart() {
 
 #[tokio::test]
 async fn what_a_recycled_segment_held_before_is_never_read() {
-    // Batches of one size, so that old frames stand exactly where the next one is looked for.
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
@@ -183,9 +182,10 @@ async fn what_a_recycled_segment_held_before_is_never_read() {
     assert_eq!(report.torn_tail, None);
     assert_eq!(content(&log, A).await.expect("read"), expected);
 
-    // Even without the zeros behind the end, old frames are not taken for new ones.
-    let end = running_end(&bytes);
-    overwrite(&fs, &name, end, &old[end..]).await;
+    // Even without the zeros behind the end, and exactly where the next one is looked for, an old frame is not taken for a new one.
+    let old = &old[frame::FrameHeader::decode(&old).expect("an opening").frame_bytes()..];
+    let old = &old[..frame::FrameHeader::decode(old).expect("a frame").frame_bytes()];
+    overwrite(&fs, &name, running_end(&bytes), old).await;
     let (log, _writer, _) = open(&fs, small()).await.expect("open");
     assert_eq!(content(&log, A).await.expect("read"), expected);
 }
