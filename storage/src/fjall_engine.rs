@@ -40,6 +40,7 @@ mod room;
 mod runs;
 mod scrubbing;
 mod small_files;
+mod strays;
 mod suspicion;
 mod sweeping;
 mod unread;
@@ -61,6 +62,8 @@ const RUNS_DIR: &str = "tables";
 const TABLES_DIR: &str = "keyspaces";
 /// fjall's name for the file that says which manifest of a table is in force.
 const CURRENT_NAME: &str = "current";
+/// What the names of fjall's journals end with.
+const JOURNAL_SUFFIX: &str = ".jnl";
 /// fjall's name for the file that it holds while it is open.
 const LOCK_NAME: &str = "lock";
 /// How many damaged databases are kept beside their place. Who finds as many has a disk to look at.

@@ -3,13 +3,13 @@
 //! It removes the folder of a table that it does not list, or that has no file `current`, as one that was being dropped or made. Its list is a table
 //! too, and where that has no such file it begins an empty one: one lost file would cost all rows, of which there may be no other copy.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use lsm_tree::{AbstractTree, Config, SeqNo, SequenceNumberCounter};
 
 use super::dropping::is_marked;
+use super::strays::entries;
 use super::{CURRENT_NAME, RUNS_DIR};
 
 /// The folder of fjall's list, beside those of the tables.
@@ -32,11 +32,7 @@ pub(super) fn lost_file(table: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 fn has_runs(table: &Path) -> io::Result<bool> {
-    match fs::read_dir(table.join(RUNS_DIR)) {
-        Ok(mut runs) => Ok(runs.next().is_some()),
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
-        Err(error) => Err(error),
-    }
+    Ok(!entries(&table.join(RUNS_DIR))?.is_empty())
 }
 
 fn is_listed(list: &Path, table: &Path) -> io::Result<bool> {
@@ -48,10 +44,11 @@ fn is_listed(list: &Path, table: &Path) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
+    use std::fs;
 
     use super::*;
-    use crate::engine::{Engine, EngineError};
+    use crate::engine::EngineError;
+    use crate::fjall_engine::tests::with_a_row;
     use crate::fjall_engine::{FjallEngine, FjallSettings, TABLES_DIR};
 
     #[test]
@@ -63,12 +60,7 @@ mod tests {
             ("0/current", |tables| fs::remove_dir_all(tables.join("0"))),
         ];
         for (named, lose) in losses {
-            let parent = tempfile::tempdir().expect("a directory");
-            let dir = parent.path().join("tables");
-            let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens");
-            let row = (Bytes::from("key"), Some(Bytes::from("value")));
-            engine.open("t").and_then(|table| table.ingest(&mut std::iter::once(row))).expect("ingests");
-            drop(engine);
+            let (_parent, dir) = with_a_row();
             lose(&dir.join(TABLES_DIR)).expect("is there");
             let (_engine, renewed) = FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("is renewed");
             let renewed = renewed.unwrap_or_else(|| panic!("{named}: nothing is said"));

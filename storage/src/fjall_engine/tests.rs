@@ -201,3 +201,18 @@ fn a_look_up_in_a_large_ingestion_reads_a_few_blocks_of_it() {
     let read = read_bytes() - before;
     assert!(read < 32 * 1024, "{read} bytes");
 }
+
+/// A database that is closed, with one table of one row, in a folder of its own.
+pub(super) fn with_a_row() -> (tempfile::TempDir, PathBuf) {
+    let parent = tempfile::tempdir().expect("a directory");
+    let dir = parent.path().join("tables");
+    let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens");
+    let row = (Bytes::from("key"), Some(Bytes::from("value")));
+    engine.open("t").and_then(|table| table.ingest(&mut std::iter::once(row))).expect("ingests");
+    (parent, dir)
+}
+
+pub(super) fn has_its_row(dir: &Path) -> bool {
+    let engine = FjallEngine::open(dir, FjallSettings::default()).expect("opens");
+    engine.open("t").and_then(|table| table.get(b"key")).expect("reads").is_some()
+}

@@ -11,7 +11,7 @@
 //!   journal here, but one is there from the creation of a database on.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, DirEntry, File, TryLockError};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
@@ -20,7 +20,8 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 use super::contents::{Contents, Fields};
 use super::dropping::unmake_if_marked;
 use super::listing::lost_file;
-use super::{CURRENT_NAME, LOCK_NAME, RUNS_DIR, TABLES_DIR, VALUES_DIR};
+use super::strays::{self, entries};
+use super::{CURRENT_NAME, JOURNAL_SUFFIX, LOCK_NAME, RUNS_DIR, TABLES_DIR, VALUES_DIR};
 
 /// What fjall's file `version` begins with, in the format that is known here. Others are for fjall to refuse.
 const MARKER: [u8; 4] = [b'F', b'J', b'L', 3];
@@ -83,24 +84,22 @@ pub(super) fn find_damage(dir: &Path, as_a_whole: bool) -> Result<(), Obstacle> 
     }
     // Held until everything was looked at: another process may be in the middle of a change.
     let lock = match open_lock(dir) {
-        Ok(lock) => Some(lock),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(error) => return Err(error.into()),
+        // Somebody has removed it as stale, and fjall would not open without it.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => File::create(dir.join(LOCK_NAME))?,
+        lock => lock?,
     };
-    match lock.as_ref().map(File::try_lock) {
-        None | Some(Ok(())) => {}
-        Some(Err(TryLockError::WouldBlock)) => return Ok(()),
-        Some(Err(TryLockError::Error(error))) => return Err(error.into()),
+    match lock.try_lock() {
+        Ok(()) => {}
+        Err(TryLockError::WouldBlock) => return Ok(()),
+        Err(TryLockError::Error(error)) => return Err(error.into()),
     }
-    if !has_journal(dir)? {
+    if let Some(stray) = strays::find(dir)? {
+        return Err(io::Error::other(format!("{} is none of its files: move it away", stray.display())).into());
+    }
+    if !entries(dir)?.iter().any(|entry| entry.file_name().to_string_lossy().ends_with(JOURNAL_SUFFIX)) {
         return Err(wrong(&dir.join("0.jnl"), "there is no journal"));
     }
-    let tables = match fs::read_dir(dir.join(TABLES_DIR)) {
-        Ok(tables) => tables,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error.into()),
-    };
-    let tables = tables.map(|table| Ok(table?.path())).collect::<io::Result<Vec<_>>>()?;
+    let tables: Vec<_> = entries(&dir.join(TABLES_DIR))?.iter().map(DirEntry::path).collect();
     tables.iter().try_for_each(|table| check_table(table, as_a_whole))?;
     // Behind that: it may read fjall's list of tables, which is one of them.
     for table in &tables {
@@ -109,15 +108,6 @@ pub(super) fn find_damage(dir: &Path, as_a_whole: bool) -> Result<(), Obstacle> 
         }
     }
     Ok(())
-}
-
-fn has_journal(dir: &Path) -> io::Result<bool> {
-    for entry in fs::read_dir(dir)? {
-        if entry?.path().extension().is_some_and(|extension| extension == "jnl") {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 fn check_table(table: &Path, as_a_whole: bool) -> Result<(), Obstacle> {
