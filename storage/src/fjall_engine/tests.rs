@@ -105,9 +105,12 @@ fn a_directory_is_opened_once() {
 #[test]
 fn files_that_do_not_open_go_aside_and_a_new_database_takes_their_place() {
     type Damage = fn(&Path) -> std::io::Result<()>;
-    let damages: [(&str, Damage); 3] = [
+    let damages: [(&str, Damage); 4] = [
         ("a version's pointer is cut", |dir| File::create(dir.join(TABLES_DIR).join("0").join("current")).map(drop)),
         ("the marker is gone", |dir| std::fs::remove_file(dir.join("version"))),
+        ("only the folders are there", |dir| {
+            ["version", "0.jnl", LOCK_NAME].iter().try_for_each(|file| std::fs::remove_file(dir.join(file)))
+        }),
         ("the creation was interrupted", |dir| {
             std::fs::remove_file(dir.join("version"))?;
             std::fs::remove_dir_all(dir.join(TABLES_DIR))

@@ -78,7 +78,12 @@ pub(super) fn open_lock(dir: &Path) -> io::Result<File> {
 /// # Errors
 /// [`Obstacle`]
 pub(super) fn find_damage(dir: &Path, as_a_whole: bool) -> Result<(), Obstacle> {
-    let Some(marker) = read(&dir.join("version"))? else { return Ok(()) };
+    // Before the marker, which is made first: another process may be making both.
+    let (has_tables, version) = (!entries(&dir.join(TABLES_DIR))?.is_empty(), dir.join("version"));
+    let Some(marker) = read(&version)? else {
+        // fjall would begin anew among them, and list each name twice.
+        return if has_tables { Err(wrong(&version, MISSING)) } else { Ok(()) };
+    };
     if !marker.starts_with(&MARKER) {
         return Ok(());
     }

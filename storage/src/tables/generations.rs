@@ -3,7 +3,8 @@
 //! Invariants
 //! - A generation becomes current in one ingestion, after it is complete; there is never half of one.
 //! - Generations that are not current are dropped when the tables open.
-//! - The row that says which is current is there before the first generation is, and stays: none beside a generation is damage.
+//! - The row that says which is current is there before the first generation is, and stays: none beside a generation is damage, and so is one
+//!   that names none of those that are there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,18 +56,20 @@ pub(crate) struct Opened {
 
 /// Opens the current generation of a shard and drops every other one. Blocks.
 pub(crate) fn open_current(engine: &dyn Engine, shard: ShardId) -> Result<Opened, TablesError> {
-    let generation = match current(engine, shard)? {
-        Some(generation) => generation,
-        None => {
-            if let Some(name) = engine.tables()?.iter().find(|name| is_of(name, shard)) {
-                let what = format!("the pointer to the generation of shard {shard}: it is missing, although there is {name}");
-                return Err(TablesError::damaged(what));
-            }
-            let first = Generation { shard, number: 1 };
-            make_current(engine, first)?;
-            first
-        }
-    };
+    let pointed = current(engine, shard)?;
+    let there: Vec<_> = engine.tables()?.into_iter().filter(|name| is_of(name, shard)).collect();
+    if !there.is_empty() && pointed.is_none_or(|pointed| !there.contains(&pointed.table_name())) {
+        let what =
+            pointed.map_or("it is missing".to_owned(), |pointed| format!("it names {}, which is missing", pointed.table_name()));
+        let there = there.join(" and ");
+        return Err(TablesError::damaged(format!(
+            "the pointer to the generation of shard {shard}: {what}, although there is {there}"
+        )));
+    }
+    let generation = pointed.unwrap_or(Generation { shard, number: 1 });
+    if pointed.is_none() {
+        make_current(engine, generation)?;
+    }
     drop_others(engine, generation)?;
     let table = engine.open(&generation.table_name())?;
     let meta = read_meta(&*table)?.unwrap_or_default();
@@ -137,6 +140,16 @@ mod tests {
         let generation = Generation { shard: ShardId(13), number: 7 };
         assert_eq!(Generation::parse(&generation.table_name()), Some(generation));
         assert_eq!(Generation::parse(POINTERS), None);
+    }
+
+    #[test]
+    fn a_pointer_to_a_generation_that_was_dropped_is_damage_and_the_live_one_stays() {
+        let engine = MemoryEngine::open(MemoryDisk::new());
+        let [old, live] = [1, 2].map(|number| Generation { shard: ShardId(3), number });
+        engine.open(&live.table_name()).expect("opens");
+        make_current(&engine, old).expect("switches");
+        assert!(matches!(open_current(&engine, old.shard), Err(TablesError::Damaged { .. })));
+        assert!(engine.tables().expect("lists").contains(&live.table_name()), "nothing is dropped");
     }
 
     #[test]
