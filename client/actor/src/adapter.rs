@@ -234,14 +234,19 @@ impl<E: 'static, J: 'static> EventAdapters<E, J> {
     /// the same kind comes after it.
     ///
     /// Akka: an entry of `event-adapter-bindings`, `CombinedReadEventAdapter`. Adapters are bound as values: no name of one can be wrong.
+    ///
+    /// # Panics
+    /// If the kind begins or ends with `/`, as no [kind](Kind::kind) does: its events would be stored without the adapter.
     #[must_use]
     pub fn bind(mut self, kind: impl Into<String>, adapter: Adapter<E, J>) -> Self
     where
         E: Kind,
         J: Kind,
     {
+        let kind = kind.into();
+        assert!(!kind.starts_with('/') && !kind.ends_with('/'), "no event is of the kind {kind:?}: `/` stands between names");
         self.kinds = Some(Kinds { event: E::kind, stored: J::kind });
-        self.bindings.entry(kind.into()).or_default().push(adapter);
+        self.bindings.entry(kind).or_default().push(adapter);
         self
     }
 

@@ -222,3 +222,9 @@ fn tags_of_taggers_and_adapter_are_one_set_on_all_that_is_stored() {
         .collect();
     assert_eq!(tags, [vec!["a".to_owned()], vec!["a".to_owned(), "second".to_owned()]]);
 }
+
+#[test]
+#[should_panic(expected = "no event is of the kind \"account/\"")]
+fn a_binding_that_no_event_could_have_is_refused() {
+    drop(identity().bind("account/", Adapter::write(|event: &Text| Ok(vec![event.clone().into()]))));
+}
