@@ -21,6 +21,9 @@ type Tell<C, D, M> = Box<dyn FnMut(Vec<UnconfirmedDelivery<D, M>>) -> C + Send>;
 
 /// What the cell needs of an actor's deliveries, whatever they deliver.
 pub trait Redelivery<C> {
+    /// Recovery begins: somebody will say when it has ended, and when it is time to send again.
+    fn recovering(&mut self);
+
     /// Recovery has ended: sends what is not confirmed. Gives the commands that the actor shall handle.
     fn recovered(&mut self, now: Instant) -> Vec<C>;
 
@@ -59,6 +62,8 @@ pub struct Outbox<C, D, M> {
     on_given_up: Option<Tell<C, D, M>>,
     /// In a cell: the hook that takes snapshots changes nothing else of its actor.
     has_met_snapshot: Cell<bool>,
+    /// Whether anybody has it as a [`Redelivery`].
+    is_attended: bool,
 }
 
 impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
@@ -75,6 +80,7 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
             on_warning: None,
             on_given_up: None,
             has_met_snapshot: Cell::new(false),
+            is_attended: false,
         }
     }
 
@@ -104,7 +110,11 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
     ///
     /// # Errors
     /// [`TooManyUnconfirmed`]; see [`has_room`](Self::has_room), to be asked before the event is persisted.
+    ///
+    /// # Panics
+    /// If [`Behavior::outbox`](crate::Behavior::outbox) has not given this outbox when the recovery began: no message would ever be sent.
     pub fn deliver(&mut self, destination: D, message: impl FnOnce(DeliveryId) -> M) -> Result<(), TooManyUnconfirmed> {
+        assert!(self.is_attended, "this outbox would never send: `Behavior::outbox` must give it, from the start of its actor");
         if let Some(delivery) = self.delivery.deliver(destination, message, Instant::now())? {
             (self.send)(delivery);
         }
@@ -189,7 +199,12 @@ fn tell<C, D, M>(
 }
 
 impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
+    fn recovering(&mut self) {
+        self.is_attended = true;
+    }
+
     fn recovered(&mut self, now: Instant) -> Vec<C> {
+        self.is_attended = true;
         let tick = self.delivery.recovered(now);
         self.carry_out(tick)
     }
@@ -228,6 +243,13 @@ impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[should_panic(expected = "`Behavior::outbox` must give it")]
+    fn an_outbox_that_nobody_attends_takes_no_message() {
+        let mut outbox = Outbox::<(), _, _>::new(PersistenceId::new("payer").unwrap(), DeliverySettings::default(), drop);
+        let _ = outbox.deliver("payee", |id| id);
+    }
 
     #[test]
     fn what_is_given_up_is_kept_only_for_an_actor_that_hears_of_it() {

@@ -26,6 +26,7 @@ use crate::format::FormatError;
 use crate::kind::{ActorKind, History};
 use crate::mailbox::Mailbox;
 use crate::newest_snapshot::{Found, Newest, Search, SearchFailure, TimeLimit, Unusable, Unusables};
+use crate::outbox::Redelivery;
 use crate::signal::SnapshotError;
 use crate::store::{Claim, Events, RecoverRequest, Recovered, Store, is_outage, is_superseded};
 use crate::system::ActorSystem;
@@ -204,6 +205,7 @@ pub(crate) async fn recover<B: Behavior>(
     behavior: &mut B,
     context: &mut Context<B>,
 ) -> Result<Restored<B::State>, RecoveryFailure> {
+    behavior.outbox().map(Redelivery::recovering);
     let settings = kind.shared();
     let recovery = if settings.history.is_kept() { recovery } else { Recovery::without_snapshot() };
     let idle = settings.recovery_idle;

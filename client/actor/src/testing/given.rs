@@ -51,6 +51,7 @@ use crate::context::Context;
 use crate::effect::{Defer, Effect, Few, Handler, Maintain, Persist, Step};
 use crate::format::EventFormat;
 use crate::mailbox::{Mailbox, MailboxBound, Taken};
+use crate::outbox::Redelivery;
 use crate::stash::Stashed;
 use then::Expected;
 
@@ -65,7 +66,8 @@ const HANDLED_MAX: u32 = 1_000_000;
 ///
 /// # Panics
 /// If the behavior refuses to start.
-pub fn given<B: Behavior>(behavior: B) -> Scenario<B> {
+pub fn given<B: Behavior>(mut behavior: B) -> Scenario<B> {
+    behavior.outbox().map(Redelivery::recovering);
     let persistence_id = PersistenceId::new("given").expect("a legal name");
     let state = behavior.empty_state();
     let mailbox = Arc::new(Mailbox::active(persistence_id, BOUND));
