@@ -43,7 +43,7 @@ pub enum SnapshotDue {
 /// Akka: `RetentionCriteria`, `SnapshotCountRetentionCriteria`, `EventSourcedBehavior.withRetention`.
 pub struct Retention<S, E> {
     every: Option<Every>,
-    when: Option<Predicate<S, E>>,
+    when: Vec<Predicate<S, E>>,
     waits_for_saves: bool,
 }
 
@@ -79,7 +79,7 @@ impl<S, E> fmt::Debug for Retention<S, E> {
         formatter
             .debug_struct("Retention")
             .field("every", &self.every)
-            .field("when", &self.when.is_some())
+            .field("when", &self.when.len())
             .field("waits_for_saves", &self.waits_for_saves)
             .finish()
     }
@@ -91,7 +91,7 @@ impl<S, E> Retention<S, E> {
     /// Akka: `RetentionCriteria.disabled`.
     #[must_use]
     pub fn disabled() -> Self {
-        Self { every: None, when: None, waits_for_saves: true }
+        Self { every: None, when: Vec::new(), waits_for_saves: true }
     }
 
     /// A snapshot at every number that so many divide, of which so many are kept. Cairn takes 10,000 of a journal at most, and the oldest
@@ -126,7 +126,7 @@ impl<S, E> Retention<S, E> {
     /// Akka: `EventSourcedBehavior.snapshotWhen`, `shouldSnapshot`.
     #[must_use]
     pub fn snapshot_when(mut self, predicate: impl Fn(&S, &E, SequenceNumber) -> bool + Send + Sync + 'static) -> Self {
-        self.when = Some(Arc::new(predicate));
+        self.when.push(Arc::new(predicate));
         self
     }
 
@@ -154,10 +154,7 @@ impl<S, E> Retention<S, E> {
         if self.every.is_some_and(|every| number.0.is_multiple_of(every.events)) {
             return SnapshotDue::WithRetention;
         }
-        match &self.when {
-            Some(predicate) if predicate(state, event, number) => SnapshotDue::Alone,
-            _ => SnapshotDue::No,
-        }
+        if self.when.iter().any(|predicate| predicate(state, event, number)) { SnapshotDue::Alone } else { SnapshotDue::No }
     }
 
     /// Whether a recovery that replayed so many events makes a snapshot due: the next one shall be shorter.

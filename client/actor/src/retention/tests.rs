@@ -192,3 +192,9 @@ proptest! {
         prop_assert!(!cycle.is_running());
     }
 }
+
+#[test]
+fn each_of_several_predicates_makes_a_snapshot_due() {
+    let rules = Rules::disabled().snapshot_when(|_, _, number| number.0 == 2).snapshot_when(|_, _, number| number.0 == 3);
+    assert_eq!([1, 2, 3].map(|number| rules.due(&0, &"paid", SequenceNumber(number)) == SnapshotDue::Alone), [false, true, true]);
+}
