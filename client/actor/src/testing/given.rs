@@ -134,7 +134,8 @@ impl<B: Behavior> Registered<B> {
 }
 
 impl<B: Behavior> Scenario<B> {
-    /// Has each event become bytes and come back by this format: one that cannot, or that no journal takes, is rejected, and the others take
+    /// Has each event from here on, given or persisted, become bytes and come back by this format. Of those that are persisted
+    /// one that cannot, or that no journal takes, is rejected, and the others take
     /// as many numbers as they are stored as events. One that comes back as another is applied as that one, as at a recovery; those that an
     /// adapter makes none or several of are applied as they were persisted.
     ///
@@ -147,7 +148,14 @@ impl<B: Behavior> Scenario<B> {
     /// A state that was recovered from a snapshot.
     ///
     /// Akka: `initialize(state)`
+    ///
+    /// # Panics
+    /// Behind events: no recovery goes so.
     pub fn state(mut self, state: B::State) -> Self {
+        assert!(
+            self.context.last_sequence_number.0 == 0,
+            "the state of a snapshot comes before the events, which it would replace"
+        );
         self.state = state;
         self.behavior.after_snapshot(&mut self.state);
         self
@@ -158,10 +166,11 @@ impl<B: Behavior> Scenario<B> {
     /// Akka: `initialize(events)`, `persistForRecovery`
     ///
     /// # Panics
-    /// If the behavior refuses one.
+    /// If the behavior refuses one, or the [format](Self::formatted_by) does.
     pub fn events(mut self, events: impl IntoIterator<Item = B::Event>) -> Self {
         self.context.is_recovering = true;
-        for event in events {
+        for mut event in events {
+            self.stored_counts(std::slice::from_mut(&mut event)).unwrap_or_else(|error| panic!("no journal holds it: {error}"));
             self.context.last_sequence_number.0 += 1;
             B::apply(&mut self.state, &event);
             let applied = self.behavior.applied(&self.state, &event, &mut self.context);

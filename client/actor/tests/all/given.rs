@@ -143,6 +143,7 @@ impl Behavior for Last {
 fn event_that_comes_back_as_another_is_applied_as_at_a_recovery() {
     let after = given(Last).formatted_by(Format::new(Cbor)).when(Some(None));
     let _ = after.then_events(&[None]).then_state(&None).when(Some(Some(7))).then_state(&Some(Some(7)));
+    assert_eq!(given(Last).formatted_by(Format::new(Cbor)).events([Some(None)]).state_now(), &None, "also one that is given");
 }
 
 /// An effect whose events are stored as two, as one and as none.
@@ -330,4 +331,10 @@ fn a_rejection_is_not_taken_for_a_command_without_events_unless_it_is_expected_i
     let rejected = || run(|_, _| Effect::persist(event("!")));
     let scenario = scenario(&Notes::default()).formatted_by(Text);
     let _ = scenario.when(rejected()).then_rejected().when(rejected()).then_no_events();
+}
+
+#[test]
+#[should_panic(expected = "comes before the events")]
+fn a_state_is_not_given_behind_events() {
+    drop(scenario(&Notes::default()).events([event("a")]).state(Vec::new()));
 }
