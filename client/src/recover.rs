@@ -175,7 +175,7 @@ impl RecoverRequest {
                     claimed = Some(ClaimReply::try_from(reply).map_err(Error::unreadable)?);
                 }
                 (Some(recover_response::Kind::Snapshot(info)), None) => arriving = Some(Arriving::new(snapshot_info(info)?)),
-                (Some(recover_response::Kind::SnapshotData(data)), Some(arriving)) => arriving.push(&data)?,
+                (Some(recover_response::Kind::SnapshotData(data)), Some(arriving)) => arriving.push(&data, &self.journal)?,
                 (Some(recover_response::Kind::Events(events)), _) => break events,
                 _ => return Err(Error::protocol("a recovery out of order").into()),
             }

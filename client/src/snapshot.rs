@@ -358,10 +358,7 @@ async fn receive(journal: &Journal, mut incoming: Incoming<v1::LoadResponse>) ->
     while let Some(message) = incoming.next().await? {
         match (message.kind, &mut arriving) {
             (Some(v1::load_response::Kind::Snapshot(info)), None) => arriving = Some(Arriving::new(snapshot_info(info)?)),
-            (Some(v1::load_response::Kind::Data(data)), Some(arriving)) => {
-                arriving.push(&data)?;
-                journal.tell_transfer(arriving.bytes.len(), arriving.info.bytes_total);
-            }
+            (Some(v1::load_response::Kind::Data(data)), Some(arriving)) => arriving.push(&data, journal)?,
             _ => return Err(Error::protocol("a snapshot out of order").into()),
         }
     }
@@ -383,11 +380,13 @@ impl Arriving {
         Self { info, bytes: BytesMut::new() }
     }
 
-    pub(crate) fn push(&mut self, data: &Bytes) -> Result<(), Error> {
+    /// Takes the next bytes, and has its journal tell how far it has come.
+    pub(crate) fn push(&mut self, data: &Bytes, journal: &Journal) -> Result<(), Error> {
         if self.bytes.len() as u64 + data.len() as u64 > self.info.bytes_total {
             return Err(Error::protocol("more bytes than the snapshot has"));
         }
         self.bytes.extend_from_slice(data);
+        journal.tell_transfer(self.bytes.len(), self.info.bytes_total);
         Ok(())
     }
 

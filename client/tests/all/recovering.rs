@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_api::v1::Failure;
 use cairn_client::memory::{Fault, MemoryCairn};
-use cairn_client::{Criteria, Error, NewSnapshot, Payload, SequenceNumber, WriterId};
+use cairn_client::{Criteria, Error, NewSnapshot, Payload, SequenceNumber, Transfer, WriterId};
 use cairn_machine::Command;
 
 use crate::common::retried_after_a_foreign_one;
@@ -144,4 +144,15 @@ async fn a_recovery_that_loses_a_race_for_its_journal_is_tried_again() {
     let mut lost = vec![Fault::Refuse(Box::new(moved.into())); 2];
     cluster.inject(move |_| lost.pop().unwrap_or(Fault::None));
     assert!(cluster.client().journal("a").unwrap().recover().start().await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_tells_how_far_its_large_snapshot_has_come() {
+    const BYTES: u64 = 3_000_000;
+    let journal = MemoryCairn::new().client().journal("large").unwrap();
+    let payload = Payload { bytes: vec![7; BYTES as usize].into(), ..Payload::default() };
+    journal.save_snapshot(NewSnapshot { payload, ..NewSnapshot::default() }).await.unwrap();
+    let (told, heard) = tokio::sync::watch::channel(Transfer::default());
+    assert!(journal.with_transfers_told(told).recover().start().await.unwrap().snapshot.is_some());
+    assert_eq!(*heard.borrow(), Transfer { bytes: BYTES, bytes_total: BYTES });
 }
