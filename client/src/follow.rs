@@ -204,7 +204,7 @@ pub struct FollowShardRequest<T = ShardEvent> {
 }
 
 impl FollowShardRequest {
-    /// Only events with this tag. None has an empty one: asking for that is [`Error::Invalid`].
+    /// Only events with this tag, in the place of one that was named before: two tags take two streams. None has an empty one: asking for that is [`Error::Invalid`].
     pub fn tag(mut self, tag: impl Into<String>) -> Self {
         self.cursor.request.tag = Some(tag.into());
         self

@@ -83,14 +83,14 @@ impl Journal {
         self
     }
 
-    /// The same journal with another freshness of its reads.
+    /// The same journal with another freshness of its reads. A follow and a recovery are linearizable whatever it is.
     #[must_use]
     pub fn with_freshness(mut self, freshness: Freshness) -> Self {
         self.freshness = freshness;
         self
     }
 
-    /// The same journal, read from this node alone: `host:port`.
+    /// The same journal, read from this node alone: `host:port`. A recovery goes to the leader all the same.
     #[must_use]
     pub fn read_at(mut self, address: impl Into<String>) -> Self {
         self.read_at = Some(address.into());

@@ -139,7 +139,8 @@ impl Simulation {
     }
 
     /// Lets it pass that no fault of some kind that you began ever strikes: one that waits for a call which does not come, for a node that
-    /// stays down, or a hand-over that fails. Else that fails the run, as it has not tested what it was meant to.
+    /// stays down, or a hand-over that fails. Else that fails the run, as it has not tested what it was meant to. In a
+    /// [swarm](Self::swarm) it always passes: drawn faults may be in the way of yours.
     #[must_use]
     pub fn tolerating_faults_in_vain(mut self) -> Self {
         self.guests.tolerates_faults_in_vain = true;

@@ -67,7 +67,7 @@ impl CircuitBreakerSettings {
         }
     }
 
-    /// For snapshots: opens after 5 failures for 60 s, a call taking at most 20 s.
+    /// For snapshots: opens after 5 failures for 60 s, which is the longest time too, a call taking at most 20 s.
     #[must_use]
     pub const fn snapshots() -> Self {
         Self { failures_max: 5, call_timeout: Duration::from_secs(20), reset_timeout: Duration::from_secs(60), ..Self::journal() }

@@ -81,7 +81,8 @@ pub struct DeliverySettings {
     pub redelivery_burst_max: usize,
     /// Which messages those are; the ones with the least ids by default.
     pub burst_order: BurstOrder,
-    /// After how many attempts without confirmation there is a warning; 5 by default. Counted from 0 after a restart.
+    /// After how many attempts without confirmation there is a warning; 5 by default. Counted from 0 after a restart. It comes with the next
+    /// attempt: none, if it is above [`redeliveries_max`](Self::redeliveries_max).
     ///
     /// Akka: `at-least-once-delivery.warn-after-number-of-unconfirmed-attempts`, `warnAfterNumberOfUnconfirmedAttempts`,
     /// `UnconfirmedDeliveryAttemptsToWarn`.

@@ -261,7 +261,8 @@ impl<B: Behavior> ActorKind<B> {
         self.with(|shared| shared.recovery = recovery)
     }
 
-    /// When snapshots are taken, and what is deleted behind them; none and nothing by default.
+    /// When snapshots are taken, and what is deleted behind them; none and nothing by default. One value says it all: a second one takes
+    /// its place.
     ///
     /// Akka: `withRetention`, `retentionCriteria`, `snapshotWhen`
     #[must_use]

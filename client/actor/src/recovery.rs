@@ -75,7 +75,8 @@ impl From<Unusable> for RecoveryFailure {
 }
 
 impl Recovery {
-    /// Neither snapshot nor events: the actor starts empty, and goes on above the journal's highest number.
+    /// Neither snapshot nor events: the actor starts empty, and goes on above the journal's highest number. A view
+    /// [goes on with the first event](crate::view::ViewKind::recovery).
     ///
     /// Akka: `Recovery.none`, `Recovery.disabled`
     #[must_use]

@@ -23,6 +23,8 @@ pub enum Command {
     /// Show the main job: three nodes, real events, two leaders killed, nothing lost.
     Demo(demo::DemoArguments),
     /// Run a local cluster until Ctrl-C.
+    ///
+    /// Each of its nodes has a file of settings in the directory; `CAIRN_*` variables do not reach them.
     Dev(dev::DevArguments),
     /// Run one node.
     Node(node::NodeArguments),

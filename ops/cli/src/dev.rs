@@ -27,10 +27,10 @@ pub struct DevArguments {
     /// Keep the data here, and come back with it; without it everything is gone at the end.
     #[arg(long, value_name = "PATH")]
     dir: Option<PathBuf>,
-    /// Into how many shards the journals are spread [default: what a node's settings say, or what the directory holds].
+    /// Into how many shards the journals are spread [default: as of any new node, or what the directory holds].
     #[arg(long)]
     shards: Option<u16>,
-    /// Take any free ports instead of 7101, 7201, 7301 and those after them.
+    /// Take any free ports instead of 7101, 7201, 7301 and those after them. A cluster that the directory holds keeps its own.
     #[arg(long)]
     free_ports: bool,
 }

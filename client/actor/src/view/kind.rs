@@ -151,7 +151,8 @@ impl<V: View> ViewKind<V> {
         self.with(|shared| shared.auto_update = auto_update)
     }
 
-    /// What is recovered at start. Later updates have no bounds but their own.
+    /// What is recovered at start. Later updates have no bounds but their own, and go on behind the last event that was applied: what the
+    /// recovery has left out comes with the next one, after [`Recovery::none`] the whole journal.
     ///
     /// Akka: `PersistentView.recovery`
     #[must_use]
