@@ -252,6 +252,7 @@ impl World {
 
     fn go(&mut self) -> Result<(), Violation> {
         while self.now() < self.plan.faults_end && !self.guests_are_done() {
+            self.check_guests_are_in_time()?;
             self.begin_faults();
             self.step()?;
         }

@@ -103,13 +103,19 @@ impl World {
         }
     }
 
+    /// For a world whose guests, if it has any, have not all ended.
+    pub(super) fn check_guests_are_in_time(&self) -> Result<(), Violation> {
+        if !self.guests.are_here() || self.now() <= self.guests.time_max {
+            return Ok(());
+        }
+        let (ended, all, time) = (self.ended.get(), self.guests.count, self.guests.time_max);
+        Err(self.violation("the workload", format!("{ended} of {all} closures have ended within {time:?}")))
+    }
+
     /// Waits until all guests have ended, and says which planned fault they did not wait for.
     pub(super) fn see_guests_off(&mut self) -> Result<(), Violation> {
         while !self.clients_have_ended() {
-            if self.now() > self.guests.time_max {
-                let (ended, all, time) = (self.ended.get(), self.guests.count, self.guests.time_max);
-                return Err(self.violation("the workload", format!("{ended} of {all} closures have ended within {time:?}")));
-            }
+            self.check_guests_are_in_time()?;
             self.begin_faults();
             self.step()?;
         }

@@ -40,3 +40,12 @@ fn no_drawn_fault_comes_once_all_is_healed_for_good() {
         Ok(())
     });
 }
+
+#[test]
+#[should_panic(expected = "0 of 1 closures have ended within 3s")]
+fn closures_have_their_time_and_no_more_also_while_faults_are_drawn() {
+    Simulation::new(1).swarm().time_max(Duration::from_secs(3)).run(async |_| {
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        Ok(())
+    });
+}
