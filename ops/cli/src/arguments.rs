@@ -1,6 +1,10 @@
 //! The command line: every command.
 
-use clap::{Parser, Subcommand};
+use std::ffi::OsString;
+
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::shared::Shared;
 use crate::{bench, cluster, config, demo, dev, exit, journal, node, snapshot};
@@ -15,6 +19,23 @@ pub struct Arguments {
     /// What to do.
     #[command(subcommand)]
     pub command: Command,
+}
+
+impl Arguments {
+    /// Those of a command line, the program's name first.
+    ///
+    /// # Errors
+    /// What is wrong with it; also a common option for a command that would not heed it. One from a variable is for other commands.
+    pub fn read(line: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Self, clap::Error> {
+        let mut commands = Self::command();
+        let matches = commands.try_get_matches_from_mut(line)?;
+        let arguments = Self::from_arg_matches(&matches)?;
+        let is_given = |option: &&&str| matches.value_source(option) == Some(ValueSource::CommandLine);
+        match arguments.command.unheeded_options().iter().find(is_given) {
+            Some(option) => Err(commands.error(ErrorKind::ArgumentConflict, format!("--{option} is not for this command"))),
+            None => Ok(arguments),
+        }
+    }
 }
 
 /// What to do.
@@ -46,4 +67,29 @@ pub enum Command {
     /// Measure a running cluster. The events that it writes are deleted at the end; their journals stay, empty, with names that begin with
     /// `bench-`.
     Bench(bench::BenchArguments),
+}
+
+impl Command {
+    /// Those of the [common options](Shared) that mean nothing to it.
+    fn unheeded_options(&self) -> &'static [&'static str] {
+        match self {
+            Self::Demo(_) | Self::Dev(_) | Self::Node(_) => &["endpoints", "output", "deadline"],
+            Self::Config(_) => &["endpoints", "deadline"],
+            Self::Cluster(_) | Self::Journal(_) | Self::Snapshot(_) | Self::Bench(_) => &[],
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_common_option_that_would_not_be_heeded_is_refused() {
+        let read = |line: &str| Arguments::read(line.split(' ')).map(drop).map_err(|error| error.to_string());
+        assert!(read("cairn node --endpoints 0.0.0.0:9000").is_err_and(|error| error.contains("--endpoints is not for")));
+        assert!(read("cairn -o json dev").is_err_and(|error| error.contains("--output is not for")));
+        assert!(read("cairn config check --deadline 1s").is_err_and(|error| error.contains("--deadline is not for")));
+        assert_eq!([read("cairn demo"), read("cairn config check -o json")], [Ok(()), Ok(())]);
+    }
 }

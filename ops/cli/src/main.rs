@@ -35,10 +35,9 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use arguments::{Arguments, Command};
-use clap::Parser;
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = Arguments::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
     match start(&arguments) {
         Ok(()) => exit::Exit::Done.into(),
         Err(error) => failure::report(&error).into(),
