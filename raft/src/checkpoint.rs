@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
+use crate::entry::decode_ballot;
 use crate::group::Group;
 use crate::limits::{CHECKPOINT_FINISH_MAX, CHECKPOINT_FRAME_MAX, CHECKPOINT_FRAMES_QUEUED_MAX};
 use crate::log_store::raft_log_id;
@@ -90,7 +91,7 @@ pub(crate) async fn send(
     };
     let checkpoint = tables.checkpoint().await.map_err(|error| tables_failed(&error))?;
     let (parts, stream) = mpsc::channel(CHECKPOINT_FRAMES_QUEUED_MAX);
-    let head = put_head(shard, Some(ballot), &checkpoint)?;
+    let head = put_head(shard, ballot, &checkpoint)?;
     let time_max = finish_max(&head);
     let reading = async {
         match put_parts(head, checkpoint, &parts, |part| part).await {
@@ -118,12 +119,14 @@ pub(crate) fn serve(group: &Group, index_min: u64) -> Result<Parts, Status> {
     if tables.applied().is_none_or(|id| id.index < index_min) {
         return Err(Status::failed_precondition(format!("index {index_min} is not applied here")));
     }
-    let shard = group.shard();
+    let (shard, log) = (group.shard(), group.log().clone());
     let (parts, stream) = mpsc::channel(CHECKPOINT_FRAMES_QUEUED_MAX);
     tokio::spawn(async move {
         let reading = async {
             let checkpoint = tables.checkpoint().await.map_err(|error| tables_failed(&error))?;
-            let head = put_head(shard, None, &checkpoint)?;
+            // Behind the checkpoint: what was applied until then was committed under this vote, or a lower one. Without any, nothing is raised.
+            let vote = log.state().vote.and_then(|vote| decode_ballot(&vote).ok());
+            let head = put_head(shard, &vote.unwrap_or_else(|| Ballot::new(0, 0)), &checkpoint)?;
             put_parts(head, checkpoint, &parts, Ok).await
         };
         if let Err(status) = reading.await {
@@ -235,11 +238,11 @@ async fn next_part(parts: &mut Streaming<proto::CheckpointPart>, time_max: Durat
     part.and_then(|part| part.part).ok_or_else(|| Status::data_loss("the checkpoint ended early"))
 }
 
-fn put_head(shard: ShardId, ballot: Option<&Ballot>, checkpoint: &Checkpoint) -> Result<proto::CheckpointHead, Status> {
+fn put_head(shard: ShardId, ballot: &Ballot, checkpoint: &Checkpoint) -> Result<proto::CheckpointHead, Status> {
     let applied = checkpoint.applied().ok_or_else(|| Status::failed_precondition("the tables are empty"))?;
     Ok(proto::CheckpointHead {
         shard: u32::from(shard.0),
-        ballot: ballot.map(put_ballot),
+        ballot: Some(put_ballot(ballot)),
         applied: Some(put_log_id(&raft_log_id(applied))),
         disk_bytes: checkpoint.disk_bytes(),
     })

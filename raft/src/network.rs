@@ -465,7 +465,7 @@ fn entry_bytes(request: &AppendEntriesRequest<Types>) -> usize {
 }
 
 /// Terms grow by one: who answers with one that is far beyond the question is damaged, and must not end this node's terms.
-fn check_answered(answered: &Ballot, asked: &Ballot) -> Result<(), Status> {
+pub(crate) fn check_answered(answered: &Ballot, asked: &Ballot) -> Result<(), Status> {
     let term = answered.leader_id.term;
     if term > asked.leader_id.term.saturating_add(TERM_LEAP_MAX) {
         return Err(Status::permission_denied(format!("the peer answers with term {term}, which is absurd")));

@@ -7,6 +7,7 @@
 //! - What is fetched reaches the log's purge point at least.
 //! - Of the own log only what contradicts the checkpoint is cut: those entries were never committed.
 //! - Afterwards the log holds the last entry applied, or begins behind it.
+//! - The vote is raised to the peer's before its checkpoint is taken.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +18,17 @@ use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
 use super::{take_frames, take_head};
+use crate::entry::{decode_ballot, encode_ballot};
 use crate::error::StartError;
 use crate::identity::Party;
 use crate::limits::QUESTION_MAX;
 use crate::log_store::entry_id;
+use crate::network::check_answered;
 use crate::peers::{Peers, TransferLine};
 use crate::proto;
 use crate::settings::GroupSettings;
-use crate::wire::take_log_id;
+use crate::type_config::Ballot;
+use crate::wire::{take_ballot, take_log_id};
 
 /// Between two rounds of asking peers for a checkpoint.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
@@ -43,10 +47,7 @@ pub(crate) async fn make_good(
         && applied < Some(purged.index)
     {
         tracing::warn!(shard = %settings.shard, ?applied, purged = purged.index, "the tables are lost");
-        fetch_from_any(settings, tables, peers, purged.index).await.map_err(|reason| match &*tables.failed().borrow() {
-            Some(failure) => StartError::Broken { shard: settings.shard, reason: failure.to_string() },
-            None => StartError::TablesLost { shard: settings.shard, applied, purged: purged.index, reason },
-        })?;
+        fetch_from_any(settings, log, tables, peers, purged.index).await?;
     }
     // Also after a crash between the switch to a checkpoint and the cut.
     let Some(applied) = tables.applied() else { return Ok(()) };
@@ -54,38 +55,48 @@ pub(crate) async fn make_good(
     followed.map_err(|error| StartError::Broken { shard: settings.shard, reason: format!("cut the log: {error}") })
 }
 
-/// Asks peers in turn until one gives a checkpoint.
-async fn fetch_from_any(settings: &GroupSettings, tables: &Tables, peers: &Peers, index_min: u64) -> Result<(), String> {
+/// Asks peers in turn until one gives a checkpoint that reaches to where the log is purged.
+async fn fetch_from_any(
+    settings: &GroupSettings,
+    log: &ShardLog,
+    tables: &Tables,
+    peers: &Peers,
+    purged: u64,
+) -> Result<(), StartError> {
     let shard = settings.shard;
+    let broken = |reason| StartError::Broken { shard, reason };
     let (mut end, mut transfers) = (Instant::now() + settings.recovery_deadline, 0);
     let mut reason = "there is no peer to ask".to_owned();
     loop {
         for address in &settings.recovery_peers {
-            let fetched = async {
-                let offer = ask(settings, peers, address, index_min).await?;
-                let begun = Instant::now();
-                let taken = offer.take(tables).await;
-                transfers += 1;
-                if transfers <= TRANSFERS_UNTIMED {
-                    end += begun.elapsed();
+            let fetched = match ask(settings, peers, address, purged).await {
+                Ok(offer) => {
+                    raise_vote(log, offer.ballot).await.map_err(|error| broken(format!("raise the vote: {error}")))?;
+                    let begun = Instant::now();
+                    let taken = offer.take(tables).await;
+                    transfers += 1;
+                    if transfers <= TRANSFERS_UNTIMED {
+                        end += begun.elapsed();
+                    }
+                    taken
                 }
-                taken
+                Err(status) => Err(status),
             };
-            match fetched.await {
-                Ok(fetched) => {
+            match (fetched, &*tables.failed().borrow()) {
+                (Ok(fetched), _) => {
                     tracing::warn!(%shard, %address, %fetched, "fetched the tables from a peer");
                     return Ok(());
                 }
                 // No other peer can help that.
-                Err(status) if tables.failed().borrow().is_some() => return Err(status.message().to_owned()),
-                Err(status) => {
+                (Err(_), Some(failure)) => return Err(broken(failure.to_string())),
+                (Err(status), None) => {
                     reason = format!("{address}: {}", status.message());
                     tracing::info!(%shard, %address, %status, "a peer gave no checkpoint");
                 }
             }
         }
         if settings.recovery_peers.is_empty() || Instant::now() >= end {
-            return Err(reason);
+            return Err(StartError::TablesLost { shard, applied: tables.applied().map(|id| id.index), purged, reason });
         }
         tokio::time::sleep(ROUND_PAUSE).await;
     }
@@ -95,6 +106,8 @@ async fn fetch_from_any(settings: &GroupSettings, tables: &Tables, peers: &Peers
 struct Offer {
     head: proto::CheckpointHead,
     applied: EntryId,
+    /// The peer's vote: not below the leader that has committed the checkpoint, who may be a later one than that of its last entry.
+    ballot: Ballot,
     parts: Streaming<proto::CheckpointPart>,
     _line: Arc<TransferLine>,
 }
@@ -116,7 +129,9 @@ async fn ask(settings: &GroupSettings, peers: &Peers, address: &str, index_min: 
     if applied.index < index_min {
         return Err(Status::failed_precondition(format!("its checkpoint ends at {}", applied.index)));
     }
-    Ok(Offer { head, applied: entry_id(&applied), parts, _line: line })
+    let (applied, ballot) = (entry_id(&applied), take_ballot(head.ballot.as_ref())?);
+    check_answered(&ballot, &Ballot::new(applied.term, applied.leader))?;
+    Ok(Offer { head, applied, ballot, parts, _line: line })
 }
 
 impl Offer {
@@ -129,6 +144,18 @@ impl Offer {
         tables.switch(installed).await.map_err(|error| Status::internal(error.to_string()))?;
         Ok(self.applied)
     }
+}
+
+/// Raises the vote to that of who has applied a checkpoint, as openraft does before it installs one. A leader that was deposed before would be
+/// followed else: its entries behind the checkpoint make a log that never opens, and those that were cut look lost to it.
+///
+/// Nobody is granted anything by that: a candidate's log is looked at all the same. Nor is it a vote for one that has won, so that a leader
+/// still finds an older copy out.
+async fn raise_vote(log: &ShardLog, Ballot { leader_id, .. }: Ballot) -> Result<(), LogError> {
+    let ballot = Ballot::new(leader_id.term, leader_id.node_id);
+    // One that cannot be read is for consensus to find.
+    let is_behind = log.state().vote.is_none_or(|vote| decode_ballot(&vote).is_ok_and(|voted| voted < ballot));
+    if is_behind { log.save_vote(encode_ballot(&ballot)).await } else { Ok(()) }
 }
 
 /// Makes a log that lacks the last entry applied go on behind that. Where it holds another one there, that one was never committed, and

@@ -12,7 +12,10 @@ use super::kept_log::append_and_purge;
 use super::no_room::send;
 use super::world::{Node, World};
 use crate::GroupSettings;
+use crate::acknowledged::missing;
 use crate::checkpoint::make_good;
+use crate::entry::encode_ballot;
+use crate::type_config::{Ballot, log_id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -80,4 +83,21 @@ async fn a_fetch_that_breaks_off_after_longer_than_peers_are_waited_for_is_tried
     let (fetched, ()) = tokio::join!(make_good(&settings, &log, slow.group().tables(), asking.peers()), trouble);
     fetched.expect("it has asked again");
     assert_eq!(slow.events("a").await.len(), 24);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fetch_raises_the_vote_so_that_a_deposed_leader_is_neither_followed_nor_believed() {
+    let (world, log) = with_tables_to_fetch().await;
+    let (asking, leader) = (&world.nodes[0], &world.nodes[world.leader().await]);
+    let (term, leader) = (leader.group().term(), leader.info.node_id.0);
+    let (deposed, later) = (Ballot::new_committed(term - 1, 7), Ballot::new_committed(term + 1, 7));
+    for (id, before, after) in [(3, deposed, Ballot::new(term, leader)), (4, later, later)] {
+        let empty = with_held_tables(&world, id).await;
+        empty.held_tables.hold(false);
+        log.save_vote(encode_ballot(&before)).await.expect("is saved");
+        make_good(&asking.settings, &log, empty.group().tables(), asking.peers()).await.expect("they are fetched");
+        assert_eq!(log.state().vote, Some(encode_ballot(&after)));
+        let cut = log_id(term - 1, 7, 1_000);
+        assert_eq!(missing(&log, empty.group().tables(), &deposed, &cut), None);
+    }
 }
