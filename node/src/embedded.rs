@@ -130,6 +130,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn parts_that_keep_the_data_elsewhere_than_the_settings_say_are_refused() {
+        for (data_dir, parts, advice) in
+            [(Some("data".into()), Parts::memory(), "Parts::files"), (None, Parts::files(), "Parts::memory")]
+        {
+            let refused = Node::embedded_with(Settings::embedded(data_dir), parts.expect("are made")).await.err();
+            assert!(refused.as_ref().is_some_and(|refused| refused.to_string().contains(advice)), "{refused:?}");
+        }
+    }
+
+    #[tokio::test]
     async fn a_program_whose_disk_fails_at_once_hears_why() {
         let fs = MemoryFs::new();
         fs.fail_sync_after(3);

@@ -240,7 +240,7 @@ fn start_boxed(settings: Settings, parts: Parts, begun: Arc<Begun>) -> BoxFuture
 
 async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<Node, StartError> {
     let started = Instant::now();
-    let problems = settings.validate();
+    let problems: Vec<_> = settings.validate().into_iter().chain(parts.problem_with(&settings)).collect();
     if !problems.is_empty() {
         return Err(StartError::Settings { problems });
     }

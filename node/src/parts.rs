@@ -18,7 +18,7 @@ use rand::rngs::OsRng;
 use crate::clock::{Clock, SystemClock};
 use crate::network::{DuplexNetwork, Network, TcpNetwork};
 use crate::process::{OwnProcess, Process};
-use crate::settings::{Settings, StorageSettings};
+use crate::settings::{Problem, Settings, StorageSettings};
 
 /// Threads that read the tables, and as many in the background: one flushes while one compacts and one moves a checkpoint.
 pub(crate) const BLOCKING_THREADS: usize = 3;
@@ -128,6 +128,18 @@ impl Parts {
             rules: Arc::new(CairnRules),
             applied: None,
         })
+    }
+
+    /// Why these parts would keep the data elsewhere than the settings say, if they would.
+    pub(crate) fn problem_with(&self, settings: &Settings) -> Option<Problem> {
+        let reason = match (&settings.data_dir, self.log_fs.outlives_the_process()?) {
+            (Some(_), false) => {
+                "is set, but the parts keep all in memory, where it is lost with the process: take `Parts::files`"
+            }
+            (None, true) => "is not set, but the parts keep files: set it, or take `Parts::memory`",
+            (Some(_), true) | (None, false) => return None,
+        };
+        Some(Problem { key: "data_dir".to_owned(), beside: None, reason: reason.to_owned() })
     }
 }
 

@@ -62,6 +62,10 @@ pub trait File: Send + Sync + std::fmt::Debug {
 /// A place where files are.
 #[async_trait]
 pub trait Fs: Send + Sync + std::fmt::Debug + 'static {
+    /// Whether the files are there when the process has ended; none where that says nothing, as of a disk that is simulated.
+    fn outlives_the_process(&self) -> Option<bool> {
+        None
+    }
     /// Makes the folder and those above it; nothing if it is there. [`make_dir`] makes their names durable too.
     async fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Opens a file.

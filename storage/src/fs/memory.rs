@@ -139,6 +139,10 @@ impl Disk {
 
 #[async_trait]
 impl Fs for MemoryFs {
+    fn outlives_the_process(&self) -> Option<bool> {
+        Some(false)
+    }
+
     async fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         lock(&self.disk).dirs.extend(dir.ancestors().map(Path::to_owned));
         Ok(())

@@ -72,6 +72,10 @@ pub(crate) fn create_private_dir(dir: &Path) -> io::Result<()> {
 
 #[async_trait]
 impl Fs for OsFs {
+    fn outlives_the_process(&self) -> Option<bool> {
+        Some(true)
+    }
+
     async fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.run("make folder", dir, create_private_dir).await
     }
