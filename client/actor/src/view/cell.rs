@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cairn_client::{Criteria, SequenceNumber};
+use cairn_client::{Criteria, Error, PersistenceId, SequenceNumber};
 use futures::FutureExt;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -177,11 +177,12 @@ impl<V: View> Cell<V> {
         store: &Arc<dyn Store>,
         ids: &ViewIds,
     ) -> Result<Found<V::State>, UpdateFailure> {
-        let recovery = kind.recovery;
-        let (Some(criteria), Some(codec)) = (recovery.criteria, &kind.snapshots) else { return Ok(Found::default()) };
+        let Some(codec) = &kind.snapshots else { return Ok(Found::default()) };
+        let (recovery, time_limit) = (kind.recovery, TimeLimit::of(kind.update_idle));
+        check_is_no_journal(&**store, &ids.view_id, time_limit).await?;
+        let Some(criteria) = recovery.criteria else { return Ok(Found::default()) };
         let criteria = Criteria { sequence_number_max: criteria.sequence_number_max.min(recovery.to), ..criteria };
         let (journal, snapshots) = (&ids.persistence_id, &ids.view_id);
-        let time_limit = TimeLimit::of(kind.update_idle);
         let search = Search { store, journal, snapshots, criteria, time_limit, codec: &**codec };
         let newest = search.newest().await?;
         Ok(search.run(newest, move |state, number| view.accepts_snapshot(state, number)).await?)
@@ -479,3 +480,12 @@ impl<V: View> Cell<V> {
 }
 
 type PollOne<V> = fn(&mut Cell<V>, &mut Context<'_>) -> Poll<Input<V>>;
+
+/// A view claims nothing, so that nothing would keep it from replacing and deleting the snapshots of an actor.
+async fn check_is_no_journal(store: &dyn Store, view_id: &PersistenceId, time_limit: TimeLimit) -> Result<(), UpdateFailure> {
+    let highest = time_limit.keep(store.highest(view_id)).await.map_err(UpdateFailure::TimedOut)??;
+    if highest == SequenceNumber(0) {
+        return Ok(());
+    }
+    Err(Error::Invalid { message: format!("a view needs an id of its own: {view_id} is that of a journal with events") }.into())
+}

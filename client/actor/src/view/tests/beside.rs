@@ -26,3 +26,11 @@ async fn views_whose_first_update_is_long_leave_places_to_actors() {
     sleep(seconds(1)).await;
     assert!(timeout(seconds(1), system.recovery_permit()).await.is_ok());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_view_does_not_start_under_the_id_of_an_actor() {
+    let world = World::new(&["a"]).await;
+    let swapped = world.system.spawn_view(&world.kind(), VIEW, JOURNAL).unwrap();
+    let reason = timeout(seconds(60), swapped.stopped()).await;
+    assert!(matches!(&reason, Ok(StopReason::Failed(why)) if why.contains("a journal with events")), "{reason:?}");
+}
