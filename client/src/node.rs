@@ -2,7 +2,8 @@
 //!
 //! Three connections, made when first needed: one for requests and answers, one for streams that end, one for follows, which may stand
 //! still for long. So a reader who stands still never holds up an acknowledgement, nor a follow a recovery; and on each connection there
-//! is room for all streams that a node takes, also if none of them is read. A follow has little: there may be many for long.
+//! is room for as many streams as a node serves at once, also if none of them is read. A follow has little: there may be many for long.
+//! Streams that have ended at the node keep their room until they are read or dropped: a gibibyte of those holds up all other reads.
 //! Short reads have a pipeline of their own, among the streams that end: no acknowledgement waits behind their events.
 
 use std::sync::{Arc, Mutex, PoisonError};

@@ -26,6 +26,8 @@ use crate::router::Target;
 ///
 /// The payloads of events that came in one message share its memory, here as in follows: who keeps a few of many for long keeps them
 /// [`detached`](StoredEvent::detached).
+///
+/// What has arrived and is not read takes up to 1 MiB, of 1 GiB for all reads at one node: who keeps more than a thousand long ones unread holds up the others.
 #[derive(derive_more::Debug)]
 #[debug("Replay {{ .. }}")]
 pub struct Replay {
