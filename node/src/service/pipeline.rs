@@ -463,6 +463,25 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_message_holds_so_many_answers_and_outcomes_and_one_answer_whatever_it_holds() {
+        let lengths = async |outcomes: Vec<usize>| {
+            let (answered, read) = (mpsc::unbounded_channel().1, mpsc::unbounded_channel().1);
+            let window = Arc::new(Window::within(&Arc::default()));
+            window.grow(outcomes.iter().sum());
+            let answer = |outcomes| Answer::new(Ticket { request_id: 0, outcomes }, ResponseKind::Write(Default::default()));
+            let mut outbound = Outbound { answered, read, window, ready: outcomes.into_iter().map(answer).collect() };
+            let mut lengths = Vec::new();
+            while let Some(message) = outbound.next().await {
+                lengths.push(message.responses.len());
+            }
+            assert!(outbound.window.wait_below(1, 1).now_or_never().is_some(), "what is answered takes no room");
+            lengths
+        };
+        assert_eq!(lengths(vec![1; RESPONSES_MAX + 1]).await, [RESPONSES_MAX, 1]);
+        assert_eq!(lengths(vec![OUTCOMES_MAX - 1, 1, 1, OUTCOMES_MAX + 1, 1]).await, [2, 1, 1, 1]);
+    }
+
+    #[tokio::test]
     async fn a_crowded_node_reads_on_where_answers_are_taken_and_not_where_they_are_hoarded() {
         const MESSAGE: usize = PIPELINE_MESSAGE_REQUESTS_MAX;
         let of_node = Arc::new(Pipelined::default());
