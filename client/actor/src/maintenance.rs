@@ -258,6 +258,7 @@ impl<S: Send + 'static> Maintenance<S> {
         stores: Stores,
         number: SequenceNumber,
         payload: Result<Payload, SnapshotError>,
+        metadata: Option<Payload>,
     ) {
         let failed = move |error: SnapshotError| Signal::SnapshotNotSaved { number, error };
         let requests = self.0.get_or_insert_with(Requests::new);
@@ -265,7 +266,7 @@ impl<S: Send + 'static> Maintenance<S> {
         let admitted = payload.and_then(|payload| Ok((requests.room_for(&payload)?, payload)));
         self.push(origin, failed, async move {
             let (_room, payload) = admitted?;
-            let snapshot = NewSnapshot { sequence_number: number, payload, ..NewSnapshot::default() };
+            let snapshot = NewSnapshot { sequence_number: number, payload, metadata, timestamp: None };
             let timestamp = stores.store.save(&stores.persistence_id, snapshot, stores.claim.as_ref()).await?;
             Ok(Signal::SnapshotSaved { number, timestamp })
         });
@@ -350,7 +351,7 @@ mod tests {
             let (snapshot, before) =
                 (Payload { bytes: Bytes::from(vec![0; bytes]), ..Payload::default() }, store.calls(Call::Save));
             for _ in 0..10 {
-                maintenance.save(Origin::Actor, stores.clone(), SequenceNumber(1), Ok(snapshot.clone()));
+                maintenance.save(Origin::Actor, stores.clone(), SequenceNumber(1), Ok(snapshot.clone()), None);
             }
             for _ in 0..10 {
                 std::future::poll_fn(|cx| maintenance.poll(cx)).await;

@@ -10,7 +10,7 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::{Criteria, Error, PersistenceId, SequenceNumber, Snapshot};
+use cairn_client::{Criteria, Error, Payload, PersistenceId, SequenceNumber, Snapshot};
 use futures::StreamExt;
 use tokio::time::{Instant, timeout};
 
@@ -38,7 +38,7 @@ impl<S> Default for Found<S> {
 /// A snapshot that cannot be used.
 #[derive(Clone, Debug)]
 pub(crate) enum Unusable {
-    /// It becomes no state, or is not accepted.
+    /// It becomes no state, or is not accepted. It stands for the events up to the number: for none, if it is of another journal.
     Refused { number: SequenceNumber, reason: String },
     /// The store has it, and cannot read it, so that not even its number is known.
     Damaged(Error),
@@ -106,6 +106,14 @@ impl TimeLimit {
     }
 }
 
+/// The manifest of the metadata that says whose events the snapshot of a view stands for. Persisted: never change.
+const SOURCE_MANIFEST: &str = "cairn.view-of.v1";
+
+/// That metadata. Views of several journals that were given one id would else come back from each other's snapshots, and pass over their own events.
+pub(crate) fn source_of_snapshot(journal: &PersistenceId) -> Payload {
+    Payload { manifest: SOURCE_MANIFEST.to_owned(), bytes: journal.as_bytes().to_vec().into(), ..Payload::default() }
+}
+
 /// Where snapshots are looked for, and what they become.
 pub(crate) struct Search<'a, S> {
     pub(crate) store: &'a Arc<dyn Store>,
@@ -151,12 +159,13 @@ impl<S: 'static> Search<'_, S> {
                 Newest::None => break,
             };
             let number = snapshot.info.sequence_number;
+            let stands_for = if self.other_source(&snapshot).is_some() { SequenceNumber(0) } else { number };
             let reason = match self.usable(snapshot, &accepts) {
                 Ok(state) => return Ok(Found { taken: Some((number, state)), unusable }),
                 Err(reason) => reason,
             };
             tracing::warn!(%persistence_id, %snapshots, %number, reason, "a snapshot cannot be used: more events are replayed");
-            unusable.0.push(Unusable::Refused { number, reason });
+            unusable.0.push(Unusable::Refused { number: stands_for, reason });
             if number.0 == 0 || tried == TRIED_MAX && self.has_first_event().await? {
                 break;
             }
@@ -173,8 +182,17 @@ impl<S: 'static> Search<'_, S> {
         Ok(first.transpose().map_err(SearchFailure::Store)?.is_some())
     }
 
+    /// The journal of the view that has saved a snapshot, if that is another one.
+    fn other_source<'s>(&self, snapshot: &'s Snapshot) -> Option<&'s [u8]> {
+        let source = snapshot.info.metadata.as_ref().filter(|metadata| metadata.manifest == SOURCE_MANIFEST)?;
+        Some(&*source.bytes).filter(|source| *source != self.journal.as_bytes())
+    }
+
     /// The state of a snapshot, or why it is none.
     fn usable(&self, snapshot: Snapshot, accepts: impl Fn(&S, SequenceNumber) -> bool) -> Result<S, String> {
+        if let Some(other) = self.other_source(&snapshot) {
+            return Err(format!("a view of {} has saved it: each view needs an id of its own", String::from_utf8_lossy(other)));
+        }
         let number = snapshot.info.sequence_number;
         let state = self.codec.decode(&snapshot.into()).map_err(|error| error.to_string())?;
         if accepts(&state, number) { Ok(state) } else { Err("not accepted".to_owned()) }

@@ -54,7 +54,7 @@ impl<B: Behavior> Cell<B> {
     /// The state becomes bytes now, whatever happens to it before they are saved.
     fn save_snapshot(&mut self, origin: Origin) {
         let payload = self.snapshot();
-        self.maintenance.save(origin, self.stores.clone(), self.context.last_sequence_number, payload);
+        self.maintenance.save(origin, self.stores.clone(), self.context.last_sequence_number, payload, None);
     }
 
     fn snapshot(&mut self) -> Result<Payload, SnapshotError> {

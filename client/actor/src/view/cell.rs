@@ -26,7 +26,7 @@ use crate::format::FormatError;
 use crate::kind::Failures;
 use crate::mailbox::{Asked, Taken};
 use crate::maintenance::{Maintenance, Origin, Stores};
-use crate::newest_snapshot::{Found, Search, TimeLimit, Unusables};
+use crate::newest_snapshot::{Found, Search, TimeLimit, Unusables, source_of_snapshot};
 use crate::signal::{Signal, SnapshotError};
 use crate::stash::Stash;
 use crate::store::Store;
@@ -463,7 +463,8 @@ impl<V: View> Cell<V> {
             Step::SaveSnapshot => {
                 let codec = self.kind.snapshots.as_ref();
                 let payload = codec.ok_or(SnapshotError::NoFormat).and_then(|codec| Ok(codec.encode(&self.state)?));
-                self.maintenance.save(Origin::Actor, stores, self.context.last_sequence_number, payload);
+                let source = source_of_snapshot(&self.context.ids().persistence_id);
+                self.maintenance.save(Origin::Actor, stores, self.context.last_sequence_number, payload, Some(source));
             }
             Step::LoadSnapshot(criteria) => self.maintenance.load(stores, criteria, self.kind.snapshots.clone()),
             Step::DeleteSnapshot(number) => self.maintenance.delete_snapshot(stores, number),

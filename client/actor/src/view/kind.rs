@@ -236,6 +236,7 @@ impl ActorSystem {
     /// # Errors
     /// [`Error::Invalid`] if an id is blank or longer than 1024 bytes, or if they are the same: the view's snapshots would be
     /// those of the actor. A view with snapshots whose id is that of another journal with events fails when it starts.
+    /// None comes back from what a view of another journal has saved under its id, if the store keeps the metadata of snapshots.
     pub fn spawn_view<V: View>(
         &self,
         kind: &ViewKind<V>,

@@ -291,3 +291,15 @@ async fn a_snapshot_above_the_bound_of_the_recovery_is_not_taken() {
     world.expect(&["a-1 at start", "b-2 at start"]).await;
     assert_eq!(state(&view).await, ["a", "b"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_view_does_not_come_back_from_what_a_view_of_another_journal_has_saved_under_its_id() {
+    let mut world = World::new(&["a", "b"]).await;
+    let view = world.view(None);
+    tell(&view, Message::Do(|context| context.save_snapshot())).await;
+    world.expect(&["a-1 at start", "b-2 at start", "saved 2, 2"]).await;
+    let mut another = world.memory.client().journal("another").unwrap().claim().await.unwrap();
+    another.append(Json.encode(&"x".to_owned()).unwrap()).await.unwrap();
+    assert_eq!(state(&world.system.spawn_view(&world.kind(), "another", VIEW).unwrap()).await, ["x"]);
+    assert_eq!(state(&world.system.spawn_view(&world.kind(), "empty", VIEW).unwrap()).await, [""; 0]);
+}
