@@ -60,6 +60,8 @@ const VALUES_DIR: &str = "blobs";
 const RUNS_DIR: &str = "tables";
 /// fjall's name for the folder of all tables.
 const TABLES_DIR: &str = "keyspaces";
+/// fjall's name for the folder of its list of tables, among theirs.
+const LIST_DIR: &str = "0";
 /// fjall's name for the file that says which manifest of a table is in force.
 const CURRENT_NAME: &str = "current";
 /// What the names of fjall's journals end with.
@@ -304,16 +306,18 @@ fn not_opened(dir: &Path, error: &fjall::Error) -> EngineError {
         _ => None,
     };
     let is_damaged = match (error, io) {
-        // A file that is missing, cut, not given back by the disk, or left over from a creation that was interrupted.
-        (_, Some(error)) => {
-            use std::io::ErrorKind::{AlreadyExists, InvalidData, NotFound, UnexpectedEof};
-            is_bad_sector(error) || matches!(error.kind(), AlreadyExists | InvalidData | NotFound | UnexpectedEof)
-        }
+        (_, Some(error)) => tells_of_damage(error),
         (fjall::Error::Locked | fjall::Error::InvalidVersion(Some(_)), None) => false,
         (fjall::Error::Storage(fjall::LsmError::InvalidVersion(_)), None) => false,
         (_, None) => true,
     };
     if is_damaged { EngineError::Damaged { place, reason } } else { EngineError::Unopenable { place, reason } }
+}
+
+/// A file is missing, cut, not given back by the disk, or left over from a creation that was interrupted.
+fn tells_of_damage(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{AlreadyExists, InvalidData, NotFound, UnexpectedEof};
+    is_bad_sector(error) || matches!(error.kind(), AlreadyExists | InvalidData | NotFound | UnexpectedEof)
 }
 
 impl Engine for FjallEngine {

@@ -11,6 +11,7 @@ use std::path::Path;
 use fjall::Database;
 
 use super::contents::Fields;
+use super::{CURRENT_NAME, LIST_DIR};
 
 /// More than is counted in the life of a database: some for each flush and each merge.
 const COUNTED_MAX: u64 = 1 << 36;
@@ -23,7 +24,7 @@ const COUNTED_MAX: u64 = 1 << 36;
 /// # Errors
 /// The file that names the list's version cannot be read.
 pub(super) fn go_on_above_all(database: &Database, tables_dir: &Path) -> io::Result<()> {
-    let current = std::fs::read(tables_dir.join("0").join("current"))?;
+    let current = std::fs::read(tables_dir.join(LIST_DIR).join(CURRENT_NAME))?;
     let version = Fields(&current).number().ok_or(io::ErrorKind::UnexpectedEof)?;
     database.supervisor.seqno.fetch_max(version * COUNTED_MAX);
     Ok(())

@@ -10,10 +10,8 @@ use lsm_tree::{AbstractTree, Config, SeqNo, SequenceNumberCounter};
 
 use super::dropping::is_marked;
 use super::strays::entries;
-use super::{CURRENT_NAME, RUNS_DIR};
+use super::{CURRENT_NAME, LIST_DIR, RUNS_DIR, tells_of_damage};
 
-/// The folder of fjall's list, beside those of the tables.
-const LIST_DIR: &str = "0";
 /// What the key begins with under which the list has a table's name; its number follows.
 const NAME_KEY: u8 = b'n';
 
@@ -39,7 +37,11 @@ fn is_listed(list: &Path, table: &Path) -> io::Result<bool> {
     let Some(number) = table.file_name().and_then(|name| name.to_str()?.parse::<u64>().ok()) else { return Ok(false) };
     let key = [&[NAME_KEY][..], &number.to_be_bytes()].concat();
     let list = Config::new(list, SequenceNumberCounter::default(), SequenceNumberCounter::default()).open();
-    list.and_then(|list| list.contains_key(key, SeqNo::MAX)).map_err(io::Error::other)
+    match list.and_then(|list| list.contains_key(key, SeqNo::MAX)) {
+        Err(lsm_tree::Error::Io(error)) if !tells_of_damage(&error) => Err(error),
+        // A list that is damaged too does not say that the table was dropped.
+        listed => Ok(listed.unwrap_or(true)),
+    }
 }
 
 #[cfg(test)]
@@ -54,8 +56,9 @@ mod tests {
     #[test]
     fn rows_that_one_lost_file_would_cost_go_aside() {
         type Loss = fn(&Path) -> io::Result<()>;
-        let losses: [(&str, Loss); 3] = [
+        let losses: [(&str, Loss); 4] = [
             ("1/current", |tables| fs::remove_file(tables.join("1/current"))),
+            ("1/current", |tables| fs::remove_file(tables.join("1/current")).and_then(|()| fs::remove_file(tables.join("0/v1")))),
             ("0/current", |tables| fs::remove_file(tables.join("0/current"))),
             ("0/current", |tables| fs::remove_dir_all(tables.join("0"))),
         ];
