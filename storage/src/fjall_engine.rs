@@ -246,6 +246,20 @@ impl FjallEngine {
         Ok((renewed, Some(Renewed { damage, aside })))
     }
 
+    fn open_table(&self, name: &str) -> Result<FjallTable, EngineError> {
+        let keyspace = self.database.keyspace(name, || self.options()).map_err(self.shared.failed("open a table"))?;
+        // fjall syncs what is in a table's folder, but not the folder's own name; and a killed process may have left names that
+        // only the page cache holds.
+        sync_dir(&keyspace.path().join(VALUES_DIR))?;
+        sync_dir(&keyspace.path().join(RUNS_DIR))?;
+        sync_dir(keyspace.path())?;
+        sync_dir(&self.shared.tables_dir)?;
+        self.merger.look_at(&keyspace);
+        let (database, shared, merger) = (self.database.clone(), Arc::clone(&self.shared), Arc::clone(&self.merger));
+        let (settings, let_go_at_version) = (self.settings.clone(), AtomicU64::new(0));
+        Ok(FjallTable { database, keyspace, shared, merger, settings, let_go_at_version })
+    }
+
     /// How a new table is made. fjall writes that down with it: one that is there stays as it was made.
     fn options(&self) -> KeyspaceCreateOptions {
         let compression = if self.settings.is_compressed { CompressionType::Lz4 } else { CompressionType::None };
@@ -328,17 +342,7 @@ impl Engine for FjallEngine {
     }
 
     fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
-        let keyspace = self.database.keyspace(name, || self.options()).map_err(self.shared.failed("open a table"))?;
-        // fjall syncs what is in a table's folder, but not the folder's own name; and a killed process may have left names that
-        // only the page cache holds.
-        sync_dir(&keyspace.path().join(VALUES_DIR))?;
-        sync_dir(&keyspace.path().join(RUNS_DIR))?;
-        sync_dir(keyspace.path())?;
-        sync_dir(&self.shared.tables_dir)?;
-        self.merger.look_at(&keyspace);
-        let (database, shared, merger) = (self.database.clone(), Arc::clone(&self.shared), Arc::clone(&self.merger));
-        let (settings, let_go_at_version) = (self.settings.clone(), AtomicU64::new(0));
-        Ok(Arc::new(FjallTable { database, keyspace, shared, merger, settings, let_go_at_version }))
+        Ok(Arc::new(self.open_table(name)?))
     }
 
     fn drop_table(&self, name: &str) -> Result<(), EngineError> {

@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use fjall::{AbstractTree, Error, LsmError};
 
+use super::counting::version_on_disk;
 use super::merging::{is_left_to_us, levels_of};
 use super::moving::{self, Files, Moves};
 use super::room::{Estimate, FREE_BYTES_MIN, StaleFile, small_files, stale_files};
@@ -52,9 +53,17 @@ pub(super) fn in_turn(table: &FjallTable, passes: impl FnOnce() -> fjall::Result
         return Ok(Compaction::NotItsTurn);
     }
     match passes() {
-        Err(error) if is_full_disk(&error) => Ok(postponed(&format!("the disk is full: {error}"))),
+        Err(error) if is_full_disk(&error) && !is_ahead_on_disk(table) => Ok(postponed(&format!("the disk is full: {error}"))),
         outcome => outcome.map_err(table.shared.failed("compact")),
     }
+}
+
+/// Whether the manifest in force is one that fjall takes for unwritten, as where a sync behind its pointer has failed. Its next change would write
+/// over that one, which on a full disk leaves half of it.
+fn is_ahead_on_disk(table: &FjallTable) -> bool {
+    // The disk first: a change that is under way ends before the version is told.
+    let on_disk = version_on_disk(table.keyspace.path());
+    !on_disk.is_ok_and(|on_disk| on_disk <= table.keyspace.tree.current_version().id())
 }
 
 fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
@@ -249,7 +258,7 @@ fn postponed(reason: &str) -> Compaction {
     Compaction::Postponed { reason: reason.to_owned() }
 }
 
-/// A pass that meets it has left nothing half done: a merge takes effect when all of it is written, and so does its one removed row.
+/// A pass that meets it before its manifest is in force has left nothing half done: a merge takes effect when all of it is written, and so does its one removed row.
 pub(super) fn is_full_disk(error: &Error) -> bool {
     matches!(error, Error::Io(io) | Error::Storage(LsmError::Io(io)) if fs::is_full_disk(io))
 }

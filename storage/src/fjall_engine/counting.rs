@@ -24,8 +24,12 @@ const COUNTED_MAX: u64 = 1 << 36;
 /// # Errors
 /// The file that names the list's version cannot be read.
 pub(super) fn go_on_above_all(database: &Database, tables_dir: &Path) -> io::Result<()> {
-    let current = std::fs::read(tables_dir.join(LIST_DIR).join(CURRENT_NAME))?;
-    let version = Fields(&current).number().ok_or(io::ErrorKind::UnexpectedEof)?;
-    database.supervisor.seqno.fetch_max(version * COUNTED_MAX);
+    database.supervisor.seqno.fetch_max(version_on_disk(&tables_dir.join(LIST_DIR))? * COUNTED_MAX);
     Ok(())
+}
+
+/// The number of the manifest that is in force in the folder of a table.
+pub(super) fn version_on_disk(table: &Path) -> io::Result<u64> {
+    let current = std::fs::read(table.join(CURRENT_NAME))?;
+    Ok(Fields(&current).number().ok_or(io::ErrorKind::UnexpectedEof)?)
 }

@@ -9,7 +9,8 @@ use std::sync::atomic::AtomicU64;
 use super::*;
 use crate::engine::{Engine, Table};
 use crate::fjall_engine::room::FREE_BYTES_MIN;
-use crate::fjall_engine::{FjallEngine, FjallSettings};
+use crate::fjall_engine::tests::with_a_row;
+use crate::fjall_engine::{CURRENT_NAME, FjallEngine, FjallSettings};
 
 /// A database on a disk that has as many free bytes as the test says: none at first.
 fn open_with_free(dir: &Path) -> (FjallEngine, Arc<AtomicU64>) {
@@ -356,4 +357,16 @@ fn a_full_disk_is_told_from_other_failures() {
         assert_eq!(is_full_disk(&Error::Io(kind.into())), expected, "{kind}");
     }
     assert!(!is_full_disk(&Error::Poisoned));
+}
+
+#[test]
+fn a_full_disk_postpones_a_compaction_unless_its_manifest_is_in_force_already() {
+    let (_parent, dir) = with_a_row();
+    let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens");
+    let table = engine.open_table("t").expect("opens");
+    let meets_a_full_disk = || in_turn(&table, || Err(io::Error::from(io::ErrorKind::StorageFull).into()));
+    assert!(matches!(meets_a_full_disk(), Ok(Compaction::Postponed { .. })));
+    let ahead = table.keyspace.tree.current_version().id() + 1;
+    std::fs::write(table.keyspace.path().join(CURRENT_NAME), ahead.to_le_bytes()).expect("writes");
+    assert!(matches!(meets_a_full_disk(), Err(EngineError::Failed { .. })));
 }
