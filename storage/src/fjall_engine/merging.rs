@@ -2,7 +2,9 @@
 //!
 //! fjall takes no strategy from outside, so its own worker is given one that never finds anything to merge. It still moves a run that
 //! overlaps nothing, as those of a checkpoint do: to the top level, or to the last where all between are empty. Neither that nor a
-//! compaction that is made at once fills a level above the top, so a merge that was found due before them passes no level after them.
+//! compaction that is made at once fills a level above the top, so a merge that was found due before them passes no level after them. And it does merge a top level
+//! of more than 16 GiB that is not the last, as a compaction of a very large table leaves it that is cut short: the steps of a
+//! compaction that meet its files then do nothing, and what was removed stays until the next one.
 //!
 //! The compaction of a large table takes minutes, in which its runs must be merged all the same. So it borrows the levels that it has still
 //! to go through, and the thread goes on above them (decision 39).
