@@ -60,10 +60,10 @@ struct Inner {
 }
 
 impl Cairn {
-    /// Connects to a cluster through any of its nodes: one that answers is enough, the others are learnt from it.
+    /// Connects to a cluster through any of its nodes: one member that answers is enough, the others are learnt from it.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if no node answers before the deadline, [`Error::Invalid`] for an address that is none.
+    /// [`Error::Unavailable`] if no member answers before the deadline, [`Error::Invalid`] for an address that is none.
     pub async fn connect<A: Into<String>>(endpoints: impl IntoIterator<Item = A>) -> Result<Self, Error> {
         Self::builder().endpoints(endpoints).connect().await
     }
@@ -116,7 +116,7 @@ impl Cairn {
     /// How many shards the cluster has.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if no node answers before the deadline.
+    /// [`Error::Unavailable`] if no member answers before the deadline.
     pub async fn shards(&self) -> Result<u16, Error> {
         let router = self.router();
         if let Some(shards) = router.shards() {
@@ -377,7 +377,7 @@ impl Builder {
     /// A client of a cluster that has answered.
     ///
     /// # Errors
-    /// As [`Builder::build`]; [`Error::Unavailable`] if no node answers before the deadline.
+    /// As [`Builder::build`]; [`Error::Unavailable`] if no member answers before the deadline.
     pub async fn connect(self) -> Result<Cairn, Error> {
         let cairn = self.build()?;
         cairn.shards().await?;

@@ -389,11 +389,7 @@ impl Router {
                     // One that does not answer must not hold up what another one knows.
                     enough_at = enough_at.min(Instant::now() + STATUS_GRACE);
                     answered += 1;
-                    self.map().learn(&status).map_err(|reason| {
-                        // Said of the first answers alone: later calls name the cluster, and another one refuses them.
-                        tracing::warn!(address, reason, "what a node says is not believed");
-                        format!("{address}: {reason}")
-                    })
+                    self.learn(&address, &status)
                 }
                 Err(failed) => Err(failed.message().to_owned()),
             };
@@ -423,6 +419,16 @@ impl Router {
                 drop(status.map(|status| self.map().learn(&status)));
             }
         }
+    }
+
+    fn learn(&self, address: &str, status: &StatusResponse) -> Result<(), String> {
+        self.map().learn(status).map_err(|reason| {
+            // That a node waits for its cluster is no news. Another cluster refuses later calls, which name this one.
+            if !status.nodes.is_empty() {
+                tracing::warn!(address, reason, "what a node says is not believed");
+            }
+            format!("{address}: {reason}")
+        })
     }
 
     /// What stands in the way after a round in which so many of all addresses have failed.

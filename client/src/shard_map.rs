@@ -21,9 +21,9 @@ pub(crate) struct ShardMap {
     members: BTreeMap<u64, String>,
     /// How much was committed where the members were learnt: see [`StatusResponse::committed_in_all`].
     members_at: u64,
-    /// That of the node that answered first.
+    /// That of the member that answered first.
     cluster: OfCluster,
-    /// One place for each shard; none before the first status came.
+    /// One place for each shard; none before a member has answered.
     shards: Vec<Option<Leader>>,
     /// Which address is asked for what any node can answer.
     any: usize,
@@ -46,12 +46,12 @@ impl ShardMap {
         self.cluster.clone()
     }
 
-    /// How many shards the cluster has; none before the first status came.
+    /// How many shards the cluster has; none before a member has answered.
     pub(crate) fn shards(&self) -> Option<u16> {
         u16::try_from(self.shards.len()).ok().filter(|shards| *shards > 0)
     }
 
-    /// The shard of a slice; none before the first status came.
+    /// The shard of a slice; none before a member has answered.
     pub(crate) fn shard_of(&self, slice: Slice) -> Option<ShardId> {
         self.shards().map(|shards| slice.shard(shards))
     }
@@ -95,17 +95,18 @@ impl ShardMap {
 
     /// Takes over what a node knows. A node of another cluster is not believed.
     pub(crate) fn learn(&mut self, status: &StatusResponse) -> Result<(), String> {
-        let cluster_id = self.cluster.0.get_or_init(|| status.cluster_id.clone());
-        if *cluster_id != status.cluster_id {
+        if let Some(cluster_id) = self.cluster.0.get().filter(|known| **known != status.cluster_id) {
             return Err(format!("a node of another cluster answered: {} instead of {cluster_id}", status.cluster_id));
         }
-        let is_possible = u16::try_from(status.shards).is_ok_and(|shards| shards.is_power_of_two() && shards <= SLICES);
-        if !is_possible {
-            return Err(format!(
-                "the node is not part of a cluster yet, or has an impossible number of shards: {}",
-                status.shards
-            ));
+        if status.nodes.is_empty() {
+            // Its cluster and its number of shards are those of its settings, which no member has looked at yet.
+            return self.shards().map(drop).ok_or_else(|| "the node is not part of a cluster yet".to_owned());
         }
+        let is_possible = u16::try_from(status.shards).is_ok_and(|shards| shards.is_power_of_two() && shards <= SLICES);
+        if !is_possible || self.shards().is_some_and(|known| u32::from(known) != status.shards) {
+            return Err(format!("the node has a number of shards that the cluster cannot have: {}", status.shards));
+        }
+        self.cluster.0.get_or_init(|| status.cluster_id.clone());
         self.shards.resize(status.shards as usize, None);
         let members = status.nodes.iter().filter(|node| !node.client_address.is_empty());
         let members: BTreeMap<u64, String> = members.map(|node| (node.node_id, node.client_address.clone())).collect();
@@ -248,6 +249,18 @@ mod tests {
         map.learn(&status(1, 1, 7)).unwrap();
         map.learn(&StatusResponse { cluster_id: "foreign".to_owned(), ..status(2, 2, 9) }).unwrap_err();
         assert_eq!(leader(&map), Some("node-1:1"));
+    }
+
+    #[test]
+    fn the_cluster_and_its_number_of_shards_are_those_of_the_members_and_stay() {
+        let mut map = ShardMap::new(Vec::new());
+        let waiting = StatusResponse { shards: 2, nodes: Vec::new(), ..status(4, 0, 0) };
+        map.learn(&StatusResponse { cluster_id: "mistyped".to_owned(), ..waiting.clone() }).unwrap_err();
+        assert_eq!(map.shards(), None);
+        map.learn(&StatusResponse { shards: 64, ..status(1, 1, 7) }).unwrap();
+        map.learn(&waiting).unwrap();
+        map.learn(&StatusResponse { shards: 2, ..status(2, 2, 9) }).unwrap_err();
+        assert_eq!((map.shards(), leader(&map)), (Some(64), Some("node-1:1")));
     }
 
     #[test]

@@ -20,7 +20,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Connects to the cluster. Until the deadline it may be about to start.
 ///
 /// # Errors
-/// If no endpoint answers.
+/// If no member answers.
 pub async fn connect(shared: &Shared) -> anyhow::Result<Cairn> {
     log_lines::to_standard_error(&TelemetrySettings { filter: WARNINGS.to_owned(), ..TelemetrySettings::default() })?;
     let connecting = Cairn::builder().endpoints(shared.endpoints.iter().cloned()).deadline(shared.deadline).connect();
@@ -29,7 +29,10 @@ pub async fn connect(shared: &Shared) -> anyhow::Result<Cairn> {
         Ok(connected) => connected,
         Err(_) => {
             let deadline = humantime::format_duration(shared.deadline);
-            remark(format_args!("cairn: no answer from {} yet; it is waited for, for {deadline} in all", shared.cluster()));
+            remark(format_args!(
+                "cairn: no member of {} has answered yet; it is waited for, for {deadline} in all",
+                shared.cluster()
+            ));
             connecting.await
         }
     };
