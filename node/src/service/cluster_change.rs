@@ -11,13 +11,13 @@
 mod newcomer;
 mod steps;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::{ChangeResponse, Failure, Reason};
 use cairn_machine::{NodeId, ShardId};
-use cairn_raft::{MembersError, NodeInfo};
+use cairn_raft::{Hello, MembersError, NodeInfo};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -101,6 +101,7 @@ impl Changes {
                 None => &core.shards,
             };
             for shard in shards {
+                steps.check_wanted()?;
                 let leading_already = || shard.group.leader().filter(|leader| to == Some(leader.node_id));
                 if leading_already().is_some() {
                     // A node that was removed, or is cut off, still knows the leader of its time.
@@ -285,7 +286,7 @@ async fn transfer(core: &Core, shard: &Shard, to: Option<NodeId>, steps: &mut St
     let Some(leader) = shard.group.leader() else { return Err(failure::not_leader(None)) };
     let candidates = match to {
         Some(to) => vec![to],
-        None => successors(core, shard, leader.node_id).await,
+        None => successors(shard, leader.node_id, steps.greetings(core).await),
     };
     let mut last = unsafe_change(format!("shard {} has no other voter", shard.id));
     for candidate in candidates {
@@ -306,12 +307,9 @@ async fn transfer(core: &Core, shard: &Shard, to: Option<NodeId>, steps: &mut St
 }
 
 /// Who can lead a shard but its leader: first those that are fit to, then those that serve, then those that answer.
-async fn successors(core: &Core, shard: &Shard, leader: NodeId) -> Vec<NodeId> {
-    let own = core.identity.node_id;
+fn successors(shard: &Shard, leader: NodeId, greeted: &BTreeMap<NodeId, Hello>) -> Vec<NodeId> {
     let voters = shard.group.status().members.voters;
     let mut successors: Vec<_> = voters.iter().map(|node| node.node_id).filter(|id| *id != leader).collect();
-    let mut greeted = core.peers.greet(voters.into_iter().filter(|node| node.node_id != own).collect()).await;
-    greeted.insert(own, core.groups.hello());
     successors.sort_by_key(|id| std::cmp::Reverse(greeted.get(id).map(|hello| (hello.serves, hello.is_fit_to_lead()))));
     successors
 }

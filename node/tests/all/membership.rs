@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_api::v1::{self, Reason};
 use cairn_machine::{Command, Decision, Timestamp};
+use cairn_node::Network;
 use cairn_node::{Applying, CairnRules, Rules};
 use cairn_storage::fs::MemoryFs;
 use cairn_storage::{MemoryDisk, TablesError};
@@ -199,6 +200,19 @@ async fn leadership_is_transferred_to_whom_is_asked_for() {
     assert_eq!(reason(cluster.admin(1).transfer_leader(unknown).await), Reason::NotFound);
     let stranger = v1::TransferLeaderRequest { shard: Some(0), node_id: 77 };
     assert_eq!(reason(cluster.admin(1).transfer_leader(stranger).await), Reason::Unsafe);
+}
+
+#[tokio::test]
+async fn a_silent_voter_holds_up_the_hand_over_of_all_shards_once() {
+    const SHARDS: u16 = 32;
+    let mut cluster = Cluster::of_calm_founders(3, SHARDS).await;
+    cluster.stop(3).await;
+    let _takes_calls_and_says_nothing = cluster.network.listen(&peer_address(3)).await.expect("the address is free");
+    cluster.all_ready().await;
+    let begun = tokio::time::Instant::now();
+    let done = cluster.admin(1).transfer_leader(v1::TransferLeaderRequest::default()).await.expect("they are handed over");
+    assert_eq!(done.into_inner().steps.len(), usize::from(SHARDS));
+    assert!(begun.elapsed().as_secs() < u64::from(SHARDS / 2), "{:?}, where a greeting has a second", begun.elapsed());
 }
 
 #[tokio::test]

@@ -1,13 +1,15 @@
 //! The steps of one change of the cluster: each is tried until it is made, and what is told of the whole is true however far it has come.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_api::v1::{ChangeResponse, Failure};
-use cairn_raft::{GroupMembers, MembersError};
+use cairn_machine::NodeId;
+use cairn_raft::{GroupMembers, Hello, MembersError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::core::Shard;
+use crate::core::{Core, Shard};
 use crate::failure;
 
 /// A change is given up after this time; asked for again it goes on.
@@ -26,11 +28,28 @@ pub(super) struct Steps {
     is_past_return: bool,
     caller_left: CancellationToken,
     end: Instant,
+    greeted: Option<BTreeMap<NodeId, Hello>>,
 }
 
 impl Steps {
     pub(super) fn begin(caller_left: CancellationToken) -> Self {
-        Self { done: Vec::new(), is_begun: false, is_past_return: false, caller_left, end: Instant::now() + CHANGE_MAX }
+        Self {
+            done: Vec::new(),
+            is_begun: false,
+            is_past_return: false,
+            caller_left,
+            end: Instant::now() + CHANGE_MAX,
+            greeted: None,
+        }
+    }
+
+    /// How the voters are that answer. They are asked once in a change: one that is silent would cost a second for each shard.
+    pub(super) async fn greetings(&mut self, core: &Core) -> &BTreeMap<NodeId, Hello> {
+        let greeted = match self.greeted.take() {
+            Some(greeted) => greeted,
+            None => greet_voters(core).await,
+        };
+        self.greeted.insert(greeted)
     }
 
     pub(super) fn did(&mut self, step: String) {
@@ -72,7 +91,7 @@ impl Steps {
         Ok(())
     }
 
-    fn check_wanted(&self) -> Result<(), Failure> {
+    pub(super) fn check_wanted(&self) -> Result<(), Failure> {
         if self.is_past_return || !self.caller_left.is_cancelled() {
             return Ok(());
         }
@@ -91,6 +110,14 @@ impl Steps {
     pub(super) fn response(self) -> ChangeResponse {
         ChangeResponse { steps: self.done }
     }
+}
+
+async fn greet_voters(core: &Core) -> BTreeMap<NodeId, Hello> {
+    let own = core.identity.node_id;
+    let voters = core.statuses().into_iter().flat_map(|status| status.members.voters);
+    let mut greeted = core.peers.greet(voters.filter(|node| node.node_id != own).collect()).await;
+    greeted.insert(own, core.groups.hello());
+    greeted
 }
 
 /// Makes one step, again while it is not possible yet.
