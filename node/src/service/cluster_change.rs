@@ -24,8 +24,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::core::{Core, Shard};
 use crate::failure;
+use crate::readiness::NotReady;
 use newcomer::{hello_at, unless_gone, waiting_node};
 use steps::Steps;
+
+/// A node that knows no leader lets its caller go on after this time: it may be cut off with several others, while the rest could make the change.
+const LEADERLESS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Makes changes, one at a time.
 pub(crate) struct Changes {
@@ -216,7 +220,10 @@ fn shards_of<'a>(core: &Core, shards: &'a [Shard], node_id: NodeId) -> Vec<&'a S
 /// What this node has applied may be old: who was added a moment ago must be seen. One that votes already would be told to clear its data.
 async fn see_members(core: &Core, shards: &[Shard]) -> Result<(), Failure> {
     for shard in shards {
-        shard.barrier_of_member(core.own.node_id, Instant::now() + core.settings.request_deadline()).await?;
+        let deadline = core.settings.request_deadline();
+        let is_leaderless = core.readiness.borrow().contains(&NotReady::NoLeader(shard.id));
+        let wait = if is_leaderless { deadline.min(LEADERLESS_WAIT_MAX) } else { deadline };
+        shard.barrier_of_member(core.own.node_id, Instant::now() + wait).await?;
     }
     Ok(())
 }

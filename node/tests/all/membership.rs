@@ -216,6 +216,24 @@ async fn a_silent_voter_holds_up_the_hand_over_of_all_shards_once() {
 }
 
 #[tokio::test]
+async fn a_node_without_a_leader_keeps_nobody_for_long_who_asks_for_a_change() {
+    let mut cluster = Cluster::of_founders(3, 1).await;
+    [2, 3].into_iter().for_each(|id| cluster.kill(id));
+    eventually("it knows no leader", async || {
+        cluster.node(1).not_ready().iter().any(|why| why.starts_with("no_leader")).then_some(())
+    })
+    .await;
+    let begun = tokio::time::Instant::now();
+    let refused = cluster.admin(1).remove(v1::RemoveRequest { node_id: 3 }).await;
+    assert!(reason(refused).is_not_applied());
+    assert!(
+        begun.elapsed().as_millis() < u128::from(founder_settings(1, 3, 1).limits.request_deadline_ms),
+        "{:?}",
+        begun.elapsed()
+    );
+}
+
+#[tokio::test]
 async fn nodes_that_do_not_fit_are_not_added() {
     let mut cluster = Cluster::of_founders(3, 2).await;
     // Another cluster's id.
