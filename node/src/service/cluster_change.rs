@@ -11,13 +11,14 @@
 mod newcomer;
 mod steps;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::{ChangeResponse, Failure, Reason};
 use cairn_machine::{NodeId, ShardId};
-use cairn_raft::{Hello, MembersError, NodeInfo};
+use cairn_raft::{MembersError, NodeInfo};
+use futures::future::try_join_all;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -104,14 +105,11 @@ impl Changes {
                 }
                 None => &core.shards,
             };
+            let leading_already = |shard: &Shard| shard.group.leader().filter(|leader| to == Some(leader.node_id));
+            // A node that was removed, or is cut off, still knows the leaders of its time.
+            see_members(&core, shards.iter().filter(|shard| leading_already(shard).is_some())).await?;
             for shard in shards {
-                steps.check_wanted()?;
-                let leading_already = || shard.group.leader().filter(|leader| to == Some(leader.node_id));
-                if leading_already().is_some() {
-                    // A node that was removed, or is cut off, still knows the leader of its time.
-                    see_members(&core, std::slice::from_ref(shard)).await.map_err(|failure| steps.broken_off(failure))?;
-                }
-                if let Some(leader) = leading_already() {
+                if let Some(leader) = leading_already(shard) {
                     steps.did(format!("shard {} is led by node {} already", shard.id, leader.node_id));
                     continue;
                 }
@@ -218,14 +216,14 @@ fn shards_of<'a>(core: &Core, shards: &'a [Shard], node_id: NodeId) -> Vec<&'a S
 }
 
 /// What this node has applied may be old: who was added a moment ago must be seen. One that votes already would be told to clear its data.
-async fn see_members(core: &Core, shards: &[Shard]) -> Result<(), Failure> {
-    for shard in shards {
+async fn see_members(core: &Core, shards: impl IntoIterator<Item = &Shard>) -> Result<(), Failure> {
+    let seen = shards.into_iter().map(|shard| {
         let deadline = core.settings.request_deadline();
         let is_leaderless = core.readiness.borrow().contains(&NotReady::NoLeader(shard.id));
         let wait = if is_leaderless { deadline.min(LEADERLESS_WAIT_MAX) } else { deadline };
-        shard.barrier_of_member(core.own.node_id, Instant::now() + wait).await?;
-    }
-    Ok(())
+        shard.barrier_of_member(core.own.node_id, Instant::now() + wait)
+    });
+    try_join_all(seen.collect::<Vec<_>>()).await.map(drop)
 }
 
 /// Where a node has left some shards by another change, the place that is to be taken is gone there, or somebody else's.
@@ -290,10 +288,11 @@ async fn step_down(core: &Core, shard: &Shard, node_id: NodeId, steps: &mut Step
 
 /// Hands one shard over: to a node, or to any other voter.
 async fn transfer(core: &Core, shard: &Shard, to: Option<NodeId>, steps: &mut Steps) -> Result<(), Failure> {
+    steps.check_wanted()?;
     let Some(leader) = shard.group.leader() else { return Err(failure::not_leader(None)) };
     let candidates = match to {
         Some(to) => vec![to],
-        None => successors(shard, leader.node_id, steps.greetings(core).await),
+        None => successors(core, shard, leader.node_id, steps).await,
     };
     let mut last = unsafe_change(format!("shard {} has no other voter", shard.id));
     for candidate in candidates {
@@ -307,17 +306,20 @@ async fn transfer(core: &Core, shard: &Shard, to: Option<NodeId>, steps: &mut St
             }
             // Whoever was asked may be about to lead.
             Err(error @ MembersError::Unknown { .. }) => return Err(failure::of_members(error)),
-            Err(error) => last = failure::of_members(error),
+            Err(error) => {
+                steps.note_not_taken(candidate);
+                last = failure::of_members(error);
+            }
         }
     }
     Err(last)
 }
 
-/// Who can lead a shard but its leader: first those that are fit to, then those that serve, then those that answer.
-fn successors(shard: &Shard, leader: NodeId, greeted: &BTreeMap<NodeId, Hello>) -> Vec<NodeId> {
+/// Who can lead a shard but its leader, the best first.
+async fn successors(core: &Core, shard: &Shard, leader: NodeId, steps: &mut Steps) -> Vec<NodeId> {
     let voters = shard.group.status().members.voters;
     let mut successors: Vec<_> = voters.iter().map(|node| node.node_id).filter(|id| *id != leader).collect();
-    successors.sort_by_key(|id| std::cmp::Reverse(greeted.get(id).map(|hello| (hello.serves, hello.is_fit_to_lead()))));
+    steps.rank_successors(core, &mut successors).await;
     successors
 }
 

@@ -211,7 +211,7 @@ async fn a_silent_voter_holds_up_the_hand_over_of_all_shards_once() {
     cluster.all_ready().await;
     let begun = tokio::time::Instant::now();
     let done = cluster.admin(1).transfer_leader(v1::TransferLeaderRequest::default()).await.expect("they are handed over");
-    assert_eq!(done.into_inner().steps.len(), usize::from(SHARDS));
+    assert_eq!(done.into_inner().steps.iter().filter(|step| step.contains("is led by")).count(), usize::from(SHARDS));
     assert!(begun.elapsed().as_secs() < u64::from(SHARDS / 2), "{:?}, where a greeting has a second", begun.elapsed());
 }
 

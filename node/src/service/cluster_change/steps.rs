@@ -1,5 +1,6 @@
 //! The steps of one change of the cluster: each is tried until it is made, and what is told of the whole is true however far it has come.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ pub(super) struct Steps {
     caller_left: CancellationToken,
     end: Instant,
     greeted: Option<BTreeMap<NodeId, Hello>>,
+    /// How many shards each voter was asked to take over in vain.
+    not_taken: BTreeMap<NodeId, u32>,
 }
 
 impl Steps {
@@ -40,16 +43,27 @@ impl Steps {
             caller_left,
             end: Instant::now() + CHANGE_MAX,
             greeted: None,
+            not_taken: BTreeMap::new(),
         }
     }
 
-    /// How the voters are that answer. They are asked once in a change: one that is silent would cost a second for each shard.
-    pub(super) async fn greetings(&mut self, core: &Core) -> &BTreeMap<NodeId, Hello> {
-        let greeted = match self.greeted.take() {
-            Some(greeted) => greeted,
-            None => greet_voters(core).await,
-        };
-        self.greeted.insert(greeted)
+    /// Puts first who is best asked to lead. Last are those that do not answer, and before them those that have not taken other shards
+    /// over: one that is behind is waited for each time. Else first those that are fit to, then those that serve.
+    ///
+    /// They are greeted once in a change: one that is silent would cost a second for each shard.
+    pub(super) async fn rank_successors(&mut self, core: &Core, voters: &mut [NodeId]) {
+        if self.greeted.is_none() {
+            self.greeted = Some(greet_voters(core).await);
+        }
+        voters.sort_by_key(|voter| {
+            let hello = self.greeted.as_ref().and_then(|greeted| greeted.get(voter));
+            (hello.is_none(), self.not_taken.get(voter), Reverse(hello.map(|hello| (hello.serves, hello.is_fit_to_lead()))))
+        });
+    }
+
+    /// A voter has not taken a shard over.
+    pub(super) fn note_not_taken(&mut self, voter: NodeId) {
+        *self.not_taken.entry(voter).or_default() += 1;
     }
 
     pub(super) fn did(&mut self, step: String) {
