@@ -205,17 +205,19 @@ impl DiskWatch {
 
     /// Leads nothing here that somebody fit for it could lead.
     async fn hand_over(&self, unfit: &BTreeSet<NodeId>) {
-        for group in self.groups.all().iter().filter(|group| group.is_leader()) {
-            if !self.state.borrow().nearly_full {
-                return;
-            }
-            let Some(successor) = roomy_successor(group, self.own, unfit) else { continue };
+        if !self.state.borrow().nearly_full {
+            return;
+        }
+        // Side by side: the writes to all of them wait from the same moment on, and not for long.
+        let handed_over = self.groups.all().into_iter().filter(Group::is_leader).map(async |group| {
+            let Some(successor) = roomy_successor(&group, self.own, unfit) else { return };
             match tokio::time::timeout(HAND_OVER_MAX, group.transfer_leader(successor)).await {
                 Ok(Ok(())) => tracing::info!(shard = %group.shard(), %successor, "handed over: the disk is nearly full"),
                 Ok(Err(error)) => tracing::warn!(shard = %group.shard(), %successor, %error, "hand over from a full disk"),
                 Err(_) => tracing::warn!(shard = %group.shard(), %successor, "hand over from a full disk: not in time"),
             }
-        }
+        });
+        futures::future::join_all(handed_over).await;
     }
 }
 
