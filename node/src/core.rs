@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
 use cairn_api::{Freshness, ReadHighest};
-use cairn_machine::{Command, Head, NodeId, PersistenceId, Position, Refusal, Reply, SequenceNumber, ShardId, Slice, TooMany};
+use cairn_machine::{Command, Head, PersistenceId, Position, Refusal, Reply, SequenceNumber, ShardId, Slice, TooMany};
 use cairn_raft::{Group, GroupStatus, Groups, Identity, NodeInfo, Peers};
 use cairn_storage::Tables;
 use tokio::sync::watch;
@@ -83,13 +83,24 @@ impl Shard {
         deadline: Instant,
     ) -> Result<(), Failure> {
         match freshness {
-            Freshness::Local => Ok(()),
+            Freshness::Local => self.check_is_replica(),
             Freshness::Strong => self.barrier(deadline).await,
-            Freshness::AtLeast(number) => self.wait_for_number(persistence_id, number, deadline).await,
+            Freshness::AtLeast(number) => {
+                self.check_is_replica()?;
+                self.wait_for_number(persistence_id, number, deadline).await
+            }
         }
     }
 
-    /// The same for a read of the highest number, which may come behind the writes that the leader has taken in (decision 57).
+    /// Refuses where this node waits to be taken in: that it has nothing says nothing of any journal.
+    pub(crate) fn check_is_replica(&self) -> Result<(), Failure> {
+        if self.group.is_initialized() {
+            return Ok(());
+        }
+        Err(Failure::new(Reason::Unavailable, format!("node {} is no member of shard {} yet", self.group.node_id(), self.id)))
+    }
+
+    /// As [`Shard::freshen`], for a read of the highest number, which may come behind the writes that the leader has taken in (decision 57).
     pub(crate) async fn freshen_highest(&self, read: &ReadHighest, deadline: Instant) -> Result<(), Failure> {
         if !read.settles {
             return self.freshen(&read.persistence_id, read.freshness, deadline).await;
@@ -104,10 +115,9 @@ impl Shard {
 
     /// The same for what clients ask of any node that they know. One that was removed, or waits to be taken in, hears of no commit: it says
     /// so soon, and another is asked.
-    pub(crate) async fn barrier_of_member(&self, own: NodeId, deadline: Instant) -> Result<(), Failure> {
-        if !self.group.is_initialized() {
-            return Err(Failure::new(Reason::Unavailable, format!("node {own} is no member of shard {} yet", self.id)));
-        }
+    pub(crate) async fn barrier_of_member(&self, deadline: Instant) -> Result<(), Failure> {
+        self.check_is_replica()?;
+        let own = self.group.node_id();
         let found_removed = async {
             loop {
                 tokio::time::sleep(self.group.silent_max()).await;

@@ -134,6 +134,12 @@ impl Group {
         self.inner.intakes.take_in(self.term())
     }
 
+    /// The node that it runs on.
+    #[must_use]
+    pub fn node_id(&self) -> NodeId {
+        self.peers().identity().node_id
+    }
+
     /// The term that this node has voted in.
     #[must_use]
     pub fn term(&self) -> u64 {

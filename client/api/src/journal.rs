@@ -10,7 +10,7 @@ use crate::event::{persistence_id, writer_id};
 use crate::number::{epoch, position, save_number, sequence_number, signed, unsigned};
 use crate::v1;
 
-/// How fresh the answer to a read must be.
+/// How fresh the answer to a read must be. A node that waits to be taken in answers none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Freshness {
     /// Linearizable: every write acknowledged before the read began is seen.

@@ -221,7 +221,7 @@ async fn see_members(core: &Core, shards: impl IntoIterator<Item = &Shard>) -> R
         let deadline = core.settings.request_deadline();
         let is_leaderless = core.readiness.borrow().contains(&NotReady::NoLeader(shard.id));
         let wait = if is_leaderless { deadline.min(LEADERLESS_WAIT_MAX) } else { deadline };
-        shard.barrier_of_member(core.own.node_id, Instant::now() + wait)
+        shard.barrier_of_member(Instant::now() + wait)
     });
     try_join_all(seen.collect::<Vec<_>>()).await.map(drop)
 }

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::stream::ResponseStream;
 use super::{answered, command, deadline, follow, pipeline, recover, replay};
-use crate::core::Core;
+use crate::core::{Core, Shard};
 use crate::failure::{self, unexpected};
 
 /// A page of a listing ends with the journal with which it reaches so many bytes: it stays within the 4 MiB that gRPC takes by default.
@@ -117,9 +117,10 @@ impl Journal for JournalService {
 async fn list(core: &Core, list: List, deadline: tokio::time::Instant) -> Result<v1::ListResponse, Failure> {
     let _place = core.listing_place()?;
     match list.freshness {
-        Freshness::Local => {}
+        // What a node has that was added to some shards alone may be all that is left.
+        Freshness::Local => core.shards.iter().map(Shard::check_is_replica).reduce(Result::or).unwrap_or(Ok(()))?,
         Freshness::Strong => {
-            try_join_all(core.shards.iter().map(|shard| shard.barrier_of_member(core.own.node_id, deadline))).await?;
+            try_join_all(core.shards.iter().map(|shard| shard.barrier_of_member(deadline))).await?;
         }
         Freshness::AtLeast(_) => {
             let reason = "at_least is a journal's or a shard's number; a listing spans all shards: ask for strong or local";

@@ -54,7 +54,7 @@ impl ShortRead {
                 }
             }
             _ if self.asks_quorum() => shard.barrier(deadline).await.map(|()| None)?,
-            _ => None,
+            _ => shard.check_is_replica().map(|()| None)?,
         };
         answer.claimed = claimed.is_some();
         let sending = async {

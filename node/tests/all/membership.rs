@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::{self, Reason};
+use cairn_client::Freshness;
 use cairn_machine::{Command, Decision, Timestamp};
 use cairn_node::Network;
 use cairn_node::{Applying, CairnRules, Rules};
@@ -101,6 +102,25 @@ async fn a_waiting_node_that_is_asked_for_a_change_says_so_and_waits_for_no_lead
     let refused = cluster.admin(2).add(add(2)).await.expect_err("it knows no members");
     assert_eq!(refused.message(), "node 2 is no member of shard 0 yet");
     assert_eq!(reason::<()>(Err(refused)), Reason::Unavailable);
+}
+
+#[tokio::test]
+async fn a_waiting_node_does_not_say_that_a_journal_is_empty_or_that_there_is_none() {
+    let mut cluster = Cluster::of_founders(1, 2).await;
+    cluster.write("a", 1, b"one").await;
+    cluster.enlist(joining_settings(4, 2), Disk::memory());
+    cluster.start(4).await;
+    for freshness in [local(), common::at_least(0)] {
+        let request = common::replay_request("a", freshness);
+        let replay = async { cluster.journal(4).replay(request).await?.into_inner().message().await };
+        assert_eq!(reason(replay.await), Reason::Unavailable);
+    }
+    let list = v1::ListRequest { freshness: Some(local()), limit: 9, ..Default::default() };
+    assert_eq!(reason(cluster.journal(4).list(list).await), Reason::Unavailable);
+    let client = common::client_of(cluster.node(1)).await.with_deadline(Duration::from_millis(500));
+    let journal = client.journal("a").expect("a name").read_at(common::client_address(4)).with_freshness(Freshness::Local);
+    let short = journal.replay(..).start().collect_all().await;
+    assert!(matches!(&short, Err(cairn_client::Error::Unavailable { .. })), "{short:?}");
 }
 
 #[tokio::test]
@@ -359,8 +379,7 @@ async fn a_wiped_founder_does_not_form_a_second_cluster_and_its_old_self_is_refu
     cluster.start(1).await;
     let failed = tokio::time::timeout(common::WAIT_MAX, cluster.node(1).failed()).await.expect("it says why it cannot go on");
     assert!(failed.to_string().contains("part of cluster"), "{failed}");
-    let (events, _) = cluster.replay(1, "account-1", local()).await;
-    assert_eq!(events.len(), 0, "nothing reached it");
+    assert!(cluster.node(1).status().iter().all(|shard| shard.last.is_none()), "nothing reached it");
     for id in [2, 3] {
         assert_eq!(cluster.payloads(id, "account-1").await, expected);
     }

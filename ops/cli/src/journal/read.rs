@@ -11,6 +11,7 @@ use super::view::EventView;
 use crate::connect::connect;
 use crate::exit::{Exit, Stop};
 use crate::node_client::NodeClient;
+use crate::output::remark;
 use crate::shared::Shared;
 use crate::source::{Range, Source};
 
@@ -58,9 +59,18 @@ impl FromNode {
         let Some(address) = &self.from_node else { return Ok(Source::cluster(connect(shared).await?)) };
         let node = NodeClient::new(address, shared.deadline)?;
         // If it is none, this says so best.
-        if node.status().await?.nodes.is_empty() {
+        let status = node.status().await?;
+        if status.nodes.is_empty() {
             let reason = format!("{address} is part of no cluster yet, and holds no journals");
             return Err(anyhow!(Stop::new(Exit::Unavailable, reason)));
+        }
+        let without_vote = status.shard_states.iter().filter(|shard| !shard.voters.contains(&status.node_id));
+        let without_vote: Vec<_> = without_vote.map(|shard| shard.shard.to_string()).collect();
+        if self.local && !without_vote.is_empty() {
+            remark(format_args!(
+                "{address} has no vote in shard {}: it may hold little of that, or nothing",
+                without_vote.join(", ")
+            ));
         }
         Ok(node.source(if self.local { Freshness::Local } else { Freshness::Strong }))
     }
