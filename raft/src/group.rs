@@ -167,7 +167,7 @@ impl Group {
         term: u64,
         batch: Batch,
     ) -> impl Future<Output = Result<Vec<Reply>, ProposeError>> + Send + use<> {
-        let (handed_over, own) = (self.hand_over_batch(term, &batch), self.inner.peers.identity().node_id);
+        let (handed_over, own) = (self.hand_over_batch(term, &batch), self.node_id());
         async move {
             let (answered, _room) = handed_over?;
             match answered.await {
@@ -187,7 +187,7 @@ impl Group {
     fn hand_over_batch(&self, term: u64, batch: &Batch) -> Result<(Answered, tokio::sync::OwnedSemaphorePermit), ProposeError> {
         let room = self.inner.room.clone().try_acquire_owned().map_err(|_| ProposeError::Overloaded)?;
         let (responder, answered) = ProgressResponder::complete_only();
-        let leader = Ballot::new_committed(term, self.inner.peers.identity().node_id.0).leader_id;
+        let leader = Ballot::new_committed(term, self.node_id().0).leader_id;
         let write = self.inner.raft.write(Record::new(batch)).responder(responder).with_leader(leader).into_future();
         // Handing over waits only when the core's queue is full. Polled once, outside of the task's budget: the order of the log is
         // the order of these calls. It asks for neither time nor tasks, hence needs no scope.
@@ -463,7 +463,7 @@ impl Group {
     }
 
     fn has_other_voters(&self) -> bool {
-        self.inner.leadership.borrow().members.has_voters_besides(self.inner.peers.identity().node_id)
+        self.inner.leadership.borrow().members.has_voters_besides(self.node_id())
     }
 
     /// The voter that has most of the log, among those heard of within a lease. Before that counts, in this order, whether it serves its

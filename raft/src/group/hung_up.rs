@@ -44,7 +44,7 @@ impl Group {
     pub(crate) fn peer_has_hung_up(&self, peer: NodeId) {
         let leadership = self.inner.leadership.borrow();
         let Some(leader) = leadership.leader.clone().filter(|leader| leader.node_id == peer) else { return };
-        let (me, timing) = (self.inner.peers.identity().node_id, self.inner.settings.timing);
+        let (me, timing) = (self.node_id(), self.inner.settings.timing);
         let before_me = leadership.members.voters.iter().filter(|voter| voter.node_id > me && voter.node_id != peer);
         // The first one waits a turn, too: the others may have heard of the leader a moment later.
         let turns = before_me.fold(1, |turns, _| turns + 1);

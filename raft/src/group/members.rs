@@ -279,7 +279,7 @@ impl Group {
 
     /// Hands leadership over and waits until somebody else has it.
     pub(super) async fn transfer_leader_here(&self, to: NodeId, deadline: Duration) -> Result<(), MembersError> {
-        let me = self.inner.peers.identity().node_id;
+        let me = self.node_id();
         if to == me {
             return Ok(());
         }
@@ -359,7 +359,7 @@ impl Group {
     ) -> Result<(), MembersError> {
         let members_at = || *self.inner.raft.metrics().borrow_watched().membership_config.log_id();
         let before = members_at();
-        match change.await.map_err(|error| members_error(error, self.inner.peers.identity().node_id)) {
+        match change.await.map_err(|error| members_error(error, self.node_id())) {
             Ok(made_at) => {
                 // On several threads the core's answer can overtake its metrics, by which the next step goes.
                 while members_at() < made_at {
@@ -376,7 +376,7 @@ impl Group {
 
     /// A leader that was removed leads on until that is committed, and a little longer; openraft takes no other membership from it.
     fn check_votes(&self) -> Result<(), MembersError> {
-        match self.members_now().is_voter(self.inner.peers.identity().node_id) {
+        match self.members_now().is_voter(self.node_id()) {
             true => Ok(()),
             false => Err(MembersError::Busy { reason: "the leader has just left the shard; another one takes over".to_owned() }),
         }
@@ -420,7 +420,7 @@ impl Group {
             return Err(refused(format!("node {id} is not a member")));
         }
         let busy = |reason: String| Err(MembersError::Busy { reason });
-        if id == self.inner.peers.identity().node_id {
+        if id == self.node_id() {
             return Ok(());
         }
         let status = self.status();
@@ -474,7 +474,7 @@ impl Group {
         if voters.is_empty() {
             return Err(refused("the last voter cannot be removed"));
         }
-        let me = self.inner.peers.identity().node_id;
+        let me = self.node_id();
         let silent_max = self.silent_max();
         let (status, all) = (self.status(), voters.len());
         // Nobody answers a node that was deposed meanwhile.

@@ -18,12 +18,12 @@ impl Group {
     /// Whether this node was removed, as far as it has applied the log itself.
     #[must_use]
     pub fn was_removed(&self) -> bool {
-        self.inner.shared.has_removed(self.inner.peers.identity().node_id)
+        self.inner.shared.has_removed(self.node_id())
     }
 
     /// Asks the voters that this node knew whether it was removed, one after the other. No answer is none: it may be asked again.
     pub async fn ask_whether_removed(&self) -> bool {
-        let me = self.inner.peers.identity().node_id;
+        let me = self.node_id();
         let voters = self.inner.leadership.borrow().members.voters.clone();
         for voter in voters.iter().filter(|voter| voter.node_id != me) {
             if self.ask_one(voter).await {
