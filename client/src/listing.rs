@@ -53,7 +53,7 @@ impl Journals {
         self
     }
 
-    /// How fresh the listing must be; linearizable by default.
+    /// How fresh the listing must be; linearizable by default. [`Freshness::AtLeast`] is of one journal, and [`Error::Invalid`] here.
     #[must_use]
     pub fn with_freshness(mut self, freshness: Freshness) -> Self {
         self.freshness = freshness;

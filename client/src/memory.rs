@@ -1,7 +1,9 @@
 //! A cluster in memory: the real rules and the real client without processes, ports or files, for the unit tests of users.
 //!
 //! Everything that a client can see is there, over in-process connections, so that the code under test is the code of
-//! production. What is not there is durability and consensus: all nodes share one state. Failures can be injected.
+//! production. What is not there is durability and consensus: all nodes share one state, no quorum is counted, and who leads changes by
+//! [`MemoryCairn::lead`] alone; changes of the members and hand-overs are refused. Failures can be injected. Its clock is tokio's, and begins at the first
+//! command with 2023-11-14 22:13:20 UTC: timestamps repeat from run to run, and are not those of today.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), cairn_client::Error> {
@@ -88,7 +90,8 @@ impl MemoryCairn {
         self.world.lead(None);
     }
 
-    /// Takes a node off the network: its connections break, and new ones are refused.
+    /// Takes a node off the network: its connections break, and new ones are refused. Nobody is elected in its place, and the leader goes on
+    /// without any other.
     pub fn stop(&self, node: u16) {
         self.world.stop(node);
     }

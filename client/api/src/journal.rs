@@ -356,7 +356,7 @@ pub struct List {
     pub after: String,
     /// How many at most: 1 to [`LIST_LIMIT_MAX`].
     pub limit: u32,
-    /// How fresh it must be.
+    /// How fresh it must be: strong, or local.
     pub freshness: Freshness,
 }
 
@@ -370,7 +370,12 @@ impl TryFrom<v1::ListRequest> for List {
         if wire.limit == 0 {
             return Err(Invalid::Field { field: "limit", reason: "at least 1" });
         }
-        Ok(Self { prefix: wire.prefix, after: wire.after, limit: wire.limit, freshness: wire.freshness.try_into()? })
+        let freshness = wire.freshness.try_into()?;
+        if matches!(freshness, Freshness::AtLeast(_)) {
+            let reason = "at_least is a journal's number, and a listing spans all: ask for strong or local";
+            return Err(Invalid::Field { field: "freshness", reason });
+        }
+        Ok(Self { prefix: wire.prefix, after: wire.after, limit: wire.limit, freshness })
     }
 }
 

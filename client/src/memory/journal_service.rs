@@ -11,7 +11,9 @@ use cairn_api::{
     FOLLOW_PROGRESS_INTERVAL, Follow, FollowShard, Freshness, HighestReply, List, Listing, ReadHighest, Recover, Replay,
     SnapshotInfo, reply,
 };
-use cairn_machine::{Claim, Command, DeleteTo, Invalid, PersistenceId, Position, Reply, SequenceNumber, ShardId, View, Write};
+use cairn_machine::{
+    Claim, Command, DeleteTo, Invalid, MemoryStore, PersistenceId, Position, Reply, SequenceNumber, ShardId, View, Write,
+};
 use futures::{Stream, StreamExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -68,6 +70,7 @@ impl Journal for JournalService {
 
     async fn follow(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let follow = Follow::try_from(request.into_inner()).map_err(Failure::from)?;
+        self.world.check_freshness(Freshness::Strong)?;
         let start = (self.world.clone(), Wait::new(&self.world), follow);
         let messages = futures::stream::unfold(start, |(world, mut wait, mut follow)| async move {
             let message = loop {
@@ -77,7 +80,7 @@ impl Journal for JournalService {
                     Ok(Some(shown)) => break Ok(journal_message(shown, &follow)),
                     Ok(None) => {
                         if !wait.is_changed().await? {
-                            break Ok(journal_message(v1::FollowResponse::default(), &follow));
+                            break progress(&world, journal_message(v1::FollowResponse::default(), &follow));
                         }
                     }
                 }
@@ -89,6 +92,7 @@ impl Journal for JournalService {
 
     async fn follow_shard(&self, request: Request<v1::FollowShardRequest>) -> Result<Response<Self::FollowShardStream>, Status> {
         let follow = FollowShard::try_from(request.into_inner()).map_err(Failure::from)?;
+        self.world.check_freshness(Freshness::Strong)?;
         let newest = self.world.look_at_shard(follow.shard, |store| Position(store.shard().next_position.0 - 1))?;
         let state_to = follow.end(newest).map_err(Failure::from)?;
         let start = Some((self.world.clone(), Wait::new(&self.world), follow));
@@ -109,7 +113,7 @@ impl Journal for JournalService {
                     }
                     Ok(None) => {
                         if !wait.is_changed().await? {
-                            break Ok(shard_message(v1::FollowShardResponse::default(), &follow, state_to));
+                            break progress(&world, shard_message(v1::FollowShardResponse::default(), &follow, state_to));
                         }
                     }
                 }
@@ -237,11 +241,11 @@ impl JournalService {
             head.push(recover_response::Kind::Claimed(claimed));
         }
         let mut after = SequenceNumber(0);
-        let snapshot = recover.criteria.and_then(|criteria| {
-            self.world.look(&recover.persistence_id, |store| {
-                let record = store.latest_snapshot(&recover.persistence_id, &criteria)?;
-                Some((record.clone(), store.snapshot_bytes(record)?))
-            })
+        // In one look: a later snapshot may stand for events that are deleted by the next one.
+        let (snapshot, begun) = self.world.look(&recover.persistence_id, |store| {
+            let record = recover.criteria.and_then(|criteria| store.latest_snapshot(&recover.persistence_id, &criteria));
+            let snapshot = record.and_then(|record| Some((record.clone(), store.snapshot_bytes(record)?)));
+            (snapshot, highest_in(store, &recover.persistence_id))
         });
         if let Some((record, bytes)) = snapshot {
             after = record.sequence_number;
@@ -258,7 +262,7 @@ impl JournalService {
             freshness: Freshness::Strong,
             whole_writes: recover.whole_writes,
         };
-        let mut events = Replaying::new(self.world.clone(), replay);
+        let mut events = Replaying::of_state(self.world.clone(), replay, begun);
         let events = std::iter::from_fn(move || events.next_message());
         let events = events.map(|message| Ok(v1::RecoverResponse { kind: Some(recover_response::Kind::Events(message?)) }));
         let head = head.into_iter().map(|kind| Ok(v1::RecoverResponse { kind: Some(kind) }));
@@ -308,7 +312,17 @@ impl JournalService {
 }
 
 fn highest_of(world: &World, persistence_id: &PersistenceId) -> HighestReply {
-    world.look(persistence_id, |store| store.journal(persistence_id).map(HighestReply::from).unwrap_or_default())
+    world.look(persistence_id, |store| highest_in(store, persistence_id))
+}
+
+fn highest_in(store: &MemoryStore, persistence_id: &PersistenceId) -> HighestReply {
+    store.journal(persistence_id).map(HighestReply::from).unwrap_or_default()
+}
+
+/// That there is nothing new only a cluster with a leader can say.
+fn progress<M>(world: &World, message: M) -> Result<M, Status> {
+    world.check_freshness(Freshness::Strong)?;
+    Ok(message)
 }
 
 fn damaged(error: &cairn_machine::DecodeError) -> Status {
@@ -356,6 +370,10 @@ struct Replaying {
 impl Replaying {
     fn new(world: Arc<World>, replay: Replay) -> Self {
         let begun = highest_of(&world, &replay.persistence_id);
+        Self::of_state(world, replay, begun)
+    }
+
+    fn of_state(world: Arc<World>, replay: Replay, begun: HighestReply) -> Self {
         let replay = Replay { to: replay.to.min(begun.highest), ..replay };
         Self { world, replay, begun, is_first: true, is_over: false }
     }
@@ -371,13 +389,14 @@ impl Replaying {
 
     fn read(&mut self) -> Result<v1::ReplayResponse, Status> {
         let Replay { persistence_id, from, to, max, include_deleted, .. } = &self.replay;
+        let count = MESSAGE_EVENTS_MAX.min(usize::try_from(*max).unwrap_or(usize::MAX));
+        let shown_from = if *include_deleted { *from } else { SequenceNumber(self.begun.deleted_to.0 + 1).max(*from) };
+        let events = self.world.look(persistence_id, |store| store.replay_with_deleted(persistence_id, shown_from, *to, count));
+        // Behind the read: a removal before it may have taken some of them.
         let head = highest_of(&self.world, persistence_id);
         if head.removed_to > self.begun.removed_to && head.removed_to >= *from {
             return Err(Failure::new(Reason::Gone, "events were removed while they were read").into());
         }
-        let count = MESSAGE_EVENTS_MAX.min(usize::try_from(*max).unwrap_or(usize::MAX));
-        let shown_from = if *include_deleted { *from } else { SequenceNumber(self.begun.deleted_to.0 + 1).max(*from) };
-        let events = self.world.look(persistence_id, |store| store.replay_with_deleted(persistence_id, shown_from, *to, count));
         let mut events = events.map_err(|error| damaged(&error))?;
         for stored in &mut events {
             stored.deleted = stored.event.sequence_number <= self.begun.deleted_to;

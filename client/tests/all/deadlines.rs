@@ -6,7 +6,8 @@ use std::time::Duration;
 use cairn_api::v1::Failure;
 use cairn_client::memory::{Command, Fault, MemoryCairn};
 use cairn_client::{
-    Cairn, Criteria, Deletion, Error, Event, Freshness, NewSnapshot, NodeId, Payload, SequenceNumber, Write, WriterId,
+    Cairn, Criteria, Deletion, Error, Event, Freshness, NewSnapshot, NodeId, Payload, Position, SequenceNumber, ShardId, Write,
+    WriterId,
 };
 use tokio::io::AsyncWriteExt;
 
@@ -161,6 +162,8 @@ async fn without_a_leader_no_read_is_linearizable_and_others_are_served() {
     let cairn = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap();
     let journal = cairn.journal("account").unwrap();
     journal.claim().await.unwrap().append("0").await.unwrap();
+    let mut following = journal.follow(1);
+    following.next().await.unwrap();
     cluster.depose();
     let reads = [
         ("highest", journal.highest().await.map(drop)),
@@ -169,6 +172,9 @@ async fn without_a_leader_no_read_is_linearizable_and_others_are_served() {
         ("load", journal.load_snapshot(Criteria::LATEST).await.map(drop)),
         ("snapshots", journal.snapshots(Criteria::LATEST).await.map(drop)),
         ("journals", cairn.journals("").collect_all().await.map(drop)),
+        ("follow", journal.follow(1).next().await.map(drop)),
+        ("follow of a shard", cairn.follow_shard(ShardId(0), Position(0)).current().start().next().await.map(drop)),
+        ("follow that was open", following.next().await.map(drop)),
     ];
     for (read, outcome) in reads {
         assert!(matches!(outcome, Err(Error::Unavailable { .. })), "{read}: {outcome:?}");

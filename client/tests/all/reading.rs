@@ -581,3 +581,21 @@ async fn a_given_node_is_read_and_no_other() {
     assert!(matches!(there.replay(..).start().collect_all().await, Err(Error::Unavailable { .. })));
     assert_eq!(journal.highest().await.unwrap().highest, SequenceNumber(3));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_of_a_shard_comes_past_removed_events_at_its_end() {
+    let cairn = MemoryCairn::new().client();
+    let journal = cairn.journal("account").unwrap();
+    let last = journal.claim().await.unwrap().append("0").await.unwrap();
+    journal.delete_to(last.last, Deletion::Permanent).await.unwrap();
+    let shard = cairn.journals("").collect_all().await.unwrap()[0].shard;
+    let mut following = cairn.follow_shard(shard, Position(0)).current().start();
+    assert!(following.next().await.unwrap().is_none());
+    assert_eq!(following.followed_to(), last.position);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_is_not_as_fresh_as_a_number() {
+    let listed = MemoryCairn::new().client().journals("").with_freshness(Freshness::AtLeast(1)).collect_all().await;
+    assert!(matches!(listed, Err(Error::Invalid { .. })), "{listed:?}");
+}

@@ -116,16 +116,11 @@ impl Journal for JournalService {
 /// One page over all shards, in bytewise order: each shard gives a page, and the first of them all are taken.
 async fn list(core: &Core, list: List, deadline: tokio::time::Instant) -> Result<v1::ListResponse, Failure> {
     let _place = core.listing_place()?;
-    match list.freshness {
+    if list.freshness == Freshness::Local {
         // What a node has that was added to some shards alone may be all that is left.
-        Freshness::Local => core.shards.iter().map(Shard::check_is_replica).reduce(Result::or).unwrap_or(Ok(()))?,
-        Freshness::Strong => {
-            try_join_all(core.shards.iter().map(|shard| shard.barrier_of_member(deadline))).await?;
-        }
-        Freshness::AtLeast(_) => {
-            let reason = "at_least is a journal's or a shard's number; a listing spans all shards: ask for strong or local";
-            return Err(Failure::new(v1::Reason::Invalid, format!("freshness: {reason}")));
-        }
+        core.shards.iter().map(Shard::check_is_replica).reduce(Result::or).transpose()?;
+    } else {
+        try_join_all(core.shards.iter().map(|shard| shard.barrier_of_member(deadline))).await?;
     }
     let after = (!list.after.is_empty()).then(|| PersistenceId::new(list.after)).transpose()?;
     let limit = list.limit as usize;
