@@ -234,9 +234,12 @@ impl Core {
     /// What a caller hears that is to come again. Where a shard has lost its leader, that is it: what keeps this node busy may wait for a
     /// disk that hangs, while another node leads and has room. Who is told to come again here would not look for it.
     fn busy(&self, shards: &[Shard], failure: Failure) -> Failure {
-        let not_ready = self.readiness.borrow();
-        let is_lost = shards.iter().any(|shard| not_ready.contains(&NotReady::NoLeader(shard.id)));
-        if is_lost { failure::not_leader(None) } else { failure }
+        if shards.iter().any(|shard| self.has_lost_leader(shard)) { failure::not_leader(None) } else { failure }
+    }
+
+    /// Whether this node has found at its last look that no leader of a shard answers it.
+    pub(crate) fn has_lost_leader(&self, shard: &Shard) -> bool {
+        self.readiness.borrow().contains(&NotReady::NoLeader(shard.id))
     }
 
     /// What clients wait for, or read, at this moment.

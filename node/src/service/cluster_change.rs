@@ -25,7 +25,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::core::{Core, Shard};
 use crate::failure;
-use crate::readiness::NotReady;
 use newcomer::{hello_at, unless_gone, waiting_node};
 use steps::Steps;
 
@@ -219,8 +218,7 @@ fn shards_of<'a>(core: &Core, shards: &'a [Shard], node_id: NodeId) -> Vec<&'a S
 async fn see_members(core: &Core, shards: impl IntoIterator<Item = &Shard>) -> Result<(), Failure> {
     let seen = shards.into_iter().map(|shard| {
         let deadline = core.settings.request_deadline();
-        let is_leaderless = core.readiness.borrow().contains(&NotReady::NoLeader(shard.id));
-        let wait = if is_leaderless { deadline.min(LEADERLESS_WAIT_MAX) } else { deadline };
+        let wait = if core.has_lost_leader(shard) { deadline.min(LEADERLESS_WAIT_MAX) } else { deadline };
         shard.barrier_of_member(Instant::now() + wait)
     });
     try_join_all(seen.collect::<Vec<_>>()).await.map(drop)
