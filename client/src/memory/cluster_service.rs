@@ -7,9 +7,10 @@ use cairn_api::v1::{
     AddRequest, ChangeResponse, Failure, Node, Reason, RemoveRequest, ReplaceRequest, Shard, StatusRequest, StatusResponse,
     TransferLeaderRequest,
 };
-use cairn_machine::{Position, View};
+use cairn_machine::View;
 use tonic::{Request, Response, Status};
 
+use super::following::newest_position;
 use super::world::World;
 
 pub(super) struct ClusterService {
@@ -36,7 +37,7 @@ impl Cluster for ClusterService {
             shard,
             leader: leader.map_or(0, |leader| leader.0),
             term,
-            position: Position(store.shard().next_position.0 - 1).to_wire(),
+            position: newest_position(store).to_wire(),
             voters: voters.clone(),
             state_hash: store.shard().chain.to_be_bytes().to_vec().into(),
             ..Shard::default()

@@ -36,7 +36,7 @@ pub(super) fn shard_events(
     cut(&mut events, |(_, stored)| stored);
     let Some(reached) = events.last().map(|(_, last)| last.position) else {
         // Whatever positions are left are of events that were removed.
-        follow.after = follow.after.max(end(store, state_to));
+        follow.after = follow.after.max(state_to.unwrap_or(newest_position(store)));
         return Ok(None);
     };
     let has_tag = |stored: &StoredEvent| follow.tag.as_ref().is_none_or(|tag| stored.event.tags.contains(tag));
@@ -50,9 +50,9 @@ pub(super) fn shard_events(
     Ok(Some(v1::FollowShardResponse { write_goes_on_at: goes_on_at.map(Position::to_wire), ..shown.into() }))
 }
 
-/// Up to where a follower reads.
-fn end(store: &MemoryStore, state_to: Option<Position>) -> Position {
-    state_to.unwrap_or(Position(store.shard().next_position.0 - 1))
+/// The last position that a shard has given out.
+pub(super) fn newest_position(store: &MemoryStore) -> Position {
+    Position(store.shard().next_position.0 - 1)
 }
 
 /// The position of the next event of the same atomic write that is shown.
@@ -77,7 +77,7 @@ pub(super) fn shard_beginnings(
 ) -> Option<v1::FollowShardResponse> {
     let mut beginnings = store.beginnings(Position(follow.after.0 + 1), MESSAGE_EVENTS_MAX);
     beginnings.retain(|beginning| state_to.is_none_or(|to| beginning.position <= to));
-    let reached = beginnings.last().map_or(end(store, state_to), |last| last.position);
+    let reached = beginnings.last().map_or(state_to.unwrap_or(newest_position(store)), |last| last.position);
     follow.after = follow.after.max(reached);
     let beginnings: Vec<_> = beginnings.into_iter().map(Into::into).collect();
     (!beginnings.is_empty()).then(|| v1::FollowShardResponse { beginnings, ..Default::default() })

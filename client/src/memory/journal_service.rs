@@ -11,9 +11,7 @@ use cairn_api::{
     FOLLOW_PROGRESS_INTERVAL, Follow, FollowShard, Freshness, HighestReply, List, Listing, ReadHighest, Recover, Replay,
     SnapshotInfo, reply,
 };
-use cairn_machine::{
-    Claim, Command, DeleteTo, Invalid, MemoryStore, PersistenceId, Position, Reply, SequenceNumber, ShardId, View, Write,
-};
+use cairn_machine::{Claim, Command, DeleteTo, Invalid, MemoryStore, PersistenceId, Reply, SequenceNumber, ShardId, Write};
 use futures::{Stream, StreamExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -21,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::answers::{MESSAGE_EVENTS_MAX, Messages, answered, broken, cut, data_messages, short_answer, until_broken};
-use super::following::{journal_events, journal_message, shard_beginnings, shard_events, shard_message};
+use super::following::{journal_events, journal_message, newest_position, shard_beginnings, shard_events, shard_message};
 use super::snapshot_service::SnapshotService;
 use super::world::{Trouble, World};
 
@@ -93,7 +91,7 @@ impl Journal for JournalService {
     async fn follow_shard(&self, request: Request<v1::FollowShardRequest>) -> Result<Response<Self::FollowShardStream>, Status> {
         let follow = FollowShard::try_from(request.into_inner()).map_err(Failure::from)?;
         self.world.check_freshness(Freshness::Strong)?;
-        let newest = self.world.look_at_shard(follow.shard, |store| Position(store.shard().next_position.0 - 1))?;
+        let newest = self.world.look_at_shard(follow.shard, newest_position)?;
         let state_to = follow.end(newest).map_err(Failure::from)?;
         let start = Some((self.world.clone(), Wait::new(&self.world), follow));
         let messages = futures::stream::unfold(start, move |following| async move {
