@@ -15,9 +15,10 @@ use std::hash::{BuildHasher, Hasher};
 use bytes::Bytes;
 use cairn_machine::{
     Batch, Beginning, Command, DecodeError, Head, JournalId, PersistenceId, Position, SaveId, SequenceNumber, SnapshotRecord,
-    StoredWrite, TaggedEvent,
+    StoredWrite, TaggedEvent, prefetch,
 };
 use indexmap::IndexMap;
+use indexmap::map::RawEntryApiV1;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::keys::position::WriteRef;
@@ -64,6 +65,22 @@ impl Hasher for SeededHasher {
     fn write_usize(&mut self, number: usize) {
         self.write_u64(number as u64);
     }
+}
+
+/// Asks for the memory of what a map has for these journals, all at once. Gives the places that were asked for: nearly always theirs.
+pub(crate) fn prefetch_entries<'a, V>(
+    map: &IndexMap<PersistenceId, V, Seeded>,
+    persistence_ids: impl Iterator<Item = &'a PersistenceId>,
+) -> Vec<usize> {
+    // Hashed beforehand, the look-ups are so short that the processor waits for several at a time.
+    let hashes: Vec<u64> = persistence_ids.map(|persistence_id| map.hasher().hash_one(persistence_id)).collect();
+    // To compare names would be to wait for each.
+    let places: Vec<usize> = hashes.into_iter().filter_map(|hash| map.raw_entry_v1().index_from_hash(hash, |_| true)).collect();
+    for (persistence_id, value) in places.iter().filter_map(|place| map.get_index(*place)) {
+        prefetch(persistence_id);
+        prefetch(value);
+    }
+    places
 }
 
 /// Those of a journal's writes that hold `from` or later numbers.
@@ -153,6 +170,14 @@ impl Memtable {
     /// Counts an entry's commands, stored or refused: a slice of one keeps the whole entry, and the log keeps all of them until the flush.
     pub(crate) fn count(&mut self, batch: &Batch) {
         self.bytes += batch.commands.iter().map(Command::encoded_len).sum::<usize>();
+    }
+
+    /// Asks for the memory that commands on these journals are about to use, all at once: their heads, and where their next writes go.
+    /// A write that is stored where the cache has nothing holds up the next command.
+    pub(crate) fn prefetch<'a>(&mut self, persistence_ids: impl Iterator<Item = &'a PersistenceId>) {
+        for place in prefetch_entries(&self.parts, persistence_ids) {
+            self.parts[place].writes.spare_capacity_mut().first().into_iter().for_each(prefetch);
+        }
     }
 
     /// Changes a head; `removed_before` and `is_new` tell what it was before.
@@ -293,5 +318,20 @@ impl Memtable {
     /// The first position here.
     pub(crate) fn first_position(&self) -> Option<Position> {
         self.refs.first().map(|write| write.position)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tables::tests::world::id;
+
+    #[test]
+    fn what_is_prefetched_for_a_journal_is_nearly_always_its_own() {
+        let mut map = IndexMap::with_hasher(Seeded(7));
+        map.extend((0..1_000).map(|journal| (id(&journal.to_string()), ())));
+        let places = prefetch_entries(&map, map.keys());
+        let own = places.into_iter().enumerate().filter(|(place, prefetched)| place == prefetched).count();
+        assert!(own > 900, "{own} of 1000");
     }
 }

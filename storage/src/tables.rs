@@ -36,7 +36,7 @@ use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 use cairn_machine::{
-    Batch, Command, Decision, PersistenceId, Position, Reply, SaveId, ShardId, ShardState, Slice, Timestamp, apply_batch_by,
+    Batch, Decision, PersistenceId, Position, Reply, SaveId, ShardId, ShardState, Slice, Timestamp, apply_batch_by,
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
@@ -478,7 +478,7 @@ impl Inner {
         membership: Option<MembershipChange>,
     ) -> Result<Vec<Reply>, TablesError> {
         if let Some(batch) = batch {
-            self.state().cached.prefetch(batch.commands.iter().map(Command::persistence_id));
+            self.state_mut().prefetch(batch);
         }
         let mut loaded = Loaded::default();
         let outcome = loop {

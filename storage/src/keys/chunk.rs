@@ -5,7 +5,7 @@
 //! those that have nothing else to remove.
 
 use bytes::{Buf, Bytes};
-use cairn_machine::{DecodeError, JournalId, Position, SequenceNumber, StoredWrite, Timestamp, WriterId};
+use cairn_machine::{DecodeError, JournalId, Position, SequenceNumber, StoredWrite, Timestamp, WriterId, prefetch};
 
 use super::{Family, KeyReader, check_version, malformed, varint};
 
@@ -17,6 +17,8 @@ pub const BYTES_MAX: usize = 64 * 1024;
 const VERSION: u8 = 1;
 const WHAT: &str = "chunk";
 const HAS_TAGS: u8 = 1;
+/// So many bodies are asked for before their turn to be copied: each lies in another entry, long out of the processor's cache.
+const BODIES_FETCHED_AHEAD: usize = 8;
 
 /// What a chunk's key says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +88,10 @@ pub fn encode(writes: &[StoredWrite]) -> Bytes {
     varint::put(&mut out, writers.len() as u64);
     writers.iter().for_each(|writer| varint::put_bytes(&mut out, writer.as_bytes()));
     let mut before = Before::default();
+    let mut ahead = writes.iter().map(|write| &*write.body);
+    ahead.by_ref().take(BODIES_FETCHED_AHEAD).for_each(prefetch);
     for (write, writer) in writes.iter().zip(indexes) {
+        ahead.next().into_iter().for_each(prefetch);
         before.put(&mut out, write, writer);
     }
     out.into()

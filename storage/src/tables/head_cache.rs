@@ -9,11 +9,10 @@
 
 use std::hash::BuildHasher;
 
-use cairn_machine::{Head, PersistenceId, prefetch};
+use cairn_machine::{Head, PersistenceId};
 use indexmap::IndexMap;
-use indexmap::map::RawEntryApiV1;
 
-use crate::memtable::Seeded;
+use crate::memtable::{Seeded, prefetch_entries};
 
 /// So many heads, a megabyte of them, stay in the processor's cache by themselves.
 const UNFETCHED_HEADS_MAX: usize = 4096;
@@ -38,15 +37,8 @@ impl HeadCache {
 
     /// Asks for the memory of heads that are about to be looked up, all at once.
     pub(crate) fn prefetch<'a>(&self, persistence_ids: impl Iterator<Item = &'a PersistenceId>) {
-        if self.heads.len() <= UNFETCHED_HEADS_MAX {
-            return;
-        }
-        // Hashed beforehand, the look-ups are so short that the processor waits for several at a time.
-        let hashes: Vec<u64> = persistence_ids.map(|persistence_id| self.heads.hasher().hash_one(persistence_id)).collect();
-        // To compare names would be to wait for each. The first with such a hash is nearly always the one.
-        for (persistence_id, head) in hashes.into_iter().filter_map(|hash| self.heads.raw_entry_v1().from_hash(hash, |_| true)) {
-            prefetch(persistence_id);
-            prefetch(head);
+        if self.heads.len() > UNFETCHED_HEADS_MAX {
+            prefetch_entries(&self.heads, persistence_ids);
         }
     }
 

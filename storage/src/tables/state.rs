@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_machine::{Head, JournalId, PersistenceId, Position, SaveId, SequenceNumber, ShardState, SnapshotRecord, StoredWrite};
+use cairn_machine::{
+    Batch, Command, Head, JournalId, PersistenceId, Position, SaveId, SequenceNumber, ShardState, SnapshotRecord, StoredWrite,
+};
 use tokio::time::Instant;
 
 use super::head_cache::HeadCache;
@@ -67,6 +69,13 @@ impl State {
     /// Memtables, newest first.
     pub(crate) fn memtables(&self) -> impl DoubleEndedIterator<Item = &Memtable> {
         self.frozen.iter().map(|frozen| &frozen.memtable).chain(std::iter::once(&self.active)).rev()
+    }
+
+    /// Asks for the memory that a batch is about to use.
+    pub(crate) fn prefetch(&mut self, batch: &Batch) {
+        let persistence_ids = batch.commands.iter().map(Command::persistence_id);
+        self.cached.prefetch(persistence_ids.clone());
+        self.active.prefetch(persistence_ids);
     }
 
     /// A journal's head, if it is in memory.
