@@ -8,6 +8,8 @@
 //! - Nothing is handed over to a node that is behind with its log or its tables, was silent, or does not serve its clients: what it leads may take no writes while it has
 //!   other shards to open, while its disk hangs, or while it stops.
 //! - Nor to one that takes longer than a heartbeat to answer while others do not: it could keep no lease.
+//! - Nor to one with another heartbeat, as while the timing is changed node by node: the others would depose a slower one, and a quicker one
+//!   is too quick for what made the change needed.
 //! - Nor soon again to one that did not take over, as where its syncs are too slow for an election: each try is an outage of the shard.
 //!   Nor to one that has soon lost it again, as where its links come and go.
 
@@ -23,6 +25,7 @@ use crate::group::Group;
 use crate::groups::Groups;
 use crate::identity::NodeInfo;
 use crate::peers::Hello;
+use crate::seldom::Seldom;
 
 /// The pause after a hand-over that has failed doubles so often at most.
 const PAUSE_DOUBLINGS_MAX: u32 = 9;
@@ -99,7 +102,7 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
     let me = groups.card().node.node_id;
     // Nodes look at different moments, so that they do not all hand over at once.
     let jitter = settings.interval.mul_f64((me.0 % 8) as f64 / 16.0);
-    let (mut led_since, mut failures) = (BTreeMap::new(), Failures::default());
+    let (mut led_since, mut failures, other_timing) = (BTreeMap::new(), Failures::default(), Seldom::default());
     loop {
         tokio::time::sleep(settings.interval + jitter).await;
         let now = Instant::now();
@@ -112,7 +115,7 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
             let successor = successor(&group, me, settings).filter(|node| !failures.is_left_alone(node.node_id, now))?;
             (now.duration_since(since) >= settings.settle).then_some((group, successor))
         });
-        let Some((group, successor)) = first_served(ripe.collect(), me).await else { continue };
+        let Some((group, successor)) = first_served(ripe.collect(), me, &other_timing).await else { continue };
         match group.transfer_leader(successor).await {
             Ok(()) => {
                 tracing::info!(shard = %group.shard(), %successor, "handed leadership to the preferred node");
@@ -140,8 +143,8 @@ pub async fn make_way(groups: &Groups, interval: Duration) -> Infallible {
     }
 }
 
-/// The first shard whose successor serves its clients, and is near if anybody is.
-async fn first_served(ripe: Vec<(Group, NodeInfo)>, me: NodeId) -> Option<(Group, NodeId)> {
+/// The first shard whose successor serves its clients, has this node's heartbeat, and is near if anybody is.
+async fn first_served(ripe: Vec<(Group, NodeInfo)>, me: NodeId, other_timing: &Seldom) -> Option<(Group, NodeId)> {
     let (any, _) = ripe.first()?;
     let (peers, heartbeat) = (any.peers(), any.settings().timing.heartbeat);
     let successors = || ripe.iter().map(|(_, successor)| successor.clone()).collect();
@@ -152,6 +155,13 @@ async fn first_served(ripe: Vec<(Group, NodeInfo)>, me: NodeId) -> Option<(Group
     if greeted.is_empty() && peers.greet_near(others(), heartbeat).await.is_empty() {
         greeted = peers.greet(successors()).await;
     }
+    greeted.retain(|node, hello| {
+        let theirs = hello.heartbeat.filter(|theirs| *theirs != heartbeat);
+        if let Some(theirs) = theirs.filter(|_| other_timing.is_due()) {
+            tracing::warn!(%node, ?theirs, own = ?heartbeat, "a node has another raft.heartbeat_interval_ms: it is handed no shard");
+        }
+        theirs.is_none()
+    });
     let is_served = |(_, successor): &(Group, NodeInfo)| greeted.get(&successor.node_id).is_some_and(Hello::is_fit_to_lead);
     ripe.into_iter().find(is_served).map(|(group, successor)| (group, successor.node_id))
 }

@@ -113,15 +113,17 @@ impl Groups {
     /// What this node says of itself to its peers.
     #[must_use]
     pub fn hello(&self) -> Hello {
+        let all = self.all();
         Hello {
             cluster_id: self.card.cluster_id,
             node: self.card.node.clone(),
             born: self.is_born(),
             shards: self.card.shards,
             founders: self.card.founders.lines(),
-            serves: self.serves.load(Ordering::Relaxed) && !self.all().iter().any(Group::is_disk_hung),
-            applies_behind: self.all().iter().any(Group::applies_behind),
+            serves: self.serves.load(Ordering::Relaxed) && !all.iter().any(Group::is_disk_hung),
+            applies_behind: all.iter().any(Group::applies_behind),
             disk_nearly_full: self.disk_nearly_full.load(Ordering::Relaxed),
+            heartbeat: all.first().map(|group| group.settings().timing.heartbeat),
         }
     }
 

@@ -83,6 +83,8 @@ pub struct Hello {
     pub applies_behind: bool,
     /// Whether it has found its disk nearly full; it looks for the first time when it begins to serve.
     pub disk_nearly_full: bool,
+    /// Between its heartbeats where it leads; none before a shard is open.
+    pub heartbeat: Option<Duration>,
 }
 
 impl Hello {
@@ -133,6 +135,7 @@ impl Peers {
             serves: !reply.not_serving,
             applies_behind: reply.applies_behind,
             disk_nearly_full: reply.disk_nearly_full,
+            heartbeat: (reply.heartbeat_ms > 0).then(|| Duration::from_millis(reply.heartbeat_ms)),
         })
     }
 
@@ -304,6 +307,7 @@ pub(crate) fn put_hello(hello: &Hello) -> proto::HelloReply {
         not_serving: !hello.serves,
         applies_behind: hello.applies_behind,
         disk_nearly_full: hello.disk_nearly_full,
+        heartbeat_ms: hello.heartbeat.map_or(0, |heartbeat| u64::try_from(heartbeat.as_millis()).unwrap_or(u64::MAX)),
     }
 }
 

@@ -156,3 +156,18 @@ async fn a_preferred_leader_whose_syncs_take_longer_than_an_election_costs_few_t
     }
     assert!(terms[0] >= 4 && terms[1] - terms[0] <= 6, "{terms:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_waits_elsewhere_while_its_preferred_leader_has_another_timing() {
+    let mut world = World::founders(3, 1);
+    world.nodes[0].settings.timing = world.nodes[0].settings.timing.slower(4);
+    world.start_all_here().await;
+    world.birth().await;
+    world.write("a", 1).await;
+    world.nodes[world.leader().await].group().transfer_leader(NodeId(2)).await.expect("it takes over");
+    let second = &world.nodes[1];
+    let term = second.group().status().term;
+    tokio::spawn(balance_leaders(second.groups().clone(), BalanceSettings::default()));
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(second.group().status().term, term);
+}
