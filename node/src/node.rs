@@ -39,6 +39,8 @@ use crate::{condemned, identity, open, server};
 
 /// Between two looks whether what is in flight is answered, at a stop.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
+/// The peer port takes so many connections at least: the other members keep theirs for good, and a checkpoint needs one more.
+const PEER_CONNECTIONS_MIN: usize = 32;
 
 /// A running node. Cheap to clone; all clones are the same node. Dropping the last one does not stop it, and it keeps its data directory:
 /// [`Node::shutdown`] stops it, and so does the end of its runtime.
@@ -381,6 +383,7 @@ impl Ports {
         let http = if http.is_empty() { None } else { Some(listen(network, http, &guard).await?) };
         // A node that was not heard within that has given up.
         guard.handshake_deadline = guard.handshake_deadline.min(2 * CONNECT_MAX);
+        guard.connections_max = guard.connections_max.max(PEER_CONNECTIONS_MIN);
         let peer = listen(peer_network, &settings.listen.peer, &guard).await?;
         Ok(Self { client, peer, http })
     }
