@@ -129,6 +129,16 @@ mod tests {
         assert_eq!(node.not_ready(), ["read_only (a disk is nearly full)"]);
     }
 
+    #[test]
+    fn a_node_whose_runtime_has_ended_is_not_ready() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let node = runtime.block_on(Node::embedded(None)).expect("starts");
+        assert!(node.not_ready().is_empty());
+        drop(runtime);
+        assert_eq!(node.not_ready(), ["ended (as it does with the runtime that started it)"]);
+        assert_eq!(node.ready().now_or_never(), None);
+    }
+
     #[tokio::test]
     async fn parts_that_keep_the_data_elsewhere_than_the_settings_say_are_refused() {
         for (data_dir, parts, advice) in

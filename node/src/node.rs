@@ -127,16 +127,26 @@ impl Node {
 
     async fn wait_until(&self, is_met: impl Fn(&[NotReady]) -> bool) {
         let mut readiness = self.inner.core.readiness.clone();
-        // The monitor lives as long as the node; a node that has stopped never becomes ready.
-        if readiness.wait_for(|reasons| is_met(reasons)).await.is_err() {
+        // A node that has ended never becomes ready, whatever it has said last.
+        if self.has_ended() || readiness.wait_for(|reasons| is_met(reasons)).await.is_err() {
             std::future::pending::<()>().await;
         }
+    }
+
+    /// Whether its monitor is gone, which lives as long as the node does, and as its runtime.
+    fn has_ended(&self) -> bool {
+        self.inner.core.readiness.has_changed().is_err()
     }
 
     /// Why the node is not ready, for people; empty = it is.
     #[must_use]
     pub fn not_ready(&self) -> Vec<String> {
-        self.inner.core.readiness.borrow().iter().map(ToString::to_string).collect()
+        let reasons: Vec<_> = self.inner.core.readiness.borrow().iter().map(ToString::to_string).collect();
+        if reasons.is_empty() && self.has_ended() {
+            vec!["ended (as it does with the runtime that started it)".to_owned()]
+        } else {
+            reasons
+        }
     }
 
     /// Resolves when something broke that cannot be repaired in the process: the process must end with an error, and be started
