@@ -139,6 +139,12 @@ mod tests {
         assert_eq!(node.ready().now_or_never(), None);
     }
 
+    #[test]
+    fn a_relative_directory_is_that_of_the_start() {
+        let dir = Parts::files().expect("are made").data_dir(&Settings::embedded(Some("data".into())));
+        assert_eq!(dir, std::env::current_dir().expect("there is one").join("data"));
+    }
+
     #[tokio::test]
     async fn parts_that_keep_the_data_elsewhere_than_the_settings_say_are_refused() {
         for (data_dir, parts, advice) in

@@ -6,7 +6,7 @@
 //! Order of a stop: not ready, hand leadership over, end streams, drain what is in flight, flush tables, close groups, close the
 //! log. Each step is bounded.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -256,7 +256,7 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
     if !problems.is_empty() {
         return Err(StartError::Settings { problems });
     }
-    let dir = settings.data_dir.clone().unwrap_or_else(|| PathBuf::from("memory"));
+    let dir = parts.data_dir(&settings);
     let mut random = StdRng::from_seed(parts.seed);
     let identity = take_directory(&settings, &parts, &dir, &mut random, &begun).await?;
     let metrics = Metrics::new(settings.cluster.shards);

@@ -1,7 +1,7 @@
 //! Parts: the objects that do a node's work and differ between production, one process, and a simulated world.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -140,6 +140,16 @@ impl Parts {
             (Some(_), true) | (None, false) => return None,
         };
         Some(Problem { key: "data_dir".to_owned(), beside: None, reason: reason.to_owned() })
+    }
+
+    /// Where the data are kept. Files are named from the root: a program that embeds a node may change its working directory.
+    pub(crate) fn data_dir(&self, settings: &Settings) -> PathBuf {
+        match (&settings.data_dir, self.log_fs.outlives_the_process()) {
+            // Without a working directory the first use fails, and says so.
+            (Some(dir), Some(true)) => std::path::absolute(dir).unwrap_or_else(|_| dir.clone()),
+            (Some(dir), _) => dir.clone(),
+            (None, _) => PathBuf::from("memory"),
+        }
     }
 }
 
