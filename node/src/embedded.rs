@@ -60,6 +60,12 @@ impl Node {
     /// Starts a cluster of one inside this program and waits until it can serve. On a disk that is nearly full it serves reads and
     /// deletions, which make room; [`Self::not_ready`] says so.
     ///
+    /// **Wait for [`Self::failed`] beside your own work**, and end the program when it comes: a node whose disk has failed serves nobody any more,
+    /// and to its clients that looks like an outage that will pass.
+    ///
+    /// The node ends with the runtime that starts it. That one's clock may be paused only without a directory: else it runs on, past every
+    /// deadline, while other threads wait for the disk.
+    ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// use cairn_client::Cairn;
@@ -68,7 +74,11 @@ impl Node {
     /// let node = Node::embedded(None).await?;
     /// let address = node.addresses().client.clone();
     /// let cairn = Cairn::builder().endpoints([address]).connector(node.connector()).connect().await?;
-    /// cairn.journal("account-1")?.claim().await?.append("opened").await?;
+    /// let work = async { cairn.journal("account-1")?.claim().await?.append("opened").await };
+    /// tokio::select! {
+    ///     failed = node.failed() => return Err(failed.into()),
+    ///     stored = work => stored?,
+    /// };
     /// node.shutdown().await;
     /// # Ok(()) }
     /// ```
