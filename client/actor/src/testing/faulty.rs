@@ -73,7 +73,7 @@ pub enum Fault {
     LoseAnswer,
     /// Neither carried out nor answered.
     Silence,
-    /// It is carried out after this time.
+    /// It is carried out after this time: a write in any case, as one that is on its way; other calls if their caller still waits.
     Delay(Duration),
     /// It is carried out, and answered after this time.
     DelayAnswer(Duration),
@@ -260,6 +260,11 @@ impl<S: JournalStore> JournalStore for FaultyStore<S> {
                     let highest = self.inner.highest(&write.persistence_id).await?;
                     let outcomes = write.atomic_writes.iter().map(|_| WriteOutcome::Refused(refusal.clone())).collect();
                     Ok(WriteReply { highest, check: None, outcomes })
+                }
+                delay @ Fault::Delay(_) => {
+                    let (inner, write) = (self.inner.clone(), write.clone());
+                    let late = tokio::spawn(async move { faulted(delay, || inner.write(&write)).await });
+                    late.await.unwrap_or_else(|ended| Err(Error::Unknown { message: ended.to_string() }))
                 }
                 fault => faulted(fault, || self.inner.write(write)).await,
             }

@@ -98,6 +98,16 @@ async fn a_call_is_late_by_as_much_as_was_asked_for_and_silence_never_ends() {
     assert!(tokio::time::timeout(Duration::from_secs(3600), store.highest(&account())).await.is_err());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_late_write_is_stored_though_its_caller_has_given_up() {
+    let (store, second) = (store(), Duration::from_secs(1));
+    store.next(Call::Write, Fault::Delay(5 * second));
+    assert!(tokio::time::timeout(second, store.write(&write(1))).await.is_err());
+    assert_eq!(highest(&store).await, 0);
+    tokio::time::sleep(5 * second).await;
+    assert_eq!(highest(&store).await, 1);
+}
+
 #[tokio::test]
 async fn events_break_off_where_it_was_asked_for() {
     let store = store();
