@@ -37,7 +37,7 @@ use crate::store::{Answer, Claim, Events, JournalStore, RecoverRequest, Recovere
 /// `WriteSnapshot`, `DeleteSnapshotByMeta`, `DeleteSnapshotsByCriteria`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Call {
-    /// [`JournalStore::recover`].
+    /// [`JournalStore::recover`]: all that an actor reads at its start, snapshot and events too, unless that snapshot cannot be used.
     Recover,
     /// [`JournalStore::write`].
     Write,
@@ -147,6 +147,12 @@ impl<S> FaultyStore<S> {
         faults.next.clear();
         faults.rejections.clear();
         faults.rule = None;
+    }
+
+    /// The calls for which faults of [`FaultyStore::next`] still wait. A test that ends with some has not met what it is about.
+    #[must_use]
+    pub fn unstruck(&self) -> Vec<Call> {
+        self.lock().next.iter().flat_map(|(call, faults)| faults.iter().map(|_| *call)).collect()
     }
 
     /// How many calls of a kind there were.

@@ -54,6 +54,15 @@ async fn a_write_whose_answer_is_lost_is_stored_and_stored_once_when_it_is_tried
 }
 
 #[tokio::test]
+async fn a_fault_that_no_call_has_met_is_told() {
+    let store = store();
+    store.next(Call::Replay, Fault::Silence);
+    store.next(Call::Highest, Fault::None);
+    highest(&store).await;
+    assert_eq!(store.unstruck(), [Call::Replay]);
+}
+
+#[tokio::test]
 async fn a_rule_may_ask_its_own_store() {
     let store = store();
     let asked = store.clone();
