@@ -145,7 +145,7 @@ impl<B: Behavior> Scenario<B> {
         self
     }
 
-    /// A state that was recovered from a snapshot.
+    /// A state that was recovered from a snapshot whose number does not matter: it counts as 0, and the behavior is not asked whether it accepts it.
     ///
     /// Akka: `initialize(state)`
     ///
@@ -159,6 +159,18 @@ impl<B: Behavior> Scenario<B> {
         self.state = state;
         self.behavior.after_snapshot(&mut self.state);
         self
+    }
+
+    /// A state that was recovered from a snapshot at this number.
+    ///
+    /// # Panics
+    /// If the behavior does not [accept](Behavior::accepts_snapshot) it; as [`state`](Self::state).
+    #[track_caller]
+    pub fn snapshot(self, number: SequenceNumber, state: B::State) -> Self {
+        assert!(self.behavior.accepts_snapshot(&state, number), "the behavior does not accept the snapshot at {number}");
+        let mut recovered = self.state(state);
+        (recovered.context.last_sequence_number, recovered.context.last_snapshot_number) = (number, number);
+        recovered
     }
 
     /// Events that were recovered, each from one that was stored.

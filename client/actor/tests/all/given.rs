@@ -10,7 +10,7 @@ use cairn_actor::format::Refusal;
 use cairn_actor::outbox::{Outbox, Redelivery};
 use cairn_actor::testing::given::{End, Scenario, given};
 use cairn_client::memory::MemoryCairn;
-use cairn_client::{Invalid, PersistenceId};
+use cairn_client::{Invalid, PersistenceId, SequenceNumber};
 use tokio::time::{sleep, timeout};
 
 use crate::common::{Notes, PATIENCE, Scripted, Text, make, run, scripted, state, system};
@@ -337,4 +337,17 @@ fn a_rejection_is_not_taken_for_a_command_without_events_unless_it_is_expected_i
 #[should_panic(expected = "comes before the events")]
 fn a_state_is_not_given_behind_events() {
     drop(scenario(&Notes::default()).events([event("a")]).state(Vec::new()));
+}
+
+#[test]
+fn events_go_on_from_the_number_of_a_snapshot() {
+    let notes = Notes::default();
+    drop(scenario(&notes).snapshot(SequenceNumber(7), vec![event("a")]).events([event("b")]).recovered());
+    assert_eq!(notes.all(), ["recovered a b at 8"]);
+}
+
+#[test]
+#[should_panic(expected = "does not accept the snapshot at 7")]
+fn a_snapshot_that_no_actor_would_take_is_not_given() {
+    drop(scenario(&Notes::default()).snapshot(SequenceNumber(7), vec![event("odd")]));
 }
