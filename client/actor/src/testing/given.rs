@@ -205,9 +205,13 @@ impl<B: Behavior> Scenario<B> {
     /// out first.
     ///
     /// Akka: `runCommand`
+    ///
+    /// # Panics
+    /// If the actor has ended, or events are rejected as the recovery ends.
+    #[track_caller]
     pub fn when(mut self, command: B::Command) -> Self {
         self.begin();
-        assert!(self.end.is_none(), "the actor has ended");
+        assert_eq!(self.end, None, "the actor has ended");
         self.handle([command]);
         self
     }
@@ -216,6 +220,7 @@ impl<B: Behavior> Scenario<B> {
     ///
     /// Only what is there without waiting, as no time passes: the others, such as one that sleeps, are dropped, and a test that wants their
     /// commands gives them to [`when`](Self::when).
+    #[track_caller]
     pub fn when_piped(mut self) -> Self {
         self.begin();
         let commands = ready(self.context.take_piped());
@@ -229,7 +234,7 @@ impl<B: Behavior> Scenario<B> {
     /// If the actor has no such timer.
     #[track_caller]
     pub fn when_timer(mut self, key: &str) -> Self {
-        self.recover();
+        self.begin();
         let Some(command) = self.context.timers.run_out(key.to_owned()) else { panic!("no timer {key:?} is active") };
         self.when(command)
     }
@@ -237,6 +242,7 @@ impl<B: Behavior> Scenario<B> {
     /// A command comes that asks for an answer: none if it got none.
     ///
     /// Akka: `runCommand(replyTo => command)`; of its result `reply`, `replyOfType`, `hasNoReply`
+    #[track_caller]
     pub fn ask<R>(self, command: impl FnOnce(ReplyTo<R>) -> B::Command) -> (Self, Option<R>) {
         let (reply_to, mut answer) = ReplyTo::new();
         let after = self.when(command(reply_to));
@@ -292,8 +298,15 @@ impl<B: Behavior> Scenario<B> {
     }
 
     /// Ends the recovery if that is not over, and forgets what was seen before.
+    #[track_caller]
     fn begin(&mut self) {
+        self.forget();
         self.recover();
+        assert!(
+            self.rejected.is_empty(),
+            "events were rejected as the recovery ended, which `recovered` shows: {:?}",
+            self.rejected
+        );
         self.forget();
     }
 

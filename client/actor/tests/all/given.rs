@@ -351,3 +351,29 @@ fn events_go_on_from_the_number_of_a_snapshot() {
 fn a_snapshot_that_no_actor_would_take_is_not_given() {
     drop(scenario(&Notes::default()).snapshot(SequenceNumber(7), vec![event("odd")]));
 }
+
+#[test]
+#[should_panic(expected = "rejected as the recovery ended")]
+fn a_rejection_at_the_start_is_not_forgotten_with_the_first_command() {
+    struct Announcing;
+
+    impl Behavior for Announcing {
+        type State = ();
+        type Command = ();
+        type Event = String;
+
+        fn empty_state(&self) {}
+
+        fn apply((): &mut (), _: &String) {}
+
+        fn handle(&mut self, (): &(), (): (), _: &mut Context<Self>) -> Effect<Self> {
+            Effect::none()
+        }
+
+        fn recovery_completed(&mut self, (): &(), _: &mut Context<Self>) -> Effect<Self> {
+            Effect::persist(event("!"))
+        }
+    }
+
+    drop(given(Announcing).formatted_by(Text).when(()));
+}
