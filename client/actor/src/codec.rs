@@ -177,7 +177,11 @@ fn encode_as<T>(encoding: &impl Encoding<T>, manifest: String, value: &T) -> Res
 
 /// The value of a payload whose manifest has been looked at.
 fn decode_as<T>(encoding: &impl Encoding<T>, payload: &Payload) -> Result<T, FormatError> {
-    let known = encoding.serializer_id();
+    decode_under(encoding.serializer_id(), encoding, payload)
+}
+
+/// The same, where this serializer id stands for the encoding.
+fn decode_under<T>(known: i32, encoding: &impl Encoding<T>, payload: &Payload) -> Result<T, FormatError> {
     if payload.serializer_id != known {
         return Err(FormatError::about(payload, format!("another serializer wrote this; it is read by {known}")));
     }

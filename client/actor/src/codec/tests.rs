@@ -260,3 +260,11 @@ fn cbor_reads_names_of_any_length_on_both_sides_of_what_is_small() {
         assert_eq!(Encoding::<Known>::read(&Cbor, &bytes).unwrap(), Known { number: 7 }, "a name of {length} bytes");
     }
 }
+
+#[test]
+fn what_another_program_has_stored_is_read_under_its_serializer_id_alone() {
+    let codec = Versioned::new("paid", Cbor).also_reads_foreign(31, "com.example.Paid", Json, |cents: u32| Ok(u64::from(cents)));
+    let stored = Payload { serializer_id: 31, manifest: "com.example.Paid".to_owned(), bytes: "5".into() };
+    assert_eq!(codec.decode(&stored), Ok(5));
+    assert!(codec.decode(&Payload { serializer_id: 33, ..stored }).is_err());
+}

@@ -2,7 +2,7 @@
 
 use cairn_client::Payload;
 
-use super::{Encoding, decode_as, encode_as};
+use super::{Encoding, decode_as, decode_under, encode_as};
 use crate::format::{Codec, FormatError, Refusal};
 
 /// Stands between name and version in a manifest. Persisted.
@@ -86,21 +86,39 @@ impl<T: 'static, E: Encoding<T> + Clone> Versioned<T, E> {
         Versioned::extended(self.version + 1, self.name, encoding, readers)
     }
 
-    /// Reads also what is stored under another manifest: before it had a name, under an old name, or by another program.
+    /// Reads also what is stored under another manifest: before it had a name, or under an old name.
     ///
     /// # Panics
     /// If this manifest is known already.
     #[must_use]
     pub fn also_reads<Old: 'static>(
-        mut self,
+        self,
         manifest: impl Into<String>,
         codec: impl Codec<Old>,
         convert: impl Fn(Old) -> Result<T, Refusal> + Send + Sync + 'static,
     ) -> Self {
-        let manifest = manifest.into();
+        self.with_reader(manifest.into(), converted(Box::new(move |payload| codec.decode(payload)), convert))
+    }
+
+    /// Reads also what another program has stored, under a serializer id and a manifest of its own, in an encoding that is known here.
+    ///
+    /// # Panics
+    /// If this manifest is known already.
+    #[must_use]
+    pub fn also_reads_foreign<Old: 'static>(
+        self,
+        serializer_id: i32,
+        manifest: impl Into<String>,
+        encoding: impl Encoding<Old>,
+        convert: impl Fn(Old) -> Result<T, Refusal> + Send + Sync + 'static,
+    ) -> Self {
+        let read = Box::new(move |payload: &Payload| decode_under(serializer_id, &encoding, payload));
+        self.with_reader(manifest.into(), converted(read, convert))
+    }
+
+    fn with_reader(mut self, manifest: String, read: Read<T>) -> Self {
         assert!(self.reader(&manifest).is_none(), "a manifest is read in one way: {manifest:?}");
-        let read: Read<Old> = Box::new(move |payload| codec.decode(payload));
-        self.readers.insert(0, (manifest, converted(read, convert)));
+        self.readers.insert(0, (manifest, read));
         self
     }
 
