@@ -7,7 +7,8 @@
 //! Invariants
 //! - Bytes are read by the codec that wrote them: another serializer id, or a manifest that is not known, is an error and never a try.
 //! - What is left over after a value is an error: it is no such value.
-//! - What is stored can be read: each encoder reads what it wrote, and refuses a value that does not come back.
+//! - What is stored can be read: each encoder reads what it wrote, and refuses a value where that fails. Whether the same value
+//!   comes back it cannot tell: see [`Cbor`].
 
 mod versioned;
 
@@ -44,21 +45,24 @@ pub trait Encoding<T>: Send + Sync + 'static {
 
 /// CBOR by serde (RFC 8949): the default. Fields are kept by name, so that one with `#[serde(default)]` can be added.
 ///
-/// Of an option in an option `Some(None)` comes back as `None`: both are `null`. Give such a value an enum of its own.
+/// Some values come back as others, without an error, as serde has it. [`formatted_by`](crate::testing::given::Scenario::formatted_by) shows that in a test.
+/// - `Some` of what is written as `null`, such as `None` or `()`, as `None`. Give such a value an enum of its own.
+/// - A flattened option as `None`, if it holds what serde cannot read there: an integer of 128 bits, an IP address.
+/// - A variant of an untagged enum as the first one that fits, and a field that is skipped as its default.
 ///
 /// Akka: `akka-serialization-jackson`, binding `jackson-cbor`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cbor;
 
 /// JSON by serde. It has no bytes, no map with keys other than texts, and neither infinity nor a number that is none: these would be
-/// `null`, and are refused where that cannot be read. As with [`Cbor`], `Some(None)` comes back as `None`; so does `Some` of a number
-/// that is none.
+/// `null`, and are refused where that cannot be read. Within `Some` they come back as `None`, and what is said of [`Cbor`] holds here too.
 ///
 /// Akka: `akka-serialization-jackson`, binding `jackson-json`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Json;
 
 /// Protobuf messages by prost. A message of any other type may well read as one of this: wrap it in [`Versioned`].
+/// A float that is not `optional` loses the sign of a zero.
 ///
 /// Akka: `akka.remote.serialization.ProtobufSerializer`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -235,7 +235,8 @@ impl<B: Behavior> ActorKind<B> {
     /// [`Versioned`](crate::codec::Versioned) writes them. What a bare [`Cbor`] has stored is read, too.
     ///
     /// When a type changes, [`new`](Self::new) with the same name and the next version takes over:
-    /// `Format::new(Versioned::new("event", Cbor).then(upcast))`, and [`snapshots`](Self::snapshots) with `Versioned::new("state", Cbor)`. A name of the user's own, from the first day, says more in the journal.
+    /// `Format::new(Versioned::new("event", Cbor).then(upcast))`, and [`snapshots`](Self::snapshots) with `Versioned::new("state", Cbor)`;
+    /// with `.also_reads("", Cbor, Ok)` before the `then`, if a bare [`Cbor`] has ever written there. A name of the user's own, from the first day, says more in the journal.
     pub fn cbor(make: impl Fn(&PersistenceId) -> B + Send + Sync + 'static) -> Self
     where
         B::Event: Serialize + DeserializeOwned,

@@ -12,6 +12,9 @@
 //!
 //! `examples/device.rs` is an actor whose state outlives its actor system.
 //!
+//! The store sees bytes alone, and tellus does not read back what it has encoded. An event that its codec writes and cannot read, as a number that is
+//! none in JSON, is stored, and fails every later recovery: a `Codec` of your own can decode each value before it gives its bytes.
+//!
 //! Invariants
 //! - An append takes the place that it names or none: every write expects the journal's highest number to be the one before it, so
 //!   that of two incarnations of an actor one is told of the conflict.

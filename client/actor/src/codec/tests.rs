@@ -268,3 +268,16 @@ fn what_another_program_has_stored_is_read_under_its_serializer_id_alone() {
     assert_eq!(codec.decode(&stored), Ok(5));
     assert!(codec.decode(&Payload { serializer_id: 33, ..stored }).is_err());
 }
+
+#[test]
+fn a_flattened_option_that_serde_cannot_read_comes_back_as_none_as_the_documents_warn() {
+    #[derive(Serialize, Deserialize)]
+    struct Outer {
+        #[serde(flatten)]
+        inner: Option<BTreeMap<String, std::net::IpAddr>>,
+    }
+
+    let inner = Some(BTreeMap::from([("address".to_owned(), std::net::Ipv4Addr::LOCALHOST.into())]));
+    let back: Outer = Cbor.decode(&Cbor.encode(&Outer { inner }).expect("is taken")).expect("is read");
+    assert_eq!(back.inner, None);
+}
