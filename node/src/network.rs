@@ -1,10 +1,11 @@
 //! The network: two methods, listen and connect, so that the same node runs over TCP, inside one process, and in a simulation.
 
 use std::io;
+use std::net::SocketAddr;
 
 use async_trait::async_trait;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket, lookup_host};
 
 mod duplex;
 mod guard;
@@ -13,6 +14,10 @@ mod secured;
 pub use duplex::DuplexNetwork;
 pub(crate) use guard::{Guard, GuardSettings};
 pub(crate) use secured::Secured;
+
+/// So many connections wait to be accepted, as far as the system allows. After a failover all clients come at once, and one that finds no room
+/// tries again only a second later.
+const UNACCEPTED_MAX: u32 = 4096;
 
 /// How bytes travel between nodes and clients.
 #[async_trait]
@@ -58,7 +63,11 @@ pub struct TcpNetwork;
 #[async_trait]
 impl Network for TcpNetwork {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
-        let listener = TcpListener::bind(address).await?;
+        let mut listening = Err(io::Error::new(io::ErrorKind::InvalidInput, "the name has no address"));
+        for address in lookup_host(address).await? {
+            listening = listening.or_else(|_| listen_at(address));
+        }
+        let listener = listening?;
         let address = listener.local_addr()?.to_string();
         Ok(Box::new(Tcp { listener, address }))
     }
@@ -66,6 +75,15 @@ impl Network for TcpNetwork {
     async fn connect(&self, address: &str) -> io::Result<Io> {
         Ok(Box::new(cairn_api::connect_tcp(address.to_owned()).await?))
     }
+}
+
+/// As [`TcpListener::bind`], whose queue holds 128.
+fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // On Windows that would let others take a port that is in use.
+    socket.set_reuseaddr(cfg!(unix))?;
+    socket.bind(address)?;
+    socket.listen(UNACCEPTED_MAX)
 }
 
 struct Tcp {
@@ -83,5 +101,22 @@ impl Listener for Tcp {
         let (stream, _) = self.listener.accept().await?;
         stream.set_nodelay(true)?;
         Ok(Box::new(stream))
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn hundreds_of_clients_get_their_connections_while_the_node_is_busy() {
+        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").ok().and_then(|text| text.trim().parse().ok());
+        let listener = TcpNetwork.listen("127.0.0.1:0").await.expect("a port");
+        for _ in 0..allowed.unwrap_or(128).min(500) {
+            let connected = tokio::time::timeout(Duration::from_secs(20), TcpNetwork.connect(&listener.address())).await;
+            connected.expect("there is room in the queue").expect("connects");
+        }
     }
 }
