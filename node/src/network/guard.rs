@@ -50,6 +50,7 @@ pub(crate) struct Guard {
     /// Oldest first. Of those that have greeted or ended nothing is left but an empty handle, until the next sweep.
     silent: VecDeque<Weak<Silent>>,
     crowds: Seldom,
+    failures: Seldom,
 }
 
 /// A connection that has not greeted yet.
@@ -75,7 +76,7 @@ impl Silent {
 impl Guard {
     pub(crate) fn new(listener: Box<dyn Listener>, settings: GuardSettings) -> Self {
         let places = Arc::new(Semaphore::new(settings.connections_max));
-        Self { listener, settings, places, silent: VecDeque::new(), crowds: Seldom::default() }
+        Self { listener, settings, places, silent: VecDeque::new(), crowds: Seldom::default(), failures: Seldom::default() }
     }
 
     /// The next connection that has a place.
@@ -88,7 +89,9 @@ impl Guard {
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "accept a connection");
+                    if self.failures.is_due() {
+                        tracing::warn!(%error, "accept a connection");
+                    }
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
