@@ -24,9 +24,25 @@ const CONNECT_STAGGER: Duration = Duration::from_millis(250);
 /// If the name has no address, or the last refusal where none answers.
 pub async fn connect_tcp(address: String) -> io::Result<TcpStream> {
     let addresses = NAMES.resolve(address.clone(), async { Ok(lookup_host(address).await?.collect()) }).await?;
-    let stream = first_connected(addresses, TcpStream::connect).await?;
+    let stream = first_connected(families_in_turn(addresses), TcpStream::connect).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
+}
+
+/// IPv6 and IPv4 in turn, each in its order, the first address first (RFC 8305, section 4): a family that is not routed may have more addresses
+/// than there is time for.
+fn families_in_turn(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    let mut counts = [0, 0];
+    let mut placed: Vec<_> = addresses
+        .into_iter()
+        .map(|address| {
+            let count = &mut counts[usize::from(address.is_ipv4())];
+            *count += 1;
+            (*count, address)
+        })
+        .collect();
+    placed.sort_by_key(|(place, _)| *place);
+    placed.into_iter().map(|(_, address)| address).collect()
 }
 
 /// Tries addresses in their order, the next one when those before it have failed or said nothing for a while: one that is silent does
@@ -92,6 +108,12 @@ mod tests {
             let (connected, time) = first(ports).await;
             assert_eq!((connected.unwrap(), time), (3, CONNECT_STAGGER * staggers), "{ports:?}");
         }
+    }
+
+    #[test]
+    fn the_other_family_comes_second_however_many_addresses_the_first_one_has() {
+        let addresses = ["[::1]:1", "[::1]:2", "[::1]:3", "127.0.0.1:4"].map(|text| text.parse().expect("an address"));
+        assert_eq!(families_in_turn(addresses.into()).iter().map(SocketAddr::port).collect::<Vec<_>>(), [1, 4, 2, 3]);
     }
 
     #[tokio::test(start_paused = true)]
