@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use cairn_client::{Cairn, Error, FollowShardRequest, InShard, Listing, PersistenceId, Position, ShardEvent, ShardId, Slice};
 use cairn_machine::SLICES;
-use futures::future::join_all;
+use futures::future::try_join_all;
 use futures::stream::{self, BoxStream, select_all};
 use futures::{StreamExt, TryStreamExt};
 
@@ -42,13 +42,16 @@ pub(super) async fn merged<T: InShard>(
         let followed = if until == Until::Now { request.current().start() } else { request.start() };
         async move {
             let mut followed = Box::pin(followed.map(move |item| (shard, item)).peekable());
-            if until == Until::Now {
-                followed.as_mut().peek().await;
+            // An offset that one shard refuses is none for the others either.
+            if until == Until::Now
+                && let Some((_, Err(refused @ Error::Invalid { .. }))) = followed.as_mut().peek().await
+            {
+                return Err(refused.clone());
             }
-            followed
+            Ok(followed)
         }
     });
-    let items = select_all(join_all(opening).await);
+    let items = select_all(try_join_all(opening).await?);
     let merged = stream::try_unfold((positions, items, is_meant), move |(mut positions, mut items, is_meant)| async move {
         while let Some((shard, item)) = items.next().await {
             let item = item?;

@@ -457,6 +457,15 @@ async fn an_offset_is_a_text_and_back_and_fits_only_its_cluster() {
     }
 }
 
+#[tokio::test]
+async fn an_offset_beyond_one_shard_brings_no_event_of_the_others() {
+    for world in worlds().await {
+        world.persist(&neighbours(1)[0], ["a green apple"]).await;
+        let beyond = "positions:4,3=9".parse().expect("an offset");
+        assert!(matches!(world.read.current_all_events(&beyond).await.err(), Some(Error::Invalid { .. })));
+    }
+}
+
 /// The tag stream goes on through what breaks: nothing is lost, nothing comes twice, and each offset resumes with exactly the rest.
 #[tokio::test]
 async fn a_live_tag_stream_outlives_changes_of_the_leader_and_resumes_from_every_offset() {
