@@ -77,7 +77,7 @@ impl ReadJournal {
     ///
     /// Who asks again after an offset misses nothing, and may be given again what a snapshot has covered: leave out what is not above the last
     /// number of its journal. The stream keeps that number for each journal that it meets, and covered events are still sent to it.
-    /// Going on after an offset costs up to three reads for each journal: a reader that has caught up is better off without snapshots. And each
+    /// Going on after an offset costs up to three reads for each journal: a reader that has caught up is better off without snapshots, where no events are deleted. And each
     /// time it lists all journals of the type, whatever their slices.
     ///
     /// # Errors

@@ -466,6 +466,29 @@ async fn an_offset_beyond_one_shard_brings_no_event_of_the_others() {
     }
 }
 
+#[tokio::test]
+async fn the_parts_of_a_range_of_slices_go_on_from_its_offset_with_exactly_the_rest() {
+    for world in worlds().await {
+        for journal in 0..40 {
+            world.persist_numbered(&format!("j{journal}x"), 1..=2).await;
+        }
+        let after = async |slices, offset: &Offset| -> Vec<_> {
+            let found = world.read.current_events_by_slices(None, slices, offset).await;
+            found.expect("begins").try_collect().await.expect("is read")
+        };
+        let whole = after(0..=1023, &Offset::START).await;
+        let (seen, rest) = whole.split_at(30);
+        let mut parts = Vec::new();
+        for slices in ReadJournal::slice_ranges(3) {
+            parts.extend(after(slices, &seen[29].offset).await);
+        }
+        let [mut parts, mut rest] = [&parts[..], rest].map(|envelopes| envelopes.iter().map(text).collect::<Vec<_>>());
+        parts.sort();
+        rest.sort();
+        assert_eq!(parts, rest);
+    }
+}
+
 /// The tag stream goes on through what breaks: nothing is lost, nothing comes twice, and each offset resumes with exactly the rest.
 #[tokio::test]
 async fn a_live_tag_stream_outlives_changes_of_the_leader_and_resumes_from_every_offset() {
