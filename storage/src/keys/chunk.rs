@@ -88,13 +88,17 @@ pub fn encode(writes: &[StoredWrite]) -> Bytes {
     varint::put(&mut out, writers.len() as u64);
     writers.iter().for_each(|writer| varint::put_bytes(&mut out, writer.as_bytes()));
     let mut before = Before::default();
-    let mut ahead = writes.iter().map(|write| &*write.body);
-    ahead.by_ref().take(BODIES_FETCHED_AHEAD).for_each(prefetch);
-    for (write, writer) in writes.iter().zip(indexes) {
-        ahead.next().into_iter().for_each(prefetch);
+    for (write, writer) in with_bodies_fetched(writes).zip(indexes) {
         before.put(&mut out, write, writer);
     }
     out.into()
+}
+
+/// Goes through writes of a memtable whose bodies are about to be copied.
+pub(crate) fn with_bodies_fetched(writes: &[StoredWrite]) -> impl Iterator<Item = &StoredWrite> {
+    let mut ahead = writes.iter().map(|write| &*write.body);
+    ahead.by_ref().take(BODIES_FETCHED_AHEAD).for_each(prefetch);
+    writes.iter().inspect(move |_| ahead.next().into_iter().for_each(prefetch))
 }
 
 fn index_of<'a>(writers: &mut Vec<&'a WriterId>, writer: &'a WriterId) -> usize {

@@ -171,7 +171,7 @@ impl Inner {
                 })
                 .await?;
         }
-        for write in &memory.writes {
+        for write in chunk::with_bodies_fetched(&memory.writes) {
             if page.push(write)?.is_break() {
                 break;
             }
