@@ -87,7 +87,7 @@ impl Losses {
         };
         let cut = now.first_cut.map(|first| {
             let count = now.cut;
-            format!("{count} journal(s) lack events that are deleted, such as {first:?}; snapshots that stand for them are not exported")
+            format!("{count} journal(s) lack events that are deleted, such as {first:?}; `cairn snapshot export` gives the snapshots that stand for them")
         });
         let gone = now.gone.saturating_sub(self.gone);
         let gone = (gone > 0).then(|| format!("{gone} journal(s) were deleted whole meanwhile, and may be exported in part"));

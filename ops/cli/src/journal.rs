@@ -70,7 +70,7 @@ pub enum JournalCommand {
         #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..))]
         in_flight: u16,
     },
-    /// Write events as JSON lines, which `import --help` explains. No backup: snapshots are not in it, nor journals whose events are all deleted.
+    /// Write events as JSON lines, which `import --help` explains. No backup by itself: snapshots, and journals whose events are all deleted, are for `snapshot export`.
     Export {
         /// The file; `-` is standard output.
         #[arg(default_value = "-")]

@@ -90,9 +90,10 @@ struct LinePayload<'a> {
     event: &'a RawValue,
 }
 
+/// A payload in a line, its bytes in base64.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-struct PayloadText {
+pub struct PayloadText {
     serializer_id: i32,
     #[serde(default)]
     manifest: String,
@@ -191,12 +192,15 @@ fn line_payload(payload: &Payload) -> Option<LinePayload<'_>> {
 }
 
 impl PayloadText {
-    fn decode(self, field: &'static str) -> Result<Payload, LineError> {
+    /// # Errors
+    /// If the bytes of the payload in this field are not base64.
+    pub fn decode(self, field: &'static str) -> Result<Payload, LineError> {
         let bytes = BASE64_STANDARD.decode(self.base64).map_err(|source| LineError::Base64 { field, source })?;
         Ok(Payload { serializer_id: self.serializer_id, manifest: self.manifest, bytes: Bytes::from(bytes) })
     }
 
-    fn encode(payload: &Payload) -> Self {
+    /// As a line has it.
+    pub fn encode(payload: &Payload) -> Self {
         Self {
             serializer_id: payload.serializer_id,
             manifest: payload.manifest.clone(),

@@ -16,6 +16,7 @@ mod exit;
 mod export;
 mod failure;
 mod import;
+mod imported_file;
 mod journal;
 mod lines;
 mod local;

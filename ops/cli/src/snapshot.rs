@@ -1,5 +1,7 @@
 //! `cairn snapshot`: saved states of persistent actors, for operators.
 
+mod transfer;
+
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -15,7 +17,7 @@ use serde::Serialize;
 use crate::connect::connect;
 use crate::destination::Destination;
 use crate::exit::{Exit, Stop};
-use crate::failure;
+use crate::journal::FromNode;
 use crate::output::Row;
 use crate::progress;
 use crate::shared::Shared;
@@ -51,6 +53,23 @@ pub enum SnapshotCommand {
         which: Which,
         #[command(flatten)]
         bounds: Bounds,
+    },
+    /// Save snapshots from JSON lines, each in place of one at the same number. No actor or reader must run until it has ended well; running it again is safe.
+    #[command(after_long_help = transfer::FORMAT)]
+    Import {
+        /// The file; `-` is standard input.
+        file: PathBuf,
+    },
+    /// Write what `journal export` lacks, after it: all snapshots, and the numbers of journals whose events are all deleted. `import --help` explains the lines.
+    Export {
+        /// The file; `-` is standard output.
+        #[arg(default_value = "-")]
+        file: PathBuf,
+        /// Only of journals whose persistence id begins so.
+        #[arg(long, default_value = "")]
+        prefix: String,
+        #[command(flatten)]
+        from: FromNode,
     },
 }
 
@@ -178,34 +197,35 @@ struct DeletedView {
 /// What the cluster refused, or why it could not answer.
 pub async fn run(command: &SnapshotCommand, shared: &Shared) -> anyhow::Result<()> {
     match command {
-        SnapshotCommand::Save(arguments) => save_or_withdraw(arguments, shared).await,
+        SnapshotCommand::Save(arguments) => or_withdraw(async |connected| save(arguments, shared, connected).await).await,
         SnapshotCommand::Load { persistence_id, file, bounds } => {
             signals::unless_stopped(load(persistence_id, file, bounds, shared)).await
         }
         SnapshotCommand::Ls { persistence_id, bounds } => list(persistence_id, bounds, shared).await,
         SnapshotCommand::Delete { persistence_id, which, bounds } => delete(persistence_id, which, bounds, shared).await,
+        SnapshotCommand::Import { file } => {
+            or_withdraw(async |connected| transfer::import_file(file, shared, connected).await).await
+        }
+        SnapshotCommand::Export { file, prefix, from } => {
+            signals::unless_stopped(transfer::export_file(file, prefix, from, shared)).await
+        }
     }
 }
 
-/// Where it is stopped it withdraws its chunks first, unless a second signal gives that up, too.
-async fn save_or_withdraw(arguments: &SaveArguments, shared: &Shared) -> anyhow::Result<()> {
+/// Where saving is stopped, or fails, its chunks are withdrawn first, unless a signal gives that up, too. It leaves its client for that.
+async fn or_withdraw(saving: impl AsyncFnOnce(&mut Option<Cairn>) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let mut connected = None;
-    let saving = async {
-        let bytes = read(&arguments.file)?;
-        save(connected.insert(connect(shared).await?), bytes, arguments, shared).await
-    };
-    let saved = signals::unless_stopped(saving).await;
-    if let (Some(cairn), Err(error)) = (connected, &saved)
-        && failure::exit_of(error) == Exit::Interrupted
-    {
+    let saved = signals::unless_stopped(saving(&mut connected)).await;
+    if let (Some(cairn), Err(_)) = (connected, &saved) {
         signals::unless_stopped(cairn.uploads_ended().map(Ok)).await?;
     }
     saved
 }
 
-async fn save(cairn: &Cairn, bytes: Vec<u8>, arguments: &SaveArguments, shared: &Shared) -> anyhow::Result<()> {
+async fn save(arguments: &SaveArguments, shared: &Shared, connected: &mut Option<Cairn>) -> anyhow::Result<()> {
+    let bytes = read(&arguments.file)?;
     let bytes_total = bytes.len();
-    let journal = cairn.journal(arguments.persistence_id.as_str())?;
+    let journal = connected.insert(connect(shared).await?).journal(arguments.persistence_id.as_str())?;
     let snapshot = NewSnapshot {
         sequence_number: SequenceNumber(arguments.sequence_number),
         payload: Payload { serializer_id: arguments.serializer_id, manifest: arguments.manifest.clone(), bytes: bytes.into() },

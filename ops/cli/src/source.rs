@@ -1,7 +1,7 @@
-//! Where events are read: from whoever leads, or from one given node.
+//! Where events and snapshots are read: from whoever leads, or from one given node.
 
 use cairn_api::Freshness;
-use cairn_client::{Cairn, Error, FollowShard, Journals, Replay};
+use cairn_client::{Cairn, Error, FollowShard, Journal, Journals, Replay};
 use cairn_machine::{PersistenceId, Position, SequenceNumber, ShardId};
 
 /// A place to read from.
@@ -49,13 +49,18 @@ impl Source {
         }
     }
 
+    /// A journal that is read from here.
+    pub fn journal(&self, persistence_id: &PersistenceId) -> Journal {
+        let journal = self.cairn.journal_of(persistence_id.clone()).with_freshness(self.freshness);
+        match &self.node {
+            Some(address) => journal.read_at(address.as_str()),
+            None => journal,
+        }
+    }
+
     /// Events of a journal, in order.
     pub fn replay(&self, persistence_id: &PersistenceId, range: Range) -> Replay {
-        let mut journal = self.cairn.journal_of(persistence_id.clone()).with_freshness(self.freshness);
-        if let Some(address) = &self.node {
-            journal = journal.read_at(address.as_str());
-        }
-        let replay = journal.replay(range.from.0..=range.to.0);
+        let replay = self.journal(persistence_id).replay(range.from.0..=range.to.0);
         if range.include_deleted { replay.include_deleted().start() } else { replay.start() }
     }
 

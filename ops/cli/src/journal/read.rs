@@ -55,7 +55,7 @@ pub struct TailArguments {
 
 impl FromNode {
     /// Where to read.
-    pub(super) async fn source(&self, shared: &Shared) -> anyhow::Result<Source> {
+    pub async fn source(&self, shared: &Shared) -> anyhow::Result<Source> {
         let Some(address) = &self.from_node else { return Ok(Source::cluster(connect(shared).await?)) };
         let node = NodeClient::new(address, shared.deadline)?;
         // If it is none, this says so best.

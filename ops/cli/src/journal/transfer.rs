@@ -5,25 +5,21 @@ use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
-use cairn_client::Error;
 use cairn_machine::{PersistenceId, WriteReply};
 use indicatif::ProgressBar;
 use serde::Serialize;
-use tokio::io::{AsyncBufRead, BufReader};
 
 use super::FromNode;
 use crate::connect::connect;
 use crate::destination::Destination;
 use crate::exit::{Exit, Stop};
 use crate::export::{Losses, Order, export};
-use crate::import::{ImportError, InputWrite, InputWrites, Observer, Pace, import};
+use crate::import::{InputWrite, InputWrites, Observer, Pace, import};
 use crate::output::remark;
 use crate::shared::Shared;
 use crate::source::Source;
-use crate::{failure, progress};
+use crate::{imported_file, progress};
 
-/// What is read from the file at a time, in bytes.
-const READ_BYTES: usize = 256 * 1024;
 /// Atomic writes in one request at most.
 const WRITES_PER_REQUEST_MAX: usize = 64;
 /// Atomic writes read ahead at most.
@@ -79,7 +75,7 @@ impl Observer for Bar {
 /// The first line that is wrong or refused, or why the cluster could not answer. Running it again is safe.
 pub async fn import_file(file: &Path, in_flight: u16, shared: &Shared) -> anyhow::Result<()> {
     // First, as the cluster may be waited for.
-    let (input, bar) = open(file).await.map_err(|error| Stop::input(format!("open {}: {error}", file.display())))?;
+    let (input, bar) = imported_file::open(file).await?;
     let cairn = connect(shared).await.inspect_err(|_| bar.finish_and_clear())?;
     let pace = Pace {
         requests_in_flight_max: usize::from(in_flight),
@@ -89,29 +85,8 @@ pub async fn import_file(file: &Path, in_flight: u16, shared: &Shared) -> anyhow
     let bar = Bar::new(bar);
     let imported = import(InputWrites::new(input), &cairn, &bar, pace).await;
     bar.bar.finish_and_clear();
-    let imported = imported.map_err(|error| stopped(file, error))?;
+    let imported = imported.map_err(|error| imported_file::stopped(file, error))?;
     shared.output.record(&ImportedView { events: imported.events, atomic_writes: imported.atomic_writes })
-}
-
-/// What is imported, and a bar that shows how much of it was read.
-async fn open(file: &Path) -> io::Result<(Box<dyn AsyncBufRead + Unpin>, ProgressBar)> {
-    if file == Path::new("-") {
-        return Ok((Box::new(BufReader::with_capacity(READ_BYTES, tokio::io::stdin())), progress::of_unknown("import")));
-    }
-    let opened = tokio::fs::File::open(file).await?;
-    let about = opened.metadata().await?;
-    // A pipe has no length.
-    let bar = if about.is_file() { progress::of_file("import", about.len()) } else { progress::of_unknown("import") };
-    Ok((Box::new(BufReader::with_capacity(READ_BYTES, bar.wrap_async_read(opened))), bar))
-}
-
-/// Says why an import stopped, and whether it goes on when it is run again: where a write had no answer it does. What is refused or
-/// cannot be read stays so, and standard input is used up.
-fn stopped(file: &Path, error: ImportError<Error>) -> anyhow::Error {
-    let error = anyhow!(error);
-    let goes_on = file != Path::new("-") && matches!(failure::exit_of(&error), Exit::Unavailable | Exit::Unknown);
-    let advice = if goes_on { "; running the same command again continues it" } else { "" };
-    error.context(format!("import {}{advice}", file.display()))
 }
 
 /// Runs `cairn journal export`.
@@ -157,27 +132,4 @@ async fn export_told(
     let events = export(source, prefix, order, out, |count| bar.set_message(format!("{count} events"))).await;
     bar.finish_and_clear();
     events
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_machine::PersistenceId;
-
-    use super::*;
-    use crate::import::InputError;
-
-    #[test]
-    fn only_an_import_that_goes_on_when_it_is_run_again_says_so() {
-        let without_answer = |source| {
-            let persistence_id = PersistenceId::new("a").expect("a good id");
-            ImportError::Write { line: 1, persistence_id, source }
-        };
-        let unavailable = || without_answer(Error::Unavailable { message: String::new() });
-        let says_so = |file, error| stopped(Path::new(file), error).to_string().contains("again");
-        assert!(says_so("events.jsonl", unavailable()));
-        assert!(says_so("events.jsonl", without_answer(Error::Unknown { message: String::new() })));
-        assert!(!says_so("-", unavailable()), "standard input is used up");
-        assert!(!says_so("events.jsonl", without_answer(Error::Invalid { message: String::new() })));
-        assert!(!says_so("events.jsonl", InputError::TooLong { line: 1 }.into()));
-    }
 }

@@ -312,3 +312,32 @@ fn a_reader_that_has_enough_is_no_failure() {
     let said = support::read_to_end(read.stderr.take().expect("a pipe"));
     assert_eq!((read.wait().expect("it is our child").code(), said.as_str()), (Some(0), ""));
 }
+
+#[test]
+fn a_lone_survivor_gives_the_snapshots_and_the_numbers_that_stand_for_its_deleted_events() {
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let endpoints = Cluster::lay_out(temporary.path(), &[]);
+    let mut lost = Cluster::nodes_of(temporary.path(), &endpoints, 3);
+    lost.run(&["journal", "append", "order-1", "one", "two", "three"]).ok();
+    lost.run_with_input(&["snapshot", "save", "order-1", "2", "-"], b"one and two").ok();
+    lost.run(&["journal", "delete-to", "order-1", "2", "--permanent"]).ok();
+    lost.run(&["journal", "append", "order-2", "one", "two"]).ok();
+    lost.run(&["journal", "delete-to", "order-2", "all"]).ok();
+    let survivor = endpoints.split(',').next().expect("there are three");
+    // Behind such a read it has all of that.
+    lost.run(&["journal", "export", "--from-node", survivor]).ok();
+    lost.kill_node(2);
+    lost.kill_node(3);
+
+    let new = Cluster::start();
+    for family in ["journal", "snapshot"] {
+        let file = temporary.path().join(format!("{family}.jsonl"));
+        let file = file.to_str().expect("a temporary path is text");
+        lost.run(&[family, "export", file, "--from-node", survivor, "--local"]).ok();
+        new.run(&[family, "import", file]).ok();
+    }
+    assert_eq!(new.run(&["snapshot", "load", "order-1", "--from", "2", "--to", "2"]).ok(), "one and two");
+    assert_eq!(new.run(&["-o", "json", "journal", "read", "order-1"]).json()["payload"]["text"], "three");
+    assert_eq!(new.run(&["journal", "read", "order-2", "--deleted"]).ok(), "");
+    assert_eq!(new.run(&["-o", "json", "journal", "append", "order-2", "three"]).json()["first"], 3);
+}

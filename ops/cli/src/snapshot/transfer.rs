@@ -1,0 +1,339 @@
+//! `cairn snapshot export` and `import`: snapshots as JSON lines. With those of the events they bring back actors that delete behind their snapshots.
+//!
+//! A journal whose events are all deleted has a line here too, as it has none there: its numbers must not be given again.
+//!
+//! Invariants
+//! - Of a journal that has snapshots all the while one at least is exported: the newest when its turn comes.
+//! - No line of events is taken for a snapshot, nor the other way round: `timestamp` must be here, and must not be there.
+//! - An import deletes no event but its own.
+//! - A wrong line is told when all before it are saved.
+
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use cairn_client::{Cairn, Deletion, Error, Listing, NewSnapshot, Snapshot};
+use cairn_machine::limits::SNAPSHOT_BYTES_MAX;
+use cairn_machine::{Criteria, Event, PersistenceId, SequenceNumber, WriteOutcome, WriterId};
+use futures::{StreamExt, TryStreamExt, stream};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
+use tokio::sync::Semaphore;
+
+use crate::connect::connect;
+use crate::destination::Destination;
+use crate::exit::Stop;
+use crate::import::InputError;
+use crate::journal::FromNode;
+use crate::lines::{LineError, PayloadText};
+use crate::output::remark;
+use crate::shared::Shared;
+use crate::source::Source;
+use crate::{imported_file, progress};
+
+/// What a line holds, for `--help`.
+pub(super) const FORMAT: &str = r#"A line is one snapshot, a JSON object:
+
+{"persistence_id":"a|1","sequence_number":100,"timestamp":1388326658000,"payload":{"serializer_id":4202,"manifest":"state#1","base64":"eyJjZW50cyI6NX0="}}
+
+  persistence_id    its journal
+  sequence_number   the number of the last event that it covers
+  timestamp         kept as it is
+  payload           in `base64` what the actor's serializer writes, and the `serializer_id` and
+                    `manifest` by which the actor knows it
+  metadata          a second payload [default: none]
+
+A journal whose events are all deleted has a line with its highest number. The import stores one event under that number and deletes
+it for good, unless the journal has had events there:
+
+{"persistence_id":"b|1","deleted_to":100}"#;
+
+/// Who writes the event that brings an emptied journal to its number: always the same, so that a second run is the same write again.
+const WRITER: &str = "cairn-import-emptied";
+
+/// Saves at the same time, at most.
+const SAVES_IN_FLIGHT_MAX: usize = 32;
+/// Their bytes; one that is larger goes alone.
+const SAVED_AT_ONCE_BYTES_MAX: u32 = 32 * 1024 * 1024;
+/// Longest line in bytes: the largest snapshot in base64, with room for all else.
+const LINE_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX / 2 * 3;
+
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Text {
+    persistence_id: String,
+    sequence_number: u64,
+    timestamp: i64,
+    payload: PayloadText,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    metadata: Option<PayloadText>,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct EmptiedText {
+    persistence_id: String,
+    deleted_to: u64,
+}
+
+/// What a line says of its journal.
+enum Told {
+    Snapshot(NewSnapshot),
+    EmptiedTo(SequenceNumber),
+}
+
+/// Of lines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+struct Counts {
+    snapshots: u64,
+    emptied_journals: u64,
+}
+
+#[derive(Serialize)]
+struct ExportedView {
+    #[serde(flatten)]
+    counts: Counts,
+    file: PathBuf,
+}
+
+/// Runs `cairn snapshot export`.
+pub(super) async fn export_file(file: &Path, prefix: &str, from: &FromNode, shared: &Shared) -> anyhow::Result<()> {
+    // First, as the cluster may be waited for.
+    let to = Destination::unless_standard_output(file)?;
+    let source = from.source(shared).await?;
+    let Some(mut out) = to else {
+        return export(&source, prefix, io::stdout(), |_| {}).await.map(drop).context("export to standard output");
+    };
+    let bar = progress::of_unknown("export");
+    let counts = export(&source, prefix, &mut out, |count| bar.set_message(format!("{count} snapshots"))).await;
+    bar.finish_and_clear();
+    let counts = counts.with_context(|| format!("export to {}", file.display()))?;
+    out.finish()?;
+    shared.output.record(&ExportedView { counts, file: file.to_owned() })
+}
+
+/// Writes the snapshots of all journals with a prefix, of each the newest first.
+async fn export(source: &Source, prefix: &str, out: impl Write, progress: impl Fn(u64)) -> anyhow::Result<Counts> {
+    let (mut journals, mut out, mut counts) = (source.journals(prefix), BufWriter::new(out), Counts::default());
+    while let Some(Listing { persistence_id, known, snapshots, .. }) = journals.next().await? {
+        if known.highest.0 > 0 && known.deleted_to >= known.highest {
+            write_line(
+                &mut out,
+                &EmptiedText { persistence_id: persistence_id.as_str().to_owned(), deleted_to: known.highest.0 },
+            )?;
+            counts.emptied_journals += 1;
+        }
+        let journal = source.journal(&persistence_id);
+        // One at a time: a load that was begun ahead would pass its deadline while others are written.
+        let mut up_to = (snapshots > 0).then_some(SequenceNumber::MAX);
+        while let Some(sequence_number_max) = up_to
+            && let Some(snapshot) = journal.load_snapshot(Criteria { sequence_number_max, ..Criteria::LATEST }).await?
+        {
+            up_to = snapshot.info.sequence_number.0.checked_sub(1).map(SequenceNumber);
+            write_line(&mut out, &Text::from(snapshot))?;
+            counts.snapshots += 1;
+            progress(counts.snapshots);
+        }
+    }
+    out.flush()?;
+    Ok(counts)
+}
+
+fn write_line(out: &mut impl Write, text: &impl Serialize) -> io::Result<()> {
+    serde_json::to_writer(&mut *out, text)?;
+    out.write_all(b"\n")
+}
+
+impl From<Snapshot> for Text {
+    fn from(snapshot: Snapshot) -> Self {
+        let info = &snapshot.info;
+        Self {
+            persistence_id: info.persistence_id.as_str().to_owned(),
+            sequence_number: info.sequence_number.0,
+            timestamp: info.timestamp,
+            metadata: info.metadata.as_ref().map(PayloadText::encode),
+            payload: PayloadText::encode(&snapshot.into()),
+        }
+    }
+}
+
+/// Runs `cairn snapshot import`; leaves its client in `connected`.
+pub(super) async fn import_file(file: &Path, shared: &Shared, connected: &mut Option<Cairn>) -> anyhow::Result<()> {
+    // First, as the cluster may be waited for.
+    let (input, bar) = imported_file::open(file).await?;
+    let imported = async { import(input, connected.insert(connect(shared).await?)).await }.await;
+    bar.finish_and_clear();
+    shared.output.record(&imported.map_err(|error| imported_file::stopped(file, error))?)
+}
+
+/// Stores what each line tells.
+async fn import(input: impl AsyncBufRead + Unpin, cairn: &Cairn) -> anyhow::Result<Counts> {
+    let room = &Semaphore::new(SAVED_AT_ONCE_BYTES_MAX as usize);
+    let admitted = stream::try_unfold(Lines { input, line: 0 }, |mut lines| async move {
+        let Some((persistence_id, told)) = lines.next().await? else { return anyhow::Ok(None) };
+        let bytes = if let Told::Snapshot(snapshot) = &told { snapshot.payload.bytes.len() } else { 0 };
+        let permit = room.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX).min(SAVED_AT_ONCE_BYTES_MAX)).await;
+        Ok(Some(((lines.line, persistence_id, told, permit.expect("it is never closed")), lines)))
+    });
+    let stored = admitted.map(|admitted| async move {
+        let (line, persistence_id, told, _permit) = admitted?;
+        let is_snapshot = matches!(told, Told::Snapshot(_));
+        let stored = match told {
+            Told::Snapshot(snapshot) => cairn.journal_of(persistence_id.clone()).save_snapshot(snapshot).await.map(drop),
+            Told::EmptiedTo(number) => empty_to(cairn, persistence_id.clone(), number).await,
+        };
+        stored.map(|()| is_snapshot).with_context(|| format!("store line {line}, of {persistence_id:?}"))
+    });
+    let count = |mut counts: Counts, is_snapshot| {
+        *if is_snapshot { &mut counts.snapshots } else { &mut counts.emptied_journals } += 1;
+        std::future::ready(Ok(counts))
+    };
+    stored.buffered(SAVES_IN_FLIGHT_MAX).try_fold(Counts::default(), count).await
+}
+
+/// Brings a journal that has never had an event to a highest number. Any other refuses the write, and stays as it is.
+async fn empty_to(cairn: &Cairn, persistence_id: PersistenceId, sequence_number: SequenceNumber) -> Result<(), Error> {
+    let atomic_writes = vec![vec![Event { sequence_number, ..Event::default() }]];
+    let (writer, after) = (WriterId::new(WRITER)?, Some(SequenceNumber(0)));
+    let write = cairn_client::Write { persistence_id, writer, epoch: None, after, atomic_writes };
+    let reply = cairn.write(&write).await?;
+    if let [WriteOutcome::Stored { .. }] = reply.outcomes[..] {
+        cairn.journal_of(write.persistence_id).delete_to(sequence_number, Deletion::Permanent).await?;
+    } else if reply.highest <= sequence_number {
+        remark(format_args!(
+            "cairn: {:?} has had events here, which stay; where it was exported all are deleted",
+            write.persistence_id
+        ));
+    }
+    Ok(())
+}
+
+/// Reads what lines tell.
+struct Lines<R> {
+    input: R,
+    /// The last one that was read, from 1.
+    line: u64,
+}
+
+impl<R: AsyncBufRead + Unpin> Lines<R> {
+    /// That of the next line which is not empty; none at the end.
+    async fn next(&mut self) -> anyhow::Result<Option<(PersistenceId, Told)>> {
+        loop {
+            self.line += 1;
+            let (line, mut bytes) = (self.line, Vec::new());
+            let read = (&mut self.input).take(LINE_BYTES_MAX + 1).read_until(b'\n', &mut bytes).await;
+            match read.map_err(|source| InputError::Read { line, source })? as u64 {
+                0 => return Ok(None),
+                length if length > LINE_BYTES_MAX => {
+                    return Err(Stop::input(format!("line {line}: longer than any snapshot")).into());
+                }
+                _ if bytes.trim_ascii().is_empty() => {}
+                _ => return Ok(Some(parse(bytes.trim_ascii_end()).map_err(|source| InputError::Line { line, source })?)),
+            }
+        }
+    }
+}
+
+fn parse(line: &[u8]) -> Result<(PersistenceId, Told), LineError> {
+    if let Ok(EmptiedText { persistence_id, deleted_to }) = serde_json::from_slice(line) {
+        return Ok((PersistenceId::new(&*persistence_id)?, Told::EmptiedTo(SequenceNumber(deleted_to))));
+    }
+    let text: Text = serde_json::from_slice(line)?;
+    let snapshot = NewSnapshot {
+        sequence_number: SequenceNumber(text.sequence_number),
+        payload: text.payload.decode("payload")?,
+        metadata: text.metadata.map(|metadata| metadata.decode("metadata")).transpose()?,
+        timestamp: Some(text.timestamp),
+    };
+    Ok((PersistenceId::new(&*text.persistence_id)?, Told::Snapshot(snapshot)))
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_client::memory::MemoryCairn;
+    use cairn_machine::Payload;
+
+    use super::*;
+    use crate::exit::Exit;
+    use crate::failure::exit_of;
+    use crate::lines::Line;
+
+    fn example() -> &'static str {
+        FORMAT.lines().find(|line| line.starts_with('{')).expect("the help has one")
+    }
+
+    async fn exported(cairn: &Cairn, prefix: &str) -> Vec<u8> {
+        let mut lines = Vec::new();
+        export(&Source::cluster(cairn.clone()), prefix, &mut lines, |_| {}).await.expect("is exported");
+        lines
+    }
+
+    #[tokio::test]
+    async fn every_snapshot_comes_to_another_cluster_as_it_was_saved_however_often_it_is_imported() {
+        let (from, to) = (MemoryCairn::new().client(), MemoryCairn::new().client());
+        let payload = |bytes| Payload { serializer_id: 7, manifest: "state#1".to_owned(), bytes: vec![1; bytes].into() };
+        let saved = [("a", 0, 0), ("a", 5, 3), ("a", 9, 600_000), ("b", 1, 10)].map(|(name, number, bytes)| {
+            let metadata = (number == 5).then(|| payload(2));
+            (
+                name,
+                NewSnapshot { sequence_number: SequenceNumber(number), payload: payload(bytes), metadata, timestamp: Some(-4) },
+            )
+        });
+        for (name, snapshot) in &saved {
+            from.journal(*name).expect("a good id").save_snapshot(snapshot.clone()).await.expect("is saved");
+        }
+        let lines = exported(&from, "").await;
+        for _ in 0..2 {
+            assert_eq!(import(&lines[..], &to).await.expect("is imported"), Counts { snapshots: 4, emptied_journals: 0 });
+        }
+        for (name, snapshot) in saved {
+            let criteria = Criteria { sequence_number_max: snapshot.sequence_number, ..Criteria::LATEST };
+            let there = to.journal(name).expect("a good id").load_snapshot(criteria).await;
+            let there = there.expect("is read").expect("is there");
+            let info = there.info.clone();
+            assert_eq!((info.sequence_number, info.timestamp, info.metadata), (snapshot.sequence_number, -4, snapshot.metadata));
+            assert_eq!(Payload::from(there), snapshot.payload);
+        }
+        assert!(exported(&to, "").await == lines);
+        assert_eq!(exported(&to, "b").await.split_inclusive(|byte| *byte == b'\n').count(), 1);
+    }
+
+    #[tokio::test]
+    async fn an_emptied_journal_keeps_its_number_and_one_with_events_of_its_own_keeps_those() {
+        let (from, to) = (MemoryCairn::new().client(), MemoryCairn::new().client());
+        let append = async |cairn: &Cairn, name: &str, count| {
+            let mut writer = cairn.journal(name).expect("a good id").claim().await.expect("nobody else is there");
+            writer.append_all(vec!["an event"; count]).await.expect("they are stored");
+            writer.journal().clone()
+        };
+        for name in ["emptied", "shared"] {
+            append(&from, name, 3).await.delete_to(SequenceNumber::MAX, Deletion::Logical).await.expect("they are deleted");
+        }
+        append(&from, "trimmed", 3).await.delete_to(SequenceNumber(2), Deletion::Logical).await.expect("they are deleted");
+        append(&to, "shared", 1).await;
+        let lines = exported(&from, "").await;
+        for _ in 0..2 {
+            assert_eq!(import(&lines[..], &to).await.expect("is imported"), Counts { snapshots: 0, emptied_journals: 2 });
+            for (name, expected) in [("emptied", (3, 3)), ("shared", (1, 0))] {
+                let known = to.journal(name).expect("a good id").highest().await.expect("is read");
+                assert_eq!((known.highest.0, known.removed_to.0), expected, "{name}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_line_of_events_is_named_when_the_snapshots_before_it_are_saved() {
+        let cairn = MemoryCairn::new().client();
+        let event = r#"{"persistence_id":"b","sequence_number":1,"payload":{"serializer_id":1,"base64":""}}"#;
+        Line::parse(event).expect("it is an event");
+        let error = import(format!("{}\n\n{event}\n", example()).as_bytes(), &cairn).await.expect_err("it is no snapshot");
+        assert_eq!(exit_of(&error), Exit::Input);
+        assert!(error.to_string().starts_with("line 3: missing field `timestamp`"), "{error}");
+        assert_eq!(exported(&cairn, "").await, format!("{}\n", example()).as_bytes());
+    }
+
+    #[test]
+    fn a_line_of_a_snapshot_is_no_event() {
+        Line::parse(example()).expect_err("it has a timestamp");
+    }
+}
