@@ -53,6 +53,11 @@ impl Unusables {
         self.0.is_empty()
     }
 
+    /// Whether one of them may stand for events behind this number.
+    pub(crate) fn may_be_above(&self, last: SequenceNumber) -> bool {
+        self.0.iter().any(|unusable| !matches!(unusable, Unusable::Refused { number, .. } if *number <= last))
+    }
+
     /// One that holds what a state would lack, where no events have these numbers. Before the first event that is replayed deletions have
     /// taken them. Between events a writer may have left them out, but not the number of a snapshot.
     pub(crate) fn needed_for(&self, missing: impl RangeBounds<u64>, is_before_first: bool) -> Option<Unusable> {

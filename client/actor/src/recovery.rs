@@ -100,6 +100,11 @@ impl Recovery {
     fn is_short_of(&self, highest: SequenceNumber) -> bool {
         self.to < highest || self.max < highest.0
     }
+
+    /// Whether no snapshot is beyond its bounds.
+    pub(crate) fn asks_for_newest_snapshot(&self) -> bool {
+        self.criteria == Some(Criteria::LATEST) && self.to >= SequenceNumber::MAX
+    }
 }
 
 /// Why an actor did not come back.
@@ -276,7 +281,7 @@ pub(crate) async fn recover<B: Behavior>(
     }
     context.last_sequence_number = replay.last.max(highest);
     // A snapshot that was not asked for may be all that is left of events that were deleted.
-    let may_lack_snapshot = replay.lacks_first && recovery.criteria != Some(Criteria::LATEST);
+    let may_lack_snapshot = replay.lacks_first && !recovery.asks_for_newest_snapshot();
     let is_partial = may_lack_snapshot || replay.last < highest && recovery.is_short_of(highest);
     Ok(Restored { state, claim, highest, replayed: replay.count, is_partial })
 }

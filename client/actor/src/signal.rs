@@ -87,7 +87,7 @@ pub enum SnapshotError {
     /// The kind of actor has no format for snapshots.
     #[error("this kind of actor has no format for snapshots")]
     NoFormat,
-    /// The actor came back within [bounds](crate::recovery::Recovery) that left events out: its state is not the one at its number.
+    /// The actor or the view came back within [bounds](crate::recovery::Recovery) that left events out: its state is not the one at its number.
     #[error("the state lacks events that the recovery left out")]
     Partial,
     /// The actor has delivered messages, and has not [put them into its state](crate::Behavior::before_snapshot). A recovery from such a

@@ -9,7 +9,7 @@
 //!
 //! Invariants
 //! - Every event is applied once and in order to a state, and none is left out: after a failure the view goes on after the last one, after
-//!   a restart after its snapshot. Events that are deleted before it comes to them it never sees: the log tells of the first such gap.
+//!   a restart after its snapshot. Events that are deleted before it comes to them it never sees: the log tells of the first such gap that an event follows.
 //! - Events and messages are handled one at a time.
 //! - A failing journal does not stop a view: it tries again. Only one that [does not update itself](AutoUpdate::Off) fails with its first update.
 //!

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cairn_client::{Criteria, Error, PersistenceId, SequenceNumber};
+use cairn_client::{Criteria, Error, Payload, PersistenceId, SequenceNumber};
 use futures::FutureExt;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -61,6 +61,10 @@ pub(super) struct Cell<V: View> {
     /// The snapshots in whose place events are replayed.
     unusable: Unusables,
     has_applied: bool,
+    /// Whether the next event is the first of its feed: in a replay a deletion leaves its gap there, a writer anywhere.
+    is_feed_new: bool,
+    /// Whether the state lacks deleted events that a snapshot may hold, which was not asked for or not used: then none is made of it.
+    is_partial: bool,
     timer: Option<Pin<Box<Sleep>>>,
     stash: Stash<Letter<V::Message>>,
     maintenance: Maintenance<V::State>,
@@ -149,6 +153,8 @@ impl<V: View> Cell<V> {
             next_update: None,
             unusable: Unusables::default(),
             has_applied: false,
+            is_feed_new: true,
+            is_partial: false,
             timer: None,
             stash: Stash::new(view_ref.mailbox().clone()),
             maintenance: Maintenance::new(),
@@ -290,13 +296,15 @@ impl<V: View> Cell<V> {
             if self.is_snapshot_needed(last.0 + 1..number.0) {
                 return;
             }
+            let may_lack_snapshot = !self.kind.recovery.asks_for_newest_snapshot() || self.unusable.may_be_above(last);
+            self.is_partial |= may_lack_snapshot && (self.is_feed_new || matches!(self.feed, Feed::Follow(_)));
             self.warn_of_gap(last.0 + 1, number.0 - 1);
         }
         let events = match self.read(stored) {
             Ok(events) => events,
             Err(error) => return self.on_failed(UpdateFailure::Format { number, error }),
         };
-        self.has_applied = true;
+        (self.has_applied, self.is_feed_new) = (true, false);
         if matches!(self.feed, Feed::Follow(_)) {
             self.not_pushed = None;
         }
@@ -403,6 +411,7 @@ impl<V: View> Cell<V> {
     }
 
     fn begin(&mut self, update: Update, waiting: Waiting) {
+        self.is_feed_new = true;
         let events = self.replay(SequenceNumber::MAX, update.max);
         self.feed = Feed::Update(Box::new(Running::new(update, waiting, events, self.kind.update_idle, None)));
     }
@@ -461,9 +470,7 @@ impl<V: View> Cell<V> {
             Step::Unstash(count) => self.stash.bring_back(count),
             Step::Update(update) => self.update(update, Waiting::new()),
             Step::SaveSnapshot => {
-                let codec = self.kind.snapshots.as_ref();
-                let payload = codec.ok_or(SnapshotError::NoFormat).and_then(|codec| Ok(codec.encode(&self.state)?));
-                let source = source_of_snapshot(&self.context.ids().persistence_id);
+                let (payload, source) = (self.snapshot(), source_of_snapshot(&self.context.ids().persistence_id));
                 self.maintenance.save(Origin::Actor, stores, self.context.last_sequence_number, payload, Some(source));
             }
             Step::LoadSnapshot(criteria) => self.maintenance.load(stores, criteria, self.kind.snapshots.clone()),
@@ -471,6 +478,13 @@ impl<V: View> Cell<V> {
             Step::DeleteSnapshots(criteria) => self.maintenance.delete_snapshots(Origin::Actor, stores, criteria),
             Step::Stop => self.is_stopping = true,
         }
+    }
+
+    fn snapshot(&self) -> Result<Payload, SnapshotError> {
+        if self.is_partial {
+            return Err(SnapshotError::Partial);
+        }
+        Ok(self.kind.snapshots.as_ref().ok_or(SnapshotError::NoFormat)?.encode(&self.state)?)
     }
 
     fn put_aside(&mut self, message: V::Message) {

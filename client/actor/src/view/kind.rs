@@ -152,7 +152,8 @@ impl<V: View> ViewKind<V> {
     }
 
     /// What is recovered at start. Later updates have no bounds but their own, and go on behind the last event that was applied: what the
-    /// recovery has left out comes with the next one, after [`Recovery::none`] the whole journal.
+    /// recovery has left out comes with the next one, after [`Recovery::none`] the whole journal. A view that may have passed over
+    /// a snapshot, by its bounds or as it could not be used, and that finds events deleted, or numbers left out where an update begins or while it follows, [saves none](crate::signal::SnapshotError::Partial).
     ///
     /// Akka: `PersistentView.recovery`
     #[must_use]

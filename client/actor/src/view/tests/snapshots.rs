@@ -243,6 +243,22 @@ async fn a_deletion_that_overtakes_the_events_in_the_place_of_a_snapshot_leaves_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_view_that_a_deletion_overtakes_saves_nothing_if_that_was_below_an_unusable_snapshot() {
+    for (unusable, told) in [(4, "Partial"), (1, "saved 4")] {
+        let mut world = World::new(&["a", "b", "c", "d"]).await;
+        save_unreadable(&world, unusable).await;
+        world.store.next([super::Trouble::BreakAfter(1)]);
+        let view = world.view(AutoUpdate::every(seconds(3)));
+        world.expect(&["a-1 at start", &format!("failed: {}", away())]).await;
+        world.actor.journal().delete_to(SequenceNumber(2), Deletion::Permanent).await.unwrap();
+        world.expect(&["c-3", "d-4"]).await;
+        tell(&view, Message::Do(|context| context.save_snapshot())).await;
+        let seen = world.next().await;
+        assert!(seen.contains(told), "{seen}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_view_outlasts_an_outage_that_is_longer_than_its_restarts() {
     let mut world = World::new(&["a"]).await;
     // Three restarts, and some more.
@@ -290,6 +306,21 @@ async fn a_snapshot_above_the_bound_of_the_recovery_is_not_taken() {
     let view = world.spawn(&world.kind().recovery(bounded).auto_update(AutoUpdate::Off));
     world.expect(&["a-1 at start", "b-2 at start"]).await;
     assert_eq!(state(&view).await, ["a", "b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_view_that_has_passed_over_its_snapshot_saves_none_where_its_first_events_are_deleted() {
+    let mut world = World::new(&["a", "b"]).await;
+    let view = world.view(None);
+    tell(&view, Message::Do(|context| context.save_snapshot())).await;
+    world.expect(&["a-1 at start", "b-2 at start", "saved 2, 2"]).await;
+    world.actor.journal().delete_to(SequenceNumber(1), Deletion::Permanent).await.unwrap();
+    let anew = world.spawn(&world.kind().recovery(Recovery::without_snapshot()));
+    tell(&anew, Message::Do(|context| context.save_snapshot())).await;
+    world.expect(&["b-2 at start"]).await;
+    let seen = world.next().await;
+    assert!(seen.contains("Partial"), "{seen}");
+    assert_eq!(state(&world.view(None)).await, ["a", "b"]);
 }
 
 #[tokio::test(start_paused = true)]
