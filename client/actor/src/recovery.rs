@@ -389,8 +389,9 @@ impl<B: Behavior> Replay<'_, B> {
         }
         if recovery.replays() && self.count < recovery.max {
             self.check_missing(self.last.0 + 1..)?;
-            if self.count == 0 && self.last < self.highest && !recovery.is_short_of(self.highest) {
-                self.note_gap(self.highest);
+            let end = self.highest.min(recovery.to);
+            if self.count == 0 && self.last < end {
+                self.note_gap(end);
             }
         }
         Ok(())

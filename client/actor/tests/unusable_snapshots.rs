@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use cairn_actor::actor_ref::{ActorRef, StopReason};
 use cairn_actor::kind::{ActorKind, Supervision};
+use cairn_actor::recovery::Recovery;
 use cairn_actor::store::{JournalStore, SnapshotStore};
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_client::memory::MemoryCairn;
@@ -161,7 +162,7 @@ async fn events_that_are_deleted_are_warned_of_unless_a_snapshot_stands_for_them
 }
 
 #[tokio::test(start_paused = true)]
-async fn numbers_without_events_are_warned_of_also_between_events_and_up_to_a_bound() {
+async fn numbers_without_events_are_warned_of_also_between_events_but_only_of_some() {
     let warnings = Warnings::capture();
     let world = World::new().await;
     // As an import leaves them, if a deletion overtook the export.
@@ -179,6 +180,17 @@ async fn numbers_without_events_are_warned_of_also_between_events_and_up_to_a_bo
     let lines = warnings.lines();
     assert!(lines[0].contains("from=5 to=500") && lines[1].contains("from=502 to=502"), "{lines:?}");
     assert_eq!(lines.len(), 8, "{lines:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_up_to_a_number_that_is_deleted_is_warned_of() {
+    let warnings = Warnings::capture();
+    let world = World::new().await;
+    world.delete_to(3).await;
+    let kind = world.kind().recovery(Recovery { to: SequenceNumber(2), ..Recovery::default() });
+    assert!(state(&world.spawn(&kind)).await.unwrap().is_empty());
+    let lines = warnings.lines();
+    assert!(lines.len() == 1 && lines[0].contains("from=1 to=2"), "{lines:?}");
 }
 
 #[tokio::test(start_paused = true)]
