@@ -136,7 +136,11 @@ impl<V: View> Cell<V> {
 
     /// Takes the newest snapshot that can be used, as soon as one more may recover, and begins the first update.
     async fn start(system: &ActorSystem, kind: &ViewKind<V>, view_ref: &ViewRef<V::Message>) -> Result<Box<Self>, Ending> {
-        let permit = system.view_permit().await;
+        let permit = tokio::select! {
+            biased;
+            permit = system.view_permit() => permit,
+            () = std::future::poll_fn(|cx| view_ref.mailbox().poll_nothing_left(cx)) => return Err(Ending::Stopped),
+        };
         let ids = view_ref.ids();
         let mut view = kind.make(ids);
         let kind = kind.shared().clone();
@@ -244,16 +248,16 @@ impl<V: View> Cell<V> {
     }
 
     fn poll_letter(&mut self, cx: &mut Context<'_>) -> Poll<Input<V>> {
-        let is_awaited = match &self.feed {
-            Feed::Update(running) => running.update.awaits || self.next_update.is_some(),
-            Feed::Idle | Feed::Follow(_) => false,
+        let (is_awaited, has_callers) = match &self.feed {
+            Feed::Update(running) => (running.update.awaits || self.next_update.is_some(), !running.waiting.is_empty()),
+            Feed::Idle | Feed::Follow(_) => (false, false),
         };
         if is_awaited {
             return Poll::Pending;
         }
         match self.stash.poll_take(cx) {
             Poll::Ready(Taken::Command(letter)) => Poll::Ready(Input::Letter(letter)),
-            Poll::Ready(Taken::Asked(Asked::Stop)) => Poll::Ready(Input::Stop),
+            Poll::Ready(Taken::Asked(Asked::Stop)) if !has_callers => Poll::Ready(Input::Stop),
             Poll::Ready(Taken::Asked(_)) | Poll::Pending => Poll::Pending,
         }
     }

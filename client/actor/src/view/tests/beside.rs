@@ -34,3 +34,27 @@ async fn a_view_does_not_start_under_the_id_of_an_actor() {
     let reason = timeout(seconds(60), swapped.stopped()).await;
     assert!(matches!(&reason, Ok(StopReason::Failed(why)) if why.contains("a journal with events")), "{reason:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_view_that_waits_for_its_turn_stops_without_it() {
+    let world = World::new(&["a"]).await;
+    let _taken = world.system.recovery_permit().await;
+    let view = world.view(None);
+    view.stop();
+    assert_eq!(timeout(seconds(1), view.stopped()).await, Ok(StopReason::Done));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_comes_behind_an_update_that_was_asked_for_before() {
+    let mut world = World::new(&["a"]).await;
+    let view = world.view(AutoUpdate::Off);
+    world.expect(&["a-1 at start"]).await;
+    world.persist(&["b"]).await;
+    world.store.next([Trouble::Delay(seconds(5))]);
+    let stopping = async {
+        sleep(seconds(1)).await;
+        view.stop();
+    };
+    let (updated, ()) = tokio::join!(update(&view, Update { awaits: false, ..Update::default() }), stopping);
+    assert_eq!((updated, view.stopped().await), (Ok(2), StopReason::Done));
+}
