@@ -147,7 +147,10 @@ impl<B: Behavior> Actor for Persistent<B> {
     ) -> Result<(), Box<dyn ReplyError>> {
         let Err(error) = message.handle_dyn(self, myself, reply, stop).await else { return Ok(()) };
         match error.downcast_ref() {
-            Some(PersistentError::Full) => Ok(()),
+            Some(PersistentError::Full) => {
+                tracing::warn!(persistence_id = %self.actor.persistence_id(), "no room for a command");
+                Ok(())
+            }
             Some(PersistentError::Ended(StopReason::Done | StopReason::Superseded)) => {
                 *stop = true;
                 Ok(())
