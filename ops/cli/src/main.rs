@@ -14,6 +14,7 @@ mod destination;
 mod dev;
 mod exit;
 mod export;
+mod exported_file;
 mod failure;
 mod import;
 mod imported_file;

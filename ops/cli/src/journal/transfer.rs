@@ -1,7 +1,6 @@
 //! `cairn journal import` and `export`.
 
 use std::cell::Cell;
-use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
@@ -17,8 +16,7 @@ use crate::export::{Losses, Order, export};
 use crate::import::{InputWrite, InputWrites, Observer, Pace, import};
 use crate::output::remark;
 use crate::shared::Shared;
-use crate::source::Source;
-use crate::{imported_file, progress};
+use crate::{exported_file, imported_file, progress};
 
 /// Atomic writes in one request at most.
 const WRITES_PER_REQUEST_MAX: usize = 64;
@@ -105,31 +103,13 @@ pub async fn export_file(file: &Path, prefix: &str, order: Order, from: &FromNod
     let before = Losses::of(&source, prefix).await;
     bar.finish_and_clear();
     let before = before.context("list the journals")?;
-    if let Some(mut out) = to {
-        let events = export_told(&source, prefix, order, &mut out, &progress::of_unknown("export")).await;
-        let events = events.with_context(|| format!("export to {}", file.display()))?;
-        out.finish()?;
+    let exported =
+        exported_file::write(to, file, "events", async |mut out, told| export(&source, prefix, order, &mut out, told).await);
+    if let Some(events) = exported.await? {
         shared.output.record(&ExportedView { events, file: file.to_owned() })?;
-    } else {
-        // Events that come on a terminal show by themselves how it goes on.
-        let bar = if io::stdout().is_terminal() { ProgressBar::hidden() } else { progress::of_unknown("export") };
-        export_told(&source, prefix, order, &mut io::stdout(), &bar).await.context("export to standard output")?;
     }
     if let Some(lacking) = before.lacking(&source, prefix).await {
         remark(format_args!("cairn: {lacking}"));
     }
     Ok(())
-}
-
-/// Exports, tells how many events there are meanwhile, and gives how many there were.
-async fn export_told(
-    source: &Source,
-    prefix: &str,
-    order: Order,
-    out: &mut impl Write,
-    bar: &ProgressBar,
-) -> anyhow::Result<u64> {
-    let events = export(source, prefix, order, out, |count| bar.set_message(format!("{count} events"))).await;
-    bar.finish_and_clear();
-    events
 }

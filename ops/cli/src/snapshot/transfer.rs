@@ -29,7 +29,7 @@ use crate::lines::{LineError, PayloadText};
 use crate::output::remark;
 use crate::shared::Shared;
 use crate::source::Source;
-use crate::{imported_file, progress};
+use crate::{exported_file, imported_file};
 
 /// What a line holds, for `--help`.
 pub(super) const FORMAT: &str = r#"A line is one snapshot, a JSON object:
@@ -101,14 +101,8 @@ pub(super) async fn export_file(file: &Path, prefix: &str, from: &FromNode, shar
     // First, as the cluster may be waited for.
     let to = Destination::unless_standard_output(file)?;
     let source = from.source(shared).await?;
-    let Some(mut out) = to else {
-        return export(&source, prefix, io::stdout(), |_| {}).await.map(drop).context("export to standard output");
-    };
-    let bar = progress::of_unknown("export");
-    let counts = export(&source, prefix, &mut out, |count| bar.set_message(format!("{count} snapshots"))).await;
-    bar.finish_and_clear();
-    let counts = counts.with_context(|| format!("export to {}", file.display()))?;
-    out.finish()?;
+    let exported = exported_file::write(to, file, "snapshots", async |out, told| export(&source, prefix, out, told).await);
+    let Some(counts) = exported.await? else { return Ok(()) };
     shared.output.record(&ExportedView { counts, file: file.to_owned() })
 }
 
