@@ -248,7 +248,8 @@ impl Journal {
     /// A writer without a claim: for those who keep writer, epoch and highest number themselves. Without an epoch the writer is
     /// held to the last 16 writers.
     ///
-    /// Its first write goes alone: only when that is stored the number that it goes on from has proved right, and many may be in flight.
+    /// Its writes go one at a time until one is stored as the journal's last: then the number that it goes on from has proved right, and many may
+    /// be in flight.
     #[must_use]
     pub fn writer(&self, writer: WriterId, epoch: Option<WriterEpoch>, highest: SequenceNumber) -> JournalWriter {
         JournalWriter::new(self.in_the_name_of(&writer, epoch), writer, epoch, highest, Knowledge::Assumed)

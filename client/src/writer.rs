@@ -467,9 +467,9 @@ impl Hears for Core {
             // Given up meanwhile: whatever it says, nobody asks.
             let Some(span) = window.span(ticket) else { return };
             let outcome = match read(answer, span) {
-                Ok(receipt) => {
+                Ok((receipt, highest)) => {
                     *retry = None;
-                    window.stored(ticket, receipt)
+                    window.stored(ticket, receipt, highest)
                 }
                 Err(problem) => {
                     if let (Problem::Passing(failed), Some((node, _))) = (&problem, route) {
@@ -486,23 +486,24 @@ impl Hears for Core {
     }
 }
 
-/// Reads an answer to the write with these numbers.
-fn read(answer: Answer, (first, lasts): (SequenceNumber, Lasts)) -> Result<Receipt, Problem> {
+/// Reads an answer to the write with these numbers: where it was stored, and the journal's highest number.
+fn read(answer: Answer, (first, lasts): (SequenceNumber, Lasts)) -> Result<(Receipt, SequenceNumber), Problem> {
     let reply = reply_to_write(answer?, lasts.count()).map_err(Problem::Refused)?;
     let mut outcomes = reply.outcomes.into_iter();
     let mut next = |first, last| {
         let outcome: WriteOutcome = outcomes.next().expect("as many outcomes as atomic writes");
         appended(outcome, first, last).map_err(Problem::Refused)
     };
-    match lasts {
-        Lasts::One(last) => Ok(Receipt { first: next(first, last)?, rest: Vec::new() }),
+    let receipt = match lasts {
+        Lasts::One(last) => Receipt { first: next(first, last)?, rest: Vec::new() },
         Lasts::Many(lasts) => {
             let firsts = std::iter::once(first).chain(lasts.iter().map(|last| SequenceNumber(last.0 + 1)));
             let mut all = firsts.zip(&lasts).map(|(first, last)| next(first, *last)).collect::<Result<Vec<_>, _>>()?;
             let first = all.remove(0);
-            Ok(Receipt { first, rest: all })
+            Receipt { first, rest: all }
         }
-    }
+    };
+    Ok((receipt, reply.highest))
 }
 
 fn hand_out(outcomes: impl IntoIterator<Item = Outcome>) {

@@ -7,7 +7,8 @@
 //! outcome is sent again, in order, from the first on. Only the first write's own refusal is final.
 //!
 //! A number alone does not tell whose event it is. Whoever assumes a highest number could meet a foreign event there: its first write is
-//! refused, and the second fits. So the first write goes alone until it is stored.
+//! refused, and the second fits. So writes go alone until one is stored and is the journal's last: one that is only
+//! recognised, as an earlier life of the writer has stored it, may have others behind it.
 //!
 //! Invariants
 //! - Numbers are given out without gaps, and a number is given out again only if no write with it can have been stored.
@@ -231,11 +232,13 @@ impl Window {
         }
     }
 
-    /// A write is stored.
-    pub(crate) fn stored(&mut self, ticket: u64, receipt: Receipt) -> Option<Outcome> {
+    /// A write is stored, in a journal whose highest number is this.
+    pub(crate) fn stored(&mut self, ticket: u64, receipt: Receipt, highest: SequenceNumber) -> Option<Outcome> {
         let index = self.landed(ticket)?;
-        self.knowledge = Knowledge::Certain;
         let entry = &mut self.entries[index];
+        if entry.lasts.last() == highest {
+            self.knowledge = Knowledge::Certain;
+        }
         entry.is_stored = true;
         entry.permit = None;
         let waiter = entry.waiter.take();

@@ -313,6 +313,24 @@ async fn a_writer_that_assumes_a_wrong_number_stores_nothing_behind_its_refused_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_first_write_that_is_only_recognised_does_not_prove_an_assumed_number_right() {
+    let cairn = MemoryCairn::new().client();
+    let importer = || cairn.journal("account").unwrap().writer(WriterId::new("importer").unwrap(), None, SequenceNumber(0));
+    let mut earlier = importer();
+    for payload in numbered(2) {
+        earlier.append(payload).await.unwrap();
+    }
+    let mut later = importer();
+    let (same, other) = (later.submit("0").await.unwrap(), later.submit("x").await.unwrap());
+    let behind = later.submit("y").await.unwrap();
+    assert_eq!(same.await.unwrap().first, SequenceNumber(1));
+    for submitted in [other, behind] {
+        assert!(matches!(submitted.await, Err(Error::Conflict { highest: SequenceNumber(2), .. })));
+    }
+    assert_eq!(payloads(&cairn, "account").await, numbered(2));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_writer_that_assumes_the_right_number_has_many_in_flight_after_its_first() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();

@@ -181,7 +181,7 @@ impl World {
         let last = SequenceNumber(request.first.0 + events_in(request.name) - 1);
         match appended(outcome, request.first, last) {
             Ok(first) => {
-                let outcome = self.window.stored(request.ticket, Receipt { first, rest: Vec::new() });
+                let outcome = self.window.stored(request.ticket, Receipt { first, rest: Vec::new() }, last);
                 self.hand_out(outcome);
             }
             Err(error) => self.window.failed(request.ticket, Problem::Refused(error)),
