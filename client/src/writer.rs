@@ -216,7 +216,9 @@ impl JournalWriter {
         self.core.lock().window.abandon(&mut outcomes);
         hand_out(outcomes);
         let Core { journal, writer, epoch, highest, floor, .. } = &*self.core;
-        let resumed = journal.claim_after(writer, *epoch, *highest, self.resuming.clone()).await?.numbering_above(*floor);
+        // Only a snapshot keeps numbers from being used: the highest number that it was made with may have been assumed, and wrong.
+        let covered = if floor > highest { *floor } else { SequenceNumber(0) };
+        let resumed = journal.claim_after(writer, *epoch, *highest, self.resuming.clone()).await?.numbering_above(covered);
         let highest = resumed.submitted();
         self.core = resumed.core;
         self.resuming = self.core.journal.new_writer_id();

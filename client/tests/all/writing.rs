@@ -313,6 +313,17 @@ async fn a_writer_that_assumes_a_wrong_number_stores_nothing_behind_its_refused_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_writer_that_assumed_too_high_a_number_resumes_without_a_gap() {
+    let journal = MemoryCairn::new().client().journal("account").unwrap();
+    let mut earlier = journal.claim().await.unwrap();
+    earlier.append("0").await.unwrap();
+    let mut later = journal.writer(earlier.writer_id().clone(), earlier.epoch(), SequenceNumber(10));
+    assert!(matches!(later.append("1").await, Err(Error::Conflict { highest: SequenceNumber(1), .. })));
+    assert_eq!(later.resume().await.unwrap(), SequenceNumber(1));
+    assert_eq!(later.append("1").await.unwrap().first, SequenceNumber(2));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_first_write_that_is_only_recognised_does_not_prove_an_assumed_number_right() {
     let cairn = MemoryCairn::new().client();
     let importer = || cairn.journal("account").unwrap().writer(WriterId::new("importer").unwrap(), None, SequenceNumber(0));
