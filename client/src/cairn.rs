@@ -216,7 +216,7 @@ impl Cairn {
         persistence_id: &PersistenceId,
         deadline: Instant,
     ) -> Result<OwnedSemaphorePermit, Error> {
-        let shard = Slice::of(persistence_id).shard(self.shards().await?);
+        let shard = Slice::of(persistence_id).shard(self.until(deadline).shards().await?);
         let turns = {
             let mut uploads = self.inner.uploads.lock().unwrap_or_else(PoisonError::into_inner);
             uploads.entry(shard).or_insert_with(|| Arc::new(Semaphore::new(UPLOADS_MAX))).clone()
@@ -248,6 +248,11 @@ impl Cairn {
     /// How long a call may take, all its tries together.
     pub(crate) fn call_deadline(&self) -> Duration {
         self.deadline
+    }
+
+    /// The same client for a step of a call that ends at this moment.
+    pub(crate) fn until(&self, deadline: Instant) -> Self {
+        self.with_deadline(deadline.saturating_duration_since(Instant::now()))
     }
 
     /// When a call that begins now must have ended.

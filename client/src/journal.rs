@@ -208,7 +208,7 @@ impl Journal {
             after: None,
             atomic_writes: Vec::new(),
         };
-        self.client.write(&check).await?.all_stored()?;
+        self.client.until(deadline).write(&check).await?.all_stored()?;
         if known.highest != highest {
             return Err(Error::Conflict { highest: known.highest, writer: known.writer, epoch: known.epoch });
         }

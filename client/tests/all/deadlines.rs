@@ -55,6 +55,21 @@ async fn every_command_tells_unknown_from_unavailable_at_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_large_save_that_has_waited_for_its_turn_has_only_the_rest_of_its_time() {
+    let (cluster, deadline) = (MemoryCairn::with_nodes(1), Duration::from_secs(10));
+    cluster.stop(0);
+    let journal = cluster.builder().deadline(deadline).build().unwrap().journal("account").unwrap();
+    let payload = Payload { bytes: vec![0; 5_000_000].into(), ..Payload::default() };
+    let save_after = async |pause| {
+        tokio::time::sleep(pause).await;
+        let began = tokio::time::Instant::now();
+        let saved = journal.save_snapshot(NewSnapshot { payload: payload.clone(), ..NewSnapshot::default() }).await;
+        assert!(matches!(saved, Err(Error::Unavailable { .. })) && began.elapsed() <= deadline, "{:?}", began.elapsed());
+    };
+    tokio::join!(save_after(Duration::ZERO), save_after(deadline / 2));
+}
+
+#[tokio::test(start_paused = true)]
 async fn appends_that_their_caller_gives_up_do_not_pile_up_beyond_the_deadline() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap();
