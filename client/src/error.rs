@@ -39,7 +39,8 @@ pub enum Error {
         /// The journal's writer.
         writer: WriterId,
     },
-    /// The command may have been executed by an earlier try; what became of it can no longer be known. Read to find out.
+    /// The command may have been executed by an earlier try; what became of it can no longer be known. Read to find out. A writer hears
+    /// this in place of [`Self::Fenced`] where its successor has used its numbers and removed those events for good.
     #[error("what became of an earlier try can no longer be known; nothing was executed now")]
     Forgotten,
     /// Others saved a snapshot at this number before each of many tries of this save.

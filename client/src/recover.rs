@@ -68,6 +68,9 @@ impl RecoverRequest {
 
     /// Claims the journal only if nobody else has since the incarnation that had this epoch; otherwise the recovery ends with
     /// [`Error::Fenced`]. For one that comes back by itself, and is not to displace whoever was started in its place.
+    ///
+    /// Give it a [name](Self::claim_as) too, and keep that until a start has succeeded: one that ended as unknown may have claimed, and would
+    /// fence the next one under another name.
     pub fn former_epoch(mut self, epoch: WriterEpoch) -> Self {
         self.former_epoch = Some(epoch);
         self
