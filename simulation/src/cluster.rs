@@ -74,7 +74,7 @@ impl Cluster {
         self.ask(Request::Ready).await;
     }
 
-    /// The node that leads a shard; waits until there is one.
+    /// The node that leads a shard; waits until there is one that is not cut off, paused, stuck or stopping.
     pub async fn leader(&self, shard: u16) -> NodeId {
         NodeId(self.ask(Request::Leader(shard)).await)
     }

@@ -18,7 +18,8 @@ pub(crate) const FOR_EVER: Duration = Duration::from_secs(100_000);
 pub enum Who {
     /// The one with this node id.
     Node(u64),
-    /// The one that leads this shard; one that runs if nobody does.
+    /// The one that leads this shard; one that runs if nobody does. In a test of your own without a swarm, one that is cut off, paused, stuck
+    /// or stopping already counts as nobody: [wait for the next one](crate::Cluster::leader) to hit that.
     Leader(u16),
     /// The first that runs and does not lead this shard; in a test of your own, one that is not cut off, paused, stuck or stopping already.
     Follower(u16),

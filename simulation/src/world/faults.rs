@@ -403,21 +403,26 @@ impl World {
         let found = match who {
             Who::Node(id) => self.machines.iter().find(|machine| machine.id() == id).cloned(),
             Who::Leader(shard) | Who::Follower(shard) if shard >= self.plan.shards => None,
-            Who::Leader(shard) => self.leader(shard).or_else(|| {
-                let present: Vec<Machine> = self.present().into_iter().map(|id| self.machine(id)).collect();
-                present.iter().find(|machine| machine.node().is_some()).or(present.first()).cloned()
-            }),
+            Who::Leader(shard) => {
+                let present = self.present().into_iter().map(|id| self.machine(id));
+                let candidates = self.leader(shard).into_iter().chain(present);
+                // Who hits the leader twice means two nodes.
+                candidates.min_by_key(|machine| (machine.node().is_none(), self.guests.is_scripted && self.is_out(machine)))
+            }
             Who::Follower(shard) => {
                 let leader = self.leader(shard).map(|leader| leader.id());
                 // Who hits two followers means two.
-                let is_out =
-                    |machine: &Machine| !machine.runs_on() || self.active.iter().any(|active| active.takes_out(machine.id()));
                 let follows = |machine: &&Machine| Some(machine.id()) != leader && machine.node().is_some();
-                self.machines.iter().filter(follows).find(|machine| !(self.guests.are_here() && is_out(machine))).cloned()
+                self.machines.iter().filter(follows).find(|machine| !(self.guests.are_here() && self.is_out(machine))).cloned()
             }
         };
         // Who has left is out of reach.
         found.filter(|machine| !self.roster.retired.contains(&machine.id()))
+    }
+
+    /// Whether a machine is down or stopping, or a fault has made it useless to the others.
+    pub(super) fn is_out(&self, machine: &Machine) -> bool {
+        !machine.runs_on() || self.active.iter().any(|active| active.takes_out(machine.id()))
     }
 
     /// Nodes and clients. The operator is none of them: it has a way of its own to each node.

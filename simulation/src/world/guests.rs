@@ -44,7 +44,7 @@ pub(crate) struct GuestList {
 pub(super) struct Guests {
     count: usize,
     time_max: Duration,
-    is_scripted: bool,
+    pub(super) is_scripted: bool,
     tolerates_panics: bool,
     /// The kinds of faults that have begun, and must strike; none if that is not asked of them.
     due: Option<BTreeSet<&'static str>>,
@@ -182,7 +182,7 @@ impl World {
             }
             Request::Restart(node) => Some(if self.restart(node) { node } else { 0 }),
             Request::Ready => (self.all_ready() && !self.is_stop_due()).then_some(0),
-            Request::Leader(shard) => self.leader(shard).map(|leader| leader.id()),
+            Request::Leader(shard) => self.leader(shard).filter(|leader| !self.is_out(leader)).map(|leader| leader.id()),
             Request::Begun if self.all_ready() || self.now() >= FAULTS_FROM => {
                 self.miss_those_that_are_over();
                 Some(0)

@@ -49,3 +49,15 @@ fn closures_have_their_time_and_no_more_also_while_faults_are_drawn() {
         Ok(())
     });
 }
+
+#[test]
+fn a_leader_that_is_cut_off_is_neither_named_nor_hit_again() {
+    Simulation::new(1).nodes(5).run(|cluster| async move {
+        let first = cluster.partition(Who::Leader(0), Cut::Isolate).await;
+        let second = cluster.leader(0).await;
+        assert_ne!(second, first);
+        assert_eq!(cluster.pause(Who::Leader(0)).await, second);
+        assert!(![first, second].contains(&cluster.crash(Who::Leader(0)).await));
+        Ok(())
+    });
+}
