@@ -34,7 +34,6 @@ pub struct Simulation {
     shards: u16,
     places: Option<usize>,
     swarm: bool,
-    faults: Vec<Scheduled>,
     detail: Detail,
     guests: GuestList,
 }
@@ -51,7 +50,6 @@ impl Simulation {
             shards: 1,
             places: None,
             swarm: false,
-            faults: Vec::new(),
             detail: Detail::Lines,
             guests: GuestList { time_max: TIME_MAX, ..GuestList::default() },
         }
@@ -112,7 +110,7 @@ impl Simulation {
     /// for a time hits a node that is down when it comes up. When the minute of drawn faults ends, all that go on then are healed, yours too.
     #[must_use]
     pub fn fault_at(mut self, at: Duration, lasts: Duration, fault: Fault) -> Self {
-        self.faults.push(Scheduled { at, lasts, fault });
+        self.guests.written.push(Scheduled { at, lasts, fault });
         self
     }
 
@@ -206,7 +204,7 @@ impl Simulation {
                 *client = u16::try_from(dice.number(1, plan.load.clients.into())).expect("one of them");
             }
         }
-        plan.faults.extend(&self.faults);
+        plan.faults.extend(&self.guests.written);
         plan.faults.sort_by_key(|fault| fault.at);
         plan
     }

@@ -91,8 +91,9 @@ impl World {
             self.next_fault += 1;
             let node = self.begin(scheduled);
             self.machines.iter().for_each(|machine| machine.disk().hold_syncs(false));
-            if node.is_none() {
-                self.miss(&scheduled, "could not begin, or had nothing to hit");
+            match node {
+                Some(_) => self.guests.note_planned(&scheduled),
+                None => self.miss(&scheduled, "could not begin, or had nothing to hit"),
             }
         }
     }

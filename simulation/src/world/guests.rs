@@ -31,6 +31,8 @@ pub(crate) struct GuestList {
     pub time_max: Duration,
     /// Every planned fault was written by their owner, and must find what it is to hit.
     pub is_scripted: bool,
+    /// The planned faults that their owner has written; the others were drawn.
+    pub written: Vec<Scheduled>,
     /// A panic that somebody catches does not fail the world.
     pub tolerates_panics: bool,
     /// Nor does a fault that has begun and never struck.
@@ -48,6 +50,9 @@ pub(super) struct Guests {
     tolerates_panics: bool,
     /// The kinds of faults that have begun, and must strike; none if that is not asked of them.
     due: Option<BTreeSet<&'static str>>,
+    written: Vec<Scheduled>,
+    /// The kinds of drawn faults that have begun.
+    drawn: BTreeSet<&'static str>,
     requests: Requests,
     /// Why a guest failed.
     failed: Rc<RefCell<Option<String>>>,
@@ -55,9 +60,9 @@ pub(super) struct Guests {
 
 impl Guests {
     pub(super) fn start(sim: &mut Sim<'_>, plan: &Plan, list: GuestList, ended: &Rc<Cell<u16>>) -> Self {
-        let GuestList { guests, time_max, is_scripted, tolerates_panics, tolerates_faults_in_vain, .. } = list;
+        let GuestList { guests, time_max, is_scripted, written, tolerates_panics, tolerates_faults_in_vain, .. } = list;
         let due = (is_scripted && !tolerates_faults_in_vain).then(BTreeSet::new);
-        let this = Self { count: guests.len(), time_max, is_scripted, tolerates_panics, due, ..Self::default() };
+        let this = Self { count: guests.len(), time_max, is_scripted, tolerates_panics, due, written, ..Self::default() };
         for (number, guest) in (1..).zip(guests) {
             let cluster = Cluster::new(plan, number, this.requests.clone());
             let (failed, ended) = (this.failed.clone(), ended.clone());
@@ -82,6 +87,13 @@ impl Guests {
     /// A fault has begun.
     pub(super) fn expect(&mut self, fault: Fault) {
         self.due.iter_mut().for_each(|due| _ = due.insert(fault.kind()));
+    }
+
+    /// A planned fault has begun.
+    pub(super) fn note_planned(&mut self, planned: &Scheduled) {
+        if !self.written.contains(planned) {
+            self.drawn.insert(planned.fault.kind());
+        }
     }
 
     /// Whether this world has guests in place of the workload.
@@ -140,7 +152,7 @@ impl World {
             );
             return Err(self.violation("H1", what));
         }
-        let kinds = self.faults.len();
+        let kinds = self.faults.keys().filter(|kind| self.guests.drawn.contains(*kind)).count();
         if self.guests.is_scripted || kinds >= KINDS_MIN {
             return Ok(());
         }

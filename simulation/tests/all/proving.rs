@@ -61,3 +61,15 @@ fn a_leader_that_is_cut_off_is_neither_named_nor_hit_again() {
         Ok(())
     });
 }
+
+#[test]
+#[should_panic(expected = "before 4 kinds of faults had struck, after 0")]
+fn faults_of_your_own_do_not_count_for_those_of_a_swarm() {
+    let jump = Fault::ClockJump { who: Who::Node(1), micros: 1_000 };
+    Simulation::new(1).swarm().fault_at(Duration::from_millis(100), Duration::ZERO, jump).run(|cluster| async move {
+        cluster.slow_disk(Who::Node(1), Duration::from_millis(20)).await;
+        cluster.partition(Who::Node(2), Cut::Isolate).await;
+        cluster.crash(Who::Node(3)).await;
+        Ok(())
+    });
+}
