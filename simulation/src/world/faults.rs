@@ -123,7 +123,9 @@ impl World {
             Fault::Replace { .. } => self.losing.is_none() && self.begin_replace(machine.id()),
             Fault::Loss { loss, .. } => self.begin_loss(&machine, loss, lasts),
             Fault::DamagedLog { .. } => self.can_damage_log(&machine),
-            Fault::ClientCutOff { client } => (1..=self.plan.load.clients).contains(&client),
+            Fault::ClientCutOff { client } => {
+                (1..=self.plan.load.clients).contains(&client) && !self.guests.is_aimed_at_in_vain(client)
+            }
             Fault::Partition { cut: Cut::Link(other), .. } | Fault::Flap { cut: Cut::Link(other), .. } => {
                 other != machine.id() && self.present().contains(&other)
             }

@@ -54,6 +54,8 @@ pub(super) struct Guests {
     /// The kinds of drawn faults that have begun.
     drawn: BTreeSet<&'static str>,
     requests: Requests,
+    /// The numbers of those that have ended.
+    gone: Rc<RefCell<BTreeSet<u16>>>,
     /// Why a guest failed.
     failed: Rc<RefCell<Option<String>>>,
 }
@@ -65,7 +67,7 @@ impl Guests {
         let this = Self { count: guests.len(), time_max, is_scripted, tolerates_panics, due, written, ..Self::default() };
         for (number, guest) in (1..).zip(guests) {
             let cluster = Cluster::new(plan, number, this.requests.clone());
-            let (failed, ended) = (this.failed.clone(), ended.clone());
+            let (failed, gone, ended) = (this.failed.clone(), this.gone.clone(), ended.clone());
             sim.client(client_host(number), async move {
                 cluster.begun().await;
                 let outcome = AssertUnwindSafe(async { guest(cluster).await }).catch_unwind().await;
@@ -77,6 +79,7 @@ impl Guests {
                 if let Some(why) = why {
                     failed.borrow_mut().get_or_insert(format!("client-{number}: {why}"));
                 }
+                gone.borrow_mut().insert(number);
                 ended.set(ended.get() + 1);
                 Ok(())
             });
@@ -94,6 +97,11 @@ impl Guests {
         if !self.written.contains(planned) {
             self.drawn.insert(planned.fault.kind());
         }
+    }
+
+    /// Whether a script aims at a closure that has ended.
+    pub(super) fn is_aimed_at_in_vain(&self, number: u16) -> bool {
+        self.is_scripted && self.gone.borrow().contains(&number)
     }
 
     /// Whether this world has guests in place of the workload.

@@ -73,3 +73,13 @@ fn faults_of_your_own_do_not_count_for_those_of_a_swarm() {
         Ok(())
     });
 }
+
+#[test]
+#[should_panic(expected = "had nothing to hit")]
+fn a_closure_that_has_ended_cannot_be_cut_off() {
+    let simulation = Simulation::new(1).client(async |_| Ok(()));
+    simulation.fault_at(Duration::from_secs(4), Duration::from_secs(1), Fault::ClientCutOff { client: 1 }).run(async |_| {
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        Ok(())
+    });
+}
