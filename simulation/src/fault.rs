@@ -193,12 +193,12 @@ pub enum Fault {
     HandOver,
     /// A spare machine is taken in.
     Add,
-    /// A node is taken out for good.
+    /// A node is taken out for good, if three are left, and two of the founders: clients know those alone at first.
     Remove {
         /// Which.
         who: Who,
     },
-    /// A spare machine takes a node's place.
+    /// A spare machine takes a node's place, if two of the founders are left.
     Replace {
         /// Whose.
         who: Who,

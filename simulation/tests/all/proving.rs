@@ -83,3 +83,15 @@ fn a_closure_that_has_ended_cannot_be_cut_off() {
         Ok(())
     });
 }
+
+#[test]
+fn a_cluster_is_ready_for_the_next_change_of_its_members_when_it_says_so() {
+    Simulation::new(1).nodes(5).run(|cluster| async move {
+        for node in [5, 4] {
+            cluster.begin(Fault::Remove { who: Who::Node(node) }).await;
+            cluster.ready().await;
+        }
+        assert_eq!(cluster.client().cluster().status().await?.nodes.len(), 3);
+        Ok(())
+    });
+}
