@@ -107,7 +107,7 @@ impl Cluster {
     /// Starts a node that was killed or stopped; one that runs or is paused goes on as it is.
     ///
     /// # Panics
-    /// If the cluster has no such node.
+    /// If the cluster has no such node, but for one that a swarm has taken out.
     pub async fn restart(&self, node: NodeId) {
         assert!(self.ask(Request::Restart(node.0)).await != 0, "there is no node {node} to start");
     }
@@ -134,7 +134,7 @@ impl Cluster {
     /// If there is nothing that it could hit, as for a node that there is none of, one that is to be killed and is down, a link from a node
     /// to itself, a cut among too few nodes, or one that is
     /// taken in where [none stands by](crate::Simulation::spares); or if it is about who is in the cluster, or about lost files, and one
-    /// before it is not over.
+    /// before it is not over. In a [swarm](crate::Simulation::swarm) drawn faults bring that about, too: there, [try](Self::try_begin_for).
     pub async fn begin(&self, fault: Fault) -> NodeId {
         self.begin_for(fault, if matches!(fault, Fault::Loss { .. }) { BEFORE_LOSS } else { FOR_EVER }).await
     }
@@ -144,9 +144,13 @@ impl Cluster {
     /// # Panics
     /// As there.
     pub async fn begin_for(&self, fault: Fault, lasts: Duration) -> NodeId {
-        let hit = self.ask(Request::Begin { fault, lasts }).await;
-        assert!(hit != 0, "it cannot begin now, or there is nothing that it could hit: {fault:?}");
-        NodeId(hit)
+        let hit = self.try_begin_for(fault, lasts).await;
+        hit.unwrap_or_else(|| panic!("it cannot begin now, or there is nothing that it could hit: {fault:?}"))
+    }
+
+    /// As [`Cluster::begin_for`]; none where that would panic, and nothing has happened then.
+    pub async fn try_begin_for(&self, fault: Fault, lasts: Duration) -> Option<NodeId> {
+        Some(self.ask(Request::Begin { fault, lasts }).await).filter(|hit| *hit != 0).map(NodeId)
     }
 
     /// Makes everything whole again: links, disks, and nodes that are down start. Faults that are planned or drawn for later still come.

@@ -306,12 +306,12 @@ impl World {
         stops.map(|stop| stop.ends.saturating_sub(self.now())).max().unwrap_or_default()
     }
 
-    /// Starts a node that is down, or as soon as it has stopped; false if there is no such node.
+    /// Starts a node that is down, or as soon as it has stopped; false if there is no such node, and no drawn fault can be the reason.
     pub(super) fn restart(&mut self, node: u64) -> bool {
         self.end_those(|active| active.is_stop_of(node));
         let now = self.now();
         self.up_at.entry(node).and_modify(|at| *at = now);
-        self.present().contains(&node)
+        self.present().contains(&node) || !self.guests.is_scripted && self.roster.retired.contains(&node)
     }
 
     /// Whether a node is about to stop, or a rolling restart has yet to come to one.

@@ -95,3 +95,12 @@ fn a_cluster_is_ready_for_the_next_change_of_its_members_when_it_says_so() {
         Ok(())
     });
 }
+
+#[test]
+fn who_only_tries_a_fault_is_told_that_another_one_is_in_its_way() {
+    Simulation::new(1).run(|cluster| async move {
+        let crash = || cluster.try_begin_for(Fault::Crash { who: Who::Node(2), power_cut: false }, Duration::from_secs(1));
+        assert_eq!([crash().await, crash().await].map(|hit| hit.map(|node| node.0)), [Some(2), None]);
+        Ok(())
+    });
+}
