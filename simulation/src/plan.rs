@@ -117,11 +117,11 @@ impl Plan {
     /// The plan of a seed, of so many nodes.
     #[must_use]
     pub fn draw_of(seed: u64, nodes: u64) -> Self {
-        Self::draw_shaped(seed, nodes, None)
+        Self::draw_shaped(seed, nodes, None, 0)
     }
 
-    /// As [`Plan::draw_of`], of so many shards if that is said: its faults aim at all of them, and at no other.
-    pub(crate) fn draw_shaped(seed: u64, nodes: u64, shards: Option<u16>) -> Self {
+    /// As [`Plan::draw_of`], of so many shards if that is said: its faults aim at all of them, and at no other. They may use the spares.
+    pub(crate) fn draw_shaped(seed: u64, nodes: u64, shards: Option<u16>, spares_min: u64) -> Self {
         let dice = Dice::new(seed).stream("plan");
         let mut shape = dice.stream("shape");
         // Drawn in any case, so that the rest of the shape is the seed's.
@@ -136,7 +136,7 @@ impl Plan {
         let mut plan = Self {
             seed,
             nodes,
-            spares: dice.stream("spares").number(0, 3).min(2),
+            spares: dice.stream("spares").number(0, 3).min(2).max(spares_min),
             shards,
             tick: Duration::from_millis(*shape.pick(&[2, 5, 10])),
             latency_max: Duration::from_millis(*shape.pick(&[2, 10, 40])),

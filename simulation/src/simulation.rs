@@ -188,11 +188,11 @@ impl Simulation {
     }
 
     fn plan(&self) -> Plan {
-        let mut plan = Plan::draw_shaped(self.seed, self.nodes, Some(self.shards));
+        let mut plan = Plan::draw_shaped(self.seed, self.nodes, Some(self.shards), self.spares);
         plan.places = self.places;
         plan.load.clients = u16::try_from(self.guests.guests.len()).expect("fewer closures than that");
-        plan.spares = if self.swarm { plan.spares.max(self.spares) } else { self.spares };
         if !self.swarm {
+            plan.spares = self.spares;
             plan.fjall = false;
             plan.faults.clear();
             plan.faults_end = self.guests.time_max;
@@ -228,6 +228,13 @@ mod tests {
             let aimed_at: BTreeSet<_> = (1..=20).flat_map(|seed| plan(seed).faults).filter_map(shard_of).collect();
             assert_eq!(aimed_at, (0..shards).collect());
         }
+    }
+
+    #[test]
+    fn a_swarm_takes_in_spares_that_its_seed_would_not_have() {
+        let plan = |seed| Simulation::new(seed).spares(1).swarm().client(async |_| Ok(())).plan();
+        let mut faults = (1..=100).filter(|seed| Plan::draw(*seed).spares == 0).flat_map(|seed| plan(seed).faults);
+        assert!(faults.any(|scheduled| scheduled.fault == Fault::Add));
     }
 
     #[test]
