@@ -26,7 +26,8 @@ const TIME_MAX: Duration = Duration::from_secs(300);
 ///
 /// The same seed and the same program give the same run, to the letter, if nothing else in the process uses tokio meanwhile, as tests
 /// beside it may: give simulated tests a file of their own under `tests`. Draw from [`Cluster::dice`]: threads of your own escape the seed,
-/// and so does what asks the kernel for randomness past the C library, as `rand` 0.8 and `getrandom` 0.2 do.
+/// and so does what asks the kernel for randomness past the C library, as `rand` 0.8 and `getrandom` 0.2 do. The order of a hash map is the
+/// seed's only if it was made within a closure.
 pub struct Simulation {
     seed: u64,
     nodes: u64,
@@ -105,7 +106,8 @@ impl Simulation {
         self
     }
 
-    /// A fault at a moment, counted from the beginning of the world; the cluster is up after some two seconds. The run fails if no machine
+    /// A fault at a moment, counted from the beginning of the world; the cluster is up after some two seconds, and not before all its nodes
+    /// have met: closures do not wait for one that an early fault keeps from being born. The run fails if no machine
     /// is there then that it could hit, if it is over before the closures begin or all have ended before it, unless faults are [drawn](Self::swarm) as well. What goes on
     /// for a time hits a node that is down when it comes up. When the minute of drawn faults ends, all that go on then are healed, yours too.
     #[must_use]
