@@ -46,3 +46,8 @@ pub fn retried_after_a_foreign_one(
         }
     }
 }
+
+/// The payloads "0", "1" and so on.
+pub fn numbered(count: usize) -> Vec<String> {
+    (0..count).map(|index| index.to_string()).collect()
+}

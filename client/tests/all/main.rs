@@ -1,5 +1,6 @@
 //! The tests of the client against the real rules in memory, in one program: each further one would compile and link gRPC anew.
 
+mod assuming;
 mod cluster;
 mod common;
 mod deadlines;

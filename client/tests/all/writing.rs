@@ -11,11 +11,7 @@ use cairn_client::{Cairn, Connector, Error, Event, NewEvent, Payload, Refusal, S
 use cairn_machine::Command;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::common::{events, fault_writes, payloads};
-
-fn numbered(count: usize) -> Vec<String> {
-    (0..count).map(|index| index.to_string()).collect()
-}
+use crate::common::{events, fault_writes, numbered, payloads};
 
 #[tokio::test(start_paused = true)]
 async fn events_come_back_as_they_were_written() {
@@ -292,68 +288,6 @@ async fn a_conflict_says_the_highest_number_and_ends_those_behind_it() {
     assert_eq!(behind.resume().await.unwrap(), SequenceNumber(3));
     assert_eq!(behind.append("3").await.unwrap().first, SequenceNumber(4));
     assert_eq!(payloads(&cairn, "account").await, numbered(4));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_writer_that_assumes_a_wrong_number_stores_nothing_behind_its_refused_write() {
-    for name in ["importer", "another"] {
-        let cairn = MemoryCairn::new().client();
-        let journal = cairn.journal("account").unwrap();
-        let mut first = journal.writer(WriterId::new("importer").unwrap(), None, SequenceNumber(0));
-        first.append("0").await.unwrap();
-        // The number that its second write expects is there, by somebody else's event.
-        let mut behind = journal.writer(WriterId::new(name).unwrap(), None, SequenceNumber(0));
-        let submitted = [behind.submit("x").await.unwrap(), behind.submit("y").await.unwrap()];
-        for submitted in submitted {
-            let error = submitted.await.unwrap_err();
-            assert!(matches!(error, Error::Conflict { highest: SequenceNumber(1), .. }), "{error:?}");
-        }
-        assert_eq!(payloads(&cairn, "account").await, ["0"]);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_writer_that_assumed_too_high_a_number_resumes_without_a_gap() {
-    let journal = MemoryCairn::new().client().journal("account").unwrap();
-    let mut earlier = journal.claim().await.unwrap();
-    earlier.append("0").await.unwrap();
-    let mut later = journal.writer(earlier.writer_id().clone(), earlier.epoch(), SequenceNumber(10));
-    assert!(matches!(later.append("1").await, Err(Error::Conflict { highest: SequenceNumber(1), .. })));
-    assert_eq!(later.resume().await.unwrap(), SequenceNumber(1));
-    assert_eq!(later.append("1").await.unwrap().first, SequenceNumber(2));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_first_write_that_is_only_recognised_does_not_prove_an_assumed_number_right() {
-    let cairn = MemoryCairn::new().client();
-    let importer = || cairn.journal("account").unwrap().writer(WriterId::new("importer").unwrap(), None, SequenceNumber(0));
-    let mut earlier = importer();
-    for payload in numbered(2) {
-        earlier.append(payload).await.unwrap();
-    }
-    let mut later = importer();
-    let (same, other) = (later.submit("0").await.unwrap(), later.submit("x").await.unwrap());
-    let behind = later.submit("y").await.unwrap();
-    assert_eq!(same.await.unwrap().first, SequenceNumber(1));
-    for submitted in [other, behind] {
-        assert!(matches!(submitted.await, Err(Error::Conflict { highest: SequenceNumber(2), .. })));
-    }
-    assert_eq!(payloads(&cairn, "account").await, numbered(2));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_writer_that_assumes_the_right_number_has_many_in_flight_after_its_first() {
-    let cluster = MemoryCairn::new();
-    let cairn = cluster.client();
-    let mut writer = cairn.journal("account").unwrap().writer(WriterId::new("importer").unwrap(), None, SequenceNumber(0));
-    let mut waiting = Vec::new();
-    for number in 0..10 {
-        waiting.push(writer.submit(number.to_string()).await.unwrap());
-    }
-    for submitted in waiting {
-        submitted.await.unwrap();
-    }
-    assert_eq!(payloads(&cairn, "account").await, numbered(10));
 }
 
 #[tokio::test(start_paused = true)]
