@@ -53,6 +53,7 @@ impl LogWriter {
             shared,
             position,
             written,
+            has_spare: false,
             reached_at: Instant::now(),
             backlog: VecDeque::new(),
             front_entries_taken: 0,
@@ -85,6 +86,8 @@ pub(super) struct WritingLoop {
     position: Position,
     /// Every shard as it stands on disk, or in the batch that is being written.
     written: BTreeMap<ShardId, WrittenShard>,
+    /// Whether the next segment was ready at the last look; only this loop takes it.
+    has_spare: bool,
     /// When it was told last how far the log has come.
     reached_at: Instant,
     /// Taken from the queue, not yet written.
@@ -165,6 +168,7 @@ impl WritingLoop {
             self.committed_waiting.extend(shard.committed.map(|committed| (*id, committed)));
         }
         state.may_sleep = self.position.closed;
+        self.has_spare = state.spare.is_some();
         let stopping = state.stopping;
         drop(state);
         if self.backlog.is_empty() {
@@ -210,13 +214,13 @@ impl WritingLoop {
 
     /// Encodes as much of the backlog as one batch takes, at least one record.
     fn gather(&mut self) -> Batch {
-        let body_bytes_max = self.shared.settings.body_bytes_max();
+        let frame_bytes_max = self.frame_bytes_max();
         let mut batch = Batch::default();
         self.buffer.clear();
         self.buffer.resize(HEADER_BYTES, 0);
         while let Some((operation, done)) = self.backlog.pop_front() {
             let taken = std::mem::take(&mut self.front_entries_taken);
-            let room = (HEADER_BYTES + body_bytes_max).saturating_sub(self.buffer.len());
+            let room = frame_bytes_max.saturating_sub(self.buffer.len());
             let more = encode_operation(&mut self.buffer, &mut batch, &operation, taken, room);
             if let Some(taken) = more {
                 self.front_entries_taken = taken;
@@ -226,6 +230,15 @@ impl WritingLoop {
             self.in_flight.push(done);
         }
         batch
+    }
+
+    /// How long the next batch may be, with its header. Without a next segment no longer than what is left of this one: a purge in it may be
+    /// all that can bring one, and must not wait with what is behind it.
+    fn frame_bytes_max(&self) -> usize {
+        let longest = HEADER_BYTES + self.shared.settings.body_bytes_max();
+        let Some(segment) = self.position.segment.as_ref().filter(|_| !self.has_spare) else { return longest };
+        let left = (segment.files.bytes - segment.offset) as usize;
+        longest.min(left.saturating_sub(self.committed_waiting.len() * RECORD_HEADER_BYTES))
     }
 
     /// Carries a batch over into the state that the next opening frame tells.

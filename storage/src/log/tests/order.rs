@@ -311,16 +311,31 @@ async fn a_full_disk_halts_the_log_and_room_lets_it_go_on() {
     assert_eq!(content(&log, A).await.expect("read").entries, entries(1, 0..40, 300));
 }
 
-#[tokio::test(start_paused = true)]
-async fn what_a_purge_frees_on_a_full_disk_takes_the_append_that_was_queued_behind_it() {
-    let fs = MemoryFs::new();
-    let running = start(&fs, small()).await;
+/// A log of four segments with an entry each, on a disk that has no room for a fifth.
+async fn on_a_full_disk(fs: &MemoryFs) -> Running {
+    let running = start(fs, small()).await;
     let a = running.log.shard(A);
     append(&a, entries(1, 0..3, 3000)).await.expect("append");
     until("the next segment is ready", || running.log.shared.lock().spare.is_some()).await;
     fs.limit_growth(Some(0));
     append(&a, entries(1, 3..4, 3000)).await.expect("append");
     until("the disk is full", || running.log.shared.lock().disk_full).await;
+    running
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_purge_on_a_full_disk_does_not_wait_with_an_append_that_came_with_it() {
+    let running = on_a_full_disk(&MemoryFs::new()).await;
+    let a = running.log.shard(A);
+    let both = async { tokio::try_join!(biased; a.purge(id(1, 2)), append(&a, entries(1, 4..5, 3000))) };
+    tokio::time::timeout(DEADLINE, both).await.expect("the purge makes room").expect("both go on");
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_a_purge_frees_on_a_full_disk_takes_the_append_that_was_queued_behind_it() {
+    let fs = MemoryFs::new();
+    let running = on_a_full_disk(&fs).await;
+    let a = running.log.shard(A);
     fs.hold_syncs(true);
     let first = a.purge(id(1, 2));
     tokio::time::sleep(Duration::from_millis(1)).await;
