@@ -170,6 +170,7 @@ impl Log {
 
     /// Writes the live entries of a shard that lie in older segments into the current one, so that the old ones can go. Says
     /// how many entries it wrote.
+    /// Where the disk has no room for another segment it ends before a step that would take more than half of what is left of the last one.
     ///
     /// # Errors
     /// As the log's.

@@ -1,5 +1,7 @@
 //! Copying forward: a slow shard's live entries move to the current segment, so that old segments can go.
 
+use std::time::Duration;
+
 use cairn_machine::ShardId;
 
 use super::entry::LogEntry;
@@ -12,6 +14,8 @@ use super::shared::{Operation, Shared, State};
 const STEP_BYTES_MAX: usize = 1 << 20;
 /// One step copies at most this many entries.
 const STEP_ENTRIES_MAX: usize = 4096;
+/// So often a copy looks whether the next segment has come: only the writer is told.
+const SPARE_LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// See [`super::Log::copy_forward`].
 pub(super) async fn copy_forward(shared: &Shared, shard: ShardId) -> Result<u64, LogError> {
@@ -29,11 +33,30 @@ pub(super) async fn copy_forward(shared: &Shared, shard: ShardId) -> Result<u64,
             state.check()?;
             plan_step(&state, shard, at..end, target, shared.settings.payload_bytes_max())
         };
+        if !has_room(shared, places.iter().map(|place| place.bytes as usize).sum()).await? {
+            break;
+        }
         at = next;
         let entries = read::fetch(shared, shard, plan).await?;
         copied += submit_step(shared, shard, entries.into_iter().zip(places).collect()).await?;
     }
     Ok(copied)
+}
+
+/// Whether a step of so many bytes leaves as many in the last segment, or another one is ready: purges and deletions would wait behind a copy that
+/// has used it up, which may free none. Waits while that is being made.
+async fn has_room(shared: &Shared, bytes: usize) -> Result<bool, LogError> {
+    loop {
+        {
+            let state = shared.lock();
+            state.check()?;
+            let has_room = state.spare.is_some() || bytes <= state.bytes_left / 2;
+            if has_room || state.disk_full {
+                return Ok(has_room);
+            }
+        }
+        tokio::time::sleep(SPARE_LOOK_INTERVAL).await;
+    }
 }
 
 /// Picks the next entries that lie before segment `target`, and says where to go on. One that was written when entries could be longer

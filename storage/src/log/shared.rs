@@ -73,6 +73,8 @@ pub(super) struct State {
     pub segments: BTreeMap<u32, Segment>,
     /// The segment that is written now.
     pub current: u32,
+    /// What was left of it behind the last batch, in bytes.
+    pub bytes_left: usize,
     /// The newest segment that was begun to be made ready; the current one or the one after it.
     pub newest: u32,
     /// The segment that comes next, ready to be written.
@@ -223,6 +225,7 @@ impl State {
             broken: None,
             stopping: false,
             may_sleep: false,
+            bytes_left: 0,
             disk_full: false,
             shrunk_at: None,
             next_serial: 0,

@@ -37,6 +37,13 @@ pub(super) struct Position {
     pub closed: bool,
 }
 
+impl Position {
+    /// Of the current segment, if there is one.
+    fn bytes_left(&self) -> Option<usize> {
+        self.segment.as_ref().map(|segment| (segment.files.bytes - segment.offset) as usize)
+    }
+}
+
 pub(super) struct CurrentSegment {
     pub number: u32,
     pub files: Arc<SegmentFiles>,
@@ -48,6 +55,7 @@ pub(super) struct CurrentSegment {
 
 impl LogWriter {
     pub(super) fn new(shared: Arc<Shared>, position: Position, written: BTreeMap<ShardId, WrittenShard>, last: LastFile) -> Self {
+        shared.lock().bytes_left = position.bytes_left().unwrap_or(0);
         let preparing = Preparer::new(shared.clone(), last);
         let writing = WritingLoop {
             shared,
@@ -236,8 +244,7 @@ impl WritingLoop {
     /// all that can bring one, and must not wait with what is behind it.
     fn frame_bytes_max(&self) -> usize {
         let longest = HEADER_BYTES + self.shared.settings.body_bytes_max();
-        let Some(segment) = self.position.segment.as_ref().filter(|_| !self.has_spare) else { return longest };
-        let left = (segment.files.bytes - segment.offset) as usize;
+        let Some(left) = self.position.bytes_left().filter(|_| !self.has_spare) else { return longest };
         longest.min(left.saturating_sub(self.committed_waiting.len() * RECORD_HEADER_BYTES))
     }
 
@@ -300,6 +307,7 @@ impl WritingLoop {
                 Effect::Truncated { .. } | Effect::Voted { .. } => {}
             }
         }
+        state.bytes_left = self.position.bytes_left().unwrap_or(0);
         state.completed += self.in_flight.len() as u64;
         state.evict(self.shared.settings.cache_bytes_max);
         if state.free_segments() {
@@ -308,10 +316,7 @@ impl WritingLoop {
     }
 
     fn has_room(&self, body_bytes: usize) -> bool {
-        self.position
-            .segment
-            .as_ref()
-            .is_some_and(|segment| segment.offset as usize + HEADER_BYTES + aligned(body_bytes) <= segment.files.bytes as usize)
+        self.position.bytes_left().is_some_and(|left| HEADER_BYTES + aligned(body_bytes) <= left)
     }
 
     /// Writes what is in the buffer as one frame, with zeros behind it, and syncs. Says where it stands.

@@ -331,6 +331,46 @@ async fn a_purge_on_a_full_disk_does_not_wait_with_an_append_that_came_with_it()
     tokio::time::timeout(DEADLINE, both).await.expect("the purge makes room").expect("both go on");
 }
 
+/// Copies shard A forward on a full disk, where it has so many entries of 100 kB, and B has filled the last segment with so many. Says how many were copied.
+async fn copy_on_a_full_disk(of_a: u64, of_b: u64, is_oldest_shared: bool) -> (Running, u64) {
+    let fs = MemoryFs::new();
+    let running = start(&fs, LogSettings { segment_bytes: 4 << 20, ..small() }).await;
+    let (a, b) = (running.log.shard(A), running.log.shard(B));
+    append(&b, entries(1, 0..1, 30)).await.expect("append");
+    append(&a, entries(1, 0..of_a, 100_000)).await.expect("append");
+    until("the next segment is ready", || running.log.shared.lock().spare.is_some()).await;
+    fs.limit_growth(Some(0));
+    let (last_segment, mut end, mut in_the_last) = (running.log.current_segment() + 1, 1, 0);
+    while in_the_last < of_b {
+        append(&b, entries(1, end..end + 1, 100_000)).await.expect("append");
+        end += 1;
+        in_the_last += u64::from(running.log.current_segment() == last_segment);
+    }
+    until("the disk is full", || running.log.shared.lock().disk_full).await;
+    if !is_oldest_shared {
+        b.purge(id(1, end - 1)).await.expect("purge");
+    }
+    let copied = tokio::time::timeout(DEADLINE, running.log.copy_forward(A)).await.expect("it ends").expect("copy");
+    (running, copied)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_frees_nothing_leaves_room_in_the_last_segment_of_a_full_disk() {
+    for (of_a, of_b) in [(120, 1), (9, 38)] {
+        let (running, copied) = copy_on_a_full_disk(of_a, of_b, true).await;
+        assert!(copied < of_a, "{copied} of {of_a}");
+        let a = running.log.shard(A);
+        tokio::time::timeout(DEADLINE, a.purge(id(1, of_a - 1))).await.expect("nothing is in its way").expect("purge");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_fits_makes_room_on_a_full_disk() {
+    let (running, copied) = copy_on_a_full_disk(15, 1, false).await;
+    assert_eq!(copied, 15);
+    until("the next segment is ready", || running.log.shared.lock().spare.is_some()).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn what_a_purge_frees_on_a_full_disk_takes_the_append_that_was_queued_behind_it() {
     let fs = MemoryFs::new();
