@@ -384,8 +384,9 @@ impl WritingLoop {
     }
 
     async fn wait_for_spare(&mut self) -> Result<Spare, LogError> {
+        let mut has_told = self.position.segment.is_none();
         loop {
-            {
+            let (is_disk_full, is_stopping) = {
                 let mut state = self.shared.lock();
                 if let Some(error) = &state.broken {
                     return Err(error.clone());
@@ -393,9 +394,14 @@ impl WritingLoop {
                 if let Some(spare) = state.spare.take() {
                     return Ok(spare);
                 }
-                if state.stopping && state.disk_full {
-                    return Err(LogError::Stopped);
-                }
+                (state.disk_full, state.stopping)
+            };
+            // It may wait for hours, in which no later frame proves the last ones.
+            if is_disk_full && !std::mem::replace(&mut has_told, true) {
+                self.tell_reached();
+            }
+            if is_disk_full && is_stopping {
+                return Err(LogError::Stopped);
             }
             self.shared.housework.notify_one();
             self.shared.spare_ready.notified().await;

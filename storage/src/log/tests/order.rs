@@ -372,6 +372,21 @@ async fn a_copy_that_fits_makes_room_on_a_full_disk() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_log_that_waits_for_room_has_noted_its_last_batch() {
+    let fs = MemoryFs::new();
+    let running = on_a_full_disk(&fs).await;
+    let a = running.log.shard(A);
+    let name = "0000000004.segment";
+    let early = file_bytes(&fs, name).await;
+    append(&a, entries(1, 4..5, 30)).await.expect("it fits");
+    assert!(tokio::time::timeout(DEADLINE / 2, append(&a, entries(1, 5..6, 3000))).await.is_err(), "it waits for room");
+    running.kill().await;
+    fs.limit_growth(None);
+    overwrite(&fs, name, 0, &early).await;
+    assert!(matches!(open(&fs, small()).await, Err(LogError::Damaged { .. })));
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_a_purge_frees_on_a_full_disk_takes_the_append_that_was_queued_behind_it() {
     let fs = MemoryFs::new();
     let running = on_a_full_disk(&fs).await;
