@@ -218,13 +218,15 @@ impl Preparer {
         }
         let path = segment_path(&self.shared.dir, number);
         let unfinished = path.with_extension(&PREPARING_ENDING[1..]);
-        if let Err(error) = self.fill(&unfinished).await {
-            // What did fit would only keep others from having it.
+        let named = async {
+            self.fill(&unfinished).await?;
+            self.shared.fs.rename(&unfinished, &path).await.map_err(|error| LogError::io("rename", &unfinished, error))
+        };
+        if let Err(error) = named.await {
+            // What did fit would only keep others from having it, and the next try too.
             drop(self.shared.fs.remove(&unfinished).await);
             return Err(Undone::of(error));
         }
-        let renamed = self.shared.fs.rename(&unfinished, &path).await;
-        renamed.map_err(|error| Undone::of(LogError::io("rename", &unfinished, error)))?;
         self.sync_dir().await?;
         let opened = open_segment(&self.shared.fs, path, self.shared.settings.segment_bytes, &self.shared.settings).await;
         let files = opened.map_err(Undone::Broken)?;

@@ -138,6 +138,16 @@ async fn a_segment_that_cannot_be_renamed_on_a_full_disk_stays_the_next_to_go() 
 }
 
 #[tokio::test]
+async fn a_new_segment_that_gets_no_name_on_a_full_disk_gives_its_room_back() {
+    let fs = Cramped::default();
+    let running = start_cramped(&fs).await;
+    fs.refuses.renames.store(true, Ordering::SeqCst);
+    until("the disk is full", || running.log.shared.lock().disk_full).await;
+    let names = fs.list(Path::new(DIR)).await.expect("list");
+    assert!(!names.iter().any(|name| name.ends_with(".preparing")), "{names:?}");
+}
+
+#[tokio::test]
 async fn a_folder_that_does_not_sync_for_want_of_room_breaks_the_log() {
     let fs = Cramped::default();
     let running = start_cramped(&fs).await;
