@@ -388,11 +388,12 @@ impl Replaying {
     fn read(&mut self) -> Result<v1::ReplayResponse, Status> {
         let Replay { persistence_id, from, to, max, include_deleted, .. } = &self.replay;
         let count = MESSAGE_EVENTS_MAX.min(usize::try_from(*max).unwrap_or(usize::MAX));
-        let shown_from = if *include_deleted { *from } else { SequenceNumber(self.begun.deleted_to.0 + 1).max(*from) };
+        let hidden_to = if *include_deleted { self.begun.removed_to } else { self.begun.deleted_to };
+        let shown_from = SequenceNumber(hidden_to.0 + 1).max(*from);
         let events = self.world.look(persistence_id, |store| store.replay_with_deleted(persistence_id, shown_from, *to, count));
         // Behind the read: a removal before it may have taken some of them.
         let head = highest_of(&self.world, persistence_id);
-        if head.removed_to > self.begun.removed_to && head.removed_to >= *from {
+        if head.removed_to > self.begun.removed_to && count > 0 && shown_from <= head.removed_to.min(*to) {
             return Err(Failure::new(Reason::Gone, "events were removed while they were read").into());
         }
         let mut events = events.map_err(|error| damaged(&error))?;

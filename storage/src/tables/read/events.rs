@@ -153,12 +153,12 @@ impl Inner {
         };
         *removed_to = head.removed_to;
         let watermarks = replay.captured.unwrap_or_else(|| Watermarks::from(&head));
-        if head.removed_to > watermarks.removed_to && replay.from <= head.removed_to {
-            return Err(TablesError::Gone { removed_to: head.removed_to });
-        }
         let mut page = Page::new(replay, watermarks, expecting);
         if page.start > page.end || replay.events_max == 0 {
             return Ok(page.going_on_at(None));
+        }
+        if head.removed_to > watermarks.removed_to && page.start <= head.removed_to {
+            return Err(TablesError::Gone { removed_to: head.removed_to });
         }
         let engine_to = memory.previous.unwrap_or(SequenceNumber::MAX);
         if page.start <= engine_to {

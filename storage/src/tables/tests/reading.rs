@@ -119,6 +119,19 @@ async fn a_replay_goes_by_the_watermarks_of_its_first_page() {
 }
 
 #[tokio::test]
+async fn a_removal_of_nothing_that_a_replay_would_show_does_not_end_it() {
+    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    world.append("a", 20).await;
+    world.apply(vec![delete("a", 15, false)]).await;
+    let captured = Some(world.tables().read_events(&id("a"), replay_from(1)).await.expect("reads").watermarks);
+    world.apply(vec![delete("a", 15, true)]).await;
+    assert_eq!(replay_all(world.tables(), &id("a"), Replay { captured, ..replay_from(1) }).await.len(), 5, "they were hidden");
+    world.append("a", 5).await;
+    world.apply(vec![delete("a", 25, true)]).await;
+    assert_eq!(replay_all(world.tables(), &id("a"), Replay { captured, ..replay_from(21) }).await, [], "they came later");
+}
+
+#[tokio::test]
 async fn followers_wake_for_their_journal_and_are_forgotten_when_they_go() {
     let mut settings = small(1_000_000);
     settings.subscriptions_max = 2;
