@@ -225,8 +225,8 @@ impl<B: Behavior> Effect<B> {
     /// one of `persist_async` may be: a snapshot of the state lacks it. No recovery shows them again; what is deleted
     /// [logically](Deletion::Logical) stays on disk, for who asks for it. Behind a
     /// [save](Self::save_snapshot) of whose end the actor has not heard, it is [not made](crate::signal::DeleteError::BehindFailedSave) if
-    /// that fails; nor is a deletion of snapshots. An actor that has delivered messages deletes
-    /// [only behind a snapshot](crate::signal::DeleteError::HoldsDeliveries).
+    /// that fails; nor is a deletion of snapshots, which is not made either behind any deletion of events that fails so, also one of retention.
+    /// An actor that has delivered messages deletes [only behind a snapshot](crate::signal::DeleteError::HoldsDeliveries).
     ///
     /// Akka: `deleteMessages`, `DeleteMessages`
     pub fn delete_events(to: SequenceNumber, deletion: Deletion) -> Self {

@@ -5,6 +5,7 @@
 //! - There is a bound on how many wait: one more is refused, without a wait for the others. So there is on the bytes of their snapshots.
 //! - Refusals, and requests that end at once, take turns with all else that comes to the actor: neither keeps the other waiting for ever.
 //! - An actor's deletion is not made where a save fails of which it had not heard: what it deletes may be all that is left of the state.
+//!   Nor is one of snapshots where a deletion of events fails so: the events that are left would be taken for all.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -57,6 +58,23 @@ pub(crate) enum Origin {
     History,
 }
 
+/// What a deletion behind it relies on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Save,
+    DeleteEvents,
+}
+
+impl Step {
+    fn failed_in<S>(signal: &Signal<S>) -> Option<Self> {
+        match signal {
+            Signal::SnapshotNotSaved { .. } => Some(Self::Save),
+            Signal::EventsNotDeleted { .. } => Some(Self::DeleteEvents),
+            _ => None,
+        }
+    }
+}
+
 /// A request that waits for its turn, and may take so long then.
 type Request<S> = Box<dyn FnOnce(Duration) -> BoxFuture<'static, Signal<S>> + Send>;
 
@@ -76,6 +94,8 @@ struct Requests<S> {
     ends_at: Option<Instant>,
     /// Tells the deletions that wait now of the next save that fails.
     has_save_failed: Option<Arc<AtomicBool>>,
+    /// The same of the next deletion of events.
+    has_deletion_failed: Option<Arc<AtomicBool>>,
     /// The number of the last snapshot that was to be saved, unless that has failed.
     saving_to: SequenceNumber,
     /// One permit a byte of a snapshot.
@@ -94,6 +114,7 @@ impl<S: Send + 'static> Requests<S> {
             held,
             ends_at: None,
             has_save_failed: None,
+            has_deletion_failed: None,
             saving_to: SequenceNumber(0),
             snapshot_room,
         })
@@ -106,12 +127,21 @@ impl<S: Send + 'static> Requests<S> {
         })
     }
 
-    fn note_failed_save(&mut self, number: SequenceNumber) {
-        if let Some(has_save_failed) = self.has_save_failed.take() {
-            has_save_failed.store(true, Ordering::Relaxed);
+    /// Tells the deletions that wait of a step that has failed.
+    fn note(&mut self, signal: &Signal<S>) {
+        let Some(step) = Step::failed_in(signal) else { return };
+        if let Some(has_failed) = self.watched(step).take() {
+            has_failed.store(true, Ordering::Relaxed);
         }
-        if self.saving_to == number {
+        if matches!(signal, Signal::SnapshotNotSaved { number, .. } if *number == self.saving_to) {
             self.saving_to = SequenceNumber(0);
+        }
+    }
+
+    fn watched(&mut self, step: Step) -> &mut Option<Arc<AtomicBool>> {
+        match step {
+            Step::Save => &mut self.has_save_failed,
+            Step::DeleteEvents => &mut self.has_deletion_failed,
         }
     }
 
@@ -191,8 +221,8 @@ impl<S: Send + 'static> Maintenance<S> {
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(Origin, Signal<S>)> {
         let Some(requests) = &mut self.0 else { return Poll::Pending };
         let told = requests.poll(cx);
-        if let Poll::Ready((_, Signal::SnapshotNotSaved { number, .. })) = told {
-            requests.note_failed_save(number);
+        if let Poll::Ready((_, signal)) = &told {
+            requests.note(signal);
         }
         if told.is_pending() && requests.is_empty() && requests.ends_at.is_none() {
             self.0 = None;
@@ -240,15 +270,25 @@ impl<S: Send + 'static> Maintenance<S> {
         requests.waiting.push_back((origin, Box::new(answered)));
     }
 
-    /// Gives what says, when a deletion has its turn, whether a save has failed of which the actor has not heard by now. Other deletions than
-    /// its own follow a save that has ended, or need none.
-    fn watch_saves(&mut self, origin: Origin) -> impl FnOnce() -> bool + Send + use<S> {
+    /// Gives what says, when a deletion has its turn, whether such a step has failed of which the actor has not heard by now. Other deletions than
+    /// its own follow one that has ended, or need none.
+    fn watch(&mut self, step: Step, origin: Origin) -> impl FnOnce() -> bool + Send + use<S> {
         let requests = self.0.as_mut().filter(|_| origin == Origin::Actor);
         let watched = requests.map(|requests| {
-            let is_held = requests.held.iter().any(|signal| matches!(signal, Signal::SnapshotNotSaved { .. }));
-            (is_held, requests.has_save_failed.get_or_insert_default().clone())
+            let is_held = requests.held.iter().any(|signal| Step::failed_in(signal) == Some(step));
+            (is_held, requests.watched(step).get_or_insert_default().clone())
         });
         move || watched.is_some_and(|(is_held, has_failed)| is_held || has_failed.load(Ordering::Relaxed))
+    }
+
+    /// Gives what says, when a deletion of snapshots has its turn, why they stay.
+    fn guard_snapshots(&mut self, origin: Origin) -> impl FnOnce() -> Result<(), Error> + Send + use<S> {
+        let (has_save_failed, has_deletion_failed) = (self.watch(Step::Save, origin), self.watch(Step::DeleteEvents, origin));
+        move || match (has_save_failed(), has_deletion_failed()) {
+            (true, _) => Err(Error::Unavailable { message: DeleteError::BehindFailedSave.to_string() }),
+            (_, true) => Err(Error::Unavailable { message: "the deletion of events before it has failed".to_owned() }),
+            (false, false) => Ok(()),
+        }
     }
 
     /// Saves a snapshot that is bytes already, or tells why it is none.
@@ -288,9 +328,9 @@ impl<S: Send + 'static> Maintenance<S> {
     /// Deletes one snapshot.
     pub(crate) fn delete_snapshot(&mut self, stores: Stores, number: SequenceNumber) {
         let failed = move |error: Error| Signal::SnapshotNotDeleted { number, error };
-        let has_save_failed = self.watch_saves(Origin::Actor);
+        let guard = self.guard_snapshots(Origin::Actor);
         self.push(Origin::Actor, failed, async move {
-            keep_snapshots_if(has_save_failed())?;
+            guard()?;
             stores.store.delete(&stores.persistence_id, number, None, stores.claim.as_ref()).await?;
             Ok(Signal::SnapshotDeleted { number })
         });
@@ -299,9 +339,9 @@ impl<S: Send + 'static> Maintenance<S> {
     /// Deletes snapshots.
     pub(crate) fn delete_snapshots(&mut self, origin: Origin, stores: Stores, criteria: Criteria) {
         let failed = move |error: Error| Signal::SnapshotsNotDeleted { criteria, error };
-        let has_save_failed = self.watch_saves(origin);
+        let guard = self.guard_snapshots(origin);
         self.push(origin, failed, async move {
-            keep_snapshots_if(has_save_failed())?;
+            guard()?;
             stores.store.delete_matching(&stores.persistence_id, criteria, stores.claim.as_ref()).await?;
             Ok(Signal::SnapshotsDeleted { criteria })
         });
@@ -317,7 +357,7 @@ impl<S: Send + 'static> Maintenance<S> {
         deletion: Deletion,
     ) {
         let failed = move |error: DeleteError| Signal::EventsNotDeleted { to, error };
-        let has_save_failed = self.watch_saves(origin);
+        let has_save_failed = self.watch(Step::Save, origin);
         self.push(origin, failed, async move {
             let allowed = allowed?;
             if has_save_failed() {
@@ -327,10 +367,6 @@ impl<S: Send + 'static> Maintenance<S> {
             Ok(Signal::EventsDeleted { to })
         });
     }
-}
-
-fn keep_snapshots_if(has_save_failed: bool) -> Result<(), Error> {
-    if has_save_failed { Err(Error::Unavailable { message: DeleteError::BehindFailedSave.to_string() }) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A snapshot of the retention is waited for (contract 3.7).
+//! A snapshot of the retention is waited for (contract 3.7), and what is deleted behind one.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use cairn_actor::outbox::{Outbox, Redelivery};
 use cairn_actor::retention::Retention;
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_actor::{ActorKind, ActorRef, Behavior, Context, Effect, StopReason, Supervision};
-use cairn_client::Cairn;
 use cairn_client::memory::MemoryCairn;
+use cairn_client::{Cairn, Criteria, Deletion, Error, SequenceNumber};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{Notes, Scripted, Tell, Text, make, persist, scripted, state, system};
@@ -47,6 +47,12 @@ impl World {
         };
         let effect = events.iter().map(one).fold(Effect::none(), Effect::and);
         make(actor, |_, _| effect).await;
+    }
+
+    /// The numbers of the actor's snapshots.
+    async fn snapshots(&self) -> Vec<u64> {
+        let listed = self.cairn.journal("actor").unwrap().snapshots(Criteria::LATEST).await.unwrap();
+        listed.iter().map(|snapshot| snapshot.sequence_number.0).collect()
     }
 
     /// All notes but those of the recovery and of signals.
@@ -154,4 +160,23 @@ async fn an_entity_that_fails_while_it_waits_for_the_snapshot_of_its_recovery_ow
     system(world.store.clone(), 1).entities(kind).get("actor").unwrap().tell(()).await.unwrap();
     sleep(Duration::from_secs(600)).await;
     assert_eq!(world.store.calls(Call::Recover), 1 + 2, "it is restarted twice, and then rests");
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshots_stay_where_the_deletion_of_events_before_theirs_fails() {
+    let world = World::new();
+    let away = Fault::Fail(Error::Unavailable { message: "away".to_owned() });
+    world.store.inject(move |call, _| if call == Call::DeleteTo { away.clone() } else { Fault::None });
+    let actor = world.spawn(Retention::disabled());
+    persist(&actor, "a").await.unwrap();
+    let delete_snapshots = || Effect::delete_snapshots(Criteria::LATEST);
+    let leave_nothing = Effect::save_snapshot()
+        .and(Effect::delete_events(SequenceNumber::MAX, Deletion::Permanent))
+        .and(Effect::delete_snapshot(SequenceNumber(1)))
+        .and(delete_snapshots());
+    for (effect, left) in [(leave_nothing, vec![1]), (delete_snapshots(), vec![])] {
+        make(&actor, |_, _| effect).await;
+        sleep(SAVE_TIME).await;
+        assert_eq!(world.snapshots().await, left, "{:?}", world.notes.all());
+    }
 }
