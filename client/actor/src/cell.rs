@@ -85,7 +85,7 @@ pub(crate) struct Cell<B: Behavior> {
     /// Ends when a write has been in flight for too long.
     patience: LazyTimer,
     maintenance: Maintenance<B::State>,
-    /// In a box, and from the first snapshot that is due on: most actors keep no room for it.
+    /// In a box, and from the first save on: most actors keep no room for it.
     retention: Option<Box<RetentionCycle>>,
     /// Whether events before the last one are being removed, of a kind without history.
     is_removing_history: bool,

@@ -26,11 +26,7 @@ impl<B: Behavior> Cell<B> {
     }
 
     pub(super) fn snapshot_if(&mut self, due: SnapshotDue) -> Save {
-        if due == SnapshotDue::No {
-            return Save::HoldsNothingUp;
-        }
-        let newest = self.context.last_snapshot_number;
-        if !self.retention.get_or_insert_with(|| Box::new(RetentionCycle::after(newest))).begin(due) {
+        if due == SnapshotDue::No || !self.cycle().begin(due) {
             return Save::HoldsNothingUp;
         }
         self.save_snapshot(if due == SnapshotDue::WithRetention { Origin::Cycle } else { Origin::Alone });
@@ -38,10 +34,18 @@ impl<B: Behavior> Cell<B> {
         if will_be_told && self.kind.shared().retention.waits_for_saves() { Save::IsWaitedFor } else { Save::HoldsNothingUp }
     }
 
+    /// Made before the first save of the incarnation, when its newest snapshot is the one that it came back from.
+    fn cycle(&mut self) -> &mut RetentionCycle {
+        self.retention.get_or_insert_with(|| Box::new(RetentionCycle::after(self.context.last_snapshot_number)))
+    }
+
     pub(super) fn maintain(&mut self, maintain: Maintain) {
         let (origin, stores) = (Origin::Actor, self.stores.clone());
         match maintain {
-            Maintain::SaveSnapshot => self.save_snapshot(origin),
+            Maintain::SaveSnapshot => {
+                self.cycle();
+                self.save_snapshot(origin);
+            }
             Maintain::LoadSnapshot(criteria) => {
                 self.maintenance.load(stores, criteria, self.kind.shared().snapshots.clone());
             }

@@ -180,3 +180,20 @@ async fn snapshots_stay_where_the_deletion_of_events_before_theirs_fails() {
         assert_eq!(world.snapshots().await, left, "{:?}", world.notes.all());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_save_by_hand_does_not_make_retention_forget_the_snapshot_that_the_actor_came_back_from() {
+    let (world, retention) = (World::new(), Retention::snapshot_every(2, 3));
+    let persist_all = |count| Effect::persist_all(vec!["a".to_owned(); count]);
+    let by_hand = persist_all(1).then(|_, _| Effect::save_snapshot());
+    for effects in [vec![persist_all(2)], vec![by_hand, persist_all(17)]] {
+        let actor = world.spawn(retention.clone());
+        for effect in effects {
+            make(&actor, |_, _| effect).await;
+            sleep(2 * SAVE_TIME).await;
+        }
+        actor.stop();
+        actor.stopped().await;
+    }
+    assert_eq!(world.snapshots().await, [2, 3, 20]);
+}
