@@ -16,6 +16,9 @@ use tokio::time::Instant;
 
 use crate::delivery::{Delivery, DeliveryId, DeliverySettings, DeliverySnapshot, Tick, TooManyUnconfirmed, UnconfirmedDelivery};
 
+/// Messages in one command at most: an event for each of them is well within what an atomic write may hold.
+const TOLD_AT_ONCE_MAX: usize = 1000;
+
 type Sender<D, M> = Box<dyn FnMut(UnconfirmedDelivery<D, M>) + Send>;
 type Tell<C, D, M> = Box<dyn FnMut(Vec<UnconfirmedDelivery<D, M>>) -> C + Send>;
 
@@ -84,7 +87,7 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
         }
     }
 
-    /// Makes a command of messages that were sent too often in vain; else there is a line in the log.
+    /// Makes a command of messages that were sent too often in vain, a thousand at most; else there is a line in the log.
     ///
     /// Akka: `UnconfirmedWarning`
     #[must_use]
@@ -93,7 +96,7 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
         self
     }
 
-    /// Makes a command of messages that are given up; else there is a line in the log. The actor persists that it gave them up,
+    /// Makes a command of messages that are given up, a thousand at most; else there is a line in the log. The actor persists that it gave them up,
     /// and confirms them in [`applied`](crate::behavior::Behavior::applied): until then snapshots hold them, and a restart sends them again.
     /// It holds none whose confirmation was in the mailbox in time, however long that waits there or for the store, unless the actor puts it
     /// aside, or persists it only behind many handlers that persist. For that, commands wait until the events before it are stored, also behind
@@ -176,26 +179,24 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
                 self.delivery.confirm(given_up.id);
             }
         }
-        let warned = tell(&mut self.on_warning, tick.warnings, &self.persistence_id, "messages are not confirmed");
-        let given_up = tell(&mut self.on_given_up, tick.given_up, &self.persistence_id, "messages are given up");
+        let warned = tell(&mut self.on_warning, &tick.warnings, &self.persistence_id, "messages are not confirmed");
+        let given_up = tell(&mut self.on_given_up, &tick.given_up, &self.persistence_id, "messages are given up");
         warned.into_iter().chain(given_up).collect()
     }
 }
 
-fn tell<C, D, M>(
+fn tell<C, D: Clone, M: Clone>(
     command: &mut Option<Tell<C, D, M>>,
-    deliveries: Vec<UnconfirmedDelivery<D, M>>,
+    deliveries: &[UnconfirmedDelivery<D, M>],
     persistence_id: &PersistenceId,
     what: &str,
-) -> Option<C> {
-    if deliveries.is_empty() {
-        return None;
-    }
-    if command.is_none() {
-        let (first, count) = (deliveries[0].id, deliveries.len());
-        tracing::warn!(%persistence_id, %first, count, "{what}");
-    }
-    command.as_mut().map(|command| command(deliveries))
+) -> Vec<C> {
+    let Some(first) = deliveries.first() else { return Vec::new() };
+    let Some(command) = command else {
+        tracing::warn!(%persistence_id, first = %first.id, count = deliveries.len(), "{what}");
+        return Vec::new();
+    };
+    deliveries.chunks(TOLD_AT_ONCE_MAX).map(|some| command(some.to_vec())).collect()
 }
 
 impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
@@ -261,5 +262,14 @@ mod tests {
             let commands = outbox.give_up(Instant::now() + settings.redeliver_interval);
             assert_eq!((commands.len(), outbox.snapshot().unconfirmed.len()), (kept, kept));
         }
+    }
+
+    #[test]
+    fn many_messages_that_are_given_up_at_once_come_in_commands_that_can_be_persisted() {
+        let settings = DeliverySettings { redeliveries_max: Some(0), ..DeliverySettings::default() };
+        let mut outbox = Outbox::new(PersistenceId::new("payer").unwrap(), settings, drop).on_given_up(|all| all.len());
+        outbox.recovered(Instant::now());
+        (0..2_500).for_each(|_| outbox.deliver("payee", |id| id).unwrap());
+        assert_eq!(outbox.give_up(Instant::now() + settings.redeliver_interval), [1_000, 1_000, 500]);
     }
 }
