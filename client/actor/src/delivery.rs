@@ -211,7 +211,8 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
     /// Akka: `AtLeastOnceDelivery.deliver`, `Deliver`. Destinations are values: there is no path with a wildcard to refuse.
     ///
     /// # Errors
-    /// [`TooManyUnconfirmed`]; also in recovery, if the bound was lowered below what is stored and nothing is ever given up.
+    /// [`TooManyUnconfirmed`]; also in recovery, if more are stored than the bound and nothing is ever given up: as it was lowered, or as
+    /// an earlier run gave messages up without an event.
     pub fn deliver(
         &mut self,
         destination: D,
