@@ -204,6 +204,29 @@ struct Known {
     highest: Option<SequenceNumber>,
     /// Which of the import's writers its events are sent by, from 0.
     writer: usize,
+    /// The last number of the input's last write that is stored.
+    last: Option<SequenceNumber>,
+    /// Whether it was said that the import goes on behind events of others.
+    is_joined: bool,
+}
+
+impl Known {
+    /// Says once that the import goes on behind events of others.
+    fn join(&mut self, persistence_id: &PersistenceId, observer: &impl Observer) {
+        if !std::mem::replace(&mut self.is_joined, true) {
+            observer.joins(persistence_id);
+        }
+    }
+
+    /// Takes note of what is stored. Others may have written into a gap of the input, which a run that has not met them finds out only here.
+    fn note_stored(&mut self, writes: &[InputWrite], outcomes: &[WriteOutcome], observer: &impl Observer) {
+        for (write, outcome) in writes.iter().zip(outcomes) {
+            let WriteOutcome::Stored { previous, .. } = outcome else { return };
+            if self.last.replace(write.atomic_write.last()).is_some_and(|last| last < *previous) {
+                self.join(&write.persistence_id, observer);
+            }
+        }
+    }
 }
 
 fn writer(ordinal: usize) -> WriterId {
@@ -228,6 +251,7 @@ async fn send<T: Target>(
             Err(error) => return (writes, known, Err(error)),
         };
         let stored = reply.outcomes.iter().take_while(|outcome| matches!(outcome, WriteOutcome::Stored { .. })).count();
+        known.note_stored(rest, &reply.outcomes, observer);
         if stored > 0 {
             writers_left = WRITERS;
         }
@@ -239,7 +263,7 @@ async fn send<T: Target>(
                 let is_of_import = writer.as_str().starts_with(WRITER);
                 let goes_on = reply.highest > after && (known.highest.is_none() || is_of_import);
                 if goes_on && !is_of_import {
-                    observer.joins(&rest[0].persistence_id);
+                    known.join(&rest[0].persistence_id, observer);
                 }
                 goes_on
             }

@@ -250,6 +250,9 @@ async fn nothing_is_stored_behind_what_an_actor_has_written_since_the_import_beg
     let id = PersistenceId::new("one").expect("a good id");
     let stored = rules.store.borrow().replay(&id, SequenceNumber(1), SequenceNumber::MAX, 99).expect("stored");
     assert_eq!(stored.len(), 2, "the import's first event, and the actor's");
+    let joined = Joined::default();
+    import(InputWrites::new(text.as_bytes()), &rules, &joined, PACE).await.expect("the numbers are free");
+    assert_eq!(joined.0.take(), [id], "a run that finds it so goes on, and says so");
 }
 
 #[tokio::test]
