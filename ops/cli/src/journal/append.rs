@@ -5,7 +5,9 @@ use std::io;
 use anyhow::{Context, anyhow};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use cairn_client::{Appended, Error, Journal, JournalWriter, NewEvent, Payload, SequenceNumber, check_atomic_write};
+use cairn_client::{
+    Appended, Criteria, Error, HighestReply, Journal, JournalWriter, NewEvent, Payload, SequenceNumber, check_atomic_write,
+};
 use clap::Args;
 use futures::StreamExt;
 use serde::Serialize;
@@ -68,8 +70,11 @@ struct AppendedView {
 pub async fn run(arguments: &AppendArguments, shared: &Shared) -> anyhow::Result<()> {
     let events = arguments.events()?;
     let journal = connect(shared).await?.journal(arguments.persistence_id.as_str())?;
-    let highest = journal.highest().await?.highest;
+    let HighestReply { highest, saves, .. } = journal.highest().await?;
     arguments.check_after(highest)?;
+    if saves.0 > 0 {
+        check_no_snapshot_above(&journal, highest).await?;
+    }
     check_events(&events, highest, arguments.atomic)?;
     let appended = arguments.append(&journal, highest, events).await?;
     let (Some(first), Some(last)) = (appended.first(), appended.last()) else {
@@ -84,6 +89,22 @@ pub async fn run(arguments: &AppendArguments, shared: &Shared) -> anyhow::Result
     });
     // Else it would be taken for the cluster's failure, and appended again.
     told.with_context(|| format!("events {} to {} are stored; write to standard output", first.first, last.last))
+}
+
+/// A recovery from such a snapshot would leave the new events out.
+async fn check_no_snapshot_above(journal: &Journal, highest: SequenceNumber) -> anyhow::Result<()> {
+    let above = Criteria { sequence_number_min: SequenceNumber(highest.0 + 1), ..Criteria::LATEST };
+    let Some(snapshot) = journal.snapshots(above).await?.pop() else { return Ok(()) };
+    // An actor may have written and saved meanwhile.
+    let (number, highest) = (snapshot.sequence_number, journal.highest().await?.highest);
+    if number <= highest {
+        return Ok(());
+    }
+    let message = format!(
+        "a snapshot stands at {number}, above the highest number {highest}: no recovery from it would find the events; \
+         delete it, or import them with numbers above it"
+    );
+    Err(anyhow!(Stop::new(Exit::Refused, message)))
 }
 
 /// Refuses what no writer takes, before anything is stored: events behind the journal's highest number, stored together or each by itself.

@@ -341,3 +341,14 @@ fn a_lone_survivor_gives_the_snapshots_and_the_numbers_that_stand_for_its_delete
     assert_eq!(new.run(&["journal", "read", "order-2", "--deleted"]).ok(), "");
     assert_eq!(new.run(&["-o", "json", "journal", "append", "order-2", "three"]).json()["first"], 3);
 }
+
+#[test]
+fn nothing_is_appended_below_a_snapshot() {
+    let cluster = Cluster::start();
+    cluster.run(&["journal", "append", "order", "one"]).ok();
+    for (snapshot, code) in [("1", 0), ("9", 4)] {
+        cluster.run_with_input(&["snapshot", "save", "order", snapshot, "-"], b"state").ok();
+        let appended = cluster.run(&["journal", "append", "order", "next"]);
+        assert_eq!((appended.code, appended.err.contains("a snapshot stands at 9")), (code, code == 4), "{appended:?}");
+    }
+}
