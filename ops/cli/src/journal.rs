@@ -177,7 +177,8 @@ async fn delete_to(persistence_id: &str, to: DeleteBound, permanent: bool, share
     let deleted = journal.delete_to(to, deletion).await?;
     shared.output.record(&DeletedView {
         persistence_id: persistence_id.to_owned(),
-        deleted_to: deleted.deleted_to.0,
+        // What an earlier deletion has taken beyond it may only be hidden.
+        deleted_to: if permanent { deleted.deleted_to.min(to) } else { deleted.deleted_to }.0,
         highest: deleted.highest.0,
         permanent,
     })

@@ -59,6 +59,8 @@ fn events_are_appended_read_deleted_and_never_numbered_again() {
     assert_eq!(with_deleted.lines().filter(|line| line.contains("DELETED")).count(), 2, "{with_deleted}");
     let exported = cluster.run(&["journal", "export"]);
     assert!(exported.err.contains("1 journal(s) lack") && exported.err.contains("order-1"), "{exported:?}");
+    let erased = cluster.run(&["-o", "json", "journal", "delete-to", "order-1", "1", "--permanent"]).json();
+    assert_eq!(erased["deleted_to"], 1, "the second one is only hidden");
 
     cluster.run(&["journal", "delete-to", "order-1", "all", "--permanent"]).ok();
     assert_eq!(cluster.run(&["journal", "read", "order-1", "--deleted"]).ok(), "");
