@@ -88,7 +88,7 @@ impl Destination {
 fn put_in_place(beside: NamedTempFile, path: &Path) -> io::Result<()> {
     beside.as_file().sync_all()?;
     match beside.persist(path) {
-        Ok(_) => Ok(()),
+        Ok(_) => sync_name(path),
         Err(refused) if refused.error.kind() == io::ErrorKind::ResourceBusy => {
             let written = File::create(path).and_then(|mut there| {
                 io::copy(&mut refused.file.reopen()?, &mut there)?;
@@ -100,6 +100,15 @@ fn put_in_place(beside: NamedTempFile, path: &Path) -> io::Result<()> {
             })
         }
         Err(refused) => Err(refused.error),
+    }
+}
+
+/// Else a power cut may bring back the file that had the name before. Not every folder can be read by who writes to it, or be synced.
+fn sync_name(path: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    match File::open(path.parent().unwrap_or(path)).and_then(|folder| folder.sync_all()) {
+        Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => Ok(()),
+        synced => synced,
     }
 }
 

@@ -1,8 +1,9 @@
 //! A name survives a power cut only once its folder is synced. No test cuts the power of a real disk, and a killed process leaves its page
-//! cache: so this one reads the system calls of a node, and keeps the names that are not safe yet.
+//! cache: so this one reads the system calls of a node and of an export, and keeps the names that are not safe yet.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::support::{Cluster, traces_or_skips};
 
@@ -28,6 +29,12 @@ impl Call<'_> {
     }
 }
 
+/// The arguments of `strace` for the calls that give names, and sync them.
+fn tracing_into(file: &Path) -> [&str; 9] {
+    let calls = "trace=fsync,openat,/^(rename|mkdir)";
+    ["-f", "-qq", "-y", "-e", calls, "-e", "status=successful", "-o", file.to_str().expect("it is text")]
+}
+
 fn is_segment(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "segment")
 }
@@ -41,6 +48,16 @@ struct Names<'a> {
 }
 
 impl<'a> Names<'a> {
+    /// Those that a trace leaves within a folder.
+    fn within(dir: &Path, trace: &'a str) -> Self {
+        let mut names = Self::default();
+        for line in trace.lines().filter(|line| line.contains(dir.to_str().expect("it is text"))) {
+            let (thread, text) = line.split_once(' ').expect("a thread, and its call");
+            names.follow(&Call { thread, text: text.trim_start() });
+        }
+        names
+    }
+
     fn follow(&mut self, call: &Call<'a>) {
         match &call.paths()[..] {
             [] => self.unsynced.retain(|name, _| name.parent() != Some(call.file())),
@@ -82,21 +99,32 @@ fn no_segment_is_written_and_no_version_of_a_table_begins_before_the_names_of_it
     // It is born anew, so that the making of everything is traced.
     std::fs::remove_dir_all(dir.join("node-1")).expect("it has a data directory");
     let trace = dir.join("trace");
-    let (calls, into) = ("trace=fsync,openat,/^(rename|mkdir)", trace.to_str().expect("it is text"));
     // The tracer stands aside, so that it is the node that is stopped.
-    cluster.start_node_under(1, &["strace", "-D", "-f", "-qq", "-y", "-e", calls, "-e", "status=successful", "-o", into]);
+    cluster.start_node_under(1, &[&["strace", "-D"][..], &tracing_into(&trace)].concat());
     cluster.ready();
     // So large that it is kept apart from its key, by the flush of the stop.
     cluster.run(&["journal", "append", "account", &"x".repeat(2_000)]).ok();
     assert_eq!(cluster.stop_node(1), Some(0));
 
-    let (trace, mut names) = (std::fs::read_to_string(&trace).expect("it was traced"), Names::default());
-    for line in trace.lines().filter(|line| line.contains(dir.to_str().expect("it is text"))) {
-        let (thread, text) = line.split_once(' ').expect("a thread, and its call");
-        names.follow(&Call { thread, text: text.trim_start() });
-    }
+    let trace = std::fs::read_to_string(&trace).expect("it was traced");
+    let mut names = Names::within(&dir, &trace);
     assert!(names.segments_named > 0 && names.files_of_values > 0, "nothing was seen in:\n{trace}");
     // The next segment may be in the making, which nothing relies on.
     names.unsynced.retain(|name, _| name.extension().is_none_or(|extension| extension != "preparing"));
     assert!(names.unsynced.is_empty(), "a node that has stopped leaves names that are not safe: {:?}", names.unsynced);
+}
+
+#[test]
+fn an_export_ends_when_its_name_is_synced() {
+    if !traces_or_skips() {
+        return;
+    }
+    let (cluster, temporary) = (Cluster::start(), tempfile::tempdir().expect("a temporary directory"));
+    let dir = temporary.path().canonicalize().expect("it is there");
+    let (trace, file) = (dir.join("trace"), dir.join("events.jsonl"));
+    let mut export = Command::new("strace");
+    export.args(tracing_into(&trace)).args([env!("CARGO_BIN_EXE_cairn"), "journal", "export", "--endpoints", &cluster.endpoints]);
+    assert!(export.arg(&file).output().expect("it runs").status.success());
+    let trace = std::fs::read_to_string(&trace).expect("it was traced");
+    assert!(trace.contains("events.jsonl") && Names::within(&dir, &trace).unsynced.is_empty(), "{trace}");
 }
