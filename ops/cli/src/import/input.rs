@@ -100,7 +100,8 @@ pub enum InputError {
     },
     /// Lines of an atomic write do not follow one another.
     #[error(
-        "line {line}: atomic write {write} of {persistence_id:?} ended on an earlier line; its lines must follow one another"
+        "line {line}: atomic write {write} of {persistence_id:?} ended on an earlier line; its lines must follow one another, \
+         and the earlier ones may be stored by themselves: look at that journal before you import again"
     )]
     Apart {
         /// The line that comes too late, from 1.
