@@ -10,5 +10,6 @@ mod config;
 mod demo;
 mod layering;
 mod membership;
+mod moved_actors;
 mod surroundings;
 mod synced_names;
