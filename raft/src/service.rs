@@ -8,6 +8,8 @@
 //!   below lets nobody through who does not know the cluster's secret. In a cluster without one whoever reaches the port can do harm; that is
 //!   why it listens on loopback then, unless the operator says `insecure`.
 //! - A shard that is not open here neither votes nor answers, and does not make this node look unreachable.
+//! - An append stream is taken only once the core has taken all that came before it. What was handed to a core that waits for its disk stays
+//!   in its queue, and the leader sends the same entries again on each new stream.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -158,6 +160,7 @@ impl Peer for PeerService {
         let shard = first.shard;
         let group = self.group(shard)?;
         let first = admit_append(&group, first, from)?;
+        wait_for_core(&group).await?;
         // What openraft cannot be told, because its input holds requests only, ends the stream with this.
         let (refuse, mut refused) = mpsc::channel::<Status>(1);
         let requests = {
@@ -356,6 +359,15 @@ async fn first_append(incoming: &mut Streaming<proto::AppendRequest>, shards: u1
     let first = tokio::time::timeout(patience, incoming.message()).await;
     let first = first.map_err(|_| Status::deadline_exceeded("nothing came on the append stream"))??;
     first.ok_or_else(|| Status::invalid_argument("an append stream without an append"))
+}
+
+/// Until the core has taken all that was queued for it. Before the stream is answered, and not for long: one that its sender gives up later is
+/// not reset, and what it has not read would take the window of the whole connection.
+async fn wait_for_core(group: &Group) -> Result<(), Status> {
+    match tokio::time::timeout(STREAM_OPEN_MAX, group.life().scope(group.raft().with_raft_state(|_| ()))).await {
+        Ok(answer) => answer.map_err(|fatal| stopped(&fatal)),
+        Err(_) => Err(Status::new(NOT_NOW, "the shard's core is busy with what came before")),
+    }
 }
 
 fn admit_append(group: &Group, message: proto::AppendRequest, from: Party) -> Result<AppendEntriesRequest<Types>, Status> {

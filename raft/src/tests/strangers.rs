@@ -12,7 +12,7 @@ use super::world::{Node, SHARD, World, until};
 use crate::birth::left_out;
 use crate::identity::{Identity, Party};
 use crate::limits::{BEATS_IN_FLIGHT_MAX, RECONNECT_INTERVAL_MIN, STREAM_STALL_MAX};
-use crate::peers::{Behind, PeerConnector, Peers};
+use crate::peers::{Behind, NOT_NOW, PeerConnector, Peers};
 use crate::{Birth, BirthError, Groups, NodeCard, PeerService, Timing, form, proto};
 
 /// A caller with an identity of its choice.
@@ -156,6 +156,28 @@ async fn an_entry_of_a_newer_version_stops_the_shard_and_condemns_nothing() {
         fatal.reason.ends_with("version 2 is not known to this build, which knows up to 1") && !fatal.is_lasting,
         "{fatal:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_append_stream_is_declined_while_the_core_waits_for_its_disk_and_leaves_nothing_in_its_queue() {
+    let world = World::born_here(3, 1).await;
+    world.write("a", 1).await;
+    let (node, sender) = (&world.nodes[0], world.nodes[1].identity());
+    let (term, target) = (node.group().status().term, Party::from(&node.info));
+    node.hold_syncs(true);
+    let voting = tokio::time::timeout(STREAM_STALL_MAX, vote(&world, sender, target, vote_request(term + 1, 2))).await;
+    assert!(voting.is_err(), "it waits for its vote to be synced");
+    // Its term would show that it was taken.
+    let ballot = Some(proto::Ballot { term: term + 1_000, node_id: 2, committed: true });
+    let (peers, message) = (caller(&world, sender), proto::AppendRequest { ballot, ..Default::default() });
+    let mut client = peers.link("peer-1:1").unwrap().client();
+    let refused =
+        client.append(peers.request(tokio_stream::iter([message]), Some(target))).await.expect_err("none stays open unread");
+    assert_eq!(refused.code(), NOT_NOW, "{refused}");
+    node.hold_syncs(false);
+    world.write("a", 2).await;
+    world.converge("a", &[1, 2]).await;
+    assert!(node.group().status().term < term + 1_000);
 }
 
 #[tokio::test]
