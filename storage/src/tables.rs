@@ -236,6 +236,11 @@ impl Tables {
         self.inner.shard
     }
 
+    /// Waits until the apply that is under way has ended, if there is one: it waits for nothing but the engine.
+    pub async fn apply_ended(&self) {
+        drop(self.inner.apply_turn.acquire().await);
+    }
+
     /// What they took on disk when they were opened, in bytes.
     #[must_use]
     pub fn opened_bytes(&self) -> u64 {

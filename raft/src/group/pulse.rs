@@ -48,6 +48,8 @@ async fn silence(raft: &RaftGroup, log: &ShardLog, tables: &Tables) {
     raft.runtime_config().tick(false);
     tracing::warn!(shard = %tables.shard(), "a shard's core is silent: it waits for the disk, or for ever");
     runtime::sleep(SILENT_MAX - ANSWER_MAX).await;
+    // A flush of nothing asks no disk, and says nothing of a read that hangs.
+    tables.apply_ended().await;
     let works = log.synced().await.is_ok() && tables.flush().await.is_ok();
     if !works {
         // Log and tables tell by themselves that they are broken.

@@ -102,6 +102,26 @@ async fn a_leader_whose_disk_hangs_in_a_read_hands_over_although_writes_go_on() 
     assert!(group.status().applied > Some(100), "{:?}", group.status());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_follower_whose_core_waits_behind_a_read_that_hangs_is_not_dead() {
+    let world = World::born_here(3, 1).await;
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    let leader = world.leader().await;
+    let follower = &world.nodes[(leader + 1) % 3];
+    follower.group().tables().flush().await.expect("flushes");
+    follower.held_tables.hold(true);
+    // The journal is in no memory; behind it more commits pile up than the core can hand on.
+    for number in 1..=1_100 {
+        world.write_among(&[leader], "b", number, "b".into()).await;
+        sleep(Duration::from_millis(15)).await;
+    }
+    sleep(Duration::from_secs(120)).await;
+    assert_eq!(*follower.group().failed().borrow(), None);
+    follower.held_tables.hold(false);
+    until("it catches up", || follower.group().status().applied > Some(1_100)).await;
+}
+
 /// As behind the same flush: the next one would hand over too, and so on.
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_tables_stand_still_as_those_of_all_others_do_leads_on() {
