@@ -325,6 +325,11 @@ impl<C> Mailbox<C> {
         self.lock().asked == Asked::Stop
     }
 
+    /// Whether the next incarnation has been started, with a mailbox of its own.
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.lock().is_replaced
+    }
+
     /// In whose name an incarnation claims the journal, and after which epoch alone; none if it takes the journal from anybody.
     pub(crate) fn claimant(&self, new_writer: impl FnOnce() -> WriterId) -> (WriterId, Option<WriterEpoch>) {
         let mut state = self.lock();

@@ -8,7 +8,7 @@ use crate::actor_ref::ActorRef;
 use crate::behavior::Behavior;
 use crate::kind::{ActorKind, Supervision};
 use crate::mailbox::Mailbox;
-use crate::supervisor::{Start, Supervisor};
+use crate::supervisor::{Pause, Start, Supervisor};
 use crate::system::{ActorSystem, parse_persistence_id};
 
 /// The mailbox of the last incarnation.
@@ -20,7 +20,9 @@ type Last<C> = Mutex<Option<Arc<Mailbox<C>>>>;
 /// has since, and else ends as [`Superseded`](crate::StopReason::Superseded). Who wants the journal back makes a new setup. One that was
 /// killed before it had the journal ends so too, and drops what it was sent, once the next one is started.
 ///
-/// Each incarnation has a mailbox of its own: what waits there when it fails is dropped, and whoever asked is told so.
+/// Each incarnation has a mailbox of its own: what waits there when it fails is dropped, and whoever asked is told so. Behind one that
+/// has not reached the store the next one recovers six seconds after that one began to, at the earliest, and keeps its commands until then: so an
+/// outage does not use up the restarts that kameo allows by default, also behind an open circuit breaker.
 #[derive(derive_more::Debug)]
 #[debug("Setup {{ persistence_id: {persistence_id:?}, .. }}")]
 pub struct Setup<B: Behavior> {
@@ -28,12 +30,19 @@ pub struct Setup<B: Behavior> {
     kind: ActorKind<B>,
     persistence_id: String,
     last: Arc<Last<B::Command>>,
+    pause: Pause,
 }
 
 impl<B: Behavior> Clone for Setup<B> {
     fn clone(&self) -> Self {
-        let Self { system, kind, persistence_id, last } = self;
-        Self { system: system.clone(), kind: kind.clone(), persistence_id: persistence_id.clone(), last: last.clone() }
+        let Self { system, kind, persistence_id, last, pause } = self;
+        Self {
+            system: system.clone(),
+            kind: kind.clone(),
+            persistence_id: persistence_id.clone(),
+            last: last.clone(),
+            pause: pause.clone(),
+        }
     }
 }
 
@@ -41,7 +50,7 @@ impl<B: Behavior> Setup<B> {
     /// The first one of an actor. The supervision of its kind does not count.
     pub fn new(system: ActorSystem, kind: ActorKind<B>, persistence_id: impl Into<String>) -> Self {
         let kind = kind.supervision(Supervision::STOP);
-        Self { system, kind, persistence_id: persistence_id.into(), last: Arc::default() }
+        Self { system, kind, persistence_id: persistence_id.into(), last: Arc::default(), pause: Pause::default() }
     }
 
     /// Whose journal it is.
@@ -65,7 +74,7 @@ impl<B: Behavior> Setup<B> {
         };
         let mailbox = Arc::new(mailbox);
         *last = Some(mailbox.clone());
-        Supervisor::new(self.system.clone(), self.kind.clone()).start(mailbox.clone(), Start::AtOnce);
+        Supervisor::new(self.system.clone(), self.kind.clone()).start(mailbox.clone(), Start::After(self.pause.clone()));
         Ok(ActorRef::new(mailbox))
     }
 }

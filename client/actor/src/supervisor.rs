@@ -12,7 +12,7 @@
 use std::any::Any;
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_client::PersistenceId;
@@ -43,8 +43,36 @@ impl<B: Behavior> Clone for Supervisor<B> {
 /// When an actor begins to recover.
 pub(crate) enum Start {
     AtOnce,
+    /// As soon as the pause is over that an earlier incarnation has left, under another framework's supervisor.
+    After(Pause),
     /// When its owner says so.
     Waiting(oneshot::Receiver<Recovery>),
+}
+
+/// Keeps incarnations apart that do not reach the store, where no back-off of ours does: a circuit breaker refuses each at once. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Pause {
+    until: Arc<Mutex<Option<Instant>>>,
+}
+
+impl Pause {
+    /// kameo gives an actor up for good after five restarts, unless more than five seconds lie between two of them.
+    const TIME: Duration = Duration::from_secs(6);
+
+    fn begin_at(&self, moment: Instant) {
+        *self.until.lock().unwrap_or_else(PoisonError::into_inner) = Some(moment + Self::TIME);
+    }
+
+    /// Waits for what is left of it. An error is why the incarnation ends instead of recovering: its claim might take the journal from whoever
+    /// has followed.
+    async fn wait<C>(&self, mailbox: &Mailbox<C>) -> Result<(), StopReason> {
+        let until = *self.until.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(left) = until.and_then(|until| until.checked_duration_since(Instant::now())) else { return Ok(()) };
+        if !back_off(left, mailbox).await {
+            return Err(StopReason::Done);
+        }
+        if mailbox.is_replaced() { Err(StopReason::Superseded) } else { Ok(()) }
+    }
 }
 
 /// What comes after an incarnation.
@@ -98,8 +126,16 @@ impl<B: Behavior> Supervisor<B> {
 
     async fn run(self, mut task: Unfinished<B::Command>, start: Start) {
         let mailbox = &task.mailbox;
+        let mut paced = None;
         let mut recovery = match start {
             Start::AtOnce => self.kind.shared().recovery,
+            Start::After(pause) => {
+                if let Err(reason) = Box::pin(pause.wait(mailbox)).await {
+                    return mailbox.stop(reason);
+                }
+                paced = Some(Box::new((pause, Instant::now())));
+                self.kind.shared().recovery
+            }
             Start::Waiting(started) => {
                 let started = tokio::select! {
                     biased;
@@ -116,6 +152,9 @@ impl<B: Behavior> Supervisor<B> {
             let incarnation = self.incarnation(mailbox, recovery, &mut recovered);
             let ending = AssertUnwindSafe(incarnation).catch_unwind().await;
             let ending = ending.unwrap_or_else(|panic| Ending::Failed(panic_message(panic.as_ref())));
+            if let (Ending::Unreached(_), Some((pause, began))) = (&ending, paced.as_deref()) {
+                pause.begin_at(*began);
+            }
             if recovered.is_some() {
                 // The owner's bounds would leave out what was persisted since.
                 recovery = self.kind.shared().recovery;

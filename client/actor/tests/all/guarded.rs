@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_actor::circuit_breaker::{CircuitBreakerSettings, CircuitState, Guard, GuardedStore};
 use cairn_actor::kind::WriteRetry;
 use cairn_actor::store::JournalStore;
-use cairn_actor::{StopReason, Supervision};
+use cairn_actor::{Setup, StopReason, Supervision};
 use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::{Cairn, Error, PersistenceId};
 use cairn_machine::Slice;
@@ -104,4 +104,49 @@ async fn a_shard_out_of_reach_does_not_hold_up_the_actors_of_another() {
     let states: Vec<_> = store.journals().iter().map(Guard::state).collect();
     assert_eq!(states, [CircuitState::Closed, CircuitState::Open]);
     assert_eq!(persist(&near, "meanwhile").await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_breaker_does_not_make_another_frameworks_supervisor_restart_in_a_rush() {
+    let memory = MemoryCairn::new();
+    let store = guarded(&memory);
+    let setup = Setup::new(system(store.clone(), 1), scripted(&Notes::default()), ID);
+    memory.stop(0);
+    let (mut was_open, mut failed_at) = (false, Vec::new());
+    for _ in 0..7 {
+        assert!(matches!(setup.start().unwrap().stopped().await, StopReason::Failed(_)));
+        failed_at.push(tokio::time::Instant::now());
+        was_open |= store.journals().first().is_some_and(|breaker| breaker.state() == CircuitState::Open);
+    }
+    let pauses: Vec<_> = failed_at.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    assert!(was_open && pauses.iter().all(|pause| *pause >= Duration::from_secs(5)), "{pauses:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_an_incarnation_is_sent_while_it_pauses_is_handled() {
+    let memory = MemoryCairn::new();
+    let setup = Setup::new(system(guarded(&memory), 1), scripted(&Notes::default()), ID);
+    memory.stop(0);
+    assert!(matches!(setup.start().unwrap().stopped().await, StopReason::Failed(_)));
+    let next = setup.start().unwrap();
+    let outage_ends = async {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        memory.start(0);
+    };
+    assert_eq!(tokio::join!(persist(&next, "a"), outage_ends).0, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_incarnation_that_is_replaced_while_it_pauses_claims_nothing() {
+    let (memory, kind) = (MemoryCairn::new(), scripted(&Notes::default()));
+    let setup = Setup::new(system(guarded(&memory), 1), kind.clone(), ID);
+    memory.stop(0);
+    assert!(matches!(setup.start().unwrap().stopped().await, StopReason::Failed(_)));
+    memory.start(0);
+    let killed = setup.start().unwrap();
+    setup.start().unwrap().stop();
+    let elsewhere = system(memory.client(), 2).spawn(&kind, ID).unwrap();
+    persist(&elsewhere, "a").await.unwrap();
+    assert_eq!(killed.stopped().await, StopReason::Superseded);
+    assert_eq!(persist(&elsewhere, "b").await, Ok(()));
 }
