@@ -237,6 +237,17 @@ async fn bounds_that_leave_nothing_out_take_no_snapshot_away() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_upper_bound_above_the_journal_may_have_hidden_the_snapshot_of_deleted_events() {
+    let world = World::with(&["a", "b"]).await;
+    world.snapshot(9, "a", "text").await;
+    world.delete_to(1).await;
+    let actor = world.spawn(&world.kind().recovery(Recovery { to: SequenceNumber(5), ..Recovery::default() }));
+    make(&actor, |_, _| Effect::save_snapshot()).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(world.snapshots().await, [9], "a state without the first event is not saved");
+}
+
+#[tokio::test(start_paused = true)]
 async fn criteria_choose_the_snapshot() {
     let world = World::with(&["a", "b", "c"]).await;
     world.snapshot(1, "first", "text").await;
