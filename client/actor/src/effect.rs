@@ -233,7 +233,8 @@ impl<B: Behavior> Effect<B> {
         Self::step(Step::Maintain(Maintain::DeleteEvents(to, deletion)))
     }
 
-    /// First this, then that.
+    /// First this, then that. Only what persists, defers or stops waits until the events before it are stored: all else that is to, goes into
+    /// [`then`](Self::then).
     pub fn and(mut self, next: Self) -> Self {
         self.steps.extend(next.steps);
         self
