@@ -9,7 +9,8 @@
 //! Invariants
 //! - Events leave in the order in which they came; the filter only leaves some out.
 //! - It holds at most a window of events, and knows at most so many old writers.
-//! - Every anomaly is told, whatever the mode.
+//! - Every anomaly that is found is told, whatever the mode. That an event was overwritten is found while it is in the window, from which the
+//!   oldest has left before the next one is looked at, as in Akka: a window of one finds none.
 
 mod stream;
 

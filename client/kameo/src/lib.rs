@@ -7,6 +7,7 @@
 //! - Both end together. A behaviour that fails ends its kameo actor as a panic does, so that kameo's supervision decides what comes next;
 //!   one that is done, or whose journal another incarnation has taken, ends it normally, whatever it is told after that. What a stopping
 //!   actor was sent is persisted before `wait_for_shutdown_result` returns, unless its journal is taken meanwhile; `wait_for_shutdown` returns earlier, when the mailbox is closed.
+//!   kameo gives a reference the result of the first incarnation alone: of one that may have been restarted, [`Ask`] before the stop.
 //! - An actor that is stopped, also by a supervisor that starts it again, by the death of one that it is linked to or by a panic, lets its
 //!   behaviour end first: the next incarnation would take the journal from it, and what it was still to persist would be lost. One that is
 //!   killed has no time for that.

@@ -6,7 +6,7 @@
 //! Invariants
 //! - It recovers in `post_start`, when it is linked: a recovery that fails is supervised, and a spawn that fails has claimed no journal.
 //!   What fails in `pre_start` ractor does not supervise, and only a name that is none does. Its supervisor hears `ActorStarted` when the recovery
-//!   is over, and never of one that has failed.
+//!   is over, and never of one that has failed, but for one that finds the journal taken: that is started, and ends as `Superseded`.
 //! - Both end together. A behaviour that fails ends its ractor actor as a failure, so that its supervisor decides what comes next; one
 //!   that is done ends it normally, and so does one whose journal another incarnation has taken, with the reason `Superseded`. One whose
 //!   actor is killed handles what it was handed and stops, once the supervisor has dropped ractor's last state of it. Nobody waits for that,
