@@ -44,6 +44,7 @@ mod status;
 mod trailing;
 mod trailing_beats;
 mod type_config;
+mod unanswered;
 mod wire;
 
 #[cfg(test)]

@@ -39,6 +39,7 @@ use crate::peers::{Behind, CLUSTER_KEY, FROM_KEY, NOT_NOW, TO_KEY, put_hello};
 use crate::proto;
 use crate::proto::peer_server::{Peer, PeerServer};
 use crate::type_config::{Ballot, Types};
+use crate::unanswered;
 use crate::wire::{
     append_result, put_append_result, put_ballot, put_log_id, put_vote_response, take_append, take_log_id, take_shard,
     take_transfer, take_vote_request,
@@ -187,9 +188,9 @@ impl Peer for PeerService {
                 }
             }))
         };
-        let replies = group.life().enter(|| group.raft().stream_append(requests)).map(|result| match result {
-            Ok(result) => Ok(put_append_result(result)),
-            Err(fatal) => Err(stopped(&fatal)),
+        let replies = unanswered::bounded(requests, |requests| {
+            let results = group.life().enter(|| group.raft().stream_append(requests));
+            results.map(|result| result.map(put_append_result).map_err(|fatal| stopped(&fatal)))
         });
         let refusal = futures::stream::poll_fn(move |context| refused.poll_recv(context)).map(Err);
         Ok(Response::new(Box::pin(replies.chain(refusal))))
@@ -362,7 +363,7 @@ async fn first_append(incoming: &mut Streaming<proto::AppendRequest>, shards: u1
 }
 
 /// Until the core has taken all that was queued for it. Before the stream is answered, and not for long: one that its sender gives up later is
-/// not reset, and what it has not read would take the window of the whole connection.
+/// not reset, and holds a part of the connection's window until it is [ended here](unanswered).
 async fn wait_for_core(group: &Group) -> Result<(), Status> {
     match tokio::time::timeout(STREAM_OPEN_MAX, group.life().scope(group.raft().with_raft_state(|_| ()))).await {
         Ok(answer) => answer.map_err(|fatal| stopped(&fatal)),

@@ -2,14 +2,20 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::StreamExt;
 use openraft::network::{NetStreamAppend, RPCOption};
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::world::{Node, World};
+use super::world::{Node, SHARD, World};
+use crate::identity::Party;
+use crate::limits::{APPEND_BYTES_TARGET, PEER_CONNECTION_WINDOW_BYTES, PEER_STREAM_WINDOW_BYTES, STREAM_STALL_MAX};
+use crate::proto;
 use crate::type_config::Ballot;
+use crate::unanswered::{self, UNANSWERED_MAX};
+use crate::wire::put_append;
 
 #[tokio::test]
 async fn a_stream_that_is_given_up_takes_no_request_of_the_next_one() {
@@ -26,4 +32,51 @@ async fn a_stream_that_is_given_up_takes_no_request_of_the_next_one() {
     assert!(matches!(answers.next().await, Some(Ok(Ok(_)))), "the follower follows");
     drop(answers);
     assert!(requests.is_closed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_that_a_follower_with_a_hung_disk_does_not_read_leave_room_for_other_calls() {
+    let world = World::born_here(3, 1).await;
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    let index = world.leader().await;
+    let (leader, follower) = (&world.nodes[index], &world.nodes[(index + 1) % 3]);
+    follower.hold_syncs(true);
+    let (group, to) = (leader.group(), Party::from(&follower.info));
+    let ballot = Ballot::new_committed(group.status().term, leader.info.node_id.0);
+    let heartbeat = AppendEntriesRequest { vote: ballot, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+    let heartbeat = put_append(SHARD, heartbeat, None);
+    // From here on every answer waits for this entry's sync.
+    world.write_among(&[index], "a", 2, Bytes::new()).await;
+    let link = leader.peers().link(&follower.info.peer_address).expect("is an address");
+    for _ in 0..=PEER_CONNECTION_WINDOW_BYTES / PEER_STREAM_WINDOW_BYTES {
+        // What stands behind those that are taken in is never looked at.
+        let entry = proto::Entry { record: vec![0; APPEND_BYTES_TARGET].into(), ..Default::default() };
+        let unread = proto::AppendRequest { entries: vec![entry], ..heartbeat.clone() };
+        let requests = futures::stream::repeat(heartbeat.clone()).take(100).chain(futures::stream::repeat(unread));
+        link.client().append(leader.peers().request(requests, Some(to))).await.expect("it opens");
+    }
+    let is_reached = async || {
+        let was_removed = leader.peers().request(proto::WasRemovedRequest { shard: 1 }, Some(to));
+        tokio::time::timeout(STREAM_STALL_MAX, link.client().was_removed(was_removed)).await.is_ok()
+    };
+    tokio::time::sleep(STREAM_STALL_MAX).await;
+    assert!(!is_reached().await, "they take the whole window");
+    tokio::time::sleep(2 * UNANSWERED_MAX).await;
+    assert!(is_reached().await);
+    follower.hold_syncs(false);
+    world.converge("a", &[1, 2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_on_which_answers_are_slow_or_nothing_is_asked_goes_on() {
+    let after = |time| async move { tokio::time::sleep(time).await };
+    // The second one comes just before a look.
+    let requests = futures::stream::iter([Duration::ZERO, UNANSWERED_MAX * 99 / 10]).then(after);
+    let slow = move |()| async move {
+        after(UNANSWERED_MAX * 19 / 20).await;
+        Ok(())
+    };
+    let answers = unanswered::bounded(requests, |requests| requests.then(slow));
+    assert_eq!(answers.map(|answer| answer.is_ok()).collect::<Vec<_>>().await, [true; 2]);
 }
