@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use cairn_storage::Tables;
 use cairn_storage::log::ShardLog;
+use cairn_storage::reads::Reads;
 
 use super::RaftGroup;
 use crate::runtime;
@@ -27,12 +28,12 @@ const SILENT_MAX: Duration = Duration::from_secs(60);
 const GRACE: Duration = Duration::from_secs(10);
 
 /// Resolves, with the reason, when the core lives no more; never if it ends otherwise.
-pub(super) async fn stopped(raft: RaftGroup, log: ShardLog, tables: Tables) -> String {
+pub(super) async fn stopped(raft: RaftGroup, log: ShardLog, log_reads: Reads, tables: Tables) -> String {
     loop {
         runtime::sleep(ASK_INTERVAL).await;
         // One question at a time: those that nobody answers would pile up.
         let mut answer = pin!(raft.with_raft_state(|_| ()));
-        let mut silence = pin!(silence(&raft, &log, &tables));
+        let mut silence = pin!(silence(&raft, &log, &log_reads, &tables));
         tokio::select! {
             biased;
             answer = &mut answer => if answer.is_err() { std::future::pending().await },
@@ -43,12 +44,15 @@ pub(super) async fn stopped(raft: RaftGroup, log: ShardLog, tables: Tables) -> S
 }
 
 /// Resolves when a core that does not answer meanwhile is dead.
-async fn silence(raft: &RaftGroup, log: &ShardLog, tables: &Tables) {
+async fn silence(raft: &RaftGroup, log: &ShardLog, log_reads: &Reads, tables: &Tables) {
     runtime::sleep(ANSWER_MAX).await;
     raft.runtime_config().tick(false);
     tracing::warn!(shard = %tables.shard(), "a shard's core is silent: it waits for the disk, or for ever");
     runtime::sleep(SILENT_MAX - ANSWER_MAX).await;
     // A flush of nothing asks no disk, and says nothing of a read that hangs.
+    while log_reads.progress().is_under_way {
+        runtime::sleep(ASK_INTERVAL).await;
+    }
     tables.apply_ended().await;
     let works = log.synced().await.is_ok() && tables.flush().await.is_ok();
     if !works {

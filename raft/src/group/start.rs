@@ -227,7 +227,7 @@ async fn watch_for_failure(group: std::sync::Weak<Inner>, sender: watch::Sender<
     let mut metrics = raft.server_metrics();
     let mut tables = inner.tables.failed();
     let (mut lost, mut outdated) = (inner.lost.subscribe(), inner.outdated.subscribe());
-    let pulse_stopped = pulse::stopped(raft.clone(), inner.log.clone(), inner.tables.clone());
+    let pulse_stopped = pulse::stopped(raft.clone(), inner.log.clone(), inner.log_reads.clone(), inner.tables.clone());
     let life = inner.life.clone();
     drop(inner);
     let mut is_lasting = false;

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::silence::until;
-use super::world::{World, assert_stored, write};
+use super::world::{Node, World, assert_stored, write};
 use crate::group::UNAPPLIED_ENTRIES_MAX;
 use crate::{BalanceSettings, Group, balance_leaders};
 
@@ -102,24 +102,38 @@ async fn a_leader_whose_disk_hangs_in_a_read_hands_over_although_writes_go_on() 
     assert!(group.status().applied > Some(100), "{:?}", group.status());
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_follower_whose_core_waits_behind_a_read_that_hangs_is_not_dead() {
-    let world = World::born_here(3, 1).await;
+/// More commits pile up behind a read of a follower than its core can hand on.
+async fn is_not_dead_behind_a_read_that_hangs(mut world: World, hold: impl Fn(&Node, bool)) {
+    world.start_all_here().await;
+    world.birth().await;
     world.write("a", 1).await;
     world.converge("a", &[1]).await;
     let leader = world.leader().await;
     let follower = &world.nodes[(leader + 1) % 3];
     follower.group().tables().flush().await.expect("flushes");
-    follower.held_tables.hold(true);
-    // The journal is in no memory; behind it more commits pile up than the core can hand on.
+    hold(follower, true);
+    // The journal is in no memory.
     for number in 1..=1_100 {
         world.write_among(&[leader], "b", number, "b".into()).await;
         sleep(Duration::from_millis(15)).await;
     }
     sleep(Duration::from_secs(120)).await;
+    assert!(follower.group().status().applied < Some(100), "it hangs");
     assert_eq!(*follower.group().failed().borrow(), None);
-    follower.held_tables.hold(false);
+    hold(follower, false);
     until("it catches up", || follower.group().status().applied > Some(1_100)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_whose_core_waits_behind_a_read_of_its_tables_is_not_dead() {
+    is_not_dead_behind_a_read_that_hangs(World::founders(3, 1), |node, is_held| node.held_tables.hold(is_held)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_whose_core_waits_behind_a_read_of_its_log_is_not_dead() {
+    let mut world = World::founders(3, 1);
+    world.nodes.iter_mut().for_each(|node| node.log_settings.cache_bytes_max = 0);
+    is_not_dead_behind_a_read_that_hangs(world, Node::hold_reads).await;
 }
 
 /// As behind the same flush: the next one would hand over too, and so on.
