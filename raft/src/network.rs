@@ -46,7 +46,7 @@ type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
 type Snapshot = openraft::alias::SnapshotOf<Types, CheckpointHandle>;
 
 /// A follower whose disk has no room for a checkpoint is sent the next one after this time.
-const NO_ROOM_PAUSE: Duration = Duration::from_secs(10);
+pub(crate) const NO_ROOM_PAUSE: Duration = Duration::from_secs(10);
 /// The same for one that cannot take a checkpoint just now, as while another one comes in.
 pub(crate) const NOT_NOW_PAUSE: Duration = Duration::from_secs(1);
 /// So many checkpoints may break off before the reason is taken to last; then the pauses double, up to this.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use cairn_storage::log::{LogError, ShardLog};
 use cairn_storage::{EntryId, Tables};
 use tokio::time::Instant;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use super::{take_frames, take_head};
 use crate::entry::{decode_ballot, encode_ballot};
@@ -23,7 +23,7 @@ use crate::error::StartError;
 use crate::identity::Party;
 use crate::limits::QUESTION_MAX;
 use crate::log_store::entry_id;
-use crate::network::check_answered;
+use crate::network::{NO_ROOM_PAUSE, check_answered};
 use crate::peers::{Peers, TransferLine};
 use crate::proto;
 use crate::settings::GroupSettings;
@@ -67,6 +67,8 @@ async fn fetch_from_any(
     let broken = |reason| StartError::Broken { shard, reason };
     let (mut end, mut transfers) = (Instant::now() + settings.recovery_deadline, 0);
     let mut reason = "there is no peer to ask".to_owned();
+    // Stands before whatever the others say: it is for the operator to mend, here.
+    let mut no_room = None;
     loop {
         for address in &settings.recovery_peers {
             let fetched = match ask(settings, peers, address, purged).await {
@@ -89,6 +91,10 @@ async fn fetch_from_any(
                 }
                 // No other peer can help that.
                 (Err(_), Some(failure)) => return Err(broken(failure.to_string())),
+                (Err(status), None) if status.code() == Code::ResourceExhausted => {
+                    tracing::warn!(%shard, %address, %status, "a peer has the tables, and this disk has no room for them");
+                    no_room = Some(format!("{address} has them, but room must be made on this disk: {}", status.message()));
+                }
                 (Err(status), None) => {
                     reason = format!("{address}: {}", status.message());
                     tracing::info!(%shard, %address, %status, "a peer gave no checkpoint");
@@ -96,9 +102,12 @@ async fn fetch_from_any(
             }
         }
         if settings.recovery_peers.is_empty() || Instant::now() >= end {
+            let reason = no_room.unwrap_or(reason);
             return Err(StartError::TablesLost { shard, applied: tables.applied().map(|id| id.index), purged, reason });
         }
-        tokio::time::sleep(ROUND_PAUSE).await;
+        // Each offer costs a peer a flush.
+        let pause = if no_room.is_some() { NO_ROOM_PAUSE } else { ROUND_PAUSE };
+        tokio::time::sleep_until(end.min(Instant::now() + pause)).await;
     }
 }
 

@@ -56,6 +56,18 @@ async fn a_node_whose_own_disk_fails_while_it_fetches_its_tables_says_so() {
 }
 
 #[tokio::test]
+async fn a_node_without_room_for_its_tables_says_that_a_peer_has_them() {
+    let mut world = purged(3).await;
+    let (network, node) = (world.network.clone(), &mut world.nodes[2]);
+    node.kill();
+    node.lose_tables();
+    node.disk.fill_up_after(0);
+    node.settings.recovery_deadline = Duration::from_secs(2);
+    let refused = node.start(&network).await.expect_err("it has no tables").to_string();
+    assert!(refused.contains("has them, but room must be made on this disk"), "{refused}");
+}
+
+#[tokio::test]
 async fn a_node_without_its_tables_and_without_a_peer_does_not_open() {
     let mut world = purged(1).await;
     world.nodes[0].kill();
