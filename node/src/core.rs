@@ -147,7 +147,7 @@ impl Shard {
         let below = SequenceNumber(number - 1);
         match tokio::time::timeout_at(deadline, subscription.wait_above(below)).await {
             Ok(true) => Ok(()),
-            Ok(false) => Err(Failure::new(Reason::Unavailable, "the node is stopping")),
+            Ok(false) => Err(failure::stopping()),
             Err(_) => {
                 Err(Failure::new(Reason::Behind, format!("the replica has not reached number {number} within the deadline")))
             }
@@ -184,7 +184,7 @@ impl Core {
             return Ok(());
         }
         Err(match shard.group.leader_elsewhere() {
-            None if self.stopping.is_cancelled() => Failure::new(Reason::Unavailable, "the node is stopping"),
+            None if self.stopping.is_cancelled() => failure::stopping(),
             leader => failure::not_leader(leader),
         })
     }

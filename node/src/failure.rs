@@ -21,12 +21,17 @@ pub(crate) fn not_leader(leader: Option<NodeInfo>) -> Failure {
     Failure::not_leader(leader.map(|leader| (leader.node_id, leader.client_address)))
 }
 
+/// Nothing was done: the node is about to end.
+pub(crate) fn stopping() -> Failure {
+    Failure::new(Reason::Unavailable, "the node is stopping")
+}
+
 /// A proposal without a reply.
 pub(crate) fn of_propose(error: ProposeError) -> Failure {
     match error {
         ProposeError::NotLeader { leader } => not_leader(leader),
         ProposeError::Unknown => Failure::unknown("the leader was lost while the command was on its way"),
-        ProposeError::Stopped => Failure::new(Reason::Unavailable, "the node is stopping"),
+        ProposeError::Stopped => stopping(),
         ProposeError::Overloaded => Failure::overloaded("proposals", RETRY_SOON),
     }
 }
@@ -42,7 +47,7 @@ pub(crate) fn of_read(error: ReadError) -> Failure {
     match error {
         ReadError::NoLeader { leader } => not_leader(leader),
         ReadError::Deadline => Failure::new(Reason::Behind, "the replica did not catch up within the deadline"),
-        ReadError::Stopped => Failure::new(Reason::Unavailable, "the node is stopping"),
+        ReadError::Stopped => stopping(),
         ReadError::Overloaded => Failure::overloaded("reads", RETRY_SOON),
     }
 }
@@ -80,7 +85,7 @@ pub(crate) fn of_members(error: MembersError) -> Failure {
         MembersError::NotLeader { leader } => not_leader(leader),
         MembersError::Busy { reason } => no_change_now(reason),
         MembersError::Unknown { reason } => Failure::unknown(reason),
-        MembersError::Stopped => Failure::new(Reason::Unavailable, "the node is stopping"),
+        MembersError::Stopped => stopping(),
     }
 }
 

@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admission::Admitted;
 use crate::clock::Clock;
-use crate::failure::RETRY_LATER;
+use crate::failure::{RETRY_LATER, stopping};
 use crate::metrics::ShardMetrics;
 
 #[cfg(test)]
@@ -164,7 +164,7 @@ impl Proposer {
     /// Hands commands over. The queue needs no bound of its own: what is in it has been admitted.
     pub(crate) fn submit(&self, submission: Submission) {
         if let Err(mpsc::error::SendError(submission)) = self.submissions.send(submission) {
-            submission.refuse(Failure::new(Reason::Unavailable, "the node is stopping"));
+            submission.refuse(stopping());
         }
     }
 }
