@@ -26,7 +26,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-use super::short::ShortRead;
+use super::short::{Awaits, ShortRead};
 use super::stream::{Place, ResponseStream};
 use crate::core::{Core, Shard};
 use crate::failure::{of_unread, unexpected};
@@ -155,8 +155,7 @@ type ShortReads = Vec<(u64, ShortRead, Place)>;
 struct Sorted {
     commands: BTreeMap<ShardId, VecDeque<Item>>,
     reads: BTreeMap<ShardId, Vec<(u64, ReadHighest)>>,
-    /// Those that ask the quorum stand apart: the others must not wait for one that is gone.
-    short_reads: BTreeMap<(ShardId, bool), ShortReads>,
+    short_reads: BTreeMap<(ShardId, Awaits), ShortReads>,
     refused: Ready,
     /// Whether each shard takes commands, as it was when the first one came.
     may_propose: BTreeMap<ShardId, Result<(), Failure>>,
@@ -264,7 +263,7 @@ impl Inbound {
             return sorted.refused.push(Answer::new(Ticket::of_one_outcome(request_id), declined));
         };
         let shard = self.core.shard_of(read.persistence_id()).id;
-        sorted.short_reads.entry((shard, read.asks_quorum())).or_default().push((request_id, read, place));
+        sorted.short_reads.entry((shard, read.awaits())).or_default().push((request_id, read, place));
     }
 
     fn hand_over(&self, sorted: Sorted) {

@@ -29,6 +29,14 @@ pub(super) enum ShortRead {
     Recover(Recover),
 }
 
+/// What a read waits for. Those that are answered together wait for the same: a quorum may be gone, and one that confirms reads may commit nothing.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Awaits {
+    Nobody,
+    Quorum,
+    Commit,
+}
+
 impl ShortRead {
     pub(super) fn persistence_id(&self) -> &PersistenceId {
         match self {
@@ -37,9 +45,12 @@ impl ShortRead {
         }
     }
 
-    /// Whether it waits for other nodes.
-    pub(super) fn asks_quorum(&self) -> bool {
-        !matches!(self, Self::Replay(Replay { freshness: Freshness::Local | Freshness::AtLeast(_), .. }))
+    pub(super) fn awaits(&self) -> Awaits {
+        match self {
+            Self::Replay(Replay { freshness: Freshness::Local | Freshness::AtLeast(_), .. }) => Awaits::Nobody,
+            Self::Recover(Recover { writer: Some(_), .. }) => Awaits::Commit,
+            Self::Replay(_) | Self::Recover(_) => Awaits::Quorum,
+        }
     }
 
     pub(super) async fn answer(self, core: &Core, shard: &Shard, deadline: Instant) -> Result<ShortAnswer, Failure> {
@@ -53,7 +64,7 @@ impl ShortRead {
                     claimed => Some(reply::answer(claimed)?),
                 }
             }
-            _ if self.asks_quorum() => shard.barrier(deadline).await.map(|()| None)?,
+            _ if self.awaits() == Awaits::Quorum => shard.barrier(deadline).await.map(|()| None)?,
             _ => shard.check_is_replica().map(|()| None)?,
         };
         answer.claimed = claimed.is_some();

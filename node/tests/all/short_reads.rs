@@ -160,6 +160,19 @@ async fn without_a_quorum_a_local_read_does_not_wait_for_a_strong_one_of_its_mes
 }
 
 #[tokio::test]
+async fn while_nothing_is_committed_a_strong_read_does_not_wait_for_a_claim_of_its_message() {
+    let cluster = Cluster::of_founders(1, 1).await;
+    cluster.write("a", 1, b"event").await;
+    let mut pipeline = Pipeline::open(&cluster, 1).await;
+    cluster.hold_syncs(&[1]);
+    let (claim, replay) = (Kind::Recover(recovery("b", "next").into()), Kind::Replay(replay_request("a", strong())));
+    pipeline.send(vec![request(1, claim), request(2, replay)]).await;
+    assert!(matches!(pipeline.answer(2).await, Answer::Short(answer) if answer.messages.len() == 1));
+    assert!(pipeline.ready.is_empty(), "{:?}", pipeline.ready);
+    cluster.hold_syncs(&[]);
+}
+
+#[tokio::test]
 async fn recoveries_that_race_for_one_journal_each_get_it_in_their_turn() {
     let cluster = Cluster::of_founders(1, 1).await;
     let journal = client_of(cluster.node(1)).await.journal("account").expect("a name");
