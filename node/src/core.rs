@@ -46,6 +46,8 @@ pub(crate) struct Core {
     pub replays: Places,
     /// For replays and recoveries within pipelines. They have places of their own, as they give way to nobody.
     pub short_reads: Places,
+    /// For reads within pipelines that may wait for a number.
+    pub waiting_reads: Places,
     pub follows: Places,
     pub disk: watch::Receiver<DiskState>,
     pub readiness: watch::Receiver<Vec<NotReady>>,
@@ -277,6 +279,11 @@ impl Core {
     /// The same for a listing, which reads all shards.
     pub(crate) fn listing_place(&self) -> Result<Place, Failure> {
         self.place(&self.replays, &self.shards, "replays")
+    }
+
+    /// A place among the reads that may wait for a number, of one pipeline or of all, for one in a shard.
+    pub(crate) fn waiting_read_place(&self, places: &Places, shard: &Shard) -> Result<Place, Failure> {
+        self.place(places, std::slice::from_ref(shard), "reads that wait for a number")
     }
 
     /// A place among the streams that follow, for one that follows a shard or a journal in it.

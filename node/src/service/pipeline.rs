@@ -11,6 +11,8 @@
 //! - Where all pipelines of the node together have too many open, each may have one message's worth and one message more.
 //! - A [short read](super::short) holds a place until its answer is taken, and is declined where none is free: who takes no answers makes
 //!   others call, and nobody wait.
+//! - A read that may wait for a number counts as a request from when it has its answer: the write that brings that number may stand behind it.
+//!   Until then it holds a place of the stream's, which has `pipeline_requests_max`, and one of the node's; it is refused where none is free.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,9 +29,9 @@ use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
 use super::short::{Awaits, ShortRead};
-use super::stream::{Place, ResponseStream};
+use super::stream::{Place, Places, ResponseStream};
 use crate::core::{Core, Shard};
-use crate::failure::{of_unread, unexpected};
+use crate::failure::{of_unread, stopping, unexpected};
 use crate::proposer::{Answers, Item, Submission, Ticket};
 
 /// Most responses in one message.
@@ -54,7 +56,8 @@ pub(super) fn open(core: &Arc<Core>, requests: Streaming<v1::PipelineRequest>) -
     let (reads, read) = mpsc::unbounded_channel();
     let window = Arc::new(Window::within(&core.pipelined));
     let (end, ended) = oneshot::channel();
-    let inbound = Inbound { core: Arc::clone(core), requests, answers, reads, window: Arc::clone(&window) };
+    let waiting_reads = Places::new(core.settings.limits.pipeline_requests_max);
+    let inbound = Inbound { core: Arc::clone(core), requests, answers, reads, window: Arc::clone(&window), waiting_reads };
     tokio::spawn(async move {
         // Whoever asked may be gone.
         if let Err(failure) = inbound.run().await {
@@ -145,6 +148,7 @@ struct Inbound {
     answers: mpsc::UnboundedSender<Answers>,
     reads: mpsc::UnboundedSender<Ready>,
     window: Arc<Window>,
+    waiting_reads: Places,
 }
 
 /// Each with the id of its request, and its place.
@@ -155,6 +159,7 @@ type ShortReads = Vec<(u64, ShortRead, Place)>;
 struct Sorted {
     commands: BTreeMap<ShardId, VecDeque<Item>>,
     reads: BTreeMap<ShardId, Vec<(u64, ReadHighest)>>,
+    waiting_reads: Vec<(u64, ReadHighest, [Place; 2])>,
     short_reads: BTreeMap<(ShardId, Awaits), ShortReads>,
     refused: Ready,
     /// Whether each shard takes commands, as it was when the first one came.
@@ -228,8 +233,17 @@ impl Inbound {
             Some(Kind::DeleteSnapshots(delete)) => Command::DeleteSnapshots(delete.try_into()?),
             Some(Kind::Highest(highest)) => {
                 let read = ReadHighest::try_from(highest)?;
-                let shard = self.core.shard_of(&read.persistence_id).id;
-                sorted.reads.entry(shard).or_default().push((request_id, read));
+                let shard = self.core.shard_of(&read.persistence_id);
+                if matches!(read.freshness, Freshness::AtLeast(_)) {
+                    let place = |places| self.core.waiting_read_place(places, shard);
+                    sorted.waiting_reads.push((
+                        request_id,
+                        read,
+                        [place(&self.waiting_reads)?, place(&self.core.waiting_reads)?],
+                    ));
+                } else {
+                    sorted.reads.entry(shard.id).or_default().push((request_id, read));
+                }
                 return Ok(());
             }
             Some(Kind::Replay(replay)) => {
@@ -274,14 +288,11 @@ impl Inbound {
         for (shard, items) in sorted.commands {
             self.submit(&self.core.shards[usize::from(shard.0)], items);
         }
+        for (request_id, read, places) in sorted.waiting_reads {
+            self.read_waiting(request_id, read, places);
+        }
         for (shard, reads) in sorted.reads {
-            let waits = |(_, read): &(u64, ReadHighest)| matches!(read.freshness, Freshness::AtLeast(_));
-            let (waiting, reads): (Vec<_>, Vec<_>) = reads.into_iter().partition(waits);
-            // One that waits for its number must not hold up the others.
-            for read in waiting {
-                self.read(shard, vec![read]);
-            }
-            // Nor must those that wait for a quorum, which may be gone, or for commits.
+            // Those that wait for a quorum, which may be gone, or for commits must not hold up the others.
             let (strong, local): (Vec<_>, Vec<_>) = reads.into_iter().partition(|(_, read)| read.freshness == Freshness::Strong);
             let (settling, strong): (Vec<_>, Vec<_>) = strong.into_iter().partition(|(_, read)| read.settles);
             for reads in [settling, strong, local].into_iter().filter(|reads| !reads.is_empty()) {
@@ -317,6 +328,19 @@ impl Inbound {
         self.answer_beside(async move { read_all(&core, &core.shards[usize::from(shard.0)], reads).await });
     }
 
+    /// It ends with the node: the stream stays open until all is answered, and what is sent meanwhile is not read.
+    fn read_waiting(&self, request_id: u64, read: ReadHighest, places: [Place; 2]) {
+        let (core, window) = (Arc::clone(&self.core), Arc::clone(&self.window));
+        self.answer_beside(async move {
+            let (shard, deadline) = (core.shard_of(&read.persistence_id), Instant::now() + core.settings.request_deadline());
+            let fresh = core.stopping.run_until_cancelled(shard.freshen_highest(&read, deadline)).await;
+            let kind = highest(shard, &read, &fresh.unwrap_or_else(|| Err(stopping()))).await;
+            drop(places);
+            window.grow(1);
+            vec![Answer::new(Ticket::of_one_outcome(request_id), kind)]
+        });
+    }
+
     /// Reads in a task of their own, which ends with the stream: from then on nothing counts what it holds.
     fn answer_beside(&self, reading: impl Future<Output = Ready> + Send + 'static) {
         let answers = self.reads.clone();
@@ -348,17 +372,18 @@ async fn read_all(core: &Arc<Core>, shard: &Shard, reads: Vec<(u64, ReadHighest)
     let fresh = shard.freshen_highest(first, deadline).await;
     let mut ready = Vec::with_capacity(reads.len());
     for (request_id, read) in reads {
-        let head = match &fresh {
-            Ok(()) => shard.head(&read.persistence_id).await,
-            Err(failure) => Err(failure.clone()),
-        };
-        let kind = match head {
-            Ok(head) => ResponseKind::Highest(HighestReply::from(&head).into()),
-            Err(failure) => ResponseKind::Failure(failure),
-        };
-        ready.push(Answer::new(Ticket::of_one_outcome(request_id), kind));
+        ready.push(Answer::new(Ticket::of_one_outcome(request_id), highest(shard, &read, &fresh).await));
     }
     ready
+}
+
+/// The answer to a read, once it is known whether the replica is fresh enough for it.
+async fn highest(shard: &Shard, read: &ReadHighest, fresh: &Result<(), Failure>) -> ResponseKind {
+    let head = match fresh {
+        Ok(()) => shard.head(&read.persistence_id).await,
+        Err(failure) => Err(failure.clone()),
+    };
+    head.map_or_else(ResponseKind::Failure, |head| ResponseKind::Highest(HighestReply::from(&head).into()))
 }
 
 /// The half that writes answers: it is asked whenever the connection has room.

@@ -22,3 +22,4 @@ mod slow_links;
 mod streams;
 mod stress;
 mod unfinished_changes;
+mod waiting_reads;
