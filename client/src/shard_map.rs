@@ -32,6 +32,8 @@ pub(crate) struct ShardMap {
 #[derive(Clone, Debug)]
 struct Leader {
     address: String,
+    /// Its node id, if it has named the address itself: an only member that has moved is elsewhere than the others know.
+    named_by: Option<u64>,
     term: u64,
     suspected_until: Option<Instant>,
 }
@@ -118,11 +120,13 @@ impl ShardMap {
         for shard in &status.shard_states {
             let address = members.get(&shard.leader).cloned();
             let (Some(place), Some(address)) = (self.shards.get_mut(shard.shard as usize), address) else { continue };
+            let named_by = Some(shard.leader).filter(|leader| *leader == status.node_id);
+            let is_same = |known: &Leader| known.address == address || known.named_by == Some(shard.leader);
             match place {
                 Some(known) if known.term > shard.term => {}
                 // What others say of a leader that could not be reached is old; what it says itself shows that it is there.
-                Some(known) if known.term == shard.term && known.address == address && shard.leader != status.node_id => {}
-                _ => *place = Some(Leader { address, term: shard.term, suspected_until: None }),
+                Some(known) if known.term == shard.term && named_by.is_none() && is_same(known) => {}
+                _ => *place = Some(Leader { address, named_by, term: shard.term, suspected_until: None }),
             }
         }
         Ok(())
@@ -133,7 +137,7 @@ impl ShardMap {
         let Some(place) = self.shards.get_mut(usize::from(shard.0)) else { return };
         // A hint has no term: the next status from the same term on overrules it.
         let term = place.as_ref().map_or(0, |known| known.term);
-        *place = Some(Leader { address: address.to_owned(), term, suspected_until: None });
+        *place = Some(Leader { address: address.to_owned(), named_by: None, term, suspected_until: None });
     }
 
     /// A node could not serve a shard as its leader: others are asked first for a while.
@@ -212,6 +216,17 @@ mod tests {
         map.suspect(ShardId(0), "node-1:1", Instant::now());
         map.learn(&status(2, 2, 8)).unwrap();
         assert_eq!(leader(&map), Some("node-2:1"), "another one leads by now");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_knows_better_than_the_others_where_it_is() {
+        let (mut map, mut moved) = (ShardMap::new(Vec::new()), status(1, 1, 7));
+        moved.nodes[0].client_address = "elsewhere:1".to_owned();
+        map.learn(&moved).unwrap();
+        map.learn(&status(2, 1, 7)).unwrap();
+        assert_eq!(leader(&map), Some("elsewhere:1"));
+        map.learn(&status(2, 3, 7)).unwrap();
+        assert_eq!(leader(&map), Some("node-3:1"), "a term may have a second leader");
     }
 
     #[tokio::test(start_paused = true)]

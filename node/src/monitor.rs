@@ -328,9 +328,9 @@ impl Monitor {
     }
 }
 
-/// The first address that is another one than the members know. Nobody looks for the only one.
+/// The first address that is another one than the members know. Nobody looks for the only voter: its successor is sent what it needs.
 fn wrong_address(statuses: &[GroupStatus], own: &NodeInfo) -> Option<NotReady> {
-    let has_others = |members: &&GroupMembers| members.all().count() > 1;
+    let has_others = |members: &&GroupMembers| members.voters.iter().any(|voter| voter.node_id != own.node_id);
     let known = statuses.iter().map(|status| &status.members).filter(has_others).find_map(|members| members.get(own.node_id))?;
     let addresses = [(&own.client_address, &known.client_address), (&own.peer_address, &known.peer_address)];
     let (set, known) = addresses.into_iter().find(|(set, known)| set != known)?;

@@ -60,11 +60,12 @@ impl Cluster for ClusterService {
 fn status(core: &Core) -> v1::StatusResponse {
     let statuses = core.statuses();
     let mut nodes = nodes(&statuses);
-    // Clients go where this says. The only member may have got another port than in its first life, and nobody else has to find it.
-    if let [only] = &mut nodes[..]
-        && only.node_id == core.own.node_id.0
+    // Clients go where this says. The only voter may have got another port than in its first life, and serves on while its successor fills.
+    let votes_alone = |status: &GroupStatus| matches!(&status.members.voters[..], [only] if only.node_id == core.own.node_id);
+    if statuses.iter().any(votes_alone)
+        && let Some(own) = nodes.iter_mut().find(|node| node.node_id == core.own.node_id.0)
     {
-        only.client_address.clone_from(&core.own.client_address);
+        own.client_address.clone_from(&core.own.client_address);
     }
     let usage = core.process.usage();
     let disk = core.disk.borrow().clone();

@@ -386,6 +386,19 @@ async fn nobody_joins_an_only_member_that_has_moved() {
     assert!(refused.message().contains(&peer_address(1)), "{refused}");
 }
 
+#[tokio::test]
+async fn an_only_member_that_has_moved_sends_clients_to_where_it_is_while_its_successor_fills() {
+    let cluster = moved(|advertise| advertise.client = Some("elsewhere:1".to_owned())).await;
+    cluster.hold_syncs(&[2]);
+    let mut admin = cluster.admin(1);
+    tokio::spawn(async move { admin.replace(v1::ReplaceRequest { node_id: 1, peer_address: peer_address(2) }).await });
+    let nodes = eventually("it follows", async || Some(cluster.status(1).await.nodes).filter(|nodes| nodes.len() == 2)).await;
+    assert_eq!(nodes[0].client_address, "elsewhere:1");
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(!cluster.node(1).not_ready().iter().any(|reason| reason.contains("elsewhere:1")), "probes keep it, too");
+    cluster.hold_syncs(&[]);
+}
+
 /// Whoever asks the others for it is sent there. As long as it is alone there is nobody to ask.
 #[tokio::test]
 async fn a_member_that_others_know_by_another_address_than_its_settings_name_says_so() {
