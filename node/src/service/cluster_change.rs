@@ -62,12 +62,13 @@ impl Changes {
                 tell_of_missing_votes(&core, node_id, &mut steps).await;
                 return Ok(steps.response());
             }
-            for shard in &core.shards {
-                step_down(&core, shard, node_id, &mut steps).await?;
-            }
             let_silence_show(&core).await;
             for shard in &core.shards {
                 steps.wait_for(|| shard.group.confirm_removable(node_id)).await?;
+            }
+            // Not before: a checkpoint that is waited for begins anew with each leader.
+            for shard in &core.shards {
+                step_down(&core, shard, node_id, &mut steps).await?;
             }
             steps.pass_return()?;
             for shard in shards_of(&core, &core.shards, node_id) {

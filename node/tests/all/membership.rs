@@ -346,6 +346,17 @@ async fn a_removal_that_would_stop_the_rest_is_refused() {
 }
 
 #[tokio::test]
+async fn a_removal_that_cannot_be_made_moves_no_leader() {
+    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    eventually("the preferred node leads", async || (cluster.leader(0).await == 1).then_some(())).await;
+    cluster.write("account-1", 1, b"x").await;
+    let term = cluster.node(1).status()[0].term;
+    cluster.kill(3);
+    assert_eq!(reason(cluster.admin(1).remove(v1::RemoveRequest { node_id: 1 }).await), Reason::Unsafe);
+    assert_eq!(cluster.node(1).status()[0].term, term);
+}
+
+#[tokio::test]
 async fn founders_form_one_cluster_in_any_order_of_starting_and_none_before_all_are_there() {
     // Some rounds in which founders ask for each other.
     const PAUSE: Duration = Duration::from_millis(300);
