@@ -9,6 +9,7 @@
 //! - One change at a time on a node. Those that are made at several nodes take turns at each leader, step by step.
 
 mod newcomer;
+mod room;
 mod steps;
 
 use std::collections::BTreeSet;
@@ -26,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use crate::core::{Core, Shard};
 use crate::failure;
 use newcomer::{hello_at, unless_gone, waiting_node};
+use room::check_room;
 use steps::Steps;
 
 /// A node that knows no leader lets its caller go on after this time: it may be cut off with several others, while the rest could make the change.
@@ -47,7 +49,7 @@ impl Changes {
         self.in_turn(move |core, mut steps| async move {
             let hello = hello_at(&core, &peer_address).await?;
             let node = waiting_node(&core, &core.shards, &peer_address, hello, None).await?;
-            unless_gone(&core, &node, give_votes(&core.shards, &node, &mut steps)).await?;
+            unless_gone(&core, &node, give_votes(&core, &node, &mut steps)).await?;
             Ok(steps.response())
         })
         .await
@@ -66,6 +68,7 @@ impl Changes {
             for shard in &core.shards {
                 steps.wait_for(|| shard.group.confirm_removable(node_id)).await?;
             }
+            check_room(&core, &core.shards, Some(node_id), None).await?;
             // Not before: a checkpoint that is waited for begins anew with each leader.
             for shard in &core.shards {
                 step_down(&core, shard, node_id, &mut steps).await?;
@@ -152,10 +155,10 @@ impl Changes {
 }
 
 /// Makes a node a voter of every shard.
-async fn give_votes(shards: &[Shard], node: &NodeInfo, steps: &mut Steps) -> Result<(), Failure> {
-    follow_every_shard(shards, node, steps).await?;
+async fn give_votes(core: &Core, node: &NodeInfo, steps: &mut Steps) -> Result<(), Failure> {
+    follow_every_shard(core, &core.shards, None, node, steps).await?;
     steps.pass_return()?;
-    for shard in shards {
+    for shard in &core.shards {
         steps.make(shard, |members| members.is_voter(node.node_id), || shard.group.promote([node.node_id])).await?;
         steps.did(format!("{node} votes in shard {}", shard.id));
     }
@@ -167,7 +170,7 @@ async fn give_place(core: &Core, shards: &[Shard], old: NodeId, node: &NodeInfo,
     // Else nothing is left to be done, or the leaders say what is wrong.
     if shards.iter().any(|shard| shard.group.status().members.get(old).is_some()) {
         check_place_is_free(shards, old, node)?;
-        follow_every_shard(shards, node, steps).await?;
+        follow_every_shard(core, shards, Some(old), node, steps).await?;
         // That may have taken long.
         let still_free = see_members(core, shards).await.and_then(|()| check_place_is_free(shards, old, node));
         still_free.map_err(|failure| steps.broken_off(failure))?;
@@ -259,8 +262,15 @@ async fn tell_of_missing_votes(core: &Core, left: NodeId, steps: &mut Steps) {
     }
 }
 
-/// Has a node follow every shard, and waits until it has nearly everything.
-async fn follow_every_shard(shards: &[Shard], node: &NodeInfo, steps: &mut Steps) -> Result<(), Failure> {
+/// Has a node follow every shard, and waits until it has nearly everything, and room for its vote: in the place of `old`, or as one more.
+async fn follow_every_shard(
+    core: &Core,
+    shards: &[Shard],
+    old: Option<NodeId>,
+    node: &NodeInfo,
+    steps: &mut Steps,
+) -> Result<(), Failure> {
+    check_room(core, shards, old, Some(node)).await?;
     for shard in shards {
         steps.make(shard, |members| members.get(node.node_id).is_some(), || shard.group.add_learner(node.clone())).await?;
     }
@@ -268,7 +278,8 @@ async fn follow_every_shard(shards: &[Shard], node: &NodeInfo, steps: &mut Steps
         steps.wait_for(|| shard.group.confirm_caught_up(node.node_id)).await?;
     }
     steps.did(format!("{node} follows every shard"));
-    Ok(())
+    // What it was sent takes room. It says what it has seen at its last look, some seconds ago at most.
+    check_room(core, shards, old, Some(node)).await.map_err(|failure| steps.broken_off(failure))
 }
 
 /// Waits so long that whoever died a moment ago counts as silent, and that a new leader has heard of everybody alive: a leader that

@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 
 use crate::common::{self, Cluster, Disk, eventually, founder_settings, get, http, http_address, http_over, write_request};
+use crate::membership::{add, at_last};
 
 /// Free bytes of a disk that is nearly full, and of one that is not.
 const FULL: u64 = 1024;
@@ -514,4 +515,53 @@ async fn a_disk_that_has_room_again_takes_writes_at_once_also_while_leadership_i
     let begun = tokio::time::Instant::now();
     eventually("it is not any more", async || (!cluster.status(1).await.read_only).then_some(())).await;
     assert!(begun.elapsed() < Duration::from_millis(1_500), "after {:?}, with {led} shards to hand over", begun.elapsed());
+}
+
+async fn fill_disk(cluster: &Cluster, id: u64) {
+    set_room(cluster, id, FULL);
+    eventually("it has looked", async || cluster.status(id).await.read_only.then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_node_is_not_removed_where_too_few_of_the_rest_have_room() {
+    let cluster = cluster_of_three().await;
+    fill_disk(&cluster, 2).await;
+    let remove = async |node_id| at_last(async || cluster.admin(2).remove(v1::RemoveRequest { node_id }).await).await;
+    let refused = remove(3).await.expect_err("one of two would have room");
+    assert!(refused.message().contains("the disk of node 2 is nearly full"), "{refused}");
+    remove(2).await.expect("the other two have room");
+}
+
+#[tokio::test]
+async fn a_new_node_without_room_gets_no_vote_that_writes_would_need() {
+    let mut cluster = Cluster::of_founders(1, 1).await;
+    cluster.enlist(common::joining_settings(2, 1), Disk::memory());
+    cluster.start(2).await;
+    fill_disk(&cluster, 2).await;
+    let replace = v1::ReplaceRequest { node_id: 1, peer_address: common::peer_address(2) };
+    for refused in [cluster.admin(1).add(add(2)).await, cluster.admin(1).replace(replace).await] {
+        assert!(
+            refused.as_ref().is_err_and(|status| status.message().contains("the disk of node 2 is nearly full")),
+            "{refused:?}"
+        );
+        assert_eq!(common::reason(refused), Reason::Unsafe);
+    }
+    cluster.write("account-1", 1, b"x").await;
+}
+
+#[tokio::test]
+async fn a_new_node_whose_disk_runs_full_while_it_catches_up_stays_without_a_vote() {
+    let mut cluster = Cluster::of_founders(1, 1).await;
+    cluster.enlist(common::joining_settings(2, 1), Disk::memory());
+    cluster.start(2).await;
+    cluster.hold_syncs(&[2]);
+    let mut admin = cluster.admin(1);
+    let running_full = async {
+        eventually("it follows", async || (cluster.status(1).await.nodes.len() == 2).then_some(())).await;
+        fill_disk(&cluster, 2).await;
+        cluster.hold_syncs(&[]);
+    };
+    let (added, ()) = tokio::join!(admin.add(add(2)), running_full);
+    assert_eq!(common::reason(added), Reason::Unknown, "half done");
+    assert_eq!(cluster.status(1).await.shard_states[0].voters, [1]);
 }

@@ -126,7 +126,8 @@ impl Steps {
     }
 }
 
-async fn greet_voters(core: &Core) -> BTreeMap<NodeId, Hello> {
+/// What the voters of all shards say of themselves, as far as they answer.
+pub(super) async fn greet_voters(core: &Core) -> BTreeMap<NodeId, Hello> {
     let own = core.identity.node_id;
     let voters = core.statuses().into_iter().flat_map(|status| status.members.voters);
     let mut greeted = core.peers.greet(voters.filter(|node| node.node_id != own).collect()).await;

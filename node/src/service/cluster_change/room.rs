@@ -1,0 +1,47 @@
+//! A change must not leave a shard read-only: writes need a majority of the voters with room on their disks (see [`crate::disk`]).
+//!
+//! Consensus knows nothing of that, so it is asked here, before the first vote changes. A shard that has no such majority now is not
+//! protected: the change may be a step of the way out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_api::v1::Failure;
+use cairn_machine::NodeId;
+use cairn_raft::{Hello, NodeInfo};
+
+use super::steps::greet_voters;
+use super::unsafe_change;
+use crate::core::{Core, Shard};
+
+/// Refuses where one of these shards would take no more writes without the node that leaves, and with the one that comes.
+pub(super) async fn check_room(
+    core: &Core,
+    shards: &[Shard],
+    leaves: Option<NodeId>,
+    comes: Option<&NodeInfo>,
+) -> Result<(), Failure> {
+    let mut greeted = core.peers.greet(comes.into_iter().cloned().collect()).await;
+    // A node that is lost takes a second not to answer.
+    if core.disk.borrow().is_nearly_full_anywhere() || greeted.values().any(|hello| hello.disk_nearly_full) {
+        greeted.extend(greet_voters(core).await);
+    }
+    for shard in shards {
+        let now: BTreeSet<_> = shard.group.status().members.voters.iter().map(|node| node.node_id).collect();
+        // Who has the place of one without a vote gets none.
+        let comes = comes.map(|node| node.node_id).filter(|_| leaves.is_none_or(|old| now.contains(&old)));
+        let then: BTreeSet<_> = now.iter().copied().filter(|voter| Some(*voter) != leaves).chain(comes).collect();
+        let full = then.iter().find(|voter| greeted.get(voter).is_some_and(|hello| hello.disk_nearly_full));
+        if let Some(full) = full.filter(|_| has_roomy_majority(&now, &greeted) && !has_roomy_majority(&then, &greeted)) {
+            return Err(unsafe_change(format!(
+                "the disk of node {full} is nearly full, and shard {} would take no more writes: give that node room first",
+                shard.id
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn has_roomy_majority(voters: &BTreeSet<NodeId>, greeted: &BTreeMap<NodeId, Hello>) -> bool {
+    let roomy = voters.iter().filter(|voter| greeted.get(voter).is_some_and(|hello| !hello.disk_nearly_full));
+    roomy.count() * 2 > voters.len()
+}
