@@ -272,12 +272,15 @@ async fn nodes_that_do_not_fit_are_not_added() {
     // Its file was copied from a member's.
     let mut copied = joining_settings(9, 2);
     copied.advertise.client = Some(common::client_address(1));
+    // Another timing.
+    let mut hasty = joining_settings(10, 2);
+    hasty.raft.heartbeat_interval_ms /= 2;
     // A node id that is taken.
     let mut taken = joining_settings(2, 2);
     taken.listen.peer = peer_address(8);
     taken.listen.client = common::client_address(8);
     taken.listen.http = String::new();
-    for (at, settings) in [(4, foreign), (5, shards), (6, founder), (8, taken), (9, copied)] {
+    for (at, settings) in [(4, foreign), (5, shards), (6, founder), (8, taken), (9, copied), (10, hasty)] {
         let id = settings.node.id;
         if id == 2 {
             // Beside the real one: under another key of the test's table.

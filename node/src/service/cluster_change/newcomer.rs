@@ -1,7 +1,7 @@
 //! The node that is to be taken in.
 //!
-//! Invariant: it is taken in only if it waits for that: of this cluster, never part of any, set up with as many shards, and under a
-//! node id that was never used; and only if it is reached where it says, and can reach the members, as addresses never change.
+//! Invariant: it is taken in only if it waits for that: of this cluster, never part of any, set up with as many shards and the same
+//! heartbeat, and under a node id that was never used; and only if it is reached where it says, and can reach the members, as addresses never change.
 
 use std::time::Duration;
 
@@ -114,6 +114,13 @@ fn check_waiting(core: &Core, peer_address: &str, hello: &Hello) -> Result<(), F
     if hello.shards != core.settings.cluster.shards {
         let shards = core.settings.cluster.shards;
         return Err(unsafe_change(format!("{node} is set up with {} shards, the cluster has {shards}", hello.shards)));
+    }
+    if let (Some(theirs), Some(ours)) = (hello.heartbeat, core.groups.hello().heartbeat)
+        && theirs != ours
+    {
+        let message =
+            format!("{node} is set up with a heartbeat every {theirs:?}, this node with {ours:?}: give it the same [raft]");
+        return Err(unsafe_change(message));
     }
     let known: Vec<_> = core.shards.iter().filter_map(|shard| shard.group.status().members.get(node.node_id).cloned()).collect();
     if let Some(other) = known.iter().find(|known| *known != node) {
