@@ -146,17 +146,17 @@ impl Cluster {
         let mut retry = Retry::new(router.random_u64());
         let mut may_be_under_way = false;
         loop {
-            let asked_at = Instant::now();
-            let failed = match self.answering_node(patience).await {
-                Err(failed) => failed,
+            let (failed, worked_for) = match self.answering_node(patience).await {
+                Err(failed) => (failed, Duration::ZERO),
                 Ok(node) => {
+                    let asked_at = Instant::now();
                     let failed = match tokio::time::timeout_at(deadline, ask(node.cluster())).await {
                         Ok(Ok(done)) => return Ok(done.into_inner().steps),
                         Ok(Err(status)) => Failed::from(status),
                         Err(_) => Failed::Lost("the change did not end in time".to_owned()),
                     };
                     router.note(&self.target, node.address(), &failed);
-                    failed
+                    (failed, asked_at.elapsed())
                 }
             };
             if let Some(failure) = failed.final_answer() {
@@ -164,7 +164,7 @@ impl Cluster {
             }
             may_be_under_way |= !failed.is_not_applied();
             // A try that has waited long for a node to catch up has got somewhere, too.
-            if !failed.is_not_applied() || may_be_under_way && asked_at.elapsed() > HELD_UP_MAX {
+            if !failed.is_not_applied() || worked_for > HELD_UP_MAX {
                 patience = deadline.min(deadline_in(HELD_UP_MAX.max(self.client.call_deadline())));
             }
             if (may_be_under_way && again == Again::Undoes) || !retry.wait(&failed, patience).await {

@@ -5,12 +5,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_api::v1::Failure;
+use cairn_api::v1::cluster_server::{Cluster, ClusterServer};
+use cairn_api::v1::{self, Failure, Reason};
 use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::{Cairn, Connector, Error};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use tonic::{Request, Response, Status};
 
 /// A client whose every connection is taken and never answered, as by a process that is stopped.
 fn client_of_a_silent_node(deadline: Duration) -> Cairn {
@@ -276,6 +278,52 @@ async fn a_change_that_nobody_can_go_on_with_is_given_up_as_unknown_after_a_minu
     let (added, ()) = tokio::join!(operator.add("node-4:2"), dying);
     assert!(matches!(added, Err(Error::Unknown { .. })), "{added:?}");
     assert!((55..70).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
+}
+
+/// A node that waits for a learner until a time, and says every ten minutes that it has changed nothing.
+#[derive(Clone)]
+struct WaitsForALearner(Instant);
+
+type Changed = Result<Response<v1::ChangeResponse>, Status>;
+
+#[tonic::async_trait]
+impl Cluster for WaitsForALearner {
+    async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
+        Ok(Response::new(MemoryCairn::new().client().cluster().status().await.unwrap()))
+    }
+
+    async fn add(&self, _: Request<v1::AddRequest>) -> Changed {
+        let caught_up = tokio::time::timeout(Duration::from_secs(600), tokio::time::sleep_until(self.0)).await;
+        caught_up
+            .map(|()| Response::new(Default::default()))
+            .map_err(|_| Failure::new(Reason::Unavailable, "it is behind").into())
+    }
+
+    async fn remove(&self, _: Request<v1::RemoveRequest>) -> Changed {
+        unreachable!("nobody asks")
+    }
+
+    async fn replace(&self, _: Request<v1::ReplaceRequest>) -> Changed {
+        unreachable!("nobody asks")
+    }
+
+    async fn transfer_leader(&self, _: Request<v1::TransferLeaderRequest>) -> Changed {
+        unreachable!("nobody asks")
+    }
+}
+
+/// As when it is asked for again: an earlier call has made the learner.
+#[tokio::test(start_paused = true)]
+async fn a_change_that_only_waits_for_a_node_to_catch_up_goes_on_until_its_own_deadline() {
+    let node = WaitsForALearner(Instant::now() + Duration::from_secs(14 * 60));
+    let connector = move |_: String| {
+        let (ours, theirs) = tokio::io::duplex(64 * 1024);
+        let incoming = futures::StreamExt::chain(tokio_stream::once(Ok::<_, io::Error>(theirs)), tokio_stream::pending());
+        tokio::spawn(tonic::transport::Server::builder().serve_with_incoming(ClusterServer::new(node.clone()), incoming));
+        async move { Ok::<_, io::Error>(ours) }
+    };
+    let cairn = MemoryCairn::new().builder().connector(connector).build().unwrap();
+    cairn.cluster().add("node-4:2").await.expect("it has fifteen minutes");
 }
 
 #[tokio::test(start_paused = true)]
