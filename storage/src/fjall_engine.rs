@@ -256,8 +256,8 @@ impl FjallEngine {
         sync_dir(&self.shared.tables_dir)?;
         self.merger.look_at(&keyspace);
         let (database, shared, merger) = (self.database.clone(), Arc::clone(&self.shared), Arc::clone(&self.merger));
-        let (settings, let_go_at_version) = (self.settings.clone(), AtomicU64::new(0));
-        Ok(FjallTable { database, keyspace, shared, merger, settings, let_go_at_version })
+        let (settings, let_go_at_version, first_pass) = (self.settings.clone(), AtomicU64::new(0), Default::default());
+        Ok(FjallTable { database, keyspace, shared, merger, settings, let_go_at_version, first_pass })
     }
 
     /// How a new table is made. fjall writes that down with it: one that is there stays as it was made.
@@ -375,6 +375,7 @@ struct FjallTable {
     settings: FjallSettings,
     /// fjall's number of the table's version when a compaction last removed the files that were replaced.
     let_go_at_version: AtomicU64,
+    first_pass: compacting::FirstPass,
 }
 
 impl FjallTable {
@@ -435,6 +436,7 @@ impl Table for FjallTable {
         // fjall syncs the files of values, but not the names of them.
         sync_dir(&self.values_dir())?;
         ingestion.finish().map_err(self.shared.failed("finish an ingestion"))?;
+        self.first_pass.note_ingestion();
         self.merger.look_at(&self.keyspace);
         Ok(())
     }

@@ -10,10 +10,11 @@
 //! Invariants
 //! - No compaction begins while a view is open: it would take room, and give none.
 //! - None is postponed for the room that its table's replaced files take.
+//! - One that was postponed behind its first pass goes on from there, unless rows have come since.
 
 use std::ops::ControlFlow;
 use std::sync::TryLockError;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -36,6 +37,20 @@ const KEYLESS_PART_OF_RUNS: u64 = 16;
 const SMALL_FILES_MAX: usize = 256;
 /// How long reads are waited for that have begun before a table was moved on, in milliseconds. Each look is one run more.
 const READS_PAUSES_MS: [u64; 5] = [0, 10, 50, 250, 1_000];
+
+/// Whether a first pass would find anything that the last one has not.
+#[derive(Default)]
+pub(super) struct FirstPass {
+    ingestions: AtomicU64,
+    /// One more than there had been when the last one began, if its compaction is not done; else 0.
+    made_behind: AtomicU64,
+}
+
+impl FirstPass {
+    pub(super) fn note_ingestion(&self) {
+        self.ingestions.fetch_add(1, Ordering::AcqRel);
+    }
+}
 
 pub(super) fn compact(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
     in_turn(table, || passes(table, is_wanted))
@@ -67,9 +82,21 @@ fn is_ahead_on_disk(table: &FjallTable) -> bool {
 }
 
 fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
-    if let ControlFlow::Break(ended) = pass_within_room(table, &[])? {
+    let FirstPass { ingestions, made_behind } = &table.first_pass;
+    let behind = ingestions.load(Ordering::Acquire) + 1;
+    let is_made = made_behind.swap(0, Ordering::Relaxed) == behind && has_let_go(table);
+    if !is_made && let ControlFlow::Break(ended) = pass_within_room(table, &[])? {
         return Ok(ended);
     }
+    let ended = further_passes(table, is_wanted)?;
+    if ended != Compaction::Done {
+        made_behind.store(behind, Ordering::Relaxed);
+    }
+    Ok(ended)
+}
+
+/// Empties the files of values that are worth it.
+fn further_passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
     let mut stale = stale_files(&table.keyspace)?;
     stale.retain(|file| file.is_stale_by(table.settings.staleness));
     let stale_bytes: u64 = stale.iter().map(|file| file.stale_bytes).sum();

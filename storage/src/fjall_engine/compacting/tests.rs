@@ -206,6 +206,24 @@ fn a_compaction_without_room_moves_no_values_and_one_with_room_gives_back() {
     assert!(table.disk_bytes() < full * 2 / 5, "{} of {full}", table.disk_bytes());
 }
 
+#[test]
+fn a_compaction_that_has_no_room_for_values_writes_the_keys_anew_only_when_rows_have_come() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (engine, free) = open_with_free(dir.path());
+    let table = engine.open("t").expect("opens");
+    let full = fill_and_remove_three_quarters(&*table);
+    free.store(FREE_BYTES_MIN + full / 64, Ordering::SeqCst);
+    let keyspace = engine.database.keyspace("t", || engine.options()).expect("opens");
+    let versions = [(); 3].map(|()| {
+        assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
+        keyspace.tree.current_version().id()
+    });
+    assert_eq!(versions, [versions[0]; 3]);
+    table.ingest(&mut (0..1024).step_by(4).map(|number| (key(number), None))).expect("ingests");
+    assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
+    assert!(table.disk_bytes() < full / 100, "{} of {full}", table.disk_bytes());
+}
+
 /// It would open all stale files at once, of which there can be more than a process may have open.
 #[test]
 fn fjall_moves_no_values_by_itself() {
