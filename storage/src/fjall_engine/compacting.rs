@@ -68,7 +68,10 @@ pub(super) fn in_turn(table: &FjallTable, passes: impl FnOnce() -> fjall::Result
         return Ok(Compaction::NotItsTurn);
     }
     match passes() {
-        Err(error) if is_full_disk(&error) && !is_ahead_on_disk(table) => Ok(postponed(&format!("the disk is full: {error}"))),
+        Err(error) if is_full_disk(&error) && !is_ahead_on_disk(table) => {
+            tracing::warn!(%error, "a compaction has met a full disk: what a merge has written stays until the next start");
+            Ok(postponed(&format!("the disk is full: {error}")))
+        }
         outcome => outcome.map_err(table.shared.failed("compact")),
     }
 }
