@@ -65,6 +65,9 @@ pub enum StartError {
     /// A shard cannot be opened.
     #[error(transparent)]
     Shard(#[from] cairn_raft::StartError),
+    /// What was open already has broken while other shards were opened.
+    #[error(transparent)]
+    Failed(Failed),
 }
 
 impl StartError {
@@ -84,6 +87,9 @@ impl StartError {
     /// Whether what is stored is damaged, or has lost what it must hold.
     #[must_use]
     pub fn is_damage(&self) -> bool {
+        if let Self::Failed(failed) = self {
+            return failed.is_damage();
+        }
         matches!(
             self,
             Self::Identity(IdentityError::Damaged { .. })

@@ -11,8 +11,9 @@ use cairn_raft::{Founders, Group, GroupParts, GroupSettings, Groups, Identity, N
 use cairn_storage::blocking::BlockingExt;
 use cairn_storage::log::{Log, LogSettings, ShardLog};
 use cairn_storage::{Engine, Tables, TablesSettings};
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, TryFutureExt, TryStreamExt};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore};
 use tokio::sync::Semaphore;
@@ -21,7 +22,7 @@ use tokio::time::Instant;
 use crate::background;
 use crate::begun::Begun;
 use crate::core::Shard;
-use crate::failed::StartError;
+use crate::failed::{Failed, StartError};
 use crate::failure;
 use crate::known_peers;
 use crate::metrics::Metrics;
@@ -93,10 +94,15 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: Std
             Ok::<_, StartError>(())
         }
     });
-    let opened: Vec<_> = opened.collect();
+    let (opened, mut failed) = (opened.collect::<FuturesUnordered<_>>(), begun.failed.subscribe());
     tokio::select! {
         biased;
-        opened = futures::future::try_join_all(opened) => opened?,
+        opened = opened.try_collect::<()>() => opened?,
+        // A shard may fetch its tables for hours.
+        error = log.failed() => return Err(StartError::Failed(Failed::Log(error))),
+        Ok(Some(failed)) = failed.wait_for(Option::is_some).map_ok(|failed| failed.clone()) => {
+            return Err(StartError::Failed(failed));
+        }
         never = cairn_raft::make_way(&groups, Duration::from_millis(settings.raft.heartbeat_interval_ms)) => match never {},
     };
     Ok(groups)

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use cairn_node::{DuplexNetwork, EmbeddedError, EngineFactory, LogRunner, Node, Parts, StartError, StorageSettings};
 use cairn_storage::blocking::{Blocking, Job};
-use cairn_storage::fs::Fs;
 use cairn_storage::log::LogWriter;
 use cairn_storage::{Engine, EngineError, MemoryDisk, MemoryEngine, Table};
 use futures::FutureExt;
@@ -137,7 +136,7 @@ async fn a_start_that_fails_leaves_no_voter_and_no_writer_behind() {
 }
 
 #[tokio::test]
-async fn an_older_copy_that_is_found_while_another_shard_opens_is_condemned_though_the_start_fails() {
+async fn an_older_copy_that_is_found_while_another_shard_opens_ends_the_start_and_is_condemned() {
     // A journal of the shard that opens.
     const JOURNAL: &str = "a";
     let mut cluster = Cluster::of_calm_founders(3, 2).await;
@@ -161,13 +160,9 @@ async fn an_older_copy_that_is_found_while_another_shard_opens_is_condemned_thou
         blocking: torn.clone(),
         ..Parts::memory().expect("randomness")
     };
-    let found = async {
-        let condemned = std::path::Path::new("memory/condemned");
-        eventually("its loss is found", async || copy.exists(condemned).await.expect("is looked for").then_some(())).await;
-        torn.may_say.add_permits(1);
-    };
-    let (refused, ()) = tokio::join!(Node::start(settings.clone(), parts.clone()), found);
-    assert!(matches!(refused, Err(StartError::Tables(_))), "{:?}", refused.err());
+    // The other shard never says that it cannot be opened.
+    let refused = tokio::time::timeout(common::WAIT_MAX, Node::start(settings.clone(), parts.clone())).await.expect("it ends");
+    assert!(matches!(&refused, Err(error @ StartError::Failed(_)) if error.is_damage()), "{:?}", refused.err());
     let refused = Node::start(settings, parts).await;
     assert!(matches!(refused, Err(StartError::Condemned { .. })), "{:?}", refused.err());
 }
