@@ -81,7 +81,8 @@ pub(super) async fn recover(fs: &Arc<dyn Fs>, dir: &Path, settings: &LogSettings
     }
     let last_path = dir.join(LAST_NAME);
     if !exists(&**fs, &last_path).await? {
-        return Err(damaged(last_path, 0, None, None, "the file is missing".to_owned()));
+        let what = "the file is missing; if the log has a disk of its own, is that mounted?";
+        return Err(damaged(last_path, 0, None, None, what.to_owned()));
     }
     let (numbers, unfinished) = segment_names(&**fs, dir).await?;
     let (mut last, reached) = LastFile::open(&**fs, dir).await?;
