@@ -349,7 +349,8 @@ impl Builder {
         self
     }
 
-    /// Makes the client's random choices (names of writers and saves, jitter) those of this seed.
+    /// Makes the client's random choices (names of writers and saves, jitter) those of this seed. Each client of a cluster needs another
+    /// one, also after a restart: two with the same seed draw the same names.
     #[must_use]
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);

@@ -151,7 +151,13 @@ impl Journal {
                     chunks_there = chunks;
                 }
                 // So many were saved meanwhile that this could be a late try of one that is forgotten. It is the first try of its own.
-                Err(Error::Forgotten) if !may_be_saved => save.saves_read = self.read_at_the_leader(deadline).await?.saves,
+                Err(Error::Forgotten) if !may_be_saved => {
+                    let saves = self.read_at_the_leader(deadline).await?.saves;
+                    // Then its id is that of an old snapshot, which no other try changes.
+                    if std::mem::replace(&mut save.saves_read, saves) == saves {
+                        return Err(Error::Forgotten);
+                    }
+                }
                 // No try is among those saves, and one that is stored later gets a number above them: it is never stored twice.
                 Err(Error::Overtaken { saves }) if overtaken < OVERTAKEN_TRIES_MAX => {
                     overtaken += 1;

@@ -461,6 +461,18 @@ async fn a_save_whose_id_names_another_one_is_refused_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_save_whose_id_is_that_of_an_old_snapshot_is_not_sent_again_and_again() {
+    let cluster = MemoryCairn::new();
+    let [first, second] = [(); 2].map(|()| cluster.builder().seed(7).build().unwrap().journal("account").unwrap());
+    for number in 1..=20 {
+        first.save_snapshot(snapshot(number, vec![1])).await.unwrap();
+    }
+    let mut faults = [Fault::None].into_iter();
+    cluster.inject(move |_| faults.next().unwrap_or(Fault::Silence));
+    assert_eq!(second.save_snapshot(snapshot(21, vec![2])).await, Err(Error::Forgotten));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_program_can_wait_for_the_withdrawal_of_a_save_that_it_has_dropped() {
     let cluster = MemoryCairn::new();
     let is_withdrawn = noting_withdrawals(&cluster, |command| match command {
