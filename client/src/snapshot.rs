@@ -142,7 +142,8 @@ impl Journal {
         let (mut chunks_there, mut uploads, mut overtaken, mut may_be_saved) = (0, 0, 0, false);
         loop {
             if matches!(save.data, SnapshotData::Uploaded { .. }) {
-                chunks_there = self.upload(&save, bytes, chunks_there, &mut may_be_saved, deadline).await?;
+                let uploaded = self.upload(&save, bytes, chunks_there, &mut may_be_saved, deadline).await;
+                chunks_there = uploaded.map_err(|error| after_all_tries(error, may_be_saved))?;
             }
             match self.send_save(save.clone(), &mut may_be_saved, deadline).await {
                 // The server dropped it in favour of others, or lost it with its leader: what is there is kept.
@@ -163,11 +164,7 @@ impl Journal {
                     overtaken += 1;
                     save.saves_read = saves;
                 }
-                // A try without an answer may still find the number free.
-                Err(error @ Error::Overtaken { .. }) if may_be_saved => {
-                    return Err(Error::Unknown { message: error.to_string() });
-                }
-                outcome => return outcome,
+                outcome => return outcome.map_err(|error| after_all_tries(error, may_be_saved)),
             }
         }
     }
@@ -336,6 +333,14 @@ impl Journal {
             self.tell_transfer(bytes.len().min(index as usize * SNAPSHOT_CHUNK_BYTES_MAX), bytes.len() as u64);
         }
         Ok(count)
+    }
+}
+
+/// What ends a save. These refusals say nothing of a try without an answer: that may still find the number free, or have used the chunks up.
+fn after_all_tries(error: Error, may_be_saved: bool) -> Error {
+    match error {
+        Error::Overtaken { .. } | Error::UploadIncomplete { .. } if may_be_saved => Error::Unknown { message: error.to_string() },
+        error => error,
     }
 }
 

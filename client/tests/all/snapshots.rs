@@ -501,6 +501,19 @@ async fn a_save_that_is_overtaken_again_and_again_has_failed_unless_a_try_of_it_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_save_whose_chunks_are_missing_behind_a_lost_answer_is_unknown() {
+    let (cluster, mut first) = (MemoryCairn::new(), Some(Fault::LoseAnswer));
+    cluster.inject(move |command| match command {
+        Command::SaveSnapshot(_) => {
+            first.take().unwrap_or(Fault::Refuse(Box::new(Refusal::UploadIncomplete { chunks: 0 }.into())))
+        }
+        _ => Fault::None,
+    });
+    let saved = cluster.client().journal("account").unwrap().save_snapshot(snapshot(1, vec![1; 600_000])).await;
+    assert!(matches!(saved, Err(Error::Unknown { .. })), "{saved:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_save_that_is_forgotten_behind_a_lost_answer_is_not_made_anew() {
     let cluster = MemoryCairn::new();
     let mut faults = [Fault::LoseAnswer, Fault::Refuse(Box::new(Refusal::Forgotten.into()))].into_iter();
