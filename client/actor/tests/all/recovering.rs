@@ -1,5 +1,6 @@
 //! How an actor comes back (contract 3.4), its snapshots (3.7) and its retention.
 
+mod by_hand;
 mod overlapping;
 
 use std::time::Duration;

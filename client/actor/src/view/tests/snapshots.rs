@@ -334,3 +334,27 @@ async fn a_view_does_not_come_back_from_what_a_view_of_another_journal_has_saved
     assert_eq!(state(&world.system.spawn_view(&world.kind(), "another", VIEW).unwrap()).await, ["x"]);
     assert_eq!(state(&world.system.spawn_view(&world.kind(), "empty", VIEW).unwrap()).await, [""; 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_view_deletes_the_snapshots_that_it_names_and_no_others() {
+    const UP_TO_1: Criteria = Criteria { sequence_number_max: SequenceNumber(1), ..Criteria::LATEST };
+    let mut world = World::new(&[]).await;
+    let view = world.view(None);
+    let ask = async |ask: fn(&mut ViewContext<Message>)| {
+        tell(&view, Message::Do(ask)).await;
+        tokio::time::sleep(seconds(1)).await;
+    };
+    for event in ["a", "b", "c"] {
+        world.persist(&[event]).await;
+        tokio::time::sleep(seconds(10)).await;
+        ask(|context| context.save_snapshot()).await;
+    }
+    let newest = async |number| {
+        let criteria = Criteria { sequence_number_max: SequenceNumber(number), ..Criteria::LATEST };
+        world.store.load(&view.ids().view_id, criteria).await.unwrap().map(|snapshot| snapshot.info.sequence_number.0)
+    };
+    ask(|context| context.delete_snapshot(SequenceNumber(2))).await;
+    assert_eq!([newest(2).await, newest(3).await], [Some(1), Some(3)]);
+    ask(|context| context.delete_snapshots(UP_TO_1)).await;
+    assert_eq!([newest(2).await, newest(3).await], [None, Some(3)]);
+}
