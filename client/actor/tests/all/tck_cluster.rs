@@ -63,6 +63,8 @@ struct ThreeNodes {
     /// The steps at which a write was stopped: a leader that hands over just then lets it through.
     stopped_at: RefCell<BTreeSet<String>>,
     is_leader_killed_in_between: bool,
+    /// The cases in which it was.
+    killed_in: RefCell<BTreeSet<String>>,
     effort: Cell<Effort>,
     /// None: the nodes keep everything in memory.
     folder: Option<TempDir>,
@@ -93,6 +95,7 @@ impl ThreeNodes {
         let (cluster, stopped_at) = (Mutex::new(cluster), RefCell::default());
         Self {
             cluster,
+            killed_in: RefCell::default(),
             first,
             second,
             meter,
@@ -182,8 +185,13 @@ impl Subject for ThreeNodes {
         Some(self.meter.bytes())
     }
 
-    fn between<'a>(&'a self, _case: &'a str) -> Hook<'a> {
-        if self.is_leader_killed_in_between { self.kill_leader() } else { Box::pin(std::future::ready(())) }
+    fn between<'a>(&'a self, case: &'a str) -> Hook<'a> {
+        Box::pin(async move {
+            if self.is_leader_killed_in_between {
+                self.kill_leader().await;
+                self.killed_in.borrow_mut().insert(case.to_owned());
+            }
+        })
     }
 
     fn after<'a>(&'a self, _case: &'a str) -> Hook<'a> {
@@ -261,15 +269,19 @@ async fn three_nodes_keep_the_contract_though_the_leader_is_killed_in_every_case
     let take_share = async || {
         let cluster = ThreeNodes::new(None, |_| ()).await;
         loop {
-            let Some(case) = left.borrow_mut().pop() else { return };
+            let Some(case) = left.borrow_mut().pop() else { return cluster.killed_in.take() };
             let examined = tck::examine(&cluster, &case).await;
             report.borrow_mut().cases.push(examined);
         }
     };
-    tokio::join!(take_share(), take_share());
+    let (some, others) = tokio::join!(take_share(), take_share());
     let report = report.into_inner();
     assert!(report.is_passed(), "{report}");
     assert_eq!(report.skipped(), 0, "{report}");
+    let spared: Vec<_> =
+        cases(false).iter().map(|case| case.name).filter(|name| !some.contains(*name) && !others.contains(*name)).collect();
+    // It asks no node.
+    assert_eq!(spared, ["what_cannot_be_stored_is_known_before_an_actor_numbers_it"]);
     println!("{report}");
 }
 
@@ -295,6 +307,7 @@ async fn three_nodes_keep_the_contract_at_every_step_of_a_write() {
 async fn three_nodes_on_files_pass_the_performance_cases_though_the_leader_is_killed_in_each() {
     let nodes = ThreeNodes::new(Some(tempfile::tempdir().expect("a folder")), |_| ()).await;
     told::assert_passed("three nodes on files, the leader killed", &tck::run(&nodes, &tck::performance_cases()).await);
+    assert_eq!(nodes.killed_in.borrow().len(), tck::performance_cases().len());
 }
 
 /// Two nodes do less than three, and sync less: this is the measure, and only a build that is optimised is worth it.
