@@ -319,6 +319,30 @@ fn other_events_than_expected_are_told() {
 }
 
 #[test]
+#[should_panic(expected = "where there should be none")]
+fn events_are_told_where_none_are_expected() {
+    let _ = scenario(&Notes::default()).when(run(|_, _| Effect::persist(event("a")))).then_no_events();
+}
+
+#[test]
+#[should_panic(expected = "the state")]
+fn another_state_than_expected_is_told() {
+    let _ = scenario(&Notes::default()).when(run(|_, _| Effect::persist(event("a")))).then_state(&Vec::new());
+}
+
+#[test]
+#[should_panic(expected = "the actor has not failed")]
+fn a_stop_is_not_taken_for_the_failure_that_is_expected() {
+    let _ = scenario(&Notes::default()).when(run(|_, _| Effect::stop())).then_failed();
+}
+
+#[test]
+#[should_panic(expected = "nothing was rejected")]
+fn a_command_without_events_is_not_taken_for_the_rejection_that_is_expected() {
+    let _ = scenario(&Notes::default()).when(run(|_, _| Effect::none())).then_rejected();
+}
+
+#[test]
 #[should_panic(expected = "the actor has failed, which `then_failed` expects: broken")]
 fn the_right_events_do_not_hide_that_the_actor_has_failed() {
     let fails = run(|_, _| Effect::persist(event("a")).then(|_, _| Effect::fail("broken")));
