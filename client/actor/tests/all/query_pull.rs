@@ -136,6 +136,23 @@ async fn of_names_that_are_asked_for_by_pages_one_page_at_a_time_is_sent() {
 }
 
 #[tokio::test]
+async fn a_reader_of_names_that_waits_is_sent_no_more_than_a_little_ahead() {
+    let world = world();
+    let count = 2 * AHEAD_BYTES_MAX as usize / NAME_BYTES;
+    begin(&world.cairn, (0..count).map(|index| format!("{index:0NAME_BYTES$}"))).await;
+    for is_live in [false, true] {
+        let before = world.meter.bytes();
+        let names = if is_live { world.read.persistence_ids().await } else { world.read.current_persistence_ids().await };
+        let mut names = names.expect("begins");
+        names.try_next().await.expect("is read").expect("is there");
+        tokio::time::sleep(SILENCE).await;
+        let ahead = world.meter.bytes() - before;
+        assert!(ahead <= AHEAD_BYTES_MAX, "live: {is_live}; {ahead} bytes came for one name");
+        assert_eq!(names.take(count - 1).try_collect::<Vec<_>>().await.expect("is read").len(), count - 1);
+    }
+}
+
+#[tokio::test]
 async fn for_a_few_names_no_more_than_these_are_sent() {
     let world = world();
     begin(&world.cairn, names().take(PAGE)).await;
