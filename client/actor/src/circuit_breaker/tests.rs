@@ -337,6 +337,23 @@ async fn an_answer_is_no_failure_whatever_it_says() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_store_that_fences_is_full_or_is_damaged_is_reached() {
+    let faulty = FaultyStore::new(MemoryCairn::new().client());
+    let store = GuardedStore::with_settings(faulty.clone(), settings(), settings(), 1);
+    let (epoch, writer) = (cairn_client::WriterEpoch(2), WriterId::new("other").unwrap());
+    for error in [
+        Error::Fenced { epoch, writer: writer.clone(), highest: SequenceNumber(1) },
+        Error::EpochMoved { epoch, writer },
+        Error::ReadOnly { message: String::new() },
+        Error::Damaged { message: String::new() },
+    ] {
+        faulty.next(Call::Write, faulty::Fault::Fail(error.clone()));
+        assert_eq!(store.write(&write(1)).await.unwrap_err(), error);
+        assert_eq!(store.journals()[0].failures(), 0, "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unknown_outcome_counts_and_stays_unknown() {
     let memory = MemoryCairn::new();
     let store = guarded(&memory);
