@@ -134,7 +134,8 @@ impl<S> FaultyStore<S> {
 
     /// Asks `choose` about each call that [`FaultyStore::next`] says nothing about.
     ///
-    /// Akka: `PersistenceTestKit.withPolicy`, `ProcessingPolicy`.
+    /// Akka: `PersistenceTestKit.withPolicy`, `ProcessingPolicy`; whatever the kind of call, `failNextNOps`, `failNextNOpsCond`,
+    /// `rejectNextNOps`, `rejectNextNOpsCond`.
     pub fn inject(&self, choose: impl FnMut(Call, &PersistenceId) -> Fault + Send + 'static) {
         self.lock().rule = Some(Arc::new(Mutex::new(choose)));
     }

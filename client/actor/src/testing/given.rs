@@ -139,7 +139,7 @@ impl<B: Behavior> Scenario<B> {
     /// as many numbers as they are stored as events. One that comes back as another is applied as that one, as at a recovery; those that an
     /// adapter makes none or several of are applied as they were persisted.
     ///
-    /// Akka: `SerializationSettings`
+    /// Akka: `SerializationSettings`, `withVerifyEvents`
     pub fn formatted_by(mut self, format: impl EventFormat<B::Event>) -> Self {
         self.format = Some(Box::new(format));
         self

@@ -100,6 +100,16 @@ const ABSENT: &[(&str, &str)] = &[
     ("startTimerAtFixedRate", "`Context::start_repeated_timer`, which makes up for no time that an actor was busy"),
     ("stream-dispatcher", "a store's calls are futures on the caller's runtime"),
     ("withEnforcedReplies", "replies are not enforced: who asks and is not answered is told so, by `AskError::NoAnswer`"),
+    ("withVerifyCommands", "commands stay in their process, and never become bytes"),
+    ("withVerifyEquality", "`then_state` behind `Scenario::formatted_by`: what is applied is the event as it came back"),
+    (
+        "withVerifyState",
+        "an actor on [`MemoryCairn`](cairn_client::memory::MemoryCairn) that saves a snapshot and comes back from it",
+    ),
+    (
+        "DurableStateBehaviorTestKit",
+        "a durable state is a value that is read and written, on [`MemoryCairn`](cairn_client::memory::MemoryCairn) as on a cluster",
+    ),
     ("withTaggerForState", "tags are of an event alone: what they depend on belongs into it"),
     ("write-response-global-order", "always off: answers keep their order within a journal alone"),
 ];
