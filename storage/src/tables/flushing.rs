@@ -50,8 +50,7 @@ impl Tables {
             {
                 let mut state = inner.state_mut();
                 let applied = state.meta.applied;
-                let frozen = state.frozen.back().map_or(state.flushed, |frozen| frozen.meta.applied);
-                if applied == frozen {
+                if applied == state.frozen_to() {
                     break applied;
                 }
                 if state.frozen.len() < FROZEN_MAX {

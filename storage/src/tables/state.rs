@@ -53,6 +53,11 @@ impl State {
         Self { table, generation, seed, active, draw: seed.0, frozen, cached, meta, flushed, removals: None }
     }
 
+    /// The last entry that is in the engine, or on its way there.
+    pub(crate) fn frozen_to(&self) -> Option<EntryId> {
+        self.frozen.back().map_or(self.flushed, |frozen| frozen.meta.applied)
+    }
+
     /// How many sequence numbers were removed by deletions that are not flushed.
     pub(crate) fn numbers_removed(&self) -> u64 {
         self.frozen.iter().map(|frozen| frozen.memtable.numbers_removed).fold(self.active.numbers_removed, u64::saturating_add)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_machine::{Criteria, JournalId, PersistenceId, SequenceNumber, SnapshotRecord};
+use cairn_machine::{Criteria, Head, JournalId, PersistenceId, SequenceNumber, SnapshotRecord};
 
 use super::after;
 use super::queue::Size;
@@ -73,11 +73,7 @@ impl Inner {
         persistence_id: &PersistenceId,
         criteria: Criteria,
     ) -> Result<Option<SnapshotRecord>, TablesError> {
-        let (from, to) = (criteria.sequence_number_min, criteria.sequence_number_max);
-        let Some((journal, overlay, table)) = self.snapshot_sources(persistence_id, from, to).await? else { return Ok(None) };
-        self.reads
-            .run(Size::Small, move || Ok(merged(&*table, journal, overlay, &criteria, from, Order::Descending, 1)?.pop()))
-            .await
+        Ok(self.matching(persistence_id, criteria, Order::Descending, 1, Size::Small).await?.pop())
     }
 
     async fn list_snapshots(
@@ -87,36 +83,54 @@ impl Inner {
         from: SequenceNumber,
         limit: usize,
     ) -> Result<SnapshotsPage, TablesError> {
-        let from = from.max(criteria.sequence_number_min);
-        let to = criteria.sequence_number_max;
-        let nothing = SnapshotsPage { snapshots: Vec::new(), next: None };
-        let Some((journal, overlay, table)) = self.snapshot_sources(persistence_id, from, to).await? else { return Ok(nothing) };
-        self.reads
-            .run(Size::Large, move || {
-                let snapshots = merged(&*table, journal, overlay, &criteria, from, Order::Ascending, limit)?;
-                let is_full = snapshots.len() >= limit;
-                let next = snapshots.last().filter(|_| is_full).map(|last| after(last.sequence_number));
-                Ok(SnapshotsPage { snapshots, next })
-            })
-            .await
+        let criteria = Criteria { sequence_number_min: from.max(criteria.sequence_number_min), ..criteria };
+        let snapshots = self.matching(persistence_id, criteria, Order::Ascending, limit, Size::Large).await?;
+        let is_full = snapshots.len() >= limit;
+        let next = snapshots.last().filter(|_| is_full).map(|last| after(last.sequence_number));
+        Ok(SnapshotsPage { snapshots, next })
+    }
+
+    /// The first snapshots that match, of one state of the journal. It reads again only where both a flush and a change of these very snapshots
+    /// have overtaken it.
+    async fn matching(
+        &self,
+        persistence_id: &PersistenceId,
+        criteria: Criteria,
+        order: Order,
+        limit: usize,
+        size: Size,
+    ) -> Result<Vec<SnapshotRecord>, TablesError> {
+        let (from, to) = (criteria.sequence_number_min, criteria.sequence_number_max);
+        // Every save and every deletion changes it.
+        let version = |head: Option<Head>| head.map(|head| (head.saves, head.snapshots));
+        loop {
+            let frozen_to = self.state().frozen_to();
+            let head = self.head(persistence_id).await?;
+            let Some((journal, overlay, table)) = self.snapshot_sources(head.as_ref(), from, to) else { return Ok(Vec::new()) };
+            let found = self.reads.run(size, move || merged(&*table, journal, overlay, &criteria, from, order, limit)).await?;
+            // Else the engine may have been ahead of the overlay: the two together are no state that the journal ever had.
+            let is_none_frozen = self.state().frozen_to() == frozen_to;
+            if is_none_frozen || version(self.head(persistence_id).await?) == version(head) {
+                return Ok(found);
+            }
+        }
     }
 
     /// The journal, what memory knows of its snapshots, and the table below; none if it has no snapshots.
-    async fn snapshot_sources(
+    fn snapshot_sources(
         &self,
-        persistence_id: &PersistenceId,
+        head: Option<&Head>,
         from: SequenceNumber,
         to: SequenceNumber,
-    ) -> Result<Option<(JournalId, Overlay, Arc<dyn Table>)>, TablesError> {
-        let head = self.head(persistence_id).await?;
-        let Some(head) = head.filter(|head| head.snapshots > 0 && from <= to) else { return Ok(None) };
+    ) -> Option<(JournalId, Overlay, Arc<dyn Table>)> {
+        let head = head.filter(|head| head.snapshots > 0 && from <= to)?;
         let state = self.state();
         let mut overlay = Overlay::new();
         for memtable in state.memtables().rev() {
             let changed = memtable.snapshots.range((head.journal, from)..=(head.journal, to));
             overlay.extend(changed.map(|((_, number), record)| (*number, record.clone())));
         }
-        Ok(Some((head.journal, overlay, Arc::clone(&state.table))))
+        Some((head.journal, overlay, Arc::clone(&state.table)))
     }
 
     async fn read_snapshot_chunk(&self, record: &SnapshotRecord, index: u32) -> Result<Bytes, TablesError> {

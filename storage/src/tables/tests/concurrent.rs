@@ -1,14 +1,16 @@
 //! Readers beside a writer, its flushes and its deletions, on several threads.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cairn_machine::{Batch, Position, SequenceNumber, ShardId, Timestamp};
+use cairn_machine::{
+    Batch, Command, Criteria, DeleteSnapshot, Position, SequenceNumber, ShardId, SnapshotData, Timestamp, WriterId,
+};
 use tokio::sync::Mutex;
 
-use super::world::{Place, SHARD, delete, event, id, replay_from, small, write};
+use super::world::{Place, SHARD, delete, event, id, replay_from, save, small, write};
 use crate::blocking::{Blocking, Job, ThreadBlocking};
 use crate::engine::Engine;
 use crate::entry::EntryId;
@@ -222,4 +224,53 @@ async fn reads_before_an_apply(size: Size) -> usize {
         assert_eq!(reader.await.expect("no panic"), Ok(None));
     }
     before
+}
+
+/// Jobs run in place; the next one a second late, if it is told so.
+#[derive(Default)]
+struct LateOnce(AtomicBool);
+
+#[async_trait]
+impl Blocking for LateOnce {
+    async fn run_boxed(&self, job: Job) {
+        if self.0.swap(false, Ordering::SeqCst) {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        job();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_load_that_a_flush_overtakes_finds_a_snapshot_where_there_always_was_one() {
+    let (thread, name) = (Arc::new(LateOnce::default()), id("a"));
+    let tables = Tables::open(Place::memory().engine(), SHARD, thread.clone(), None, small(usize::MAX)).await.expect("opens");
+    let apply = async |index, commands| {
+        let batch = Batch { moment: Timestamp(1), commands };
+        tables.apply(EntryId { term: 1, leader: 1, index }, Some(&batch), None).await.expect("applies");
+    };
+    let saved =
+        |number, saves_read: u64| save("a", number, u128::from(saves_read) + 1, saves_read, SnapshotData::Inline("x".into()));
+    let deleted = |number| {
+        let (persistence_id, sequence_number, writer) = (id("a"), SequenceNumber(number), WriterId::default());
+        Command::DeleteSnapshot(DeleteSnapshot {
+            persistence_id,
+            sequence_number,
+            timestamp: None,
+            saves_read: None,
+            writer,
+            epoch: None,
+        })
+    };
+    apply(1, vec![saved(5, 0), saved(10, 1)]).await;
+    tables.flush().await.expect("flushes");
+    apply(2, vec![deleted(10)]).await;
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    thread.0.store(true, Ordering::SeqCst);
+    let overtaking = async {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        apply(3, vec![saved(10, 2), deleted(5)]).await;
+        tables.flush().await.expect("flushes");
+    };
+    let (loaded, ()) = tokio::join!(tables.latest_snapshot(&name, Criteria::LATEST), overtaking);
+    assert_eq!(loaded.expect("is read").map(|record| record.sequence_number), Some(SequenceNumber(10)));
 }
