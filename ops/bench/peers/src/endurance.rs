@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cairn_bench::{Counts, Meter};
-use tokio::time::Instant;
 
 use crate::contender::System;
 use crate::cost::{disk_bytes_per_event, measured};
@@ -66,11 +65,11 @@ pub(crate) async fn replace(system: &Arc<dyn System>, plan: &Plan) -> Result<Sam
     let meter = Meter::start(plan.warm_up, REPLACE_DEADLINE);
     let replaced = async {
         tokio::time::sleep_until(meter.begin()).await;
-        system.replace_node().await
+        Ok((system.replace_node().await?, meter.begin().elapsed()))
     };
-    let took = work::beside(appenders.append(Point::background(), &meter), replaced).await?;
+    let ((took, written_for), counts) = appenders.append_beside(Point::background(), &meter, replaced).await?;
     Ok(Sample {
-        writes: Some(Flow::of(&meter.counts(), (Instant::now() - meter.begin()).as_secs_f64())),
+        writes: Some(Flow::of(&counts, written_for.as_secs_f64())),
         baseline: Some(Flow::of(&before, plan.duration.as_secs_f64())),
         // What is written meanwhile is sent too, and is not counted.
         filled_bytes_per_second: Some((past + before.events) as f64 * FILL_BYTES as f64 / took.as_secs_f64()),

@@ -245,8 +245,8 @@ impl Turn<'_> {
         let appenders = Appenders::new(system, &Point::Storm.name(), Point::background()).await?;
         let writes = Meter::start(self.plan.warm_up, STORM_DEADLINE);
         let reads = writes.beside();
-        let seconds = work::beside(appenders.append(Point::background(), &writes), library.storm(system, &reads)).await?;
-        let [writes, reads] = [writes, reads].map(|meter| Some(Flow::of(&meter.counts(), seconds)));
+        let (seconds, written) = appenders.append_beside(Point::background(), &writes, library.storm(system, &reads)).await?;
+        let [writes, reads] = [written, reads.counts()].map(|counts| Some(Flow::of(&counts, seconds)));
         Ok(Sample { writes, reads, storm_seconds: Some(seconds), ..Sample::default() })
     }
 

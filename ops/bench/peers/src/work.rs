@@ -2,11 +2,12 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use cairn_bench::{Meter, finish, journal_name};
+use cairn_bench::{Counts, Meter, finish, journal_name};
 use futures::{StreamExt, TryStreamExt};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -92,13 +93,42 @@ impl Appenders {
 
     /// Appends until the meter is over.
     pub async fn append(self, append: Append, meter: &Meter) -> Result<()> {
-        each(self.0, append, meter, |_, mut writer, payload, meter| async move {
-            while !meter.is_over() {
-                let begun = Instant::now();
-                writer.store(&payload, append.batch).await?;
-                meter.done(begun, append.batch as u64);
+        self.append_until(Arc::default(), append, meter).await
+    }
+
+    /// Appends as long as some work takes, and gives what was counted by its end; an error if the meter is over first. The last writes are
+    /// waited for: a client goes on with one that is dropped, also when its servers are gone.
+    pub async fn append_beside<T>(
+        self,
+        append: Append,
+        meter: &Meter,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<(T, Counts)> {
+        let is_done = Arc::new(AtomicBool::new(false));
+        let mut load = std::pin::pin!(self.append_until(Arc::clone(&is_done), append, meter));
+        let done = tokio::select! {
+            biased;
+            done = work => (done?, meter.counts()),
+            ended = &mut load => {
+                ended?;
+                bail!("it is not done in the time that it has");
             }
-            Ok(())
+        };
+        is_done.store(true, Ordering::Relaxed);
+        load.await.map(|()| done)
+    }
+
+    async fn append_until(self, is_done: Arc<AtomicBool>, append: Append, meter: &Meter) -> Result<()> {
+        each(self.0, append, meter, |_, mut writer, payload, meter| {
+            let is_done = Arc::clone(&is_done);
+            async move {
+                while !meter.is_over() && !is_done.load(Ordering::Relaxed) {
+                    let begun = Instant::now();
+                    writer.store(&payload, append.batch).await?;
+                    meter.done(begun, append.batch as u64);
+                }
+                Ok(())
+            }
         })
         .await
     }
@@ -151,18 +181,6 @@ where
     let payload = cairn_bench::payload(append.payload_bytes);
     let tasks = writers.into_iter().enumerate().map(|(ordinal, writer)| task(ordinal, writer, payload.clone(), meter.clone()));
     finish(tasks.collect()).await
-}
-
-/// Does some work under a load, which ends with it; an error if the load's time is over first.
-pub(crate) async fn beside<T>(load: impl Future<Output = Result<()>>, work: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::select! {
-        biased;
-        done = work => done,
-        ended = load => {
-            ended?;
-            bail!("it is not done in the time that it has");
-        }
-    }
 }
 
 /// Writes so many events as batches of as many journals as are written at once.
@@ -346,4 +364,33 @@ pub(crate) async fn lose_leader(system: &Arc<dyn System>, prefix: &str, before: 
     };
     tokio::try_join!(finish(tasks), kill)?;
     Ok(record)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    struct TakesTwoSeconds;
+
+    #[async_trait::async_trait]
+    impl Writer for TakesTwoSeconds {
+        async fn append(&mut self, _: &Bytes, _: usize) -> Result<()> {
+            tokio::time::sleep(2 * SECOND).await;
+            Ok(())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_that_is_under_way_at_the_end_of_the_work_is_waited_for_and_not_counted() {
+        let appenders = Appenders(vec![Persistent { writer: Box::new(TakesTwoSeconds), highest: 0 }]);
+        let meter = Meter::start(Duration::ZERO, 60 * SECOND);
+        let work = async {
+            tokio::time::sleep(3 * SECOND).await;
+            Ok(())
+        };
+        let ((), counts) = appenders.append_beside(Point::background(), &meter, work).await.expect("it is done in time");
+        assert_eq!((counts.operations, meter.begin().elapsed().as_secs()), (1, 4));
+    }
 }
