@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::{NodeId, ShardId};
-use cairn_raft::{Group, Groups, NodeInfo, Peers};
+use cairn_raft::{Group, Groups, NodeInfo, Peers, is_majority};
 use cairn_storage::fs::{DiskSpace, Fs};
 use cairn_storage::log::LAST_NAME;
 use tokio::sync::watch;
@@ -65,19 +65,23 @@ impl DiskState {
         self.nearly_full || !self.others_nearly_full.is_empty()
     }
 
+    /// Whether most voters of a shard have room, be they heard of or not.
+    fn has_room_on_most(&self, group: &Group, own: NodeId) -> bool {
+        let voters = group.watch().borrow().members.voters.clone();
+        let is_full = |id: &NodeId| if *id == own { self.nearly_full } else { self.others_nearly_full.contains(id) };
+        is_majority(voters.iter().filter(|voter| !is_full(&voter.node_id)).count(), voters.len())
+    }
+
     /// Why a shard that this node leads takes no writes, if it takes none. Where too few disks have room it is for the caller to do something.
     /// Otherwise it should try again for a while: another node is about to lead, or those with room do not all answer and may at any moment.
     pub(crate) fn refusal(&self, group: &Group, own: NodeId) -> Option<Failure> {
         if !self.is_nearly_full_anywhere() {
             return None;
         }
-        let voters = group.watch().borrow().members.voters.clone();
-        let is_full = |id: &NodeId| if *id == own { self.nearly_full } else { self.others_nearly_full.contains(id) };
-        let roomy = voters.iter().filter(|voter| !is_full(&voter.node_id)).count();
         // None also where it has come to lead since the last look.
         let since = self.read_only.get(&group.shard());
         let passing = if since.is_none_or(|since| since.elapsed() < HOPE_MAX) { Reason::Overloaded } else { Reason::ReadOnly };
-        let (reason, message) = if roomy * 2 <= voters.len() {
+        let (reason, message) = if !self.has_room_on_most(group, own) {
             (Reason::ReadOnly, "the disk is nearly full: deletions and reads still work")
         } else if self.nearly_full {
             (passing, ANOTHER_IS_TO_LEAD)
@@ -248,7 +252,7 @@ fn roomy_voters(
 fn has_roomy_quorum(group: &Group, own: NodeId, nearly_full: &BTreeSet<NodeId>, led_for: Duration) -> bool {
     // Without a full disk anywhere nothing is refused here: whether a quorum is alive is for consensus to say.
     let roomy = || roomy_voters(group, own, nearly_full, led_for).len() + 1;
-    nearly_full.is_empty() || roomy() * 2 > group.status().members.voters.len()
+    nearly_full.is_empty() || is_majority(roomy(), group.status().members.voters.len())
 }
 
 fn roomy_successor(group: &Group, own: NodeId, unfit: &BTreeSet<NodeId>) -> Option<NodeId> {

@@ -63,7 +63,7 @@ pub use peers::{Hello, PeerConnector, Peers};
 pub use seldom::Seldom;
 pub use service::PeerService;
 pub use settings::{GroupSettings, Timing};
-pub use status::{GroupMembers, GroupStatus, Leadership, Replication, Role, Voted};
+pub use status::{GroupMembers, GroupStatus, Leadership, Replication, Role, Voted, is_majority};
 
 // Public for whoever listens to what nodes say to each other.
 #[doc(hidden)]

@@ -40,6 +40,12 @@ pub struct Leadership {
     pub members: GroupMembers,
 }
 
+/// Whether `count` of so many `voters` are more than half of them.
+#[must_use]
+pub fn is_majority(count: usize, voters: usize) -> bool {
+    count * 2 > voters
+}
+
 /// The members of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupMembers {

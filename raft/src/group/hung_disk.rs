@@ -25,7 +25,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::lost_quorum::Cause;
 use super::{Group, Inner};
 use crate::settings::GroupSettings;
-use crate::status::{GroupStatus, Replication};
+use crate::status::{GroupStatus, Replication, is_majority};
 
 /// A disk that made no progress for so many times the longest draw of an election with what waits for it hangs.
 const HUNG_ELECTIONS: u32 = 4;
@@ -152,5 +152,5 @@ async fn others_serve(group: &Group) -> bool {
 
 /// Whether so many voters are a quorum, whichever they are.
 fn are_enough(status: &GroupStatus, count: usize) -> bool {
-    !status.members.changing && count * 2 > status.members.voters.len()
+    !status.members.changing && is_majority(count, status.members.voters.len())
 }

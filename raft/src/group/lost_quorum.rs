@@ -36,7 +36,7 @@ use crate::peers::{Hello, Peers};
 use crate::replicating::Replicating;
 use crate::runtime::{self, NodeInstant};
 use crate::settings::Timing;
-use crate::status::Leadership;
+use crate::status::{Leadership, is_majority};
 use crate::type_config::Ballot;
 
 /// A quorum that has answered nothing new for so many times the longest draw of an election is asked whether it is there.
@@ -208,7 +208,7 @@ impl QuorumWatch {
         let members = self.raft.metrics().borrow_watched().membership_config.clone();
         let others = members.nodes().map(|(_, node)| node.clone()).filter(|node| node.node_id != self.me()).collect();
         let nodes: BTreeSet<u64> = greet(others).await.into_keys().chain(with).map(|NodeId(id)| id).collect();
-        members.get_joint_config().iter().all(|voters| voters.intersection(&nodes).count() * 2 > voters.len())
+        members.get_joint_config().iter().all(|voters| is_majority(voters.intersection(&nodes).count(), voters.len()))
     }
 
     fn me(&self) -> NodeId {

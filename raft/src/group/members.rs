@@ -26,7 +26,7 @@ use crate::limits::MEMBERS_CHANGE_MAX;
 use crate::peers::NOT_NOW;
 use crate::proto;
 use crate::proto::change_members_request::Change as WireChange;
-use crate::status::{self, GroupMembers, GroupStatus, Replication, Role};
+use crate::status::{self, GroupMembers, GroupStatus, Replication, Role, is_majority};
 use crate::type_config::{Ballot, RaftLogId, Types};
 use crate::wire::{put_node, take_node};
 
@@ -484,11 +484,11 @@ impl Group {
         let others = voters.iter().filter_map(|id| status.replication.get(id));
         let heard: Vec<_> = others.filter(|follower| follower.silent.is_some_and(|silent| silent < silent_max)).collect();
         let healthy = heard.len() + usize::from(voters.contains(&me));
-        if healthy * 2 <= all {
+        if !is_majority(healthy, all) {
             return Err(refused(format!("only {healthy} of the {all} voters that would be left answer: the shard would stop")));
         }
         let caught_up = healthy - heard.iter().filter(|follower| is_far_behind(follower, &status)).count();
-        if caught_up * 2 <= all {
+        if !is_majority(caught_up, all) {
             let reason = format!("only {caught_up} of the {all} voters that would be left have caught up");
             return Err(MembersError::Busy { reason });
         }

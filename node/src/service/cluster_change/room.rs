@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::v1::Failure;
 use cairn_machine::NodeId;
-use cairn_raft::{Hello, NodeInfo};
+use cairn_raft::{Hello, NodeInfo, is_majority};
 
 use super::steps::greet_voters;
 use super::unsafe_change;
@@ -43,5 +43,5 @@ pub(super) async fn check_room(
 
 fn has_roomy_majority(voters: &BTreeSet<NodeId>, greeted: &BTreeMap<NodeId, Hello>) -> bool {
     let roomy = voters.iter().filter(|voter| greeted.get(voter).is_some_and(|hello| !hello.disk_nearly_full));
-    roomy.count() * 2 > voters.len()
+    is_majority(roomy.count(), voters.len())
 }
