@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::v1::{Failure, Reason};
-use cairn_api::{Freshness, ReadHighest};
+use cairn_api::v1::{Failure, HighestResponse, Reason};
+use cairn_api::{Freshness, HighestReply, ReadHighest};
 use cairn_machine::{Command, Head, PersistenceId, Position, Refusal, Reply, SequenceNumber, ShardId, Slice, TooMany};
 use cairn_raft::{Group, GroupStatus, Groups, Identity, NodeInfo, Peers};
 use cairn_storage::Tables;
@@ -75,6 +75,11 @@ impl Shard {
     pub(crate) async fn head(&self, persistence_id: &PersistenceId) -> Result<Head, Failure> {
         let head = self.tables().head(persistence_id).await.map_err(|error| failure::of_tables(&error))?;
         Ok(head.unwrap_or_default())
+    }
+
+    /// The answer to a read of the highest number, at a replica that is [fresh](Self::freshen_highest) enough for it.
+    pub(crate) async fn highest(&self, read: &ReadHighest) -> Result<HighestResponse, Failure> {
+        Ok(HighestReply::from(&self.head(&read.persistence_id).await?).into())
     }
 
     /// Waits until this replica is as fresh as a read of one journal asks.

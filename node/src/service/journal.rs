@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cairn_api::reply::{answer, write_response};
 use cairn_api::v1::journal_server::Journal;
 use cairn_api::v1::{self, Failure};
-use cairn_api::{Freshness, HighestReply, List, Listing, MESSAGE_BYTES_MAX, ReadHighest, Recover, Replay};
+use cairn_api::{Freshness, List, Listing, MESSAGE_BYTES_MAX, ReadHighest, Recover, Replay};
 use cairn_machine::{Command, PersistenceId, Reply};
 use futures::future::try_join_all;
 use prost::Message;
@@ -62,8 +62,7 @@ impl Journal for JournalService {
             let read = ReadHighest::try_from(request.into_inner())?;
             let shard = self.core.shard_of(&read.persistence_id);
             shard.freshen_highest(&read, deadline).await?;
-            let head = shard.head(&read.persistence_id).await?;
-            Ok(HighestReply::from(&head).into())
+            shard.highest(&read).await
         };
         answered(&self.core, "Journal/Highest", outcome.await)
     }

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cairn_api::reply::{answer, write_response};
 use cairn_api::v1::{self, Failure, Reason, pipeline_request, pipeline_response};
-use cairn_api::{Freshness, HighestReply, PIPELINE_MESSAGE_REQUESTS_MAX, ReadHighest};
+use cairn_api::{Freshness, PIPELINE_MESSAGE_REQUESTS_MAX, ReadHighest};
 use cairn_machine::{Claim, Command, Invalid, Reply, ShardId, Write};
 use futures::StreamExt;
 use futures::future::join_all;
@@ -379,11 +379,10 @@ async fn read_all(core: &Arc<Core>, shard: &Shard, reads: Vec<(u64, ReadHighest)
 
 /// The answer to a read, once it is known whether the replica is fresh enough for it.
 async fn highest(shard: &Shard, read: &ReadHighest, fresh: &Result<(), Failure>) -> ResponseKind {
-    let head = match fresh {
-        Ok(()) => shard.head(&read.persistence_id).await,
-        Err(failure) => Err(failure.clone()),
-    };
-    head.map_or_else(ResponseKind::Failure, |head| ResponseKind::Highest(HighestReply::from(&head).into()))
+    match fresh {
+        Ok(()) => shard.highest(read).await.map_or_else(ResponseKind::Failure, ResponseKind::Highest),
+        Err(failure) => ResponseKind::Failure(failure.clone()),
+    }
 }
 
 /// The half that writes answers: it is asked whenever the connection has room.
