@@ -13,8 +13,8 @@
 //! - One that was postponed behind its first pass goes on from there, unless rows have come since.
 
 use std::ops::ControlFlow;
-use std::sync::TryLockError;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError, TryLockError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,8 +42,8 @@ const READS_PAUSES_MS: [u64; 5] = [0, 10, 50, 250, 1_000];
 #[derive(Default)]
 pub(super) struct FirstPass {
     ingestions: AtomicU64,
-    /// One more than there had been when the last one began, if its compaction is not done; else 0.
-    made_behind: AtomicU64,
+    /// How many there had been when the last one began, if its compaction is not done.
+    made_behind: Mutex<Option<u64>>,
 }
 
 impl FirstPass {
@@ -86,14 +86,15 @@ fn is_ahead_on_disk(table: &FjallTable) -> bool {
 
 fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
     let FirstPass { ingestions, made_behind } = &table.first_pass;
-    let behind = ingestions.load(Ordering::Acquire) + 1;
-    let is_made = made_behind.swap(0, Ordering::Relaxed) == behind && has_let_go(table);
+    let (behind, mut made_behind) =
+        (ingestions.load(Ordering::Acquire), made_behind.lock().unwrap_or_else(PoisonError::into_inner));
+    let is_made = made_behind.take() == Some(behind) && has_let_go(table);
     if !is_made && let ControlFlow::Break(ended) = pass_within_room(table, &[])? {
         return Ok(ended);
     }
     let ended = further_passes(table, is_wanted)?;
     if ended != Compaction::Done {
-        made_behind.store(behind, Ordering::Relaxed);
+        *made_behind = Some(behind);
     }
     Ok(ended)
 }

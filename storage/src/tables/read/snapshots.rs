@@ -107,7 +107,7 @@ impl Inner {
             let frozen_to = self.state().frozen_to();
             let head = self.head(persistence_id).await?;
             let Some((journal, overlay, table)) = self.snapshot_sources(head.as_ref(), from, to) else { return Ok(Vec::new()) };
-            let found = self.reads.run(size, move || merged(&*table, journal, overlay, &criteria, from, order, limit)).await?;
+            let found = self.reads.run(size, move || merged(&*table, journal, overlay, &criteria, order, limit)).await?;
             // Else the engine may have been ahead of the overlay: the two together are no state that the journal ever had.
             let is_none_frozen = self.state().frozen_to() == frozen_to;
             if is_none_frozen || version(self.head(persistence_id).await?) == version(head) {
@@ -177,12 +177,12 @@ fn merged(
     journal: JournalId,
     mut overlay: Overlay,
     criteria: &Criteria,
-    from: SequenceNumber,
     order: Order,
     limit: usize,
 ) -> Result<Vec<SnapshotRecord>, TablesError> {
     let mut found = Vec::new();
-    let (mut low, mut high) = (snapshot::key(journal, from), snapshot::end(journal, criteria.sequence_number_max));
+    let (mut low, mut high) =
+        (snapshot::key(journal, criteria.sequence_number_min), snapshot::end(journal, criteria.sequence_number_max));
     let mut take = |number: SequenceNumber, record: Option<SnapshotRecord>| {
         if let Some(record) = record.filter(|record| criteria.matches(number, record.timestamp)) {
             found.push(record);
