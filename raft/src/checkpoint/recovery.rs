@@ -67,9 +67,9 @@ async fn fetch_from_any(
     let broken = |reason| StartError::Broken { shard, reason };
     let (mut end, mut transfers) = (Instant::now() + settings.recovery_deadline, 0);
     let mut reason = "there is no peer to ask".to_owned();
-    // Stands before whatever the others say: it is for the operator to mend, here.
-    let mut no_room = None;
     loop {
+        // Stands before whatever the others say in this round: it is for the operator to mend, here.
+        let mut no_room = None;
         for address in &settings.recovery_peers {
             let fetched = match ask(settings, peers, address, purged).await {
                 Ok(offer) => {
