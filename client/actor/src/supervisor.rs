@@ -78,6 +78,8 @@ impl Pause {
 /// What comes after an incarnation.
 enum Next {
     Again,
+    /// It was given up, and a command has come before it could rest: that one starts it with a new count.
+    Anew,
     Over,
 }
 
@@ -170,6 +172,7 @@ impl<B: Behavior> Supervisor<B> {
             }
             match self.next(mailbox, ending, &mut failures).await {
                 Next::Again => {}
+                Next::Anew => failures = Failures::default(),
                 Next::Over => break,
             }
         }
@@ -195,10 +198,10 @@ impl<B: Behavior> Supervisor<B> {
 
     async fn next(&self, mailbox: &Mailbox<B::Command>, ending: Ending, failures: &mut Failures) -> Next {
         match ending {
-            Ending::Rests if mailbox.can_rest() => rest(mailbox, StopReason::Done),
+            Ending::Rests if mailbox.can_rest() => rest(mailbox),
             Ending::Done | Ending::DoneAtOnce if mailbox.can_rest() => {
                 mailbox.end_run();
-                rest(mailbox, StopReason::Done)
+                rest(mailbox)
             }
             Ending::Rests | Ending::Done | Ending::DoneAtOnce | Ending::Stopped => {
                 mailbox.stop(StopReason::Done);
@@ -238,13 +241,13 @@ impl<B: Behavior> Supervisor<B> {
         }
         mailbox.end_run();
         mailbox.clear();
-        rest(mailbox, reason)
+        if mailbox.rest(reason) { Next::Over } else { Next::Anew }
     }
 }
 
-/// Lets the actor rest, or stop for this reason if it was asked to, unless commands have come.
-fn rest<C>(mailbox: &Mailbox<C>, reason: StopReason) -> Next {
-    if mailbox.rest(reason) { Next::Over } else { Next::Again }
+/// Lets the actor rest, or stop if it was asked to, unless commands have come.
+fn rest<C>(mailbox: &Mailbox<C>) -> Next {
+    if mailbox.rest(StopReason::Done) { Next::Over } else { Next::Again }
 }
 
 /// Waits for a restart. False as soon as that would only be to stop: its claim might take the journal from whoever has followed.

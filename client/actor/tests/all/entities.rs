@@ -218,6 +218,34 @@ async fn entity_that_is_stopped_during_an_outage_stops_when_it_is_given_up() {
     assert_eq!(stops(&entities, &entity).await, StopReason::Failed(unavailable().to_string()));
 }
 
+/// As that of a sender on another thread, who has waited for the room.
+#[tokio::test(start_paused = true)]
+async fn a_command_that_comes_just_as_an_entity_is_given_up_has_all_its_restarts() {
+    struct TellsWhenDropped(ActorRef<Tell>);
+    impl Drop for TellsWhenDropped {
+        fn drop(&mut self) {
+            drop(self.0.try_tell(run(|_, _| Effect::persist("late".to_owned()))));
+        }
+    }
+    let world = World::new();
+    let supervision = Supervision { restarts_max: 2, ..Supervision::default() };
+    let entities = world.system.entities(scripted(&world.notes).supervision(supervision));
+    let entity = entities.get("actor").unwrap();
+    let mut tries = 0;
+    world.store.on_recover(move |_| {
+        tries += 1;
+        if tries <= 3 + 2 { Fate::Fail(unavailable()) } else { Fate::Pass }
+    });
+    let tells = TellsWhenDropped(entity.clone());
+    make(&entity, move |_, _| {
+        drop(tells);
+        Effect::persist("given up".to_owned())
+    })
+    .await;
+    seconds(600).await;
+    assert_eq!(state(&entity).await.unwrap(), ["late"]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn entity_that_is_stopped_while_it_is_superseded_stops() {
     let world = World::new();
