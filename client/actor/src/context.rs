@@ -132,7 +132,7 @@ impl<B: Behavior> Context<B> {
     }
 
     /// As [`start_timer`](Self::start_timer), again and again: each command comes a delay after the one before was taken, so that none pile up
-    /// behind a busy actor. An entity whose timer comes more often than it would rest never does.
+    /// behind a busy actor. An entity whose timer comes more often than it would rest never does. A delay below a millisecond counts as one.
     ///
     /// Akka: `startTimerWithFixedDelay`, `StartPeriodicTimer`
     pub fn start_repeated_timer(
@@ -141,6 +141,8 @@ impl<B: Behavior> Context<B> {
         delay: Duration,
         command: impl FnMut() -> B::Command + Send + 'static,
     ) {
+        // Without any it would always be due, and keep a processor busy.
+        let delay = delay.max(Duration::from_millis(1));
         self.timers.start(key.into(), delay, Timer::Repeated { delay, command: Box::new(command) });
     }
 

@@ -81,7 +81,10 @@ impl<C> Timers<C> {
     pub(crate) fn poll(&mut self, waiting: impl FnOnce() -> Option<usize>, cx: &mut Context<'_>) -> Poll<C> {
         let Some(started) = &mut self.0 else { return Poll::Pending };
         let Some(first) = started.by_turn.first_entry() else { return Poll::Pending };
-        ready!(started.next.poll_until(first.key().0, cx));
+        // The runtime's timer may lag behind the clock: a command, or a request to rest, would overtake one that is due.
+        if first.key().0 > Instant::now() {
+            ready!(started.next.poll_until(first.key().0, cx));
+        }
         let Some(waiting) = waiting() else { return Poll::Pending };
         let found = started.found.filter(|(last, _)| first.key() <= last);
         let (_, ahead) = started.found.insert(found.unwrap_or_else(|| ((Instant::now(), started.count), waiting)));

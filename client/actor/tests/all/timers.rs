@@ -136,3 +136,18 @@ async fn a_repeated_timer_does_not_pile_up_behind_a_busy_actor_and_ends_with_all
     tokio::time::sleep(SECOND * 30).await;
     assert_eq!(state(&actor).await.unwrap(), ["tick"; 3]);
 }
+
+/// On the real clock, whose timers run out at whole milliseconds.
+#[tokio::test]
+async fn a_timer_that_is_due_comes_before_its_entity_is_passivated() {
+    let entities = system(MemoryCairn::new().client(), 1).entities(scripted(&Notes::default()));
+    let actor = entities.get("actor").unwrap();
+    make(&actor, |_, context| {
+        context.start_timer("at once", Duration::ZERO, persists("due"));
+        Effect::none()
+    })
+    .await;
+    entities.passivate(actor.persistence_id());
+    tokio::time::sleep(SECOND / 10).await;
+    assert_eq!(state(&actor).await.unwrap(), ["due"]);
+}
