@@ -270,3 +270,8 @@ proptest! {
         prop_assert!(as_expected);
     }
 }
+
+#[test]
+fn by_default_it_repairs_within_100_events_and_remembers_10_writers() {
+    assert_eq!(ReplayFilterSettings::default(), settings(RepairByDiscardOld, 100, 10));
+}

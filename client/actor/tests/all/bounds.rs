@@ -35,6 +35,29 @@ async fn commands_wait_once_thousands_of_events_wait_for_the_store() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn by_default_a_mailbox_takes_4096_commands() {
+    let actor = on_a_slow_store();
+    let taken = (0..5_000).filter(|_| actor.try_tell(run(|_, _| Effect::none())).is_ok());
+    assert_eq!(taken.count(), 4_096);
+}
+
+#[tokio::test(start_paused = true)]
+async fn by_default_a_stash_takes_4096_commands_and_drops_the_next() {
+    let (actor, handled) = (on_a_slow_store(), Notes::default());
+    for _ in 0..5_000 {
+        let handled = handled.clone();
+        let later = run(move |_, _| {
+            handled.add("");
+            Effect::none()
+        });
+        make(&actor, |_, _| Effect::stash(later)).await;
+    }
+    make(&actor, |_, _| Effect::unstash_all()).await;
+    state(&actor).await.unwrap();
+    assert_eq!(handled.all().len(), 4_096);
+}
+
+#[tokio::test(start_paused = true)]
 async fn events_that_are_together_more_than_a_write_may_be_go_in_several() {
     let actor = on_a_slow_store();
     for _ in 0..10 {

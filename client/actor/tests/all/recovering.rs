@@ -334,6 +334,8 @@ async fn recovery_that_is_silent_for_too_long_fails() {
     let started = Instant::now();
     assert_eq!(world.failure(&world.kind().recovery_idle(Duration::from_secs(7))).await, "nothing came for 7s");
     assert!(started.elapsed() < Duration::from_secs(8));
+    let world = World { notes: Notes::default(), ..world };
+    assert_eq!(world.failure(&world.kind()).await, "nothing came for 30s", "by default");
 }
 
 #[tokio::test(start_paused = true)]
