@@ -7,6 +7,7 @@
 //! - A node that serves hands over at most one shard at a time, with a pause after it.
 //! - Nothing is handed over to a node that is behind with its log or its tables, was silent, or does not serve its clients: what it leads may take no writes while it has
 //!   other shards to open, while its disk hangs, or while it stops.
+//! - Nor to one that has moved: clients are sent to where it was.
 //! - Nor to one that takes longer than a heartbeat to answer while others do not: it could keep no lease.
 //! - Nor to one with another heartbeat, as while the timing is changed node by node: the others would depose a slower one, and a quicker one
 //!   is too quick for what made the change needed.

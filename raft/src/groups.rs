@@ -123,6 +123,7 @@ impl Groups {
             serves: self.serves.load(Ordering::Relaxed) && !all.iter().any(Group::is_disk_hung),
             applies_behind: all.iter().any(Group::applies_behind),
             disk_nearly_full: self.disk_nearly_full.load(Ordering::Relaxed),
+            has_moved: false,
             heartbeat: all.first().map(|group| group.settings().timing.heartbeat),
         }
     }

@@ -83,6 +83,8 @@ pub struct Hello {
     pub applies_behind: bool,
     /// Whether it has found its disk nearly full; it looks for the first time when it begins to serve.
     pub disk_nearly_full: bool,
+    /// Whether it has another client address than the members know, who send clients there. Known only to who [greets](Peers::greet) it.
+    pub has_moved: bool,
     /// Between its heartbeats where it leads; none before a shard is open.
     pub heartbeat: Option<Duration>,
 }
@@ -91,7 +93,7 @@ impl Hello {
     /// Whether callers would be served at once, if it were handed a shard.
     #[must_use]
     pub fn is_fit_to_lead(&self) -> bool {
-        self.serves && !self.applies_behind && !self.disk_nearly_full
+        self.serves && !self.applies_behind && !self.disk_nearly_full && !self.has_moved
     }
 }
 
@@ -135,6 +137,7 @@ impl Peers {
             serves: !reply.not_serving,
             applies_behind: reply.applies_behind,
             disk_nearly_full: reply.disk_nearly_full,
+            has_moved: false,
             heartbeat: (reply.heartbeat_ms > 0).then(|| Duration::from_millis(reply.heartbeat_ms)),
         })
     }
@@ -178,7 +181,8 @@ impl Peers {
                 ask().await.ok()?;
             }
             let hello = ask().await.ok()?;
-            (Party::from(&hello.node) == meant).then_some((id, hello))
+            let has_moved = hello.node.client_address != node.client_address;
+            (Party::from(&hello.node) == meant).then_some((id, Hello { has_moved, ..hello }))
         });
         join_all(greeted).await.into_iter().flatten().collect()
     }

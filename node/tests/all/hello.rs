@@ -193,6 +193,27 @@ async fn a_leader_whose_disk_fills_does_not_hand_over_to_a_node_that_opens_a_sha
     assert!(!starting.is_finished(), "a shard waits");
 }
 
+/// Settings with which the members do not know the node where clients find it.
+fn elsewhere(id: u64) -> Settings {
+    let mut settings = founder_settings(id, 3, SHARDS);
+    settings.advertise.client = Some("elsewhere:1".to_owned());
+    settings
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_clients_would_not_find_is_not_given_its_shard_back() {
+    let network = DuplexNetwork::new();
+    let ([one, _two, _three], parts) = three_nodes(&network, &Arc::new(Semaphore::new(Semaphore::MAX_PERMITS))).await;
+    one.shutdown().await;
+    drop(one);
+    let one = Node::start(elsewhere(1), parts).await.expect("starts");
+    for number in 1..=20 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        write(&network, number).await;
+    }
+    assert_eq!(one.leads(), []);
+}
+
 /// A network on which some addresses are not reached, as behind a firewall.
 struct Firewall {
     network: DuplexNetwork,
