@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::{NodeId, ShardId};
-use cairn_raft::{Group, Groups, NodeInfo, Peers, is_majority};
+use cairn_raft::{Group, Groups, Hello, NodeInfo, Peers, is_majority};
 use cairn_storage::fs::{DiskSpace, Fs};
 use cairn_storage::log::LAST_NAME;
 use tokio::sync::watch;
@@ -94,6 +94,15 @@ impl DiskState {
     }
 }
 
+/// Members that a node with a full disk would rather not hand a shard to.
+#[derive(Clone, Default)]
+struct Unfit {
+    /// They would lead no better: their disks are nearly full too, or they serve no clients.
+    no_better: BTreeSet<NodeId>,
+    /// They are asked where there is nobody else: see [`Hello::is_fit_to_lead`].
+    last_choice: BTreeSet<NodeId>,
+}
+
 /// Watches the disks for as long as the node runs.
 pub(crate) struct DiskWatch {
     pub settings: DiskSettings,
@@ -112,8 +121,8 @@ impl DiskWatch {
         tokio::join!(self.keep_looking(full), self.lead_nothing_while_full(is_full));
     }
 
-    /// Says, while the own disk is nearly full, who would lead no better: whose disk is so too, and who serves no clients.
-    async fn keep_looking(&self, full: watch::Sender<Option<BTreeSet<NodeId>>>) {
+    /// Says, while the own disk is nearly full, who is unfit to lead in its place.
+    async fn keep_looking(&self, full: watch::Sender<Option<Unfit>>) {
         let mut members = Members::default();
         loop {
             self.look(&mut members, &full).await;
@@ -122,7 +131,7 @@ impl DiskWatch {
     }
 
     /// Beside the looks: a hand-over takes as long as its successor does, and what is read-only changes meanwhile.
-    async fn lead_nothing_while_full(&self, mut full: watch::Receiver<Option<BTreeSet<NodeId>>>) {
+    async fn lead_nothing_while_full(&self, mut full: watch::Receiver<Option<Unfit>>) {
         loop {
             let unfit = match full.wait_for(Option::is_some).await {
                 Ok(unfit) => unfit.clone().unwrap_or_default(),
@@ -159,7 +168,7 @@ impl DiskWatch {
         Ok(least)
     }
 
-    async fn look(&self, members: &mut Members, full: &watch::Sender<Option<BTreeSet<NodeId>>>) {
+    async fn look(&self, members: &mut Members, full: &watch::Sender<Option<Unfit>>) {
         let nearly_full_before = self.state.borrow().nearly_full;
         let space = self.space().await;
         let nearly_full = is_nearly_full(&self.settings, nearly_full_before, space);
@@ -189,7 +198,7 @@ impl DiskWatch {
         let before = self.known();
         let since = |shard| before.read_only.get(&shard).copied().unwrap_or_else(Instant::now);
         let read_only = read_only.map(|shard| (shard, since(shard))).collect();
-        let unfit = nearly_full.then(|| &others_nearly_full | &members.not_serving);
+        let unfit = nearly_full.then(|| members.unfit());
         self.tell(DiskState { read_only, others_nearly_full, ..before });
         full.send_replace(unfit);
     }
@@ -208,7 +217,7 @@ impl DiskWatch {
     }
 
     /// Leads nothing here that somebody fit for it could lead.
-    async fn hand_over(&self, unfit: &BTreeSet<NodeId>) {
+    async fn hand_over(&self, unfit: &Unfit) {
         if !self.state.borrow().nearly_full {
             return;
         }
@@ -255,17 +264,17 @@ fn has_roomy_quorum(group: &Group, own: NodeId, nearly_full: &BTreeSet<NodeId>, 
     nearly_full.is_empty() || is_majority(roomy(), group.status().members.voters.len())
 }
 
-fn roomy_successor(group: &Group, own: NodeId, unfit: &BTreeSet<NodeId>) -> Option<NodeId> {
-    let voters = roomy_voters(group, own, unfit, Duration::MAX);
-    voters.into_iter().max_by_key(|(_, matched)| *matched).map(|(id, _)| id)
+fn roomy_successor(group: &Group, own: NodeId, unfit: &Unfit) -> Option<NodeId> {
+    let voters = roomy_voters(group, own, &unfit.no_better, Duration::MAX);
+    voters.into_iter().max_by_key(|(id, matched)| (!unfit.last_choice.contains(id), *matched)).map(|(id, _)| id)
 }
 
 /// What a leader must know of the other members, and whoever may come to lead.
 #[derive(Default)]
 struct Members {
     nearly_full: BTreeSet<NodeId>,
-    /// Who said at the last look that it serves no clients.
-    not_serving: BTreeSet<NodeId>,
+    /// What they said at the last look.
+    greeted: BTreeMap<NodeId, Hello>,
     /// Since when this node is seen to lead a shard.
     led_since: BTreeMap<ShardId, Instant>,
 }
@@ -293,16 +302,22 @@ impl Members {
         let voters = groups.iter().flat_map(|group| group.watch().borrow().members.voters.clone());
         let members: Vec<NodeInfo> = voters.filter(|node| node.node_id != own).collect();
         self.nearly_full.retain(|id| members.iter().any(|node| node.node_id == *id));
-        let greeted = peers.greet(members).await;
-        self.not_serving = greeted.iter().filter(|(_, hello)| !hello.serves).map(|(id, _)| *id).collect();
-        for (id, hello) in greeted {
+        self.greeted = peers.greet(members).await;
+        for (id, hello) in &self.greeted {
             if hello.disk_nearly_full {
-                self.nearly_full.insert(id);
+                self.nearly_full.insert(*id);
             } else if hello.serves {
-                self.nearly_full.remove(&id);
+                self.nearly_full.remove(id);
             }
         }
         self.nearly_full.clone()
+    }
+
+    fn unfit(&self) -> Unfit {
+        let said = |is_so: fn(&Hello) -> bool| -> BTreeSet<NodeId> {
+            self.greeted.iter().filter(|(_, hello)| is_so(hello)).map(|(id, _)| *id).collect()
+        };
+        Unfit { no_better: &self.nearly_full | &said(|hello| !hello.serves), last_choice: said(|hello| !hello.is_fit_to_lead()) }
     }
 }
 

@@ -171,8 +171,7 @@ async fn a_node_that_stops_is_not_made_leader_again() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_disk_fills_does_not_hand_over_to_a_node_that_opens_a_shard_yet() {
     let (network, jobs) = (DuplexNetwork::new(), Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)));
-    let disk = Arc::new(MemoryFs::new());
-    let one = start(1, Parts { fs: disk.clone(), log_fs: disk.clone(), ..parts(1, network.clone()) }).await;
+    let (one, disk) = start_on_a_disk(1, network.clone()).await;
     let two = start(2, parts(2, network.clone())).await;
     let held_up = Parts { blocking: Arc::new(Allowed(Arc::clone(&jobs))), ..parts(3, network.clone()) };
     let three = start(3, held_up.clone()).await;
@@ -214,6 +213,29 @@ async fn a_node_that_clients_would_not_find_is_not_given_its_shard_back() {
     assert_eq!(one.leads(), []);
 }
 
+/// A node, and its disk.
+async fn start_on_a_disk(id: u64, network: impl Network) -> (Node, Arc<MemoryFs>) {
+    let disk = Arc::new(MemoryFs::new());
+    (start(id, Parts { fs: disk.clone(), log_fs: disk.clone(), ..parts(id, network) }).await, disk)
+}
+
+/// Of two that have the whole log it would take the greater id.
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_disk_fills_hands_over_to_a_node_that_is_fit_to_lead() {
+    let network = DuplexNetwork::new();
+    let (one, disk) = start_on_a_disk(1, network.clone()).await;
+    let of_three = parts(3, network.clone());
+    let (two, three) = (start(2, parts(2, network.clone())).await, start(3, of_three.clone()).await);
+    three.ready().await;
+    eventually("node 1 leads", async || one.leads().contains(&SHARD).then_some(())).await;
+    three.shutdown().await;
+    drop(three);
+    let _three = Node::start(elsewhere(3), of_three).await.expect("starts");
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    disk.limit_growth(Some(100 << 20));
+    eventually("node 2 leads", async || two.leads().contains(&SHARD).then_some(())).await;
+}
+
 /// A network on which some addresses are not reached, as behind a firewall.
 struct Firewall {
     network: DuplexNetwork,
@@ -239,10 +261,10 @@ async fn a_leader_learns_of_full_disks_where_nodes_do_not_reach_each_other_as_cl
     let network = DuplexNetwork::new();
     let (mut nodes, mut disks) = (Vec::new(), Vec::new());
     for id in 1..=3 {
-        let fs = Arc::new(MemoryFs::new());
-        disks.push(Arc::clone(&fs));
         let peers_alone = Firewall { network: network.clone(), closed: (1..=3).map(client_address).collect() };
-        nodes.push(start(id, Parts { fs: fs.clone(), log_fs: fs, ..parts(id, peers_alone) }).await);
+        let (node, disk) = start_on_a_disk(id, peers_alone).await;
+        nodes.push(node);
+        disks.push(disk);
     }
     eventually("node 1 leads", async || nodes[0].leads().contains(&SHARD).then_some(())).await;
     disks[1..].iter().for_each(|fs| fs.limit_growth(Some(100 << 20)));
