@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::{NodeId, ShardId};
-use cairn_raft::{Group, Groups, Hello, NodeInfo, Peers, is_majority};
+use cairn_raft::{FailedHandOvers, Group, Groups, Hello, MembersError, NodeInfo, Peers, is_majority};
 use cairn_storage::fs::{DiskSpace, Fs};
 use cairn_storage::log::LAST_NAME;
 use tokio::sync::watch;
@@ -94,13 +94,13 @@ impl DiskState {
     }
 }
 
-/// Members that a node with a full disk would rather not hand a shard to.
-#[derive(Clone, Default)]
-struct Unfit {
+/// How the other members would do in the place of a leader whose disk is nearly full.
+#[derive(Clone)]
+struct Successors {
     /// They would lead no better: their disks are nearly full too, or they serve no clients.
     no_better: BTreeSet<NodeId>,
-    /// They are asked where there is nobody else: see [`Hello::is_fit_to_lead`].
-    last_choice: BTreeSet<NodeId>,
+    /// They have said that they are [fit to lead](Hello::is_fit_to_lead).
+    fit: BTreeSet<NodeId>,
 }
 
 /// Watches the disks for as long as the node runs.
@@ -121,8 +121,8 @@ impl DiskWatch {
         tokio::join!(self.keep_looking(full), self.lead_nothing_while_full(is_full));
     }
 
-    /// Says, while the own disk is nearly full, who is unfit to lead in its place.
-    async fn keep_looking(&self, full: watch::Sender<Option<Unfit>>) {
+    /// Says, while the own disk is nearly full, who could lead in its place.
+    async fn keep_looking(&self, full: watch::Sender<Option<Successors>>) {
         let mut members = Members::default();
         loop {
             self.look(&mut members, &full).await;
@@ -131,14 +131,15 @@ impl DiskWatch {
     }
 
     /// Beside the looks: a hand-over takes as long as its successor does, and what is read-only changes meanwhile.
-    async fn lead_nothing_while_full(&self, mut full: watch::Receiver<Option<Unfit>>) {
-        loop {
-            let unfit = match full.wait_for(Option::is_some).await {
-                Ok(unfit) => unfit.clone().unwrap_or_default(),
-                Err(_) => return,
-            };
-            self.hand_over(&unfit).await;
-            tokio::time::sleep(self.interval()).await;
+    async fn lead_nothing_while_full(&self, mut full: watch::Receiver<Option<Successors>>) {
+        while full.wait_for(Option::is_some).await.is_ok() {
+            let mut failures = FailedHandOvers::default();
+            while let Some(successors) = { full.borrow().clone() } {
+                for successor in self.hand_over(&successors, &failures).await {
+                    failures.note(successor, self.interval(), Instant::now());
+                }
+                tokio::time::sleep(self.interval()).await;
+            }
         }
     }
 
@@ -168,7 +169,7 @@ impl DiskWatch {
         Ok(least)
     }
 
-    async fn look(&self, members: &mut Members, full: &watch::Sender<Option<Unfit>>) {
+    async fn look(&self, members: &mut Members, full: &watch::Sender<Option<Successors>>) {
         let nearly_full_before = self.state.borrow().nearly_full;
         let space = self.space().await;
         let nearly_full = is_nearly_full(&self.settings, nearly_full_before, space);
@@ -198,9 +199,9 @@ impl DiskWatch {
         let before = self.known();
         let since = |shard| before.read_only.get(&shard).copied().unwrap_or_else(Instant::now);
         let read_only = read_only.map(|shard| (shard, since(shard))).collect();
-        let unfit = nearly_full.then(|| members.unfit());
+        let successors = nearly_full.then(|| members.successors());
         self.tell(DiskState { read_only, others_nearly_full, ..before });
-        full.send_replace(unfit);
+        full.send_replace(successors);
     }
 
     fn known(&self) -> DiskState {
@@ -216,22 +217,36 @@ impl DiskWatch {
         });
     }
 
-    /// Leads nothing here that somebody fit for it could lead.
-    async fn hand_over(&self, unfit: &Unfit) {
-        if !self.state.borrow().nearly_full {
-            return;
+    /// Leads nothing here that somebody fit for it could lead; gives who has not taken over, and has cost a shard its leader for nothing.
+    ///
+    /// Where writes wait for it, it is tried at each look. Where too few of those that answer have room anyway, who has failed is left alone for
+    /// longer and longer: deletions are the way out, and need a leader.
+    async fn hand_over(&self, successors: &Successors, failures: &FailedHandOvers) -> Vec<NodeId> {
+        let known = self.known();
+        if !known.nearly_full {
+            return Vec::new();
         }
         // Side by side: the writes to all of them wait from the same moment on, and not for long.
         let handed_over = self.groups.all().into_iter().filter(Group::is_leader).map(async |group| {
-            let Some(successor) = roomy_successor(&group, self.own, unfit) else { return };
-            match tokio::time::timeout(HAND_OVER_MAX, group.transfer_leader(successor)).await {
-                Ok(Ok(())) => tracing::info!(shard = %group.shard(), %successor, "handed over: the disk is nearly full"),
-                Ok(Err(error)) => tracing::warn!(shard = %group.shard(), %successor, %error, "hand over from a full disk"),
-                Err(_) => tracing::warn!(shard = %group.shard(), %successor, "hand over from a full disk: not in time"),
-            }
+            let successor = roomy_successor(&group, self.own, successors)?;
+            let roomy = roomy_voters(&group, self.own, &known.others_nearly_full, Duration::MAX).len();
+            let is_due =
+                is_majority(roomy, group.status().members.voters.len()) || !failures.is_left_alone(successor, Instant::now());
+            (is_due && is_handed_over_in_vain(&group, successor).await).then_some(successor)
         });
-        futures::future::join_all(handed_over).await;
+        futures::future::join_all(handed_over).await.into_iter().flatten().collect()
     }
+}
+
+/// Hands a shard over; true where its term has ended, or may have, and the successor does not lead.
+async fn is_handed_over_in_vain(group: &Group, successor: NodeId) -> bool {
+    let handed_over = tokio::time::timeout(HAND_OVER_MAX, group.transfer_leader(successor)).await;
+    let handed_over = handed_over.unwrap_or_else(|_| Err(MembersError::Unknown { reason: "not in time".to_owned() }));
+    match &handed_over {
+        Ok(()) => tracing::info!(shard = %group.shard(), %successor, "handed over: the disk is nearly full"),
+        Err(error) => tracing::warn!(shard = %group.shard(), %successor, %error, "hand over from a full disk"),
+    }
+    matches!(handed_over, Err(MembersError::Unknown { .. }))
 }
 
 fn is_nearly_full(settings: &DiskSettings, before: bool, space: DiskSpace) -> bool {
@@ -264,9 +279,13 @@ fn has_roomy_quorum(group: &Group, own: NodeId, nearly_full: &BTreeSet<NodeId>, 
     nearly_full.is_empty() || is_majority(roomy(), group.status().members.voters.len())
 }
 
-fn roomy_successor(group: &Group, own: NodeId, unfit: &Unfit) -> Option<NodeId> {
-    let voters = roomy_voters(group, own, &unfit.no_better, Duration::MAX);
-    voters.into_iter().max_by_key(|(id, matched)| (!unfit.last_choice.contains(id), *matched)).map(|(id, _)| id)
+/// Who has enough of the log to be handed the shard comes first: one that waits for a checkpoint is fit, for all that it knows.
+fn roomy_successor(group: &Group, own: NodeId, successors: &Successors) -> Option<NodeId> {
+    let voters = roomy_voters(group, own, &successors.no_better, Duration::MAX);
+    voters
+        .into_iter()
+        .max_by_key(|(id, matched)| (group.check_caught_up(*id).is_ok(), successors.fit.contains(id), *matched))
+        .map(|(id, _)| id)
 }
 
 /// What a leader must know of the other members, and whoever may come to lead.
@@ -313,11 +332,11 @@ impl Members {
         self.nearly_full.clone()
     }
 
-    fn unfit(&self) -> Unfit {
+    fn successors(&self) -> Successors {
         let said = |is_so: fn(&Hello) -> bool| -> BTreeSet<NodeId> {
             self.greeted.iter().filter(|(_, hello)| is_so(hello)).map(|(id, _)| *id).collect()
         };
-        Unfit { no_better: &self.nearly_full | &said(|hello| !hello.serves), last_choice: said(|hello| !hello.is_fit_to_lead()) }
+        Successors { no_better: &self.nearly_full | &said(|hello| !hello.serves), fit: said(Hello::is_fit_to_lead) }
     }
 }
 

@@ -61,15 +61,19 @@ pub fn preferred_leader(shard: ShardId, voters: &[NodeId]) -> Option<NodeId> {
 }
 
 /// The nodes that did not take over: how often in a row, and until when they are left alone.
-#[derive(Default)]
-struct Failures {
+#[derive(Debug, Default)]
+pub struct FailedHandOvers {
     of_nodes: BTreeMap<NodeId, (u32, Instant)>,
     /// Shards that were handed over lately: to whom, and when.
     on_trial: BTreeMap<ShardId, (NodeId, Instant)>,
 }
 
-impl Failures {
-    fn note(&mut self, successor: NodeId, interval: Duration, now: Instant) {
+impl FailedHandOvers {
+    /// A node has not taken over, or not for long: its pause doubles, from two `interval`s on. Shards that fail together are one failure.
+    pub fn note(&mut self, successor: NodeId, interval: Duration, now: Instant) {
+        if self.is_left_alone(successor, now) {
+            return;
+        }
         let times = self.of_nodes.get(&successor).map_or(1, |(times, _)| (times + 1).min(PAUSE_DOUBLINGS_MAX));
         self.of_nodes.insert(successor, (times, now + interval * 2_u32.pow(times)));
     }
@@ -78,13 +82,11 @@ impl Failures {
         self.on_trial.insert(shard, (successor, now));
     }
 
-    /// Judges hand-overs by who leads their shards now. Shards that are lost together are one failure.
+    /// Judges hand-overs by who leads their shards now.
     fn look(&mut self, leader: impl Fn(ShardId) -> Option<NodeId>, interval: Duration, now: Instant) {
         for (shard, (successor, since)) in std::mem::take(&mut self.on_trial) {
             if leader(shard).is_some_and(|leader| leader != successor) {
-                if !self.is_left_alone(successor, now) {
-                    self.note(successor, interval, now);
-                }
+                self.note(successor, interval, now);
             } else if now - since < interval * AWAY_INTERVALS_MIN {
                 self.on_trial.insert(shard, (successor, since));
             } else {
@@ -93,7 +95,9 @@ impl Failures {
         }
     }
 
-    fn is_left_alone(&self, successor: NodeId, now: Instant) -> bool {
+    /// Whether its pause lasts.
+    #[must_use]
+    pub fn is_left_alone(&self, successor: NodeId, now: Instant) -> bool {
         self.of_nodes.get(&successor).is_some_and(|(_, until)| now < *until)
     }
 }
@@ -103,7 +107,7 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
     let me = groups.card().node.node_id;
     // Nodes look at different moments, so that they do not all hand over at once.
     let jitter = settings.interval.mul_f64((me.0 % 8) as f64 / 16.0);
-    let (mut led_since, mut failures, other_timing) = (BTreeMap::new(), Failures::default(), Seldom::default());
+    let (mut led_since, mut failures, other_timing) = (BTreeMap::new(), FailedHandOvers::default(), Seldom::default());
     loop {
         tokio::time::sleep(settings.interval + jitter).await;
         let now = Instant::now();
@@ -186,7 +190,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_that_never_takes_over_is_tried_more_and_more_seldom_and_no_other_waits_for_it() {
-        let (mut failures, interval, begun) = (Failures::default(), BalanceSettings::default().interval, Instant::now());
+        let (mut failures, interval, begun) = (FailedHandOvers::default(), BalanceSettings::default().interval, Instant::now());
         let mut tried_at = Vec::new();
         for now in (0..1_800).map(|look| begun + interval * look) {
             assert!(!failures.is_left_alone(NodeId(2), now));
@@ -200,7 +204,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_that_loses_what_it_is_handed_is_tried_more_and_more_seldom_until_it_keeps_it() {
-        let (mut failures, interval, mut now) = (Failures::default(), BalanceSettings::default().interval, Instant::now());
+        let (mut failures, interval, mut now) = (FailedHandOvers::default(), BalanceSettings::default().interval, Instant::now());
         let mut pause_after = |away_looks| {
             failures.handed_over(ShardId(0), NodeId(1), now);
             for look in 1..=away_looks + 1 {

@@ -271,6 +271,23 @@ async fn a_leader_learns_of_full_disks_where_nodes_do_not_reach_each_other_as_cl
     wait_until_read_only(&network).await;
 }
 
+/// No leader could take writes. Deletions are the way out, and each try ends a term.
+#[tokio::test(start_paused = true)]
+async fn the_only_node_with_room_is_asked_more_and_more_seldom_while_it_does_not_take_over() {
+    let network = DuplexNetwork::new();
+    let ((one, of_one), (_two, of_two)) = (start_on_a_disk(1, network.clone()).await, start_on_a_disk(2, network.clone()).await);
+    let _three = start(3, parts(3, Firewall { network: network.clone(), closed: vec![peer_address(1), peer_address(2)] })).await;
+    eventually("node 1 leads", async || one.leads().contains(&SHARD).then_some(())).await;
+    [of_one, of_two].iter().for_each(|disk| disk.limit_growth(Some(100 << 20)));
+    let terms = || one.status().iter().map(|status| status.term).sum::<u64>();
+    let at_first = terms();
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    let tried = terms();
+    assert!(tried > at_first, "it is asked");
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert!(terms() - tried <= 30, "{} terms in a minute; at each look it is more than a hundred", terms() - tried);
+}
+
 /// Writes at node 1 until it says that the disks are full.
 async fn wait_until_read_only(network: &DuplexNetwork) {
     let mut number = 0;

@@ -415,7 +415,10 @@ impl Group {
     }
 
     /// Whether a member was heard of lately and has nearly everything. One that was removed meanwhile is not waited for.
-    pub(super) fn check_caught_up(&self, id: NodeId) -> Result<(), MembersError> {
+    ///
+    /// # Errors
+    /// [`MembersError::Busy`] says what it lacks; a refusal, that it is no member.
+    pub fn check_caught_up(&self, id: NodeId) -> Result<(), MembersError> {
         if self.members_now().get(id).is_none() {
             return Err(refused(format!("node {id} is not a member")));
         }
