@@ -217,10 +217,13 @@ impl Inner {
         self.core.groups.set_serves(false);
         self.hand_over(deadline).await;
         self.core.stopping.cancel();
-        while self.core.admission.commands() > 0 && Instant::now() < deadline {
-            tokio::time::sleep(DRAIN_INTERVAL).await;
+        let heartbeat = Duration::from_millis(self.core.settings.raft.heartbeat_interval_ms);
+        tokio::select! {
+            biased;
+            () = async { self.drain(deadline).await; self.flush(deadline).await } => {}
+            // It may be elected meanwhile.
+            never = cairn_raft::make_way(&self.core.groups, heartbeat) => match never {},
         }
-        self.flush(deadline).await;
         self.begun.end(deadline).await;
         tracing::info!("stopped");
     }
@@ -230,6 +233,12 @@ impl Inner {
         let groups = self.core.groups.all();
         let handed_over = groups.iter().filter(|group| group.is_leader()).map(|group| group.hand_over(half));
         futures::future::join_all(handed_over).await;
+    }
+
+    async fn drain(&self, deadline: Instant) {
+        while self.core.admission.commands() > 0 && Instant::now() < deadline {
+            tokio::time::sleep(DRAIN_INTERVAL).await;
+        }
     }
 
     async fn flush(&self, deadline: Instant) {

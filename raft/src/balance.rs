@@ -135,13 +135,13 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
 }
 
 /// Hands over whatever this node comes to lead, to nodes that serve their clients; for as long as it has shards to open, which may take hours
-/// where tables are fetched. It has to stand in elections all the same: it may have the longest log.
+/// where tables are fetched, and while it stops. It has to stand in elections all the same: it may have the longest log.
 pub async fn make_way(groups: &Groups, interval: Duration) -> Infallible {
     loop {
         tokio::time::sleep(interval).await;
         let led = groups.all().into_iter().filter(Group::is_leader).map(|group| async move {
             if let Some(successor) = group.make_way().await {
-                tracing::info!(shard = %group.shard(), %successor, "handed over: this node serves no clients yet");
+                tracing::info!(shard = %group.shard(), %successor, "handed over: this node serves no clients");
             }
         });
         futures::future::join_all(led).await;

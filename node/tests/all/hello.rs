@@ -167,6 +167,18 @@ async fn a_node_that_stops_is_not_made_leader_again() {
     stopping.await.expect("no panic");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_node_that_comes_to_lead_while_it_stops_makes_way() {
+    let (network, jobs) = (DuplexNetwork::new(), Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)));
+    let ([one, two, _three], _) = three_nodes(&network, &jobs).await;
+    jobs.forget_permits(Semaphore::MAX_PERMITS);
+    let stopping = tokio::spawn(async move { one.shutdown().await });
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    client_of(&two).await.cluster().transfer_leader(Some(SHARD), Some(NodeId(1))).await.expect("it takes over");
+    write(&network, 1).await;
+    assert!(!stopping.is_finished(), "it waits for its tables");
+}
+
 /// It takes no writes either, and gives nothing back while a disk is nearly full.
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_disk_fills_does_not_hand_over_to_a_node_that_opens_a_shard_yet() {
