@@ -55,7 +55,9 @@ pub(crate) const CHECKPOINT_FINISH_MAX: Duration = Duration::from_secs(120);
 pub(crate) const CHECKPOINT_FRAMES_QUEUED_MAX: usize = 4;
 /// A small question to a peer (hello, read index) is answered within this time.
 pub(crate) const QUESTION_MAX: Duration = Duration::from_millis(1_000);
-/// The same for a read index behind what the leader has taken in: it waits for commits, and each question anew.
+/// The same over a connection that is made for it, which has a second of its own.
+pub(crate) const FIRST_QUESTION_MAX: Duration = QUESTION_MAX.saturating_mul(2);
+/// In place of [`QUESTION_MAX`] for a read index behind what the leader has taken in: it waits for commits, and each question anew.
 pub(crate) const SETTLING_MAX: Duration = Duration::from_secs(10);
 /// A change of the members that was forwarded is answered within this time.
 pub(crate) const MEMBERS_CHANGE_MAX: Duration = Duration::from_secs(60);

@@ -18,7 +18,9 @@ use tonic::{Code, Request, Status};
 
 use crate::beats::BeatLine;
 use crate::identity::{Identity, NodeInfo, Party};
-use crate::limits::{PEER_MESSAGE_BYTES_MAX, QUESTION_MAX, RECONNECT_INTERVAL_MIN, SETTLING_MAX, UNREACHABLE_PAUSE};
+use crate::limits::{
+    FIRST_QUESTION_MAX, PEER_MESSAGE_BYTES_MAX, QUESTION_MAX, RECONNECT_INTERVAL_MIN, SETTLING_MAX, UNREACHABLE_PAUSE,
+};
 use crate::peer_silence::PeerSilence;
 use crate::proto;
 use crate::proto::peer_client::PeerClient;
@@ -120,7 +122,7 @@ impl Peers {
     /// # Errors
     /// The status of the call: unreachable, too late, or refused.
     pub async fn hello(&self, address: &str, founders: &[String]) -> Result<Hello, Status> {
-        self.ask_who(address, founders, None, QUESTION_MAX).await
+        self.ask_who(address, founders, None, FIRST_QUESTION_MAX).await
     }
 
     async fn ask_who(&self, address: &str, founders: &[String], to: Option<Party>, deadline: Duration) -> Result<Hello, Status> {

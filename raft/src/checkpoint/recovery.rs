@@ -21,7 +21,7 @@ use super::{take_frames, take_head};
 use crate::entry::{decode_ballot, encode_ballot};
 use crate::error::StartError;
 use crate::identity::Party;
-use crate::limits::QUESTION_MAX;
+use crate::limits::FIRST_QUESTION_MAX;
 use crate::log_store::entry_id;
 use crate::network::{NO_ROOM_PAUSE, check_answered};
 use crate::peers::{Peers, TransferLine};
@@ -131,7 +131,7 @@ async fn ask(settings: &GroupSettings, peers: &Peers, address: &str, index_min: 
     let request = peers.request(message, Some(to));
     let line = peers.link(address)?.transfer_line()?;
     let mut client = line.client();
-    let response = tokio::time::timeout(QUESTION_MAX, client.fetch_checkpoint(request));
+    let response = tokio::time::timeout(FIRST_QUESTION_MAX, client.fetch_checkpoint(request));
     let mut parts = response.await.map_err(|_| Status::deadline_exceeded("it did not answer in time"))??.into_inner();
     let head = take_head(&mut parts).await?;
     let applied = head.applied.as_ref().map(take_log_id).ok_or_else(|| Status::invalid_argument("applied is missing"))?;

@@ -43,6 +43,18 @@ async fn lost_tables_are_fetched_from_a_peer_and_the_node_serves_again() {
     world.converge("a", &(1..=401).collect::<Vec<_>>()).await;
 }
 
+/// As with a secret, where a connection takes two round trips.
+#[tokio::test]
+async fn lost_tables_are_fetched_where_to_connect_and_to_ask_take_more_than_a_second_together() {
+    let mut world = purged(3).await;
+    world.nodes[0].kill();
+    world.nodes[0].lose_tables();
+    world.network.delay_connects(Duration::from_millis(700));
+    world.network.delay(&world.nodes[0].info.peer_address, Duration::from_millis(350));
+    world.start(0).await;
+    assert!(world.nodes[0].events("a").await.len() > 100, "it opened with a checkpoint");
+}
+
 #[tokio::test]
 async fn a_node_whose_own_disk_fails_while_it_fetches_its_tables_says_so() {
     let mut world = purged(3).await;

@@ -38,6 +38,8 @@ struct NetworkState {
     rates: BTreeMap<(String, String), u32>,
     /// How long answers take on the connections of a node, whoever calls.
     delays: BTreeMap<String, Duration>,
+    /// How long it takes to make a connection.
+    connect_time: Option<Duration>,
     connects: BTreeMap<(String, String), u64>,
     cuts: u64,
 }
@@ -126,6 +128,11 @@ impl Network {
     /// Lets every round trip from and to a node take so long.
     pub fn delay(&self, address: &str, round_trip: Duration) {
         self.state.lock().unwrap().delays.insert(address.to_owned(), round_trip);
+    }
+
+    /// Lets every new connection take so long to be made.
+    pub fn delay_connects(&self, time: Duration) {
+        self.state.lock().unwrap().connect_time = Some(time);
     }
 
     /// What was held travels on.
@@ -258,7 +265,13 @@ impl PeerConnector for Connector {
         let (network, from, to) = (self.network.clone(), self.from.clone(), address.to_owned());
         let service = tower::service_fn(move |_| {
             let wire = network.connect(&from, &to).map(TokioIo::new);
-            async move { wire }
+            let connect_time = network.state.lock().unwrap().connect_time;
+            async move {
+                if let Some(time) = connect_time {
+                    tokio::time::sleep(time).await;
+                }
+                wire
+            }
         });
         Ok(Endpoint::from_static("http://peer").connect_with_connector_lazy(service))
     }
