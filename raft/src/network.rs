@@ -403,8 +403,10 @@ impl NetSnapshot<Types> for PeerNetwork {
             drop(sending);
             if let Err(status) = &sent {
                 let pause = pause_after(status, before);
-                if asked_pause(status).is_none() && !pause.is_zero() {
-                    tracing::warn!(shard = %self.shared.shard, node_id, ?pause, %status, "checkpoints break off again and again");
+                if asked_pause(status).is_none() {
+                    let what =
+                        if pause.is_zero() { "a checkpoint has broken off" } else { "checkpoints break off again and again" };
+                    tracing::warn!(shard = %self.shared.shard, node_id, ?pause, %status, "{what}");
                 }
                 tokio::time::sleep(pause).await;
             }

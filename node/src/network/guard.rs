@@ -90,7 +90,7 @@ impl Guard {
                 }
                 Err(error) => {
                     if self.failures.is_due() {
-                        tracing::warn!(%error, "accept a connection");
+                        tracing::warn!(address = self.listener.address(), %error, "accept a connection");
                     }
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
@@ -104,7 +104,8 @@ impl Guard {
             return Some(place);
         }
         if self.crowds.is_due() {
-            tracing::warn!(limit = self.settings.connections_max, "close a connection: there are too many");
+            let (address, limit) = (self.listener.address(), self.settings.connections_max);
+            tracing::warn!(address, limit, "close a connection: there are too many");
         }
         std::iter::from_fn(|| self.silent.pop_front()).find_map(|silent| silent.upgrade()?.make_room())
     }
