@@ -27,7 +27,11 @@ impl SettingsFile {
                 let place = line.map_or_else(|| path.display().to_string(), |line| format!("{}:{line}", path.display()));
                 // A text without its quotes is shown in the reader's words; a secret is shown to nobody.
                 let told = line.and_then(|line| text.lines().nth(line - 1)).is_some_and(|line| !line.contains("secret"));
-                let message = if told { error.message() } else { "cannot be read; is a quote missing?" };
+                let message = if told || error.message() == "duplicate key" {
+                    error.message()
+                } else {
+                    "cannot be read; is a quote missing?"
+                };
                 Err(Problem { place, key: String::new(), message: message.to_owned() })
             }
         }

@@ -131,6 +131,9 @@ fn a_secret_is_taken_from_a_variable_and_shown_to_nobody() {
     let long = run(&["config", "check", "--config", &file]);
     assert_eq!(long.code, 3, "{long:?}");
     assert!(long.err.contains("is a quote missing?") && !long.err.contains("1234567890"), "{}", long.err);
+    let file = write(dir.path(), &format!("{GOOD}[cluster.more]\nsecret = \"\"\nsecret = \"known to the nodes alone\"\n"));
+    let twice = run(&["config", "check", "--config", &file]);
+    assert!(twice.err.contains("duplicate key") && !twice.err.contains("known to"), "{}", twice.err);
 }
 
 #[test]
