@@ -50,9 +50,21 @@ impl Group {
 
     async fn barrier(&self, behind: Behind, deadline: Duration) -> Result<u64, ReadError> {
         let end = Instant::now() + deadline;
-        let index = self.read_index(behind, end).await?;
-        self.wait_applied(index, end).await?;
-        Ok(index)
+        let mut leadership = self.watch();
+        leadership.mark_unchanged();
+        let mut index = self.read_index(behind, end).await?;
+        loop {
+            // The index may be that of the first entry of a leader that is lost before it is committed: the next one's log may never get so long.
+            let of_next_leader = async {
+                leadership.changed().await.ok()?;
+                self.read_index(behind, end).await.ok()
+            };
+            tokio::select! {
+                biased;
+                applied = self.wait_applied(index, end) => return applied.map(|()| index),
+                Some(next) = of_next_leader => index = index.min(next),
+            }
+        }
     }
 
     /// How many entries that were committed before this call are not applied here, as a leader with a quorum says. While there is no

@@ -113,6 +113,32 @@ async fn a_leader_whose_first_entry_is_not_committed_settles_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_read_does_not_wait_for_the_first_entry_of_a_leader_that_is_lost_with_it() {
+    let world = World::born_here(5, 4).await;
+    let old = world.leader().await;
+    let [next, others @ ..] = [1, 2, 3, 4].map(|ahead| (old + ahead) % 5);
+    let (address, group) = (|index: usize| &world.nodes[index].info.peer_address, world.nodes[next].group());
+    let before = group.settling_barrier(PATIENCE).await.expect("nothing is under way");
+    others.iter().for_each(|other| world.network.isolate(address(*other)));
+    (1..=LOST).for_each(|number| drop(world.nodes[old].group().propose_start(write("a", number))));
+    until("one follower has them", || (group.status().last == Some(before + LOST)).then_some(())).await;
+    world.network.heal();
+    world.network.isolate(address(old));
+    (0..3).for_each(|at| world.network.part(address(others[at]), address(others[(at + 1) % 3])));
+    world.network.delay(address(next), MOMENT / 2);
+    until("it leads", || group.is_leader().then_some(())).await;
+    let lost = async {
+        assert!(group.leader_read_index(Behind::Acknowledged).await.expect("a quorum hears it") > before + LOST);
+        world.network.heal();
+        [old, next].iter().for_each(|lost| world.network.isolate(address(*lost)));
+        world.write_among(&others, "b", 1, "b/1".into()).await;
+        world.network.heal();
+    };
+    let (read, ()) = tokio::join!(group.read_barrier(PATIENCE), lost);
+    assert!(read.as_ref().is_ok_and(|index| *index < before + LOST), "{read:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_leader_is_elsewhere_for_a_follower_and_not_for_itself() {
     let world = World::born_here(3, 1).await;
     world.write("a", 1).await;
