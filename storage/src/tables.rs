@@ -303,8 +303,7 @@ impl Tables {
         }
         if is_short {
             // Files that merges have replaced go with a compaction, and are in no count.
-            let mut queue = self.inner.reclaim();
-            queue.rows_removed = queue.rows_removed.max(1);
+            self.inner.reclaim().note_uncounted();
         }
         self.inner.wake_flusher.notify_one();
     }
@@ -313,8 +312,14 @@ impl Tables {
     /// and what one has found stale is given back.
     pub async fn look_after_merges(&self) {
         let table = self.inner.table();
-        match self.inner.blocking.run(move || table.check()).await {
-            Ok(()) => self.inner.wake_flusher.notify_one(),
+        match self.inner.blocking.run(move || table.check().map(|()| compacting::is_much_keyless(&*table))).await {
+            Ok(is_much_keyless) => {
+                if is_much_keyless {
+                    // Values that were replaced, as heads are, are in no count.
+                    self.inner.reclaim().note_uncounted();
+                }
+                self.inner.wake_flusher.notify_one();
+            }
             Err(error) => drop(self.inner.fail(error.into())),
         }
     }

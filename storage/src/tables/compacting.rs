@@ -124,7 +124,7 @@ async fn is_compaction_worth_it(inner: &Inner, mass_deletion: Option<Span>) -> b
     inner.blocking.run(move || bytes_max.is_some_and(|max| table.compacted_bytes() <= max) || is_much_keyless(&*table)).await
 }
 
-fn is_much_keyless(table: &dyn Table) -> bool {
+pub(super) fn is_much_keyless(table: &dyn Table) -> bool {
     let all_bytes = table.disk_bytes();
     all_bytes.saturating_sub(table.live_bytes())
         >= (all_bytes / KEYLESS_PART_OF_TABLE).max(KEYLESS_BYTES_MIN).max(table.compacted_bytes())

@@ -58,6 +58,11 @@ impl Queue {
         Self { waiting, inherited, turn: JournalId(0), rows_removed, joining }
     }
 
+    /// There is space to give back, although no row may have been removed.
+    pub(crate) fn note_uncounted(&mut self) {
+        self.rows_removed = self.rows_removed.max(1);
+    }
+
     pub(crate) fn add(&mut self, removals: Vec<(JournalId, Removal)>) {
         for (journal, removal) in removals {
             self.waiting.entry(journal).or_insert(removal).to = removal.to;

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_machine::limits::SNAPSHOT_CHUNK_BYTES_MAX;
-use cairn_machine::{Command, SaveId, SnapshotChunk, SnapshotData};
+use cairn_machine::{Command, JournalId, SaveId, SnapshotChunk, SnapshotData};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::world::{Place, World, delete, event, id, save, small, write};
+use crate::keys::snapshot_chunk;
 use crate::tables::TablesSettings;
 
 #[tokio::test]
@@ -79,10 +80,31 @@ async fn few_rows_of_many_bytes_are_given_back_once_merges_have_found_them() {
         TablesSettings { compact_after_rows_removed: 1_000, compact_idle: Duration::from_millis(10), ..small(1 << 26) };
     let (mut world, full) = world_of_large_events(settings, 30, 512 * 1024).await;
     world.apply((0..20).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
+    until_merges_have_half_given_back(&mut world, full).await;
+}
+
+/// As the heads of journals with many former writers, which lie among the values.
+#[tokio::test]
+async fn so_are_values_that_were_replaced_where_nothing_is_ever_deleted() {
+    let mut world =
+        World::new(Place::fjall(), TablesSettings { compact_idle: Duration::from_millis(10), ..small(1 << 26) }).await;
+    let table = world.tables().inner.table();
+    let put = |rows: u32, bytes: usize| {
+        let row = |index| (snapshot_chunk::key(JournalId(9), SaveId(Uuid::nil()), index), Some(vec![7; bytes].into()));
+        table.ingest(&mut (0..rows).map(row)).expect("ingests");
+    };
+    put(30, 512 * 1024);
+    let full = table.disk_bytes();
+    put(20, 1);
+    until_merges_have_half_given_back(&mut world, full).await;
+}
+
+async fn until_merges_have_half_given_back(world: &mut World, full: u64) {
     let given_back = async {
         while world.tables().statistics().await.disk_bytes * 2 > full {
             world.append("small", 1).await;
             world.flush().await;
+            world.tables().look_after_merges().await;
             sleep(Duration::from_millis(10)).await;
         }
     };
