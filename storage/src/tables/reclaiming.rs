@@ -19,8 +19,8 @@ use crate::keys::chunk::ChunkKey;
 use crate::keys::{self, chunk, removal, tag};
 use crate::memtable::Removal;
 
-/// What one step reads of chunks in order to trim them, in bytes: flushes wait for that.
-const TRIMMED_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// What one step reads of chunks in order to trim them, or to find their tags, in bytes: flushes wait for that.
+const READ_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// In a mass deletion so many keys of chunks are read at once, of as many journals at most: that takes as long as to find the first.
 const KEYS_AHEAD: usize = 128;
 
@@ -115,23 +115,24 @@ pub(crate) fn step(
     occasion: Occasion,
 ) -> Result<Step, TablesError> {
     let mut step = Step::default();
-    let (mut rows, mut trimmed_bytes) = (Rows::new(), 0);
+    let (mut rows, mut read_bytes) = (Rows::new(), 0);
     let mut chunks = ChunkKeys::new(table, occasion);
     for (journal, Removal { after, to }) in removals {
         let left = rows_max.saturating_sub(rows.len());
-        if left == 0 || trimmed_bytes >= TRIMMED_BYTES_MAX {
+        if left == 0 || read_bytes >= READ_BYTES_MAX {
             break;
         }
         // A scan from the journal's beginning would pass by each chunk again that is gone.
         let keys = chunks.first_within(journal, &(chunk::from(journal, after)..chunk::wholly_up_to(journal, to)), left)?;
         let mut is_finished = keys.len() < left;
         for key in keys {
-            if rows.len() >= rows_max {
+            if rows.len() >= rows_max || read_bytes >= READ_BYTES_MAX {
                 is_finished = false;
                 break;
             }
             let ChunkKey { last, has_tags, .. } = chunk::decode_key(&key)?;
             if has_tags && let Some(value) = table.get(&key)? {
+                read_bytes += value.len();
                 remove_tags(&chunk::decode(&value)?, &mut rows)?;
             }
             step.begun = Some((journal, last));
@@ -142,7 +143,7 @@ pub(crate) fn step(
         }
         let ends_with_a_chunk = step.begun == Some((journal, to));
         if occasion == Occasion::MassDeletion && !ends_with_a_chunk {
-            trimmed_bytes += trim(&mut chunks, journal, to, &mut rows)?;
+            read_bytes += trim(&mut chunks, journal, to, &mut rows)?;
         }
         rows.insert(removal::key(journal), None);
         step.finished.push(journal);
@@ -268,5 +269,24 @@ mod tests {
             let left = table.scan_keys(Scan::ascending(&start, &end, usize::MAX, usize::MAX));
             assert_eq!(left.expect("scans"), Vec::<Bytes>::new(), "{family:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_step_reads_a_bounded_number_of_bytes_to_find_tags() {
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        for number in 1..=10 {
+            let mut large = event(number, &["a"]);
+            large.payload.bytes = vec![7; READ_BYTES_MAX / 8].into();
+            world.write("one", &[large]).await;
+        }
+        world.flush().await;
+        let (table, journal) =
+            (world.tables().inner.table(), world.model.head(&id("one")).expect("reads").expect("was written").journal);
+        let step_behind = |after| {
+            let removal = Removal { after: SequenceNumber(after), to: SequenceNumber(10) };
+            step(&*table, vec![(journal, removal)], usize::MAX, Occasion::Steady).expect("removes")
+        };
+        assert_eq!(step_behind(0).begun, Some((journal, SequenceNumber(8))));
+        assert_eq!(step_behind(8).finished, [journal]);
     }
 }
