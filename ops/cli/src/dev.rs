@@ -77,11 +77,18 @@ async fn stay(cluster: &mut LocalCluster, lasting: bool, dir: &std::path::Path) 
     loop {
         tokio::time::sleep(LOOK_INTERVAL).await;
         for node_id in cluster.start_killed()? {
-            line(format_args!("node {node_id} was killed; it is started again"))?;
+            // A script may have read the endpoints, and no more.
+            drop(line(format_args!("node {node_id} was killed; it is started again")));
         }
         cluster.still_run()?;
     }
 }
+
+const LAST_WORDS: &str = "  cairn cluster status
+  echo 'hello' | cairn journal append greetings
+  cairn journal read greetings
+  cairn bench --seconds 5
+Ctrl-C stops the cluster.";
 
 fn greet(cluster: &LocalCluster, shards: u32, lasting: bool, dir: &std::path::Path) -> anyhow::Result<()> {
     let endpoints = cluster.endpoints().join(",");
@@ -101,16 +108,10 @@ fn greet(cluster: &LocalCluster, shards: u32, lasting: bool, dir: &std::path::Pa
     if let Some(binary) = not_on_path() {
         line(format_args!("  alias cairn='{}'", binary.display()))?;
     }
-    for command in [
-        format!("export CAIRN_ENDPOINTS={endpoints}"),
-        "cairn cluster status".to_owned(),
-        "echo 'hello' | cairn journal append greetings".to_owned(),
-        "cairn journal read greetings".to_owned(),
-        "cairn bench --seconds 5".to_owned(),
-    ] {
-        line(format_args!("  {command}"))?;
-    }
-    line(format_args!("Ctrl-C stops the cluster."))
+    line(format_args!("  export CAIRN_ENDPOINTS={endpoints}"))?;
+    // Who has the endpoints may read no more.
+    drop(line(format_args!("{LAST_WORDS}")));
+    Ok(())
 }
 
 /// This binary, unless the shell finds it by its name.

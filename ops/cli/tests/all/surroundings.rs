@@ -92,8 +92,8 @@ fn a_node_at_rest_gives_back_the_memory_in_which_it_has_read_its_log() {
 
 /// The only process whose parent this is.
 #[cfg(target_os = "linux")]
-fn child_of(parent: &Process) -> Pid {
-    let line = format!("\nPPid:\t{}\n", parent.0.id());
+fn child_of(parent: &std::process::Child) -> Pid {
+    let line = format!("\nPPid:\t{}\n", parent.id());
     let mut processes = std::fs::read_dir("/proc").expect("it is there").flatten();
     let child = processes.find(|entry| std::fs::read_to_string(entry.path().join("status")).is_ok_and(|all| all.contains(&line)));
     child.and_then(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).expect("it has a child")
@@ -117,9 +117,18 @@ fn dev_starts_a_node_again_that_was_stopped_after_a_new_build_and_leaves_nothing
     assert!(lines.any(|line| line.contains("Ctrl-C")));
     std::fs::remove_file(&binary).expect("it was there");
     build();
-    kill_process(child_of(&dev), Signal::TERM).expect("the node runs");
+    kill_process(child_of(&dev.0), Signal::TERM).expect("the node runs");
     assert_eq!(lines.next().as_deref(), Some("node 1 was killed; it is started again"));
     send(&dev.0, Signal::HUP);
     assert_eq!(dev.0.wait().expect("it is our child").code(), Some(0));
     assert_eq!(std::fs::read_dir(data.path()).expect("it is there").count(), 0);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn dev_starts_a_killed_node_again_and_goes_on_though_nobody_reads_what_it_says() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cluster = Cluster::dev(&dir.path().join("cluster"), &["--nodes", "1"]);
+    kill_process(child_of(cluster.dev_process()), Signal::KILL).expect("the node runs");
+    cluster.run(&["journal", "append", "order-1", "one"]).ok();
 }

@@ -129,6 +129,11 @@ impl Cluster {
         Self { dir: dir.to_owned(), endpoints, dev: Some(dev), nodes: Vec::new(), _temporary: None }
     }
 
+    /// The process of `cairn dev`.
+    pub fn dev_process(&self) -> &Child {
+        self.dev.as_ref().expect("it runs")
+    }
+
     /// Has `cairn dev` lay out a cluster and stop in good order; gives its endpoints.
     pub fn lay_out(dir: &Path, more: &[&str]) -> String {
         let laid_out = Self::dev(dir, more);
