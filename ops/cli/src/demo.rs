@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use bytesize::ByteSize;
 use cairn_client::Cairn;
 use clap::Args;
 use tempfile::TempDir;
@@ -33,6 +34,8 @@ use record::{Journals, Record};
 
 /// Real events: the beginning of a public project's history, kept in the binary so that the demo works anywhere.
 const SAMPLE: &[u8] = include_bytes!("../data/sample.jsonl");
+/// What the files of three nodes take, in bytes: nearly all of it is two segments of each log.
+const FILES_BYTES: u64 = 112 * 1024 * 1024;
 /// Writes in flight at each kill, at least.
 const IN_FLIGHT_MIN: usize = 16;
 /// Events acknowledged between each kill and the restart, at least.
@@ -73,6 +76,7 @@ pub async fn run(arguments: &DemoArguments) -> anyhow::Result<()> {
     };
     let dir = arguments.dir.as_deref().or(temporary.as_ref().map(TempDir::path)).expect("one of the two is there").to_owned();
     ensure!(!dir.join(CLUSTER_FILE).exists(), Stop::new(Exit::Failed, format!("{} holds a cluster already", dir.display())));
+    check_room(&dir)?;
     let events = match &arguments.file {
         Some(path) => std::fs::read(path).with_context(|| format!("read {}", path.display()))?,
         None => SAMPLE.to_vec(),
@@ -96,6 +100,16 @@ pub async fn run(arguments: &DemoArguments) -> anyhow::Result<()> {
         let message = format!("demo: failed{files}: {}", failure::text(&error));
         anyhow!(Stop::new(Exit::Failed, message))
     })
+}
+
+/// Refuses a disk on which the nodes would be read-only from the start. One that does not say is tried.
+fn check_room(dir: &Path) -> anyhow::Result<()> {
+    let needed_bytes = cairn_node::Settings::default().disk.read_only_below_bytes + FILES_BYTES;
+    let Some(space) = std::path::absolute(dir)?.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok()) else { return Ok(()) };
+    let (free, needed) = (ByteSize(space.f_bavail.saturating_mul(space.f_frsize)), ByteSize(needed_bytes));
+    let message = format!("demo: {free} are free at {}, and it needs {needed}: choose another place with --dir", dir.display());
+    ensure!(free >= needed, Stop::new(Exit::Failed, message));
+    Ok(())
 }
 
 async fn whole(dir: &Path, shards: Option<u16>, events: &[u8]) -> anyhow::Result<()> {

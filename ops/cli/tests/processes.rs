@@ -245,6 +245,18 @@ fn full_disks_make_the_cluster_read_only_and_it_clears_by_itself() {
 }
 
 #[test]
+fn the_demo_says_at_once_that_a_disk_is_too_small() {
+    let folder = Folder::new();
+    (1..=3).for_each(|node| std::fs::create_dir_all(folder.cluster().join(format!("node-{node}"))).expect("the folder is ours"));
+    let Some(mounts) = Mounts::over(&folder.cluster(), 256 * MIB) else {
+        return skip(NO_MOUNT);
+    };
+    let dir = mounts.dirs[0].join("new");
+    let ended = support::run(&["demo", "--dir", dir.to_str().expect("a plain name")]);
+    assert!(ended.code == 1 && ended.err.contains("256.0 MiB are free") && !dir.exists(), "{ended:?}");
+}
+
+#[test]
 fn a_log_on_a_disk_of_its_own_makes_its_node_read_only_when_that_is_nearly_full() {
     let _turn = take_turns();
     let folder = Folder::new();
