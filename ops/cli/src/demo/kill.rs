@@ -1,9 +1,11 @@
 //! Killing a leader in the middle of the work, and the pace that makes the moment.
 
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use cairn_api::v1::StatusResponse;
 use cairn_machine::ShardId;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -16,6 +18,8 @@ use crate::local::LocalCluster;
 const WRITES_PER_SECOND: u64 = 400;
 /// Writes a second while a node comes back.
 const WRITES_PER_SECOND_SLOW: u64 = 100;
+/// So long at most: work must be left for the next kill.
+const SLOW_TIME_MAX: Duration = Duration::from_secs(2);
 /// How often writes are let through.
 const PACE_INTERVAL: Duration = Duration::from_millis(10);
 /// Writes let through at once just before a kill.
@@ -90,6 +94,12 @@ impl Pacer {
         self.writes_per_second.store(writes_per_second, Ordering::Relaxed);
     }
 
+    async fn halt_after(&self, time: Duration) -> Infallible {
+        tokio::time::sleep(time).await;
+        self.set(0);
+        std::future::pending().await
+    }
+
     /// Does it until it is dropped.
     pub async fn run(&self, record: &Record) {
         let mut ticks = tokio::time::interval(PACE_INTERVAL);
@@ -114,7 +124,10 @@ pub async fn kill_a_leader(
     pacer: &Pacer,
     narrator: &Narrator,
 ) -> anyhow::Result<Kill> {
+    // Leaders may be changing places, and work must be left for the kill.
+    pacer.set(0);
     let (node_id, shards) = victim(cluster).await?;
+    pacer.set(WRITES_PER_SECOND);
     record.measure_gaps();
     fill_the_wire(record, &shards).await?;
     // Nothing is awaited from here to the signal, so no answer is taken in between: what is in flight here is in flight there.
@@ -128,12 +141,18 @@ pub async fn kill_a_leader(
     narrator
         .say(format_args!("killed node {node_id} with SIGKILL: it led {} shard(s), {in_flight} writes in flight", shards.len()));
     record.count_acknowledgements();
-    let gone_on =
-        record.until(|record| record.events() - events_before >= EVENTS_WHILE_DEAD_MIN && record.all_acknowledged(&written));
+    let gone_on = async {
+        record.until(|record| record.events() - events_before >= EVENTS_WHILE_DEAD_MIN).await;
+        // However long an election takes, work must be left for the next kill.
+        pacer.set(0);
+        record.until(|record| record.all_acknowledged(&written)).await;
+        // Such an answer may have left the victim before it died.
+        until_replaced(cluster, node_id).await;
+    };
     tokio::time::timeout(TAKE_OVER_DEADLINE, gone_on).await.with_context(|| {
         let events = record.events() - events_before;
         format!(
-            "without node {node_id} only {events} events were acknowledged in {}",
+            "the others have not gone on without node {node_id}: {events} events were acknowledged in {}",
             humantime::format_duration(TAKE_OVER_DEADLINE)
         )
     })?;
@@ -144,11 +163,24 @@ pub async fn kill_a_leader(
         "restarted node {node_id} after {} ms; {events_while_dead} events were acknowledged without it",
         begun.elapsed().as_millis()
     ));
-    cluster.ready(READY_DEADLINE).await?;
+    tokio::select! {
+        biased;
+        ready = cluster.ready(READY_DEADLINE) => drop(ready?),
+        never = pacer.halt_after(SLOW_TIME_MAX) => match never {},
+    }
     pacer.set(WRITES_PER_SECOND);
     let gap = record.gap_longest(&shards);
     narrator.say(format_args!("node {node_id} is back; longest gap on its shards {} ms", gap.as_millis()));
     Ok(Kill { node_id, shards, in_flight, in_flight_led, events_while_dead, gap })
+}
+
+/// Waits until another node says that others lead every shard.
+async fn until_replaced(cluster: &LocalCluster, victim: u64) {
+    let other = cluster.nodes().iter().find(|node| node.node_id != victim).expect("there are three");
+    let is_replaced = |status: StatusResponse| status.shard_states.iter().all(|shard| ![0, victim].contains(&shard.leader));
+    while !other.client.status().await.is_ok_and(is_replaced) {
+        tokio::time::sleep(PACE_INTERVAL).await;
+    }
 }
 
 /// Lets many writes go at once, and returns when enough of them are on the wire and not answered.
