@@ -98,9 +98,11 @@ pub(crate) fn until_doubted<F: Future + Unpin>(deadline: Instant, attempt: &mut 
     tokio::time::timeout_at(deadline.min(deadline_in(SILENCE_DOUBTED)), attempt)
 }
 
-/// Whether a name may have led to somebody else: another member answers there, or somebody refuses to, as a node of another cluster does.
+/// Whether a name may have led to somebody else: another member answers there, or a node that is none yet, or somebody refuses to, as a node
+/// of another cluster does.
 fn is_misled(address: &str, status: &Result<StatusResponse, Failed>) -> bool {
     match status {
+        Ok(status) if status.nodes.is_empty() => true,
         Ok(status) => {
             // Two, while one replaces the other.
             let mut there = status.nodes.iter().filter(|member| member.client_address == address).peekable();

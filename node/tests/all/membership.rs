@@ -1,10 +1,11 @@
 //! Changing the members of a cluster, and who is refused.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_api::v1::{self, Reason};
-use cairn_client::Freshness;
+use cairn_client::{Cairn, Freshness};
 use cairn_machine::{Command, Decision, Timestamp};
 use cairn_node::Network;
 use cairn_node::{Applying, CairnRules, Rules};
@@ -490,4 +491,14 @@ async fn a_leader_names_the_member_that_it_has_found_to_differ_until_that_is_rem
     eventually("it is named", async || names(&[differs]).await).await;
     eventually("it is removed", async || cluster.admin(leader).remove(v1::RemoveRequest { node_id: differs }).await.ok()).await;
     eventually("it is named no more", async || names(&[]).await).await;
+}
+
+#[tokio::test]
+async fn a_name_of_all_nodes_that_has_led_a_client_to_one_that_waits_to_join_is_looked_up_again() {
+    let mut cluster = Cluster::of_founders(1, 1).await;
+    cluster.enlist(joining_settings(2, 1), Disk::memory());
+    cluster.start(2).await;
+    let (connect, next) = (cluster.node(1).connector(), AtomicU64::new(2));
+    let connector = move |_: String| connect(common::client_address(next.swap(1, Ordering::Relaxed)));
+    Cairn::builder().endpoints(["all:1"]).connector(connector).connect().await.expect("the founder answers");
 }
