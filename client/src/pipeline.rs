@@ -127,7 +127,7 @@ impl Pipeline {
         let waiting = Arc::new(Mutex::new(Waiting::default()));
         let (ended, end) = oneshot::channel();
         let unsent = Arc::new(Mutex::new(Unsent { submissions, spilled: VecDeque::new() }));
-        let outbound = Outbound { unsent: unsent.clone(), waiting: waiting.clone(), end: Some(end) };
+        let outbound = Outbound { unsent: unsent.clone(), waiting: waiting.clone(), end: Some(end), was_polled: false };
         let wants_leader = Arc::new(AtomicBool::new(false));
         let patience = Patience { attempt_timeout, is_deposed, wants_leader: wants_leader.clone() };
         let failed = Failed::Lost("the runtime has ended".to_owned());
@@ -190,7 +190,7 @@ impl Drop for Ending {
             waiter.answer(Err(self.failed.clone()));
         }
         // A connection that has no room does not ask for the next message, and would not learn that there is none.
-        end(&self.unsent);
+        end(&self.unsent, if let Failed::NotSent(why) = &self.failed { why } else { NOT_LEFT });
     }
 }
 
@@ -349,8 +349,11 @@ struct Unsent {
     spilled: VecDeque<Submission>,
 }
 
-/// Closes the queue: what is in it never leaves.
-fn end(unsent: &Mutex<Unsent>) {
+/// What they hear where there was a connection.
+const NOT_LEFT: &str = "the connection ended before the request left";
+
+/// Closes the queue: what is in it never leaves, and is told why.
+fn end(unsent: &Mutex<Unsent>, why: &str) {
     let left = {
         let mut unsent = unsent.lock().unwrap_or_else(PoisonError::into_inner);
         unsent.submissions.close();
@@ -365,7 +368,7 @@ fn end(unsent: &Mutex<Unsent>) {
         }
     };
     for submission in left {
-        submission.waiter.answer(Err(Failed::NotSent("the connection ended before the request left".to_owned())));
+        submission.waiter.answer(Err(Failed::NotSent(why.to_owned())));
     }
 }
 
@@ -375,6 +378,8 @@ struct Outbound {
     waiting: Arc<Mutex<Waiting>>,
     /// Ends the stream when its other half has ended; none once it has.
     end: Option<oneshot::Receiver<()>>,
+    /// Whether a connection has ever asked for a message.
+    was_polled: bool,
 }
 
 impl Stream for Outbound {
@@ -382,6 +387,7 @@ impl Stream for Outbound {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Frame>> {
         let outbound = self.get_mut();
+        outbound.was_polled = true;
         let Some(end) = &mut outbound.end else { return Poll::Ready(None) };
         if Pin::new(end).poll(context).is_ready() {
             outbound.end = None;
@@ -429,9 +435,11 @@ fn gather(spilled: &mut VecDeque<Submission>, waiting: &Mutex<Waiting>) -> Optio
 }
 
 impl Drop for Outbound {
-    /// What was not taken into a message never left.
+    /// What was not taken into a message never left. Where there was no connection the other half is about to hear why, and tells them.
     fn drop(&mut self) {
-        end(&self.unsent);
+        if self.was_polled {
+            end(&self.unsent, NOT_LEFT);
+        }
     }
 }
 
@@ -453,7 +461,7 @@ mod tests {
         let unsent = Arc::new(Mutex::new(Unsent { submissions, spilled: VecDeque::new() }));
         let (_ended, end) = oneshot::channel();
         let waiting = Arc::new(Mutex::new(Waiting::default()));
-        let mut outbound = Outbound { unsent, waiting: waiting.clone(), end: Some(end) };
+        let mut outbound = Outbound { unsent, waiting: waiting.clone(), end: Some(end), was_polled: false };
         submit(oneshot::channel().0);
         assert!(outbound.next().now_or_never().is_none(), "there is no message without a request");
         let (sender, _answer) = oneshot::channel();
@@ -469,13 +477,13 @@ mod tests {
         let pipeline = Pipeline { queue, wants_leader: Arc::default() };
         let unsent = Arc::new(Mutex::new(Unsent { submissions, spilled: VecDeque::new() }));
         let (_ended, end_of_stream) = oneshot::channel();
-        let _outbound = Outbound { unsent: unsent.clone(), waiting: Arc::default(), end: Some(end_of_stream) };
+        let _outbound = Outbound { unsent: unsent.clone(), waiting: Arc::default(), end: Some(end_of_stream), was_polled: true };
         let waiting = tokio::spawn({
             let pipeline = pipeline.clone();
             async move { pipeline.call(RequestKind::Write, Vec::new().into()).await }
         });
         tokio::task::yield_now().await;
-        end(&unsent);
+        end(&unsent, NOT_LEFT);
         assert!(matches!(waiting.await, Ok(Err(Failed::NotSent(_)))));
         assert!(pipeline.is_closed());
         assert!(matches!(pipeline.call(RequestKind::Write, Vec::new().into()).await, Err(Failed::NotSent(_))));
@@ -517,7 +525,7 @@ mod tests {
                 while !has_begun.load(Ordering::Acquire) {
                     std::hint::spin_loop();
                 }
-                end(&unsent);
+                end(&unsent, NOT_LEFT);
                 submitting.join().expect("nothing here panics")
             });
             assert_eq!(heard.0.load(Ordering::Relaxed), taken);
