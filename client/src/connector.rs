@@ -1,6 +1,7 @@
 //! How the client reaches an address: a part, so that the same client runs over TCP, over an embedded node's in-process pipe and
 //! over a simulated network.
 
+use std::fmt;
 use std::future::Future;
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -64,11 +65,25 @@ impl Interceptor for OfCluster {
     }
 }
 
+/// Where a node is to be reached, and who says so.
+#[derive(Clone, Debug)]
+pub(crate) struct Address {
+    pub(crate) host_and_port: String,
+    /// The cluster has named it, and not the user, who may never have heard of it: as behind a forwarded port.
+    pub(crate) is_learnt: bool,
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.host_and_port, if self.is_learnt { ", which the cluster advertises" } else { "" })
+    }
+}
+
 /// No connection was made, so that nothing was sent: found again in the sources of an error to tell it from a lost answer.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot connect to {address}: {error}")]
 pub(crate) struct NotConnected {
-    address: String,
+    address: Address,
     #[source]
     error: io::Error,
 }
@@ -76,11 +91,11 @@ pub(crate) struct NotConnected {
 /// Connects on behalf of a channel, within a time.
 pub(crate) async fn connect(
     connector: Arc<dyn Connector>,
-    address: String,
+    address: Address,
     timeout: Duration,
 ) -> Result<TokioIo<Box<dyn Io>>, NotConnected> {
     // It runs in the one task of its channel, which nobody starts again.
-    let connecting = AssertUnwindSafe(async { connector.connect(address.clone()).await }).catch_unwind();
+    let connecting = AssertUnwindSafe(async { connector.connect(address.host_and_port.clone()).await }).catch_unwind();
     let connecting = connecting.map(|ended| ended.unwrap_or_else(|_| Err(io::Error::other("the connector has panicked"))));
     let connected = tokio::time::timeout(timeout, connecting).await;
     let connected = connected.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no connection in time")));

@@ -23,7 +23,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 
 use crate::attempt::Failed;
-use crate::connector::{Calls, Connector, OfCluster, connect};
+use crate::connector::{Address, Calls, Connector, OfCluster, connect};
 use crate::error::Error;
 use crate::limits::{
     CONNECT_TIMEOUT, CONNECTION_WINDOW_BYTES, FOLLOW_WINDOW_BYTES, FOLLOWS_CONNECTION_WINDOW_BYTES, FRAME_BYTES,
@@ -50,21 +50,22 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn new(
-        address: &str,
+        address: &Address,
         connector: &Arc<dyn Connector>,
         cluster: &OfCluster,
         attempt_timeout: Duration,
         is_deposed: IsDeposed,
     ) -> Result<Arc<Self>, Error> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|error| Error::Invalid { message: format!("address {address:?}: {error}") })?
+        let host_and_port = &address.host_and_port;
+        let endpoint = Endpoint::from_shared(format!("http://{host_and_port}"))
+            .map_err(|error| Error::Invalid { message: format!("address {host_and_port:?}: {error}") })?
             .max_frame_size(FRAME_BYTES)
             // What still comes for streams that their readers have dropped counts, for all of a connection's life.
             .http2_max_local_error_reset_streams(None)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
         let channel = |stream_window_bytes: u32, connection_window_bytes: u32| {
-            let (connector, address) = (connector.clone(), address.to_owned());
+            let (connector, address) = (connector.clone(), address.clone());
             let endpoint = endpoint
                 .clone()
                 .initial_stream_window_size(stream_window_bytes)
@@ -75,7 +76,7 @@ impl Node {
             InterceptedService::new(channel, cluster.clone())
         };
         Ok(Arc::new(Self {
-            address: address.to_owned(),
+            address: host_and_port.clone(),
             made: Instant::now(),
             calls: channel(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
             streams: channel(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),

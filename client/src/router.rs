@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use crate::attempt::Failed;
 use crate::cairn::deadline_in;
-use crate::connector::Connector;
+use crate::connector::{Address, Connector};
 use crate::error::Error;
 use crate::limits::{
     DOUBT_INTERVAL_MIN, FOLLOW_SILENCE_MAX, MEMBERS_INTERVAL, RECONNECT_INTERVAL_MIN, REFRESH_INTERVAL_MIN, SILENCE_DOUBTED,
@@ -490,11 +490,12 @@ impl Router {
         if self.shards().is_some() {
             self.keep_asking_for_members();
         }
-        let (cluster, known) = {
+        let (cluster, known, is_learnt) = {
             let map = self.map();
-            (map.cluster(), map.addresses())
+            (map.cluster(), map.addresses(), map.has_learnt(address))
         };
-        let node = Node::new(address, &self.connector, &cluster, self.attempt_timeout, self.is_deposed(address))
+        let named = Address { host_and_port: address.to_owned(), is_learnt };
+        let node = Node::new(&named, &self.connector, &cluster, self.attempt_timeout, self.is_deposed(address))
             .map_err(|error| Failed::NotSent(error.to_string()))?;
         let mut nodes = self.nodes();
         // Connections to nodes that left the cluster go.

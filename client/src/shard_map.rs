@@ -95,6 +95,11 @@ impl ShardMap {
         addresses
     }
 
+    /// Whether an address is known from the cluster alone.
+    pub(crate) fn has_learnt(&self, address: &str) -> bool {
+        self.addresses().iter().skip(self.endpoints.len()).any(|learnt| learnt == address)
+    }
+
     /// Takes over what a node knows. A node of another cluster is not believed.
     pub(crate) fn learn(&mut self, status: &StatusResponse) -> Result<(), String> {
         if let Some(cluster_id) = self.cluster.0.get().filter(|known| **known != status.cluster_id) {

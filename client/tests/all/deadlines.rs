@@ -6,8 +6,8 @@ use std::time::Duration;
 use cairn_api::v1::Failure;
 use cairn_client::memory::{Command, Fault, MemoryCairn};
 use cairn_client::{
-    Cairn, Criteria, Deletion, Error, Event, Freshness, NewSnapshot, NodeId, Payload, Position, SequenceNumber, ShardId, Write,
-    WriterId,
+    Cairn, Connector, Criteria, Deletion, Error, Event, Freshness, NewSnapshot, NodeId, Payload, Position, SequenceNumber,
+    ShardId, Write, WriterId,
 };
 use tokio::io::AsyncWriteExt;
 
@@ -278,6 +278,18 @@ async fn an_address_at_which_nobody_is_is_named_with_the_reason() {
     assert!(matches!(error, Error::Unavailable { .. }), "{error:?}");
     let expected = format!("cannot connect to {}: there is no node at this address", cluster.addresses()[0]);
     assert!(error.to_string().ends_with(&expected), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn behind_a_forwarded_port_it_is_said_where_an_address_comes_from_that_cannot_be_reached() {
+    let cluster = MemoryCairn::new();
+    let (nodes, advertised) = (cluster.clone(), cluster.addresses()[0].clone());
+    let expected = format!("cannot connect to {advertised}, which the cluster advertises: ");
+    let connector =
+        move |address: String| nodes.connect(if address == "forwarded:1" { advertised.clone() } else { "lost:1".into() });
+    let cairn = cluster.builder().endpoints(["forwarded:1"]).connector(connector).connect().await.unwrap();
+    let error = cairn.journal("account").unwrap().highest().await.unwrap_err();
+    assert!(error.to_string().contains(&expected), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
