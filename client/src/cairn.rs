@@ -360,12 +360,15 @@ impl Builder {
     /// A client that connects when it is first used.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if there is no endpoint, or one is not an address.
+    /// [`Error::Invalid`] if there is no endpoint, one is not an address, or a try has [no time](Self::attempt_timeout).
     pub fn build(self) -> Result<Cairn, Error> {
         if self.endpoints.is_empty() {
             return Err(Error::Invalid { message: "no endpoint is given".to_owned() });
         }
         self.endpoints.iter().try_for_each(|endpoint| check_address("endpoint", endpoint))?;
+        if self.attempt_timeout.is_zero() {
+            return Err(Error::Invalid { message: "attempt_timeout: must be above zero".to_owned() });
+        }
         // The default of the part, for production: anything that needs the same choices again hands in a seed.
         let seed = self.seed.unwrap_or_else(|| StdRng::from_os_rng().next_u64());
         let most = u32::MAX as usize;

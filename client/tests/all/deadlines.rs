@@ -217,6 +217,12 @@ async fn deadlines_may_be_as_short_or_as_long_as_one_likes() {
     assert!(matches!(hasty, Err(Error::Unavailable { .. })));
 }
 
+#[tokio::test]
+async fn a_client_whose_tries_have_no_time_is_refused() {
+    let error = MemoryCairn::new().builder().attempt_timeout(Duration::ZERO).build().unwrap_err();
+    assert!(matches!(&error, Error::Invalid { message } if message.starts_with("attempt_timeout")), "{error}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_unknown_outcome_ends_the_writer_though_a_try_may_take_longer() {
     let cluster = MemoryCairn::new();
