@@ -106,7 +106,7 @@ pub struct WriteRetry {
 /// What becomes of an actor that failed.
 ///
 /// A store that cannot be reached is no fault of an actor's: past the last restart one that was [spawned](crate::ActorSystem::spawn) drops the
-/// commands that wait, and is tried again each time after the longest back-off, for as long as the outage lasts; not where `restarts_max` is 0.
+/// commands that wait, and is tried again, with a back-off that goes on as before, for as long as the outage lasts; not where `restarts_max` is 0.
 ///
 /// One that was [asked to stop](crate::ActorRef::stop) is started again only for commands that wait, and failures from then on are not forgotten.
 ///
@@ -116,8 +116,8 @@ pub struct Supervision {
     /// Before it is started again.
     pub backoff: Backoff,
     /// Failures in a row after which it is given up, its own or those of an outage, each counted by themselves: then the commands that wait
-    /// are dropped. An entity whose [messages](crate::outbox::Outbox) wait for confirmation drops the commands too, but is tried again, each
-    /// time after the longest back-off; not where this is 0.
+    /// are dropped. An entity whose [messages](crate::outbox::Outbox) wait for confirmation drops the commands too, but is tried again, with
+    /// a back-off that goes on as before; not where this is 0.
     pub restarts_max: u32,
     /// Who has run for so long after its recovery is well again: its failures are forgotten.
     pub stable_after: Duration,
@@ -145,16 +145,18 @@ impl Supervision {
 
     /// How long to wait after one more failure before it is started again; none if it is given up. `goes_on`: whether it may not be.
     pub(crate) fn restart<C>(&self, failures: &mut u32, goes_on: bool, random: u64, mailbox: &Mailbox<C>) -> Option<Duration> {
-        if *failures < self.restarts_max {
-            *failures += 1;
-            Some(self.backoff.delay(*failures - 1, random))
-        } else if self.restarts_max > 0 && goes_on {
-            // Past its last restart: whoever asked is told, as of one that is given up.
-            mailbox.clear();
-            Some(self.backoff.delay(u32::MAX, random).max(LATE_RESTART_MIN))
-        } else {
-            None
+        let is_late = *failures >= self.restarts_max;
+        if is_late && (self.restarts_max == 0 || !goes_on) {
+            return None;
         }
+        let delay = self.backoff.delay(*failures, random);
+        *failures = failures.saturating_add(1);
+        if !is_late {
+            return Some(delay);
+        }
+        // Past its last restart: whoever asked is told, as of one that is given up.
+        mailbox.clear();
+        Some(delay.max(LATE_RESTART_MIN))
     }
 
     /// Whether an incarnation, which ends now and had recovered then if ever, was well. None is that began when its actor was to stop

@@ -72,6 +72,19 @@ async fn an_outage_that_is_longer_than_all_restarts_lets_commands_go_and_does_no
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_actor_whose_back_off_has_no_bound_is_back_soon_after_an_outage_that_is_longer_than_all_restarts() {
+    let world = World::new();
+    let backoff = Backoff { first: Duration::from_secs(1), longest: Duration::MAX, jitter: 0.0 };
+    let supervision = Supervision { backoff, restarts_max: 2, ..Supervision::default() };
+    let (started, outage) = (Instant::now(), Duration::from_secs(60));
+    world.store.on_recover(move |_| if started.elapsed() < outage { Fate::Fail(unavailable()) } else { Fate::Pass });
+    let actor = world.spawn(&scripted(&world.notes).supervision(supervision));
+    tokio::time::sleep(outage).await;
+    assert_eq!(state(&actor).await, Ok(Vec::new()));
+    assert_eq!(started.elapsed().as_secs(), 1 + 2 + 4 + 8 + 16 + 32);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_actor_that_is_to_stop_does_not_wait_for_the_end_of_an_outage() {
     let world = World::new();
     world.store.on_recover(|_| Fate::Fail(unavailable()));
