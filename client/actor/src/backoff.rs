@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// Without any wait what fails at once would keep a runtime busy, and a paused clock would never come to the end of the time for trying.
+const DELAY_MIN: Duration = Duration::from_millis(1);
+
 /// Waiting times that double.
 ///
 /// Akka: `BackoffOpts`, `SupervisorStrategy.restartWithBackoff`
@@ -16,14 +19,14 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The time before a try again, of which there were so many before.
+    /// The time before a try again, of which there were so many before; a millisecond at least.
     #[must_use]
     pub fn delay(&self, tries_before: u32, random: u64) -> Duration {
         let doubled = self.first.saturating_mul(2_u32.saturating_pow(tries_before));
         // 53 bits: all that a fraction of this kind holds.
         let fraction = (random >> 11) as f64 / (1_u64 << 53) as f64;
         let seconds = doubled.min(self.longest).as_secs_f64() * (1.0 + self.jitter.clamp(0.0, 1.0) * fraction);
-        Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
+        Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX).max(DELAY_MIN)
     }
 }
 

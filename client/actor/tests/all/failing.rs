@@ -3,6 +3,7 @@
 mod restarting;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use cairn_actor::actor_ref::{ActorRef, AskError, ReplyTo, StopReason};
@@ -251,6 +252,17 @@ async fn write_whose_next_try_would_never_come_has_failed() {
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     actor.stopped().await;
     assert_eq!(world.notes.all()[1..], ["NotStored a at 1..=1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn time_for_trying_ends_on_a_paused_clock_also_without_a_back_off() {
+    let world = World::new();
+    let retry = WriteRetry { backoff: Supervision::STOP.backoff, time: Duration::from_secs(1) };
+    let (actor, tries) = (world.spawn(&world.kind().write_retry(retry)), AtomicU32::new(0));
+    // It passes at last, so that a clock that stands still does not hang the test.
+    let is_away = move || tries.fetch_add(1, Ordering::Relaxed) < 10_000;
+    world.store.on_write(move |_| if is_away() { Fate::Fail(unavailable()) } else { Fate::Pass });
+    assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
 }
 
 #[tokio::test(start_paused = true)]
