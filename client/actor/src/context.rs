@@ -181,7 +181,8 @@ impl<B: Behavior> Context<B> {
     /// Once the actor has stashed it, it is a command as any other: it outlives a stop, and the entity that it wakes claims its journal from anybody.
     ///
     /// A future that panics sends nothing, and the actor is not told: what must be known to have failed ends with a command that says
-    /// so, and an actor that waits for it sets itself a time.
+    /// so, and an actor that waits for it sets itself a time. Nothing cancels a future, as it may be half way through an effect: also when its
+    /// actor has stopped it runs to its end, and keeps what it holds until then. One that waits for long sets itself a time, too.
     ///
     /// Akka: `pipeToSelf`, `PipeTo`
     pub fn pipe_to_self(&self, future: impl Future<Output = B::Command> + Send + 'static) {

@@ -22,10 +22,13 @@ const RECOVERIES_MAX_DEFAULT: usize = 50;
 
 /// What all actors of a process share. Cheap to clone.
 ///
-/// All actors run on the runtime in which the system was made; if that was outside of one, on the first that starts an actor. References can be
-/// used from anywhere. When that runtime ends they stop, as [failed](crate::StopReason::Failed); one that rests does so at its next command, which is lost.
+/// All actors run on the runtime in which the system was made; if that was outside of one, on the first that starts an actor. From then on references
+/// can be used from anywhere. When that runtime ends they stop, as [failed](crate::StopReason::Failed); one that rests does so at its next command, which is lost.
 ///
 /// Akka: `ActorSystem`, `Persistence` extension
+///
+/// # Panics
+/// Who starts the first actor or view of a system that was made outside of a runtime must be within one. An entity's first command starts it.
 #[derive(Clone, derive_more::Debug)]
 #[debug("ActorSystem {{ .. }}")]
 pub struct ActorSystem {
@@ -65,7 +68,7 @@ impl ActorSystem {
         Builder { store: Arc::new(store), recoveries_max: RECOVERIES_MAX_DEFAULT, seed: None }
     }
 
-    /// Starts an actor, once: when it has stopped, it stays so.
+    /// Starts an actor, once: when it has stopped, it stays so. To drop all references does not stop it: [`ActorRef::stop`] does.
     ///
     /// Akka: `spawn`, `ActorOf`; `PersistenceId.ofUniqueId`, `PersistenceId.of` with a bar between the type and the id
     ///

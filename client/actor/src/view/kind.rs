@@ -232,6 +232,9 @@ impl<V: View> ViewKind<V> {
 impl ActorSystem {
     /// Starts a view of the journal of `persistence_id`, which saves its snapshots under `view_id`.
     ///
+    /// To drop all references does not stop it, as it may be there for its effects alone: [`ViewRef::stop`] does. One that
+    /// is pushed to holds one of a node's places for follows all the while.
+    ///
     /// Akka: `PersistentView.persistenceId`, `PersistentView.viewId`
     ///
     /// # Errors
