@@ -160,6 +160,18 @@ impl Settings {
                 self.listen.client
             ),
         );
+        // An only founder has nobody to be reached by.
+        problems.unless(
+            self.advertise.peer.is_some()
+                || is_loopback(peer)
+                || !is_loopback(&self.listen.peer)
+                || self.cluster.founders.len() < 2,
+            "listen.peer",
+            format_args!(
+                "{} is this machine alone, and the other founders are told {peer}; behind a proxy set advertise.peer",
+                self.listen.peer
+            ),
+        );
         problems.unless(
             self.insecure || !self.cluster.secret.is_empty() || is_loopback(&self.listen.peer),
             "listen.peer",
@@ -406,6 +418,23 @@ mod tests {
                 assert_eq!(settings.validate(), vec![], "{said}");
             }
         }
+    }
+
+    #[test]
+    fn a_founder_whom_others_look_for_elsewhere_does_not_listen_for_them_on_loopback_unasked() {
+        let founder = |node_id| FounderSettings {
+            node_id,
+            peer_address: format!("db-{node_id}:7201"),
+            client_address: format!("db-{node_id}:7101"),
+        };
+        let mut settings = good();
+        (settings.listen.client, settings.cluster.founders) = ("0.0.0.0:7101".into(), vec![founder(1)]);
+        assert_eq!(settings.validate(), vec![], "it is alone");
+        settings.cluster.founders.extend([founder(2), founder(3)]);
+        let problems = settings.validate();
+        assert!(matches!(&problems[..], [problem] if problem.key == "listen.peer"), "{problems:?}");
+        settings.advertise.peer = Some("db-1:7201".into());
+        assert_eq!(settings.validate(), vec![]);
     }
 
     #[test]
