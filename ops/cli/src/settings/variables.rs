@@ -78,7 +78,7 @@ fn is_of_kubernetes(rest: &str) -> bool {
         && (rest.ends_with("_service_host")
             || rest.ends_with("_port")
             || rest.contains("_service_port_")
-            || rest.split_once("_port_").is_some_and(of_a_port))
+            || rest.rsplit_once("_port_").is_some_and(of_a_port))
 }
 
 #[cfg(test)]
@@ -105,6 +105,8 @@ mod tests {
             "CAIRN_PORT_7101_TCP_ADDR",
             "CAIRN_PEERS_SERVICE_HOST",
             "CAIRN_PEERS_PORT_7201_TCP_ADDR",
+            "CAIRN_NODE_PORT_PORT_7101_TCP",
+            "CAIRN_PORT_FORWARD_PORT_7101_TCP_PROTO",
         ] {
             assert_eq!(key_of(name), None, "{name}");
         }
