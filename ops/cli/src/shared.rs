@@ -1,5 +1,6 @@
 //! The options that all commands share.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use clap::Args;
@@ -18,6 +19,7 @@ pub struct Shared {
         global = true,
         env = "CAIRN_ENDPOINTS",
         value_delimiter = ',',
+        value_parser = trimmed,
         default_value = DEFAULT_ENDPOINTS,
         value_name = "HOST:PORT,..",
         help_heading = "Common options"
@@ -46,6 +48,12 @@ pub struct Shared {
         help_heading = "Common options"
     )]
     pub deadline: Duration,
+}
+
+/// Lists are written with spaces, too. An endpoint is checked by who uses it: a variable that is set for other commands stops no node.
+#[expect(clippy::unnecessary_wraps, reason = "so a parser of values is made")]
+fn trimmed(endpoint: &str) -> Result<String, Infallible> {
+    Ok(endpoint.trim().to_owned())
 }
 
 impl Shared {

@@ -202,8 +202,10 @@ pub fn node_deadline(shared: &Shared) -> Duration {
 pub async fn any_status(shared: &Shared) -> anyhow::Result<StatusResponse> {
     let mut failures = Vec::new();
     let mut waiting = None;
-    for address in &shared.endpoints {
-        match NodeClient::new(address, node_deadline(shared))?.status().await {
+    // All first: a wrong one would else be told only when those before it are down.
+    let clients = shared.endpoints.iter().map(|address| NodeClient::new(address, node_deadline(shared)));
+    for client in clients.collect::<Result<Vec<_>, _>>()? {
+        match client.status().await {
             // A node that waits to be taken in knows of nobody.
             Ok(status) if status.nodes.is_empty() => waiting = waiting.or(Some(status)),
             Ok(status) => return Ok(status),

@@ -248,6 +248,16 @@ fn endpoints_that_are_not_of_one_cluster_are_warned_of() {
 }
 
 #[test]
+fn endpoints_may_have_spaces_and_a_wrong_one_is_told_while_those_before_it_answer() {
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let cluster = Cluster::dev(&temporary.path().join("cluster"), &["--nodes", "1"]);
+    let status = |endpoints: String| cluster.run(&["--endpoints", &endpoints, "cluster", "status"]);
+    status(format!("127.0.0.1:1, {}", cluster.endpoints)).ok();
+    let wrong = status(format!("{},nonsense", cluster.endpoints));
+    assert!(wrong.code == 3 && wrong.err.contains("nonsense"), "{wrong:?}");
+}
+
+#[test]
 fn nodes_end_with_the_process_that_started_them() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::dev(&temporary.path().join("cluster"), &["--nodes", "1"]);
