@@ -63,7 +63,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         Command::Dev(dev) => dev::run(dev).await,
         Command::Node(node) => node::run(node).await,
         Command::Config(config) => config::run(config, shared.output),
-        Command::Cluster(cluster) => cluster::run(cluster, shared).await,
+        Command::Cluster(cluster) => signals::until_killed(cluster::run(cluster, shared)).await,
         Command::Journal(journal) => journal::run(journal, shared).await,
         Command::Snapshot(snapshot) => snapshot::run(snapshot, shared).await,
         Command::Bench(bench) => signals::unless_stopped(bench::run(bench, shared)).await,

@@ -36,6 +36,15 @@ pub async fn unless_stopped<T>(work: impl Future<Output = anyhow::Result<T>>) ->
     }
 }
 
+/// Does work that has nothing to clear away, and that a signal ends as it does any program. The first process of a container is spared what a signal
+/// does by default: it has to listen.
+///
+/// # Errors
+/// As [`unless_stopped`].
+pub async fn until_killed<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    if std::process::id() == 1 { unless_stopped(work).await } else { work.await }
+}
+
 /// Ends the process in a while, if it has not ended by then: its last words may wait for a reader that never comes, and a supervisor for its end.
 pub fn exit_soon(exit: Exit) {
     #[expect(clippy::disallowed_methods, reason = "no runtime is left by then")]

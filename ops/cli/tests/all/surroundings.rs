@@ -101,6 +101,33 @@ fn child_of(parent: &std::process::Child) -> Pid {
 
 #[cfg(target_os = "linux")]
 #[test]
+fn a_command_ends_on_a_signal_also_as_the_first_process_of_a_container() {
+    let contained = |program: &str| {
+        let mut unshare = Command::new("unshare");
+        if !rustix::process::geteuid().is_root() {
+            unshare.args(["--user", "--map-root-user"]);
+        }
+        unshare.args(["--pid", "--kill-child", program]).stderr(Stdio::null());
+        unshare
+    };
+    if !contained("true").status().is_ok_and(|status| status.success()) {
+        return crate::support::skip("no process can be made the first of its own here");
+    }
+    for command in [["cluster", "remove", "2"], ["journal", "highest", "a"], ["snapshot", "ls", "a"]] {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        silent.set_nonblocking(true).expect("it is open");
+        let endpoint = silent.local_addr().expect("it has one").to_string();
+        let process =
+            contained(env!("CARGO_BIN_EXE_cairn")).args(["--endpoints", &endpoint, "--deadline", "1h"]).args(command).spawn();
+        let mut process = Process(process.expect("it runs"));
+        let _connection = wait_for("it calls", || silent.accept().ok());
+        kill_process(child_of(&process.0), Signal::TERM).expect("it runs");
+        assert_eq!(wait_for("it ends", || process.0.try_wait().expect("it is our child")).code(), Some(130), "{command:?}");
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
 fn dev_starts_a_node_again_that_was_stopped_after_a_new_build_and_leaves_nothing_when_its_terminal_is_closed() {
     let [programs, data] = [(); 2].map(|()| tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory"));
     let binary = programs.path().join("cairn");
