@@ -58,7 +58,11 @@ impl Destination {
         }
         // What only its owner may read stays so.
         let mode = found.as_ref().map(Metadata::permissions).map_or(PERMISSIONS, |found| found.mode() & PERMISSIONS);
-        let beside = tempfile::Builder::new().prefix(".cairn-").permissions(Permissions::from_mode(mode)).tempfile_in(dir)?;
+        let beside = tempfile::Builder::new().prefix(".cairn-").permissions(Permissions::from_mode(mode)).tempfile_in(dir);
+        // The file itself may be writable, as one that is handed into a container is.
+        let beside = beside.map_err(|error| {
+            io::Error::other(format!("it is made beside its place, in a folder that must be writable: {error}"))
+        })?;
         Ok(Self { path, out: Out::Beside(beside) })
     }
 
@@ -190,5 +194,12 @@ mod tests {
         // More than a pipe holds: a process that another test starts may have the reading end for a moment.
         let error = to.write_all(&vec![0; 1 << 20]).expect_err("nobody reads");
         assert_eq!(crate::failure::exit_of(&error.into()), crate::exit::Exit::Failed);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_folder_that_cannot_be_written_is_named_as_the_reason() {
+        let error = Destination::open(Path::new("/proc/version")).err().expect("not even root makes a file there");
+        assert!(error.to_string().contains("a folder that must be writable"), "{error}");
     }
 }
