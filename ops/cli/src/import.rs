@@ -54,7 +54,7 @@ pub trait Observer {
     fn sent(&self, writes: &[InputWrite]);
     /// A request was acknowledged: every atomic write is stored.
     fn acknowledged(&self, writes: Vec<InputWrite>, reply: &WriteReply);
-    /// The import goes on behind events that another writer has in a journal: two histories, if its input is of another cluster.
+    /// The import goes on behind events in a journal that are not of its input: two histories, if its input is of another cluster.
     fn joins(&self, _: &PersistenceId) {}
     /// A request ended without being acknowledged.
     fn failed(&self, writes: &[InputWrite]);
@@ -222,7 +222,12 @@ impl Known {
     fn note_stored(&mut self, writes: &[InputWrite], outcomes: &[WriteOutcome], observer: &impl Observer) {
         for (write, outcome) in writes.iter().zip(outcomes) {
             let WriteOutcome::Stored { previous, .. } = outcome else { return };
-            if self.last.replace(write.atomic_write.last()).is_some_and(|last| last < *previous) {
+            let is_behind_others = match self.last.replace(write.atomic_write.last()) {
+                Some(last) => last < *previous,
+                // Who has written it is not told: an earlier import of other data, perhaps. The next file of the same data leaves no number out.
+                None => previous.0 > 0 && previous.0 + 1 < write.atomic_write.first().0,
+            };
+            if is_behind_others {
                 self.join(&write.persistence_id, observer);
             }
         }

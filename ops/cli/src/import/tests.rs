@@ -271,6 +271,16 @@ async fn a_journal_in_which_an_import_goes_on_behind_another_writer_is_named_onc
 }
 
 #[tokio::test]
+async fn so_is_one_with_events_of_an_import_of_other_data_by_each_run() {
+    let rules = Rules::new(usize::MAX);
+    for (text, named) in [(lines(3..=3), 0), (lines(3..=3), 0), (lines(7..=7), 1), (lines(7..=7), 1)] {
+        let joined = Joined::default();
+        import(InputWrites::new(text.as_bytes()), &rules, &joined, PACE).await.expect("the numbers are free");
+        assert_eq!(joined.0.take().len(), named, "{text}");
+    }
+}
+
+#[tokio::test]
 async fn nothing_is_stored_behind_a_refused_write() {
     let rules = Rules::new(usize::MAX);
     let id = PersistenceId::new("one").expect("a good id");

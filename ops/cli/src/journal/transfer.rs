@@ -60,7 +60,9 @@ impl Observer for Bar {
 
     fn joins(&self, persistence_id: &PersistenceId) {
         self.bar.suspend(|| {
-            remark(format_args!("cairn: {persistence_id:?} has events of another writer: the imported ones go behind those"))
+            remark(format_args!(
+                "cairn: {persistence_id:?} has had events that are not in this input: the imported ones go behind those"
+            ))
         });
     }
 
