@@ -5,10 +5,11 @@
 //! - They are handed on together: an export whose source fails never ends within an atomic write, which an import would take for a whole one.
 //!   One that is stopped while a pipe takes nothing may end anywhere, which only its exit code tells.
 //! - Deletions do not end an export: what is deleted before its turn is left out, and [`Losses::lacking`] tells of it.
+//!   Where that leaves a hole behind events of a journal, it is among the [`Holes`].
 //! - No deletion leaves the beginning of an atomic write without its end.
 //! - A journal that has events all the while is in the export.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io::Write;
 
 use anyhow::Result;
@@ -34,11 +35,29 @@ pub enum Order {
     Position,
 }
 
-/// Writes the events of all journals with a prefix; returns how many.
+/// Journals of which an export has some events that were deleted meanwhile, and lacks others: the journal was never so while it was exported. Each
+/// with the number up to which an import's events are to be deleted. By position a hole at the end is not known from what was written later.
+pub type Holes = BTreeMap<PersistenceId, SequenceNumber>;
+
+/// What an export has written.
+pub struct Exported {
+    /// How many events.
+    pub events: u64,
+    /// See there.
+    pub holes: Holes,
+}
+
+/// Writes the events of all journals with a prefix.
 ///
 /// # Errors
 /// Why they cannot be read, or written.
-pub async fn export(source: &Source, prefix: &str, order: Order, out: &mut impl Write, progress: impl Fn(u64)) -> Result<u64> {
+pub async fn export(
+    source: &Source,
+    prefix: &str,
+    order: Order,
+    out: &mut impl Write,
+    progress: impl Fn(u64),
+) -> Result<Exported> {
     let mut writer = LineWriter::new(out, progress);
     match order {
         Order::Id => by_id(source, prefix, &mut writer).await?,
@@ -106,8 +125,7 @@ async fn by_id<W: Write, P: Fn(u64)>(source: &Source, prefix: &str, writer: &mut
     let mut begun = std::pin::pin!(journals.map_ok(begin).try_buffered(REPLAYS_AHEAD));
     while let Some((first, events)) = begun.try_next().await? {
         if let Some(first) = first {
-            writer.write(&Line::of(&events.persistence_id, first))?;
-            events.write_rest(writer).await?;
+            events.write_from(first, writer).await?;
         }
     }
     Ok(())
@@ -130,12 +148,19 @@ impl<'a> Events<'a> {
         Self { source, persistence_id, replay, from: Range::ALL.from, was_overtaken: false }
     }
 
-    async fn write_rest<W: Write, P: Fn(u64)>(mut self, writer: &mut LineWriter<'_, W, P>) -> Result<()> {
+    /// Writes the event that was read first, and all behind it.
+    async fn write_from<W: Write, P: Fn(u64)>(mut self, first: StoredEvent, writer: &mut LineWriter<'_, W, P>) -> Result<()> {
+        let lines_before = writer.count;
+        writer.write(&Line::of(&self.persistence_id, first))?;
         loop {
             let next = self.next().await?;
             if self.was_overtaken {
                 // Nothing tells whether it had more events. Whole or not, it is deleted by now.
                 writer.take_back_last_write_of(&self.persistence_id);
+                if writer.count > lines_before {
+                    let goes_on_at = next.as_ref().map_or(self.from, |event| event.event.sequence_number);
+                    writer.holes.insert(self.persistence_id.clone(), SequenceNumber(goes_on_at.0 - 1));
+                }
             }
             let Some(event) = next else { return Ok(()) };
             writer.write(&Line::of(&self.persistence_id, event))?;
@@ -161,32 +186,61 @@ impl<'a> Events<'a> {
     }
 }
 
+/// The numbers of one journal that an export by position has met.
+#[derive(Default)]
+struct Met {
+    last: SequenceNumber,
+    /// The first and the last number that was left out between two events: by a deletion, or by the journal's writer.
+    left_out: Option<(SequenceNumber, SequenceNumber)>,
+}
+
+impl Met {
+    fn note(&mut self, number: SequenceNumber) {
+        let next = SequenceNumber(self.last.0 + 1);
+        if self.last.0 > 0 && next < number {
+            self.left_out = Some((self.left_out.map_or(next, |(first, _)| first), SequenceNumber(number.0 - 1)));
+        }
+        self.last = number;
+    }
+
+    /// As in [`Holes`], if numbers that were left out are deleted by now.
+    fn hole(&self, deleted_to: SequenceNumber) -> Option<SequenceNumber> {
+        self.left_out.filter(|(first, _)| *first <= deleted_to).map(|(_, last)| last.min(deleted_to))
+    }
+}
+
 async fn by_position<W: Write, P: Fn(u64)>(source: &Source, prefix: &str, writer: &mut LineWriter<'_, W, P>) -> Result<()> {
-    let mut exported = BTreeSet::new();
+    let mut exported = BTreeMap::<PersistenceId, Met>::new();
     for shard in 0..source.shards().await? {
         let mut events = source.shard(ShardId(shard));
         while let Some(event) = events.next().await? {
             if event.persistence_id.as_str().starts_with(prefix) {
+                let number = event.stored.event.sequence_number;
                 writer.write(&Line::of(&event.persistence_id, event.stored))?;
-                exported.insert(event.persistence_id);
+                exported.entry(event.persistence_id).or_default().note(number);
             }
         }
     }
     overtaken(source, prefix, &exported, writer).await
 }
 
-/// The journals whose events were deleted before their turn, and whose next ones came behind the end of their shard: so goes a durable state
-/// that changes meanwhile.
+/// Sees to the journals whose events were deleted before their turn. Some have a hole. Of others the next events came behind the end of their
+/// shard, and are written now: so goes a durable state that changes meanwhile.
 async fn overtaken<W: Write, P: Fn(u64)>(
     source: &Source,
     prefix: &str,
-    exported: &BTreeSet<PersistenceId>,
+    exported: &BTreeMap<PersistenceId, Met>,
     writer: &mut LineWriter<'_, W, P>,
 ) -> Result<()> {
     let mut journals = source.journals(prefix);
     while let Some(Listing { persistence_id, known, .. }) = journals.next().await? {
-        if (1..known.highest.0).contains(&known.deleted_to.0) && !exported.contains(&persistence_id) {
-            Events::new(source, persistence_id).write_rest(writer).await?;
+        if let Some(met) = exported.get(&persistence_id) {
+            writer.holes.extend(met.hole(known.deleted_to).map(|deleted_to| (persistence_id, deleted_to)));
+        } else if (1..known.highest.0).contains(&known.deleted_to.0) {
+            let mut events = Events::new(source, persistence_id);
+            if let Some(first) = events.next().await? {
+                events.write_from(first, writer).await?;
+            }
         }
     }
     Ok(())
@@ -197,6 +251,7 @@ struct LineWriter<'a, W, P> {
     buffer: Vec<u8>,
     last: Option<LastWrite>,
     count: u64,
+    holes: Holes,
     progress: P,
 }
 
@@ -212,7 +267,7 @@ struct LastWrite {
 
 impl<'a, W: Write, P: Fn(u64)> LineWriter<'a, W, P> {
     fn new(out: &'a mut W, progress: P) -> Self {
-        Self { out, buffer: Vec::with_capacity(BUFFER_BYTES), last: None, count: 0, progress }
+        Self { out, buffer: Vec::with_capacity(BUFFER_BYTES), last: None, count: 0, holes: Holes::new(), progress }
     }
 
     fn write(&mut self, line: &Line) -> Result<()> {
@@ -243,10 +298,10 @@ impl<'a, W: Write, P: Fn(u64)> LineWriter<'a, W, P> {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<u64> {
+    fn finish(mut self) -> Result<Exported> {
         self.flush()?;
         self.out.flush()?;
-        Ok(self.count)
+        Ok(Exported { events: self.count, holes: self.holes })
     }
 }
 
@@ -286,7 +341,7 @@ mod tests {
                 writer.write(&Line { persistence_id, write: SequenceNumber(write), event }).expect("memory takes it");
             }
         }
-        assert_eq!(writer.finish().expect("memory takes it"), 19);
+        assert_eq!(writer.finish().expect("memory takes it").events, 19);
         let lines: Vec<_> = pieces.0.iter().map(|piece| piece.iter().filter(|&&byte| byte == b'\n').count()).collect();
         assert_eq!(lines, [10, 8, 1]);
     }
@@ -297,14 +352,15 @@ mod tests {
         lines: Vec<u8>,
     }
 
-    /// The lines of an export of a long journal and of others, which are changed when it has begun.
-    async fn exported_under(cluster: &MemoryCairn, order: Order, change: impl Future<Output = ()>) -> Vec<Line> {
+    /// The lines of an export of a long journal and of others, which are changed when it has begun; and the numbers of its holes.
+    async fn exported_under(cluster: &MemoryCairn, order: Order, change: impl Future<Output = ()>) -> (Vec<Line>, Vec<u64>) {
         let mut out = Meddling { change: Some(change), lines: Vec::new() };
-        let count =
+        let Exported { events, holes } =
             export(&Source::cluster(cluster.client()), "", order, &mut out, |_| {}).await.expect("a deletion is no failure");
         let text = String::from_utf8(out.lines).expect("lines are text");
-        assert_eq!(text.lines().count() as u64, count);
-        text.lines().map(|line| Line::parse(line).expect("a good line")).collect()
+        assert_eq!(text.lines().count() as u64, events);
+        let lines = text.lines().map(|line| Line::parse(line).expect("a good line"));
+        (lines.collect(), holes.into_values().map(|number| number.0).collect())
     }
 
     async fn long_journal(cluster: &MemoryCairn) -> Journal {
@@ -328,19 +384,32 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn an_export_goes_on_behind_what_is_deleted_while_it_is_read() {
-        let cluster = MemoryCairn::new();
-        let journal = long_journal(&cluster).await;
-        // So that no more than the first message is here when events are deleted.
-        cluster.break_streams_after(Some(1));
-        let deleting = async {
-            journal.delete_to(SequenceNumber(500), Deletion::Permanent).await.expect("it is answered");
-        };
-        let lines = exported_under(&cluster, Order::Id, deleting).await;
-        let numbers: Vec<_> = lines.iter().map(|line| line.event.sequence_number.0).collect();
-        let read_before = numbers.iter().take_while(|number| **number <= 500).count() as u64;
-        assert!(read_before < 500, "all were read before they were deleted");
-        assert!(numbers.into_iter().eq((1..=read_before).chain(501..=1_000)));
+    async fn an_export_goes_on_behind_what_is_deleted_while_it_is_read_and_names_the_hole() {
+        for order in [Order::Id, Order::Position] {
+            let cluster = MemoryCairn::new();
+            let journal = long_journal(&cluster).await;
+            // So that no more than the first message is here when events are deleted.
+            cluster.break_streams_after(Some(1));
+            let deleting = async {
+                journal.delete_to(SequenceNumber(500), Deletion::Permanent).await.expect("it is answered");
+            };
+            let (lines, holes) = exported_under(&cluster, order, deleting).await;
+            let numbers: Vec<_> = lines.iter().map(|line| line.event.sequence_number.0).collect();
+            let read_before = numbers.iter().take_while(|number| **number <= 500).count() as u64;
+            assert!(read_before < 500, "all were read before they were deleted");
+            assert!(numbers.into_iter().eq((1..=read_before).chain(501..=1_000)));
+            assert_eq!(holes, [500], "{order:?}");
+        }
+    }
+
+    #[test]
+    fn numbers_that_were_left_out_between_events_are_a_hole_as_far_as_they_are_deleted() {
+        let mut met = Met::default();
+        for number in [3, 4, 7, 8, 20] {
+            met.note(SequenceNumber(number));
+        }
+        let holes = [2, 4, 5, 10, 25].map(|deleted_to| met.hole(SequenceNumber(deleted_to)).map(|number| number.0));
+        assert_eq!(holes, [None, None, Some(5), Some(10), Some(19)]);
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -356,7 +425,8 @@ mod tests {
             let deleting = async {
                 writer.journal().delete_to(SequenceNumber(deleted_to), Deletion::Permanent).await.expect("it is answered");
             };
-            let lines = exported_under(&cluster, Order::Id, deleting).await;
+            let (lines, holes) = exported_under(&cluster, Order::Id, deleting).await;
+            assert!(matches!(holes[..], [hole] if (1..=deleted_to).contains(&hole)), "{holes:?}");
             assert_eq!(Vec::from_iter(lines.iter().map(|line| line.event.sequence_number.0)), left);
         }
     }
@@ -373,7 +443,8 @@ mod tests {
             state.append("new").await.expect("it is stored");
             state.journal().delete_to(SequenceNumber(1), Deletion::Permanent).await.expect("it is answered");
         };
-        let lines = exported_under(&cluster, Order::Position, changing).await;
+        let (lines, holes) = exported_under(&cluster, Order::Position, changing).await;
+        assert!(holes.is_empty(), "{holes:?}");
         let of_state = lines.iter().filter(|line| line.persistence_id.as_str() == "lone");
         assert_eq!((lines.len(), of_state.map(|line| line.event.sequence_number.0).collect()), (1_001, vec![2]));
     }

@@ -12,7 +12,7 @@ use super::FromNode;
 use crate::connect::connect;
 use crate::destination::Destination;
 use crate::exit::{Exit, Stop};
-use crate::export::{Losses, Order, export};
+use crate::export::{Holes, Losses, Order, export};
 use crate::import::{InputWrite, InputWrites, Observer, Pace, import};
 use crate::output::remark;
 use crate::shared::Shared;
@@ -105,9 +105,20 @@ pub async fn export_file(file: &Path, prefix: &str, order: Order, from: &FromNod
     let before = Losses::of(&source, prefix).await;
     bar.finish_and_clear();
     let before = before.context("list the journals")?;
-    let exported =
-        exported_file::write(to, file, "events", async |mut out, told| export(&source, prefix, order, &mut out, told).await);
-    if let Some(events) = exported.await? {
+    let mut holes = Holes::new();
+    let exported = exported_file::write(to, file, "events", async |mut out, told| {
+        let exported = export(&source, prefix, order, &mut out, told).await?;
+        holes = exported.holes;
+        Ok(exported.events)
+    });
+    let events = exported.await?;
+    // First: where nobody reads the result the command ends with that.
+    for (persistence_id, deleted_to) in holes {
+        remark(format_args!(
+            "cairn: {persistence_id:?} is exported with a hole, as events were deleted meanwhile: after the import delete its events up to {deleted_to}"
+        ));
+    }
+    if let Some(events) = events {
         shared.output.record(&ExportedView { events, file: file.to_owned() })?;
     }
     if let Some(lacking) = before.lacking(&source, prefix).await {
