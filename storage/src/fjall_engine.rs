@@ -21,10 +21,9 @@ use fjall::{
 
 use crate::engine::{Ascending, Compaction, Engine, EngineError, Manner, Order, Row, RunRow, Scan, Scrub, Table, TableView};
 use crate::fs::parent;
-use compacting::is_full_disk;
 use merging::Merger;
 use room::{FREE_BYTES_MIN, Room};
-use suspicion::Suspicion;
+use suspicion::{Failure, Suspicion};
 use unread::{Obstacle, is_bad_sector};
 use write_back::WriteBack;
 
@@ -145,20 +144,29 @@ impl Shared {
         self.dropped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Names a call that failed. Damage is the reason unless the disk is full.
+    /// Names a call that failed.
     fn failed(&self, operation: &'static str) -> impl Fn(fjall::Error) -> EngineError + '_ {
-        move |error| {
-            // What stopped a merge in the background fjall does not say; one that filled the disk leaves there what it wrote.
-            let is_full = is_full_disk(&error) || matches!(error, fjall::Error::Poisoned) && self.is_room_short();
-            if is_full {
-                return EngineError::Failed { operation, reason: error.to_string() };
-            }
-            self.suspicion.raise();
-            let reason = format!(
-                "{error}; start the node again: it checks every file of its tables then, and if one is wrong gets them anew from another node, if there is one"
-            );
-            EngineError::Failed { operation, reason }
+        move |error| match error {
+            fjall::Error::Poisoned => self.merge_failed(operation, error.into()),
+            error => self.judge(operation, error.into()),
         }
+    }
+
+    /// The same of a merge in the background. What has stopped one of its own fjall does not say; one that filled the disk leaves there what it wrote.
+    fn merge_failed(&self, operation: &'static str, failure: Failure) -> EngineError {
+        self.judge(operation, Failure { is_full_disk: failure.is_full_disk || self.is_room_short(), ..failure })
+    }
+
+    /// Damage is the reason unless the disk is full.
+    fn judge(&self, operation: &'static str, Failure { reason, is_full_disk }: Failure) -> EngineError {
+        if is_full_disk {
+            return EngineError::Failed { operation, reason };
+        }
+        self.suspicion.raise();
+        let reason = format!(
+            "{reason}; start the node again: it checks every file of its tables then, and if one is wrong gets them anew from another node, if there is one"
+        );
+        EngineError::Failed { operation, reason }
     }
 
     fn is_room_short(&self) -> bool {
@@ -467,7 +475,7 @@ impl Table for FjallTable {
     }
 
     fn check(&self) -> Result<(), EngineError> {
-        if self.merger.has_failed() { Err(self.shared.failed(MERGE)(fjall::Error::Poisoned)) } else { Ok(()) }
+        self.merger.failure().map_or(Ok(()), |failure| Err(self.shared.merge_failed(MERGE, failure)))
     }
 
     fn scrub(&self, draw: usize) -> Scrub {

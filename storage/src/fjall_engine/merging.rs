@@ -13,7 +13,7 @@
 //! - One merge of the thread at a time, and tables take turns.
 //! - None of them touches a level that is lent.
 //! - None begins without [room](super::room). The levels above are merged meanwhile, and it is looked at again until there is some.
-//! - After one has failed there is none any more, and [`Merger::has_failed`] says so.
+//! - After one has failed there is none any more, and [`Merger::failure`] says how.
 //! - A table that was made with another strategy is left to fjall's worker.
 
 use std::collections::VecDeque;
@@ -32,6 +32,7 @@ use super::levels::{FILE_BYTES, LEVELS, Levels, Merge};
 use super::moving::{self, Files, Moves};
 use super::room::Room;
 use super::small_files::joined;
+use super::suspicion::Failure;
 
 /// More bytes than any level has.
 const NEVER_BYTES: f32 = 1e18;
@@ -85,7 +86,7 @@ struct State {
     /// The table of a [`Loan`], and the uppermost level of that.
     lent: Option<(PathBuf, usize)>,
     is_stopped: bool,
-    has_failed: bool,
+    failure: Option<Failure>,
 }
 
 impl State {
@@ -183,9 +184,9 @@ impl Merger {
         state.postponed.retain(|postponed| postponed.path() != table.path());
     }
 
-    /// Whether a merge has failed; the log says how.
-    pub(super) fn has_failed(&self) -> bool {
-        self.queue.lock().has_failed
+    /// How a merge has failed, if one has.
+    pub(super) fn failure(&self) -> Option<Failure> {
+        self.queue.lock().failure.clone()
     }
 
     /// Begins no merge any more.
@@ -252,11 +253,16 @@ impl Queue {
             }
             Ok::<_, lsm_tree::Error>(())
         }));
-        // A panic has been told where it happened.
-        if let Ok(Err(error)) = &served {
-            tracing::error!(%error, "a merge of the tables failed");
-        }
-        self.lock().has_failed = !matches!(served, Ok(Ok(())));
+        let error = match served {
+            Ok(Ok(())) => None,
+            Ok(Err(error)) => {
+                tracing::error!(%error, "a merge of the tables failed");
+                Some(fjall::Error::Storage(error))
+            }
+            // A panic has been told where it happened.
+            Err(_) => Some(fjall::Error::Poisoned),
+        };
+        self.lock().failure = error.map(Failure::from);
         self.leave_the_table();
     }
 }

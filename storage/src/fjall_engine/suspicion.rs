@@ -7,6 +7,22 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use super::compacting::is_full_disk;
+
+/// How a call or a merge has failed.
+#[derive(Clone, Debug)]
+pub(super) struct Failure {
+    pub reason: String,
+    /// Whether the system has said that there is no room: under a quota, or without inodes, it does so on a disk that looks empty.
+    pub is_full_disk: bool,
+}
+
+impl From<fjall::Error> for Failure {
+    fn from(error: fjall::Error) -> Self {
+        Self { reason: error.to_string(), is_full_disk: is_full_disk(&error) }
+    }
+}
+
 /// The mark of one database.
 #[derive(Clone)]
 pub(super) struct Suspicion {

@@ -188,6 +188,16 @@ fn a_merge_that_stopped_is_taken_for_damage_unless_the_disk_is_full() {
     }
 }
 
+#[test]
+fn one_that_has_met_a_quota_on_a_disk_with_room_is_not() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let dir = parent.path().join("tables");
+    let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens").with_free_bytes(|_| Ok(u64::MAX));
+    let over_quota = fjall::Error::Storage(fjall::LsmError::Io(std::io::ErrorKind::QuotaExceeded.into()));
+    let told = engine.shared.merge_failed(MERGE, over_quota.into());
+    assert!(told.to_string().contains("QuotaExceeded") && !Suspicion::of(&dir).is_raised(), "{told}");
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn a_look_up_in_a_large_ingestion_reads_a_few_blocks_of_it() {
