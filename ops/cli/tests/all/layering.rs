@@ -88,16 +88,19 @@ fn the_rules_import_nothing_asynchronous() {
 }
 
 #[test]
-fn every_part_of_openraft_is_pinned_so_that_no_later_alpha_comes_where_there_is_no_lock_file() {
-    let required: BTreeSet<(String, String)> =
-        dependencies()["cairn-raft"].iter().map(|dependency| (text(&dependency["name"]), text(&dependency["req"]))).collect();
-    let lock: toml::Table = toml::from_str(include_str!("../../../../Cargo.lock")).expect("a lock file is TOML");
+fn every_part_of_consensus_and_engine_is_pinned_so_that_no_later_one_comes_where_there_is_no_lock_file() {
+    let (dependencies, lock) = (dependencies(), include_str!("../../../../Cargo.lock"));
+    let lock: toml::Table = toml::from_str(lock).expect("a lock file is TOML");
     let packages = lock["package"].as_array().expect("package is a list");
     let resolved = packages.iter().map(|package| ["name", "version"].map(|key| package[key].as_str().expect("it is text")));
-    let parts: Vec<_> = resolved.filter(|[name, _]| name.starts_with("openraft")).collect();
-    assert!(!parts.is_empty(), "openraft is in the lock file");
-    for [name, version] in parts {
-        assert!(required.contains(&(name.to_owned(), format!("={version}"))), "cairn-raft requires {name} with ={version}");
+    for (importer, prefix) in [("cairn-raft", "openraft"), ("cairn-storage", "fjall"), ("cairn-storage", "lsm-tree")] {
+        let required: BTreeSet<(String, String)> =
+            dependencies[importer].iter().map(|dependency| (text(&dependency["name"]), text(&dependency["req"]))).collect();
+        let parts: Vec<_> = resolved.clone().filter(|[name, _]| name.starts_with(prefix)).collect();
+        assert!(!parts.is_empty(), "{prefix} is in the lock file");
+        for [name, version] in parts {
+            assert!(required.contains(&(name.to_owned(), format!("={version}"))), "{importer} requires {name} with ={version}");
+        }
     }
 }
 
