@@ -165,9 +165,13 @@ pub enum RecoveryFailure {
 }
 
 impl RecoveryFailure {
-    /// Logs it, as its hook does by default.
+    /// Logs it, as its hook does by default: as an error, unless the store was not reached. Of that the supervisor warns, once for each outage.
     pub fn log(&self, persistence_id: &PersistenceId) {
-        tracing::error!(%persistence_id, failure = %self, "recovery failed");
+        if self.is_outage() {
+            tracing::debug!(%persistence_id, failure = %self, "recovery failed");
+        } else {
+            tracing::error!(%persistence_id, failure = %self, "recovery failed");
+        }
     }
 
     /// Whether the store was not reached, so that nothing is known to be wrong with the actor.

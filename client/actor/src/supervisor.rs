@@ -213,21 +213,20 @@ impl<B: Behavior> Supervisor<B> {
                 mailbox.set_owes(false);
                 self.give_up(mailbox, StopReason::Superseded)
             }
-            Ending::Failed(reason) => self.restart(mailbox, reason, mailbox.owes(), &mut failures.own).await,
-            Ending::Unreached(reason) => {
-                let goes_on = mailbox.owes() || mailbox.is_without_starter();
-                self.restart(mailbox, reason, goes_on, &mut failures.unreached).await
-            }
+            Ending::Failed(reason) => self.restart(mailbox, reason, false, failures).await,
+            Ending::Unreached(reason) => self.restart(mailbox, reason, true, failures).await,
         }
     }
 
-    /// `goes_on`: whether it may not be given up.
-    async fn restart(&self, mailbox: &Mailbox<B::Command>, reason: String, goes_on: bool, failures: &mut u32) -> Next {
-        let supervision = &self.kind.shared().supervision;
-        let Some(delay) = supervision.restart(failures, goes_on, self.system.random(), mailbox) else {
+    async fn restart(&self, mailbox: &Mailbox<B::Command>, reason: String, is_outage: bool, failures: &mut Failures) -> Next {
+        let goes_on = mailbox.owes() || is_outage && mailbox.is_without_starter();
+        // Behind an open circuit breaker every actor of a program fails again and again, and for the same reason.
+        let is_news = !is_outage || failures.unreached == 0;
+        let failures = if is_outage { &mut failures.unreached } else { &mut failures.own };
+        let Some(delay) = self.kind.shared().supervision.restart(failures, goes_on, self.system.random(), mailbox) else {
             return self.give_up(mailbox, StopReason::Failed(reason));
         };
-        warn_of_restart(mailbox.persistence_id(), &reason, delay);
+        tell_of_restart(mailbox.persistence_id(), &reason, delay, is_news);
         // In a box: an actor that runs keeps no room for it.
         if Box::pin(back_off(delay, mailbox)).await { Next::Again } else { self.give_up(mailbox, StopReason::Failed(reason)) }
     }
@@ -259,8 +258,12 @@ pub(crate) async fn back_off<C>(delay: Duration, mailbox: &Mailbox<C>) -> bool {
     }
 }
 
-fn warn_of_restart(persistence_id: &PersistenceId, reason: &str, delay: Duration) {
-    tracing::warn!(%persistence_id, reason, ?delay, "an actor failed and is started again");
+fn tell_of_restart(persistence_id: &PersistenceId, reason: &str, delay: Duration, is_news: bool) {
+    if is_news {
+        tracing::warn!(%persistence_id, reason, ?delay, "an actor failed and is started again");
+    } else {
+        tracing::debug!(%persistence_id, reason, ?delay, "an actor has still not reached its store");
+    }
 }
 
 /// What a panic said.

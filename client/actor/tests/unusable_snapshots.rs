@@ -1,5 +1,5 @@
 //! What an actor does about a snapshot that cannot be used: one that becomes no state, one that is damaged, one whose store is away, one that
-//! is gone. Alone in its process, as it needs the one subscriber of logs that a process can have.
+//! is gone; and what it logs of an outage. Alone in its process, as it needs the one subscriber of logs that a process can have.
 
 #[expect(dead_code, reason = "the other tests use the rest")]
 mod common;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use cairn_actor::actor_ref::{ActorRef, StopReason};
 use cairn_actor::kind::{ActorKind, Supervision};
-use cairn_actor::recovery::Recovery;
+use cairn_actor::recovery::{Recovery, RecoveryFailure};
 use cairn_actor::store::{JournalStore, SnapshotStore};
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_client::memory::MemoryCairn;
@@ -282,4 +282,20 @@ async fn replay_in_the_place_of_a_snapshot_that_is_silent_fails_the_recovery() {
     let actor = world.spawn(&world.kind().recovery_idle(Duration::from_secs(7)));
     assert_eq!(state(&actor).await.unwrap(), ["a", "b", "c", "d"]);
     assert_eq!(world.notes.all(), ["recovery failed: nothing came for 7s", "recovered a b c d at 4"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_actor_warns_when_an_outage_begins_and_when_it_costs_commands_and_of_each_failure_of_its_own() {
+    let nonsense = || Error::Protocol { message: "nonsense".to_owned() };
+    for (error, tries, expected) in [(unavailable as fn() -> Error, 16, 1), (unavailable, 20, 2), (nonsense, 5, 2 * 5)] {
+        let (world, warnings) = (World::new().await, Warnings::capture());
+        for _ in 0..tries {
+            world.store.next(Call::Recover, Fault::Fail(error()));
+            // As the hook does that these actors override.
+            RecoveryFailure::Store(error()).log(&id());
+        }
+        let actor = system(world.store.clone(), 1).spawn(&scripted(&world.notes), "actor").unwrap();
+        actor.recovered().await.unwrap();
+        assert_eq!(warnings.lines().len(), expected, "{:?}", warnings.lines());
+    }
 }
