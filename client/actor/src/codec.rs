@@ -49,6 +49,7 @@ pub trait Encoding<T>: Send + Sync + 'static {
 /// - `Some` of what is written as `null`, such as `None` or `()`, as `None`. Give such a value an enum of its own.
 /// - A flattened option as `None`, if it holds what serde cannot read there: an integer of 128 bits, an IP address.
 /// - A variant of an untagged enum as the first one that fits, and a field that is skipped as its default.
+/// - In CBOR alone, a number in a `serde_json::Value` as a map, if it was written by a program with that crate's feature `arbitrary_precision` and is read by one without.
 ///
 /// Akka: `akka-serialization-jackson`, binding `jackson-cbor`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,7 +62,7 @@ pub struct Cbor;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Json;
 
-/// Protobuf messages by prost. A message of any other type may well read as one of this: wrap it in [`Versioned`].
+/// Protobuf messages by prost 0.14. A message of any other type may well read as one of this: wrap it in [`Versioned`].
 /// A float that is not `optional` loses the sign of a zero.
 ///
 /// Akka: `akka.remote.serialization.ProtobufSerializer`.
