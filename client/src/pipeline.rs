@@ -190,7 +190,10 @@ impl Drop for Ending {
             waiter.answer(Err(self.failed.clone()));
         }
         // A connection that has no room does not ask for the next message, and would not learn that there is none.
-        end(&self.unsent, if let Failed::NotSent(why) = &self.failed { why } else { NOT_LEFT });
+        match &self.failed {
+            Failed::NotSent(why) => end(&self.unsent, why),
+            failed => end(&self.unsent, &format!("{NOT_LEFT}: {}", failed.message())),
+        }
     }
 }
 

@@ -262,13 +262,22 @@ impl Router {
         }
         self.check_exists(target)?;
         if tokio::time::timeout_at(deadline, self.refresh()).await.is_err() {
-            return Err(Failed::NotSent(self.obstacle("the cluster does not answer")));
+            return Err(self.not_located(target, "the cluster does not answer"));
         }
         self.check_exists(target)?;
         match self.address_of(target) {
             Some(address) => self.node(&address),
-            None => Err(Failed::NotSent(self.obstacle("the shard has no leader that can be reached"))),
+            None => Err(self.not_located(target, "the shard has no leader that can be reached")),
         }
+    }
+
+    /// A leader that is silent, as behind a firewall, is no obstacle of any round: that has ended before it is given up.
+    fn not_located(&self, target: &Target, what: &str) -> Failed {
+        let (obstacle, map) = (self.obstacle(what), self.map());
+        Failed::NotSent(match shard_of(&map, target).and_then(|shard| map.last_leader(shard)) {
+            Some(address) => format!("{obstacle}; the last leader known is at {address}"),
+            None => obstacle,
+        })
     }
 
     /// A shard that the cluster does not have is not waited for: their number is fixed for ever.

@@ -65,6 +65,11 @@ impl ShardMap {
         (!is_suspected).then_some(leader.address.as_str())
     }
 
+    /// The same, also under suspicion.
+    pub(crate) fn last_leader(&self, shard: ShardId) -> Option<&str> {
+        Some(&self.shards.get(usize::from(shard.0))?.as_ref()?.address)
+    }
+
     /// Whether the leaders of all shards are other nodes than the one at this address.
     pub(crate) fn is_deposed(&self, address: &str) -> bool {
         self.shards().is_some_and(|shards| (0..shards).all(|shard| self.is_led_elsewhere(ShardId(shard), address)))
@@ -72,8 +77,7 @@ impl ShardMap {
 
     /// Whether the leader of a shard is another node than the one at this address.
     pub(crate) fn is_led_elsewhere(&self, shard: ShardId, address: &str) -> bool {
-        let leader = self.shards.get(usize::from(shard.0)).and_then(Option::as_ref);
-        leader.is_some_and(|leader| leader.address != address)
+        self.last_leader(shard).is_some_and(|leader| leader != address)
     }
 
     /// Some address for what any node can answer.

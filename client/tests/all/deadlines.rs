@@ -299,6 +299,21 @@ async fn behind_a_forwarded_port_it_is_said_where_an_address_comes_from_that_can
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_behind_a_firewall_that_drops_packets_is_named_whenever_the_deadline_comes() {
+    let cluster = MemoryCairn::with_nodes(3);
+    cluster.lead(0);
+    let leader = cluster.addresses()[0].clone();
+    for deadline_ms in (1_000..8_000).step_by(250) {
+        let (nodes, silent) = (cluster.clone(), leader.clone());
+        let connector =
+            move |address: String| if address == silent { Box::pin(std::future::pending()) } else { nodes.connect(address) };
+        let cairn = cluster.builder().connector(connector).deadline(Duration::from_millis(deadline_ms)).connect().await.unwrap();
+        let error = cairn.journal("account").unwrap().highest().await.unwrap_err();
+        assert!(error.to_string().contains(&leader), "after {deadline_ms} ms: {error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_listing_that_nobody_polls_beyond_its_deadline_outlasts_an_outage_that_is_shorter() {
     let cluster = MemoryCairn::with_nodes(3);
     cluster.client().journal("account").unwrap().claim().await.unwrap().append("x").await.unwrap();
