@@ -269,9 +269,14 @@ impl WritingLoop {
     /// Adds the committed entries that the log holds, this batch included. Says how many.
     fn add_committed(&mut self) -> u32 {
         let mut added = 0;
-        let (written, buffer) = (&mut self.written, &mut self.buffer);
+        let (written, buffer, backlog) = (&mut self.written, &mut self.buffer, &self.backlog);
+        // Before a truncation that is left for a later batch the disk may have another entry at that index.
+        let is_to_be_cut = |id: &ShardId| {
+            backlog.iter().any(|(operation, _)| matches!(operation, Operation::Truncate { shard, .. } if shard == id))
+        };
         self.committed_waiting.retain(|shard, committed| {
-            let Some(state) = written.get_mut(shard).filter(|state| state.holds(committed)) else { return true };
+            let held = written.get_mut(shard).filter(|state| state.holds(committed) && !is_to_be_cut(shard));
+            let Some(state) = held else { return true };
             record::encode(buffer, RecordKind::Committed, *shard, Some(*committed), &[]);
             state.committed = Some(*committed);
             added += 1;

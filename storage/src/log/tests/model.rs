@@ -333,17 +333,40 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..80)
 }
 
+fn take(steps: &[Step]) {
+    block_on(async {
+        let mut driver = Driver::new().await;
+        for step in steps {
+            driver.step(step).await;
+        }
+        driver.settle().await;
+    });
+}
+
+/// As the test below has found it: the appends fill a batch, and the disk fails between the truncation and the entry behind it.
+#[test]
+fn a_commit_does_not_overtake_the_truncation_before_it() {
+    let append = |shard, count, bytes| Step::Append { shard, count, bytes };
+    take(&[
+        append(false, 1, 0),
+        append(false, 1, 0),
+        append(false, 1, 0),
+        append(false, 2, 221),
+        Step::ShutDown,
+        append(true, 3, 493),
+        append(false, 4, 485),
+        Step::Fault { sync: false, after: 3 },
+        Step::Truncate { shard: true, back: 1 },
+        append(true, 1, 56),
+        Step::Committed { shard: true, back: 0 },
+    ]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn random_calls_restarts_faults_and_power_cuts_agree_with_the_model(steps in steps()) {
-        block_on(async {
-            let mut driver = Driver::new().await;
-            for step in &steps {
-                driver.step(step).await;
-            }
-            driver.settle().await;
-        });
+        take(&steps);
     }
 }
