@@ -320,7 +320,7 @@ impl Monitor {
             }
             let statistics = shard.tables().statistics().await;
             shard.group.note_tables_bytes(statistics.disk_bytes);
-            damages += statistics.damages + shard.group.followers_that_differ().len() as u64;
+            damages += statistics.damages + shard.group.replicas_that_differ().len() as u64;
         }
         // On top of what was found when the engine was opened.
         self.core.metrics.corruption.inc_by(damages - *damages_counted);

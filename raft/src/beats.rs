@@ -30,6 +30,7 @@ use crate::wire::{AppendResult, put_append, take_append_result};
 struct Beat {
     append: proto::AppendRequest,
     held_by_all_end: u64,
+    applied_beyond_index: Option<u64>,
     answer: oneshot::Sender<Result<Answer, Status>>,
 }
 
@@ -67,9 +68,10 @@ impl BeatLine {
         request: AppendEntriesRequest<Types>,
         acknowledged: Option<RaftLogId>,
         held_by_all_end: u64,
+        applied_beyond_index: Option<u64>,
     ) -> Result<Answer, Status> {
         let (answer, answered) = oneshot::channel();
-        let beat = Beat { append: put_append(shard, request, acknowledged), held_by_all_end, answer };
+        let beat = Beat { append: put_append(shard, request, acknowledged), held_by_all_end, applied_beyond_index, answer };
         self.queue.try_send(beat).map_err(|_| Status::unavailable("too many heartbeats are waiting for this peer"))?;
         answered.await.unwrap_or_else(|_| Err(Status::unavailable("the heartbeat stream ended")))
     }
@@ -167,8 +169,9 @@ impl Session {
     fn ticket(&mut self, beat: Beat) -> proto::Beat {
         let ticket = self.next_ticket;
         self.next_ticket += 1;
-        self.waiting.insert(ticket, beat.answer);
-        proto::Beat { ticket, append: Some(beat.append), held_by_all_end: beat.held_by_all_end }
+        let Beat { append, held_by_all_end, applied_beyond_index, answer } = beat;
+        self.waiting.insert(ticket, answer);
+        proto::Beat { ticket, append: Some(append), held_by_all_end, applied_beyond_index }
     }
 
     fn answer(&mut self, replies: proto::BeatReplies) {

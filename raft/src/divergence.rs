@@ -4,17 +4,30 @@
 //! says in its answer to a heartbeat what it has applied, with the hash over every decision so far. Under load it is seldom at its leader's very
 //! entry; but a hash that differs does so for ever, and the next quiet moment shows it.
 //!
+//! Nor does consensus see a follower that has applied what its leader lacks, as where the two older ones of three copies have elected that. It takes
+//! every entry up to the committed index for one that it has: such a follower would acknowledge entries that it never stores. So it holds the
+//! ids that it is sent against its own. Where the same ballot was elected twice those are alike: then the leader sees that the follower has applied
+//! more than its own log holds, and tells it.
+//!
 //! Invariants
-//! - Nothing stops, and nothing is mended: which of the two is right only an operator knows.
+//! - No node ends, and nothing is mended: which of the two is right only an operator knows.
+//! - A replica that is ahead of its leader answers no peer, stands for no election and serves no linearizable read, for the rest of this life of its node.
 //! - Each follower is told of once in a life of the leader's node.
 
-use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 
+use bytes::Bytes;
 use cairn_machine::NodeId;
 use cairn_storage::Tables;
+use cairn_storage::log::{ShardLog, ShardLogState};
+use openraft::raft::AppendEntriesRequest;
+use tonic::Status;
 
+use crate::entry::decode_ballot;
+use crate::log_store::{entry_id, raft_log_id};
 use crate::proto::AppliedState;
+use crate::type_config::{Ballot, Types};
 
 /// What a replica has come to; none before its first entry.
 pub(crate) fn applied_state(tables: &Tables) -> Option<AppliedState> {
@@ -24,34 +37,86 @@ pub(crate) fn applied_state(tables: &Tables) -> Option<AppliedState> {
 
 /// See the module.
 pub(crate) struct Divergence {
+    log: ShardLog,
     tables: Tables,
     differing: Mutex<BTreeSet<NodeId>>,
+    /// The followers that have answered a ballot with an index behind the end of this leader's log.
+    beyond: Mutex<BTreeMap<NodeId, (Ballot, u64)>>,
+    /// How this replica is ahead of a leader.
+    ahead: OnceLock<String>,
 }
 
 impl Divergence {
-    pub fn new(tables: Tables) -> Self {
-        Self { tables, differing: Mutex::default() }
+    pub fn new(log: ShardLog, tables: Tables) -> Self {
+        Self { log, tables, differing: Mutex::default(), beyond: Mutex::default(), ahead: OnceLock::new() }
     }
 
-    /// Holds what a follower says against this replica.
-    pub fn compare(&self, follower: NodeId, theirs: AppliedState) {
-        let differs = applied_state(&self.tables).is_some_and(|own| own.index == theirs.index && own != theirs);
-        if differs && self.differing().insert(follower) {
+    /// Holds against this replica what a follower had come to before it accepted a heartbeat of this ballot.
+    pub fn compare(&self, follower: NodeId, ballot: &Ballot, theirs: AppliedState) {
+        let own = applied_state(&self.tables);
+        // One that is deposed may have cut its log.
+        let ShardLogState { vote, last, .. } = self.log.state();
+        let is_beyond = last.is_some_and(|last| last.index < theirs.index) && is_vote(vote, |voted| voted == *ballot);
+        if is_beyond {
+            lock(&self.beyond).insert(follower, (*ballot, theirs.index));
+        }
+        let differs = is_beyond || own.is_some_and(|own| own.index == theirs.index && own != theirs);
+        if differs && lock(&self.differing).insert(follower) {
             tracing::error!(
                 shard = %self.tables.shard(),
                 %follower,
                 index = theirs.index,
-                "replicas differ: this node and a follower hold different states at the same entry; stop the programs that write"
+                "replicas differ: a follower holds a state that this node does not have at that entry; stop the programs that write"
             );
         }
     }
 
-    /// The followers that were found to differ, ascending.
-    pub fn found(&self) -> Vec<NodeId> {
-        self.differing().iter().copied().collect()
+    /// The index that a follower has answered this ballot with, if this leader's log did not reach so far then.
+    pub fn beyond(&self, follower: NodeId, ballot: &Ballot) -> Option<u64> {
+        lock(&self.beyond).get(&follower).filter(|(answered, _)| answered == ballot).map(|(_, index)| *index)
     }
 
-    fn differing(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.differing.lock().expect("no one panics while holding it")
+    /// The leader says that its log did not reach an index that was applied here. Both may have gone on since.
+    pub fn hear_beyond(&self, index: u64) {
+        if self.tables.applied().is_some_and(|applied| applied.index >= index) {
+            self.note_ahead(format_args!("index {index} before its leader had it"));
+        }
     }
+
+    /// Holds what a leader sends against what this replica has applied. That is in the log of every later leader, whose ids rise with the index.
+    pub fn compare_with_leader(&self, append: &AppendEntriesRequest<Types>) {
+        let Some(applied) = self.tables.applied() else { return };
+        let mut sent = append.prev_log_id.into_iter().chain(append.entries.iter().map(|entry| entry.log_id));
+        let Some(other) = sent.find(|id| id.cmp(&raft_log_id(applied)) != id.index.cmp(&applied.index)) else { return };
+        // A deposed leader may have such entries. The vote is read last: that for its successor is in the log before anything is applied under it.
+        if !is_vote(self.log.state().vote, |voted| voted > append.vote) {
+            self.note_ahead(format_args!("entry {applied}, and its leader has entry {}", entry_id(&other)));
+        }
+    }
+
+    fn note_ahead(&self, applied: std::fmt::Arguments<'_>) {
+        self.ahead.get_or_init(|| {
+            let ahead = format!("replicas differ: this node has applied {applied}");
+            tracing::error!(shard = %self.tables.shard(), "{ahead}; stop the programs that write, and keep this data directory");
+            ahead
+        });
+    }
+
+    /// Refuses once this replica was found to be ahead of a leader.
+    pub fn check_not_ahead(&self) -> Result<(), Status> {
+        self.ahead.get().map_or(Ok(()), |ahead| Err(Status::data_loss(ahead)))
+    }
+
+    /// The followers that were found to differ, ascending.
+    pub fn found(&self) -> Vec<NodeId> {
+        lock(&self.differing).iter().copied().collect()
+    }
+}
+
+fn is_vote(vote: Option<Bytes>, is_so: impl FnOnce(Ballot) -> bool) -> bool {
+    vote.and_then(|vote| decode_ballot(&vote).ok()).is_some_and(is_so)
+}
+
+fn lock<T>(guarded: &Mutex<T>) -> MutexGuard<'_, T> {
+    guarded.lock().expect("no one panics while holding it")
 }

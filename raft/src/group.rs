@@ -36,6 +36,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::acknowledged;
+use crate::divergence::Divergence;
 use crate::entry::Record;
 use crate::error::{Fatal, ProposeError};
 use crate::held_by_all::HeldByAll;
@@ -403,18 +404,25 @@ impl Group {
         self.inner.outdated.send_replace(Some(what));
     }
 
-    /// Refuses once something that was acknowledged is found to be lost.
+    /// Whether this replica holds what the others do.
+    pub(crate) fn divergence(&self) -> &Divergence {
+        &self.inner.replicating.divergence
+    }
+
+    /// Refuses once something that was acknowledged is found to be lost: by this node, or by its leader.
     pub(crate) fn check_sound(&self) -> Result<(), Status> {
         match &*self.inner.lost.borrow() {
-            None => Ok(()),
+            None => self.divergence().check_not_ahead(),
             Some(lost) => Err(Status::data_loss(lost.clone())),
         }
     }
 
-    /// The followers that this node has found, while it led, to hold another state than its own at the same entry.
+    /// The followers that this node has found, while it led, to hold another state than its own at the same entry; and the node itself, if it has
+    /// applied what a leader lacks.
     #[must_use]
-    pub fn followers_that_differ(&self) -> Vec<NodeId> {
-        self.inner.replicating.divergence.found()
+    pub fn replicas_that_differ(&self) -> Vec<NodeId> {
+        let own = self.divergence().check_not_ahead().is_err().then(|| self.node_id());
+        self.divergence().found().into_iter().chain(own).collect()
     }
 
     /// How many heartbeats have come here since the start. That a node reaches its leader says nothing of the way back.

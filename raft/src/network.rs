@@ -123,6 +123,8 @@ impl PeerNetwork {
     }
 
     async fn send_vote(&self, request: VoteRequest<Types>, option: &RPCOption, pre: bool) -> Result<VoteResponse<Types>, Status> {
+        // Its longer log would win, and take the place of what was acknowledged without it.
+        self.shared.replicating.divergence.check_not_ahead()?;
         let message = self.request(put_vote_request(self.shared.shard, &request));
         let reply = self
             .link()?
@@ -159,13 +161,14 @@ impl PeerNetwork {
         let line = self.shared.peers.beat_line(&self.node).map_err(|status| unreachable(&status))?;
         let acknowledged = self.shared.replicating.acknowledged.to(self.party(), &request.vote);
         let asked = request.vote;
-        let held_by_all = &self.shared.replicating.held_by_all;
-        let answer = line.send(self.shared.shard, request, acknowledged, held_by_all.end()).await;
+        let Replicating { held_by_all, divergence, .. } = &*self.shared.replicating;
+        let beyond = divergence.beyond(self.node.node_id, &asked);
+        let answer = line.send(self.shared.shard, request, acknowledged, held_by_all.end(), beyond).await;
         let answer = answer.map_err(|status| unreachable(&status))?;
         check_appended(&answer.append, &asked).map_err(|status| unreachable(&status))?;
         held_by_all.note(self.node.node_id, answer.held_end);
-        if let Some(applied) = answer.applied {
-            self.shared.replicating.divergence.compare(self.node.node_id, applied);
+        if let Some(applied) = answer.applied.filter(|_| answer.append.is_ok()) {
+            divergence.compare(self.node.node_id, &asked, applied);
         }
         Ok(answer.append)
     }

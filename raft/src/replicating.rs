@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_storage::Tables;
+use cairn_storage::log::ShardLog;
 
 use crate::acknowledged::Acknowledged;
 use crate::commit_news::CommitNews;
@@ -29,12 +30,12 @@ pub(crate) struct Replicating {
 }
 
 impl Replicating {
-    pub fn new(settings: &GroupSettings, tables: Tables, meter: Arc<LogMeter>) -> Self {
+    pub fn new(settings: &GroupSettings, log: ShardLog, tables: Tables, meter: Arc<LogMeter>) -> Self {
         Self {
             receivers: Receivers::new(settings, meter),
             acknowledged: Acknowledged::default(),
             held_by_all: HeldByAll::default(),
-            divergence: Divergence::new(tables),
+            divergence: Divergence::new(log, tables),
             commit_news: CommitNews::default(),
             trailing: Arc::new(Trailing::new(settings.trailing_max)),
             // A read waits no longer for a follower that trails than a commit does.

@@ -336,7 +336,12 @@ async fn answer_beat(service: &PeerService, from: Party, beat: proto::Beat) -> p
     let answer = async {
         let message = beat.append.ok_or_else(|| Status::invalid_argument("a heartbeat without an append"))?;
         let group = service.group(message.shard)?;
+        if let Some(index) = beat.applied_beyond_index {
+            group.divergence().hear_beyond(index);
+        }
         let append = admit_append(&group, message, from)?;
+        // Before the core accepts the ballot: then its leader has all of that.
+        let applied = applied_state(group.tables());
         let previous = append.prev_log_id;
         let last = append.entries.last().map(|entry| entry.log_id).or(previous);
         group.hear_heartbeat();
@@ -345,7 +350,7 @@ async fn answer_beat(service: &PeerService, from: Party, beat: proto::Beat) -> p
             group.held_by_all().set_end(beat.held_by_all_end);
         }
         let append = Some(put_append_result(append_result(response, previous, last)));
-        Ok::<_, Status>(proto::BeatReply { ticket, append, held_end: group.held_end(), applied: applied_state(group.tables()) })
+        Ok::<_, Status>(proto::BeatReply { ticket, append, held_end: group.held_end(), applied })
     };
     // Whoever sent it has given it up by then. A core that is stuck would take the place of all others' heartbeats for ever.
     let answer = tokio::time::timeout(STREAM_STALL_MAX, answer).await;
@@ -381,6 +386,8 @@ fn admit_append(group: &Group, message: proto::AppendRequest, from: Party) -> Re
     if let Some(acknowledged) = acknowledged {
         group.check_holds(&append.vote, &acknowledged)?;
     }
+    group.divergence().compare_with_leader(&append);
+    group.divergence().check_not_ahead()?;
     Ok(append)
 }
 

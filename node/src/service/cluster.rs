@@ -104,7 +104,7 @@ fn nodes(statuses: &[GroupStatus]) -> Vec<v1::Node> {
 fn shard_state(shard: &Shard, status: GroupStatus) -> v1::Shard {
     let ids = |nodes: &[cairn_raft::NodeInfo]| nodes.iter().map(|node| node.node_id.0).collect();
     let (state_hash_index, state_hash) = status.state_hash.unwrap_or_default();
-    let differing = shard.group.followers_that_differ().into_iter().filter(|node| status.members.get(*node).is_some());
+    let differing = shard.group.replicas_that_differ().into_iter().filter(|node| status.members.get(*node).is_some());
     v1::Shard {
         differing: differing.map(|node| node.0).collect(),
         shard: u32::from(shard.id.0),

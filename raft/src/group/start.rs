@@ -81,7 +81,7 @@ impl Group {
         let meter = Arc::new(LogMeter::of(&log, settings.upkeep_bytes));
         let state_machine = StateMachine::new(tables.clone()).map_err(|error| broken(format!("members: {error}")))?;
         let shared = state_machine.shared();
-        let replicating = Arc::new(Replicating::new(&settings, tables.clone(), meter.clone()));
+        let replicating = Arc::new(Replicating::new(&settings, log.clone(), tables.clone(), meter.clone()));
         let (returned, returns) = mpsc::channel(RETURNS_WAITING_MAX);
         let networks =
             PeerNetworks { peers: peers.clone(), shard, shards: settings.shards, replicating: replicating.clone(), returned };

@@ -537,7 +537,7 @@ async fn answer_behind_stuck_beats(last: u64, patience: Duration) {
     let beat = move |ticket: u64, shard: u32| {
         let ballot = proto::Ballot { term: term + 9, node_id: 2, committed: true };
         let append = proto::AppendRequest { shard, ballot: Some(ballot), ..Default::default() };
-        proto::Beats { beats: vec![proto::Beat { ticket, append: Some(append), held_by_all_end: 0 }] }
+        proto::Beats { beats: vec![proto::Beat { ticket, append: Some(append), ..proto::Beat::default() }] }
     };
     let (beats, stream) = tokio::sync::mpsc::channel(64);
     let request = peers.request(tokio_stream::wrappers::ReceiverStream::new(stream), Some(target));

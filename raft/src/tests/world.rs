@@ -225,7 +225,12 @@ impl Node {
             shards: 1,
             peers: self.peers().clone(),
             shard: SHARD,
-            replicating: Arc::new(Replicating::new(&self.settings, self.group().tables().clone(), Arc::default())),
+            replicating: Arc::new(Replicating::new(
+                &self.settings,
+                self.group().log().clone(),
+                self.group().tables().clone(),
+                Arc::default(),
+            )),
             returned: tokio::sync::mpsc::channel(1).0,
         };
         networks.new_client(other.node_id.0, other).await

@@ -328,7 +328,7 @@ fn shard_view(shard: u32, statuses: &[&StatusResponse]) -> Option<ShardView> {
     })
 }
 
-/// Whether two replicas of a shard have different states at the same index: now, which is rare under load, or as a leader has seen before.
+/// Whether two replicas of a shard have different states at the same index: now, which is rare under load, or as one of them has seen before.
 fn differs(shard: u32, statuses: &[&StatusResponse]) -> bool {
     let states = || statuses.iter().flat_map(|status| &status.shard_states).filter(|state| state.shard == shard);
     let are_apart =
