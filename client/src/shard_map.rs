@@ -104,7 +104,7 @@ impl ShardMap {
         self.addresses().iter().skip(self.endpoints.len()).any(|learnt| learnt == address)
     }
 
-    /// Takes over what a node knows. A node of another cluster is not believed.
+    /// Takes over what a node knows. A node of another cluster is not believed, nor at first one that may be a copy.
     pub(crate) fn learn(&mut self, status: &StatusResponse) -> Result<(), String> {
         if let Some(cluster_id) = self.cluster.0.get().filter(|known| **known != status.cluster_id) {
             return Err(format!("a node of another cluster answered: {} instead of {cluster_id}", status.cluster_id));
@@ -112,6 +112,9 @@ impl ShardMap {
         if status.nodes.is_empty() {
             // Its cluster and its number of shards are those of its settings, which no member has looked at yet.
             return self.shards().map(drop).ok_or_else(|| "the node is not part of a cluster yet".to_owned());
+        }
+        if self.shards().is_none() && status.may_be_a_copy() {
+            return Err(format!("the node may be a copy that names the original's cluster: {}", status.not_ready.join(", ")));
         }
         let is_possible = u16::try_from(status.shards).is_ok_and(|shards| shards.is_power_of_two() && shards <= SLICES);
         if !is_possible || self.shards().is_some_and(|known| u32::from(known) != status.shards) {

@@ -480,6 +480,28 @@ async fn a_member_that_others_know_by_another_address_than_its_settings_name_say
     eventually("it says so", async || cluster.node(1).not_ready().iter().any(names_both).then_some(())).await;
 }
 
+/// As a backup that is tried out on another machine: who means it must not end up at the cluster that it was made of.
+#[tokio::test]
+async fn a_copy_of_a_member_that_runs_elsewhere_sends_no_client_to_the_original() {
+    let mut cluster = Cluster::of_founders(3, 1).await;
+    cluster.write("account-1", 1, b"one").await;
+    cluster.kill(3);
+    let settings = &mut cluster.members.get_mut(&3).expect("is enlisted").settings;
+    (settings.listen.client, settings.advertise.client) = (client_address(9), Some(client_address(9)));
+    (settings.listen.peer, settings.advertise.peer) = (peer_address(9), Some(peer_address(9)));
+    cluster.start(3).await;
+    let status = async || cluster.admin(9).status(v1::StatusRequest::default()).await.ok().map(tonic::Response::into_inner);
+    eventually("it tells", async || status().await.filter(v1::StatusResponse::may_be_a_copy)).await;
+    let network = cluster.network.clone();
+    let connector = move |address: String| {
+        let network = network.clone();
+        async move { network.connect(&address).await }
+    };
+    let client = cairn_client::Cairn::builder().endpoints([client_address(9)]).connector(connector);
+    let refused = client.deadline(Duration::from_secs(1)).connect().await.expect_err("it is not believed");
+    assert!(refused.to_string().contains("may be a copy"), "{refused}");
+}
+
 /// The only member is known by the ports of its first life.
 #[tokio::test]
 async fn a_cluster_of_one_is_served_at_whatever_ports_it_gets_at_each_start() {

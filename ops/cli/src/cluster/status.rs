@@ -235,11 +235,19 @@ async fn view(first: &StatusResponse, deadline: Duration) -> ClusterView {
     {
         answers = ask_members(newest, deadline).await;
     }
+    answers.iter_mut().filter_map(|(_, status)| status.as_mut().ok()).for_each(|status| heed(first, status));
     let statuses: Vec<&StatusResponse> = answers.iter().filter_map(|(_, status)| status.as_ref().ok()).collect();
     let shards = (0..first.shards).filter_map(|shard| shard_view(shard, &statuses)).collect();
     let diverged = (0..first.shards).filter(|&shard| differs(shard, &statuses)).collect();
     let nodes = answers.iter().map(|(node, status)| node_view(node, status)).collect();
     ClusterView { cluster_id: first.cluster_id.clone(), shards, nodes, diverged }
+}
+
+/// What the endpoint has said against itself stands: if it is a copy of a member, the original has answered at that one's address.
+fn heed(endpoint: &StatusResponse, member: &mut StatusResponse) {
+    if member.node_id == endpoint.node_id && member.not_ready.is_empty() {
+        member.not_ready.clone_from(&endpoint.not_ready);
+    }
 }
 
 /// What each of the members says that one node knows, by their ids.
@@ -385,6 +393,17 @@ mod tests {
         assert!(of_member("ours", &member(1, "first"), born("second")).is_err_and(|why| why.contains("another data directory")));
         let foreign = StatusResponse { cluster_id: "theirs".to_owned(), ..born("first") };
         assert_eq!([born("first"), born("second"), foreign].map(|other| disowns(&other, &born("second"))), [true, false, false]);
+    }
+
+    #[test]
+    fn a_copy_that_is_not_ready_is_not_shown_with_the_health_of_its_original() {
+        let copy = StatusResponse { not_ready: vec!["no_leader (shard 0)".to_owned()], ..status(1, 1, 0, 0, b"") };
+        let shown = [1, 2].map(|node_id| {
+            let mut original = status(node_id, 1, 1, 0, b"");
+            heed(&copy, &mut original);
+            node_view(&Node::default(), &Ok(original)).state
+        });
+        assert_eq!(shown, ["no_leader (shard 0)", "ready"]);
     }
 
     #[test]
