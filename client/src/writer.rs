@@ -324,7 +324,12 @@ impl Future for Submitted {
     type Output = Result<Appended, Error>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.get_mut().poll_receipt(context).map_ok(|receipt| receipt.first)
+        let submitted = self.get_mut();
+        let receipt = submitted.poll_receipt(context);
+        if receipt.is_pending() {
+            submitted.core.go_on_here(&mut submitted.core.lock());
+        }
+        receipt.map_ok(|receipt| receipt.first)
     }
 }
 
@@ -355,11 +360,10 @@ impl Core {
         let mut entry = Entry::new(first, lasts, body.clone(), deadline, waiter);
         entry.permit = Some(permit);
         let ticket = state.window.push(entry);
-        state.runtime = Handle::try_current().ok().or(state.runtime.take());
         if !state.window.is_held() {
             self.send(&mut state, ticket, body);
         }
-        self.recover_if_stalled(&mut state);
+        self.go_on_here(&mut state);
         drop(state);
         Ok(Submitted { core: self.clone(), ticket, outcome, deadline, timer: LazyTimer::default(), is_told: false })
     }
@@ -372,6 +376,12 @@ impl Core {
             // The pipeline has ended, and answers those that it took; this one it did not take.
             Err(_) => state.window.hold(),
         }
+    }
+
+    /// Has what is to be sent again sent on the caller's runtime, now and later: the one before may have ended.
+    fn go_on_here(self: &Arc<Self>, state: &mut State) {
+        state.runtime = Handle::try_current().ok().or(state.runtime.take());
+        self.recover_if_stalled(state);
     }
 
     fn recover_if_stalled(self: &Arc<Self>, state: &mut State) {

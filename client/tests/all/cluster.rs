@@ -198,6 +198,16 @@ fn a_write_is_sent_again_though_the_runtime_on_which_it_was_submitted_has_ended(
 }
 
 #[test]
+fn a_write_that_is_left_by_one_runtime_is_sent_by_the_one_that_waits_for_it() {
+    let journal = MemoryCairn::new().client().journal("a").unwrap();
+    let mut writer = on_own_runtime(journal.claim()).unwrap();
+    for number in 1..=2 {
+        let submitted = on_own_runtime(writer.submit("event")).unwrap();
+        assert_eq!(on_own_runtime(submitted).unwrap().first.0, number);
+    }
+}
+
+#[test]
 fn a_write_is_submitted_from_a_thread_without_a_runtime() {
     let cluster = MemoryCairn::new();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
