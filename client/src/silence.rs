@@ -4,7 +4,6 @@
 //! stream that is opened anew for that begins the same message again. The transport wakes its reader for each part that comes, an HTTP/2 frame
 //! of up to 64 KiB: that is heard.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
@@ -15,6 +14,7 @@ use futures::{Stream, StreamExt};
 
 use crate::attempt::Failed;
 use crate::cairn::deadline_in;
+use crate::lazy_timer::LazyTimer;
 
 /// Notes that a stream has woken its reader.
 #[derive(Default)]
@@ -41,22 +41,25 @@ pub(crate) async fn next_unless_silent<S: Stream + Unpin>(
     }
     let ear = Arc::<Ear>::default();
     let waker = Waker::from(ear.clone());
-    let mut silence = pin!(tokio::time::sleep_until(deadline_in(silence_max)));
+    // No plain timer: this may be polled on after the runtime of its last poll has ended.
+    let (mut silence, mut deadline) = (LazyTimer::default(), deadline_in(silence_max));
     std::future::poll_fn(|cx| {
         ear.reader.register(cx.waker());
         if let Poll::Ready(next) = messages.poll_next_unpin(&mut Context::from_waker(&waker)) {
             return Poll::Ready(Ok(next));
         }
         if ear.has_heard.swap(false, Ordering::Acquire) {
-            silence.as_mut().reset(deadline_in(silence_max));
+            deadline = deadline_in(silence_max);
         }
-        silence.as_mut().poll(cx).map(|()| Err(Failed::Lost(format!("{address} has said nothing for {silence_max:?}"))))
+        silence.poll_until(deadline, cx).map(|()| Err(Failed::Lost(format!("{address} has said nothing for {silence_max:?}"))))
     })
     .await
 }
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
     use futures::channel::mpsc;
     use tokio::time::{Instant, sleep};
 
@@ -92,5 +95,15 @@ mod tests {
         let (next, ()) = tokio::join!(next_unless_silent(&mut messages, "node", SILENCE_MAX), sending);
         assert!(next.is_err());
         assert_eq!(began.elapsed(), SILENCE_MAX / 3 + SILENCE_MAX);
+    }
+
+    #[test]
+    fn a_reader_waits_on_when_the_runtime_of_its_last_poll_has_ended() {
+        let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        let (_parts, mut messages) = in_parts();
+        let mut next = pin!(next_unless_silent(&mut messages, "node", SILENCE_MAX));
+        for _ in 0..2 {
+            assert!(runtime().block_on(async { futures::poll!(&mut next).is_pending() }));
+        }
     }
 }
