@@ -341,8 +341,8 @@ impl Router {
         let now = Instant::now();
         let begin = match refreshing.as_ref() {
             Some((round, _)) if !is_over(round) => return round.clone(),
-            // However many callers look for a leader, the nodes are not asked more often than this.
-            Some((_, begun)) => now.max(*begun + REFRESH_INTERVAL_MIN),
+            // However many callers look for a leader, the nodes are not asked more often than this. The clock of another runtime may have leapt.
+            Some((_, begun)) => (*begun + REFRESH_INTERVAL_MIN).clamp(now, now + REFRESH_INTERVAL_MIN),
             None => now,
         };
         let (ended, round) = oneshot::channel();
@@ -372,7 +372,7 @@ impl Router {
         let has_just_asked = {
             let refreshing = self.refreshing.lock().unwrap_or_else(PoisonError::into_inner);
             refreshing.as_ref().is_some_and(|(round, begun)| {
-                is_over(round) && Instant::now().saturating_duration_since(*begun) < DOUBT_INTERVAL_MIN
+                is_over(round) && Instant::now().checked_duration_since(*begun).is_some_and(|ago| ago < DOUBT_INTERVAL_MIN)
             })
         };
         if !has_just_asked {

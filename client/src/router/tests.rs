@@ -38,6 +38,17 @@ fn they_are_asked_so_on_the_next_runtime_too() {
     });
 }
 
+#[test]
+fn a_round_does_not_wait_for_the_moment_to_which_the_clock_of_an_earlier_runtime_has_leapt() {
+    let run = || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    let client = MemoryCairn::new().client();
+    run().block_on(async {
+        tokio::time::sleep(Duration::from_secs(3600)).await;
+        drop(client.router().refresh().await);
+    });
+    run().block_on(async { drop(tokio::time::timeout(STATUS_TIMEOUT, client.router().refresh()).await.expect("in time")) });
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_obstacle_is_told_until_a_round_meets_none() {
     let cluster = MemoryCairn::new();
