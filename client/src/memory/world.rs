@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_api::Freshness;
 use cairn_api::v1::{Failure, Reason};
@@ -61,7 +61,8 @@ type Choose = Box<dyn FnMut(&Command) -> Fault + Send>;
 pub(super) struct World {
     nodes: u16,
     state: Mutex<State>,
-    faults: Mutex<Option<Choose>>,
+    /// With a lock of its own: it may put another one in its place.
+    faults: Mutex<Option<Arc<Mutex<Choose>>>>,
     /// Counts what was carried out: followers wait for it.
     changed: watch::Sender<u64>,
     /// How many clients were made: a seed for each, as two with one seed draw the same names.
@@ -157,7 +158,7 @@ impl World {
     }
 
     pub(super) fn inject(&self, choose: Choose) {
-        *self.faults.lock().unwrap_or_else(PoisonError::into_inner) = Some(choose);
+        *self.faults.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(Mutex::new(choose)));
     }
 
     pub(super) fn end_streams(&self, end: Option<(usize, StreamEnd)>) {
@@ -176,10 +177,8 @@ impl World {
     /// Carries out a command as the leader would.
     pub(super) fn execute(&self, node: u16, command: Command) -> Result<Reply, Trouble> {
         self.check_leader(node)?;
-        let fault = match &mut *self.faults.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(choose) => choose(&command),
-            None => Fault::None,
-        };
+        let choose = self.faults.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let fault = choose.map_or(Fault::None, |choose| choose.lock().unwrap_or_else(PoisonError::into_inner)(&command));
         match fault {
             Fault::LoseRequest => return Err(Trouble::Break),
             Fault::Silence => return Err(Trouble::Silence),

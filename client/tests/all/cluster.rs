@@ -346,3 +346,14 @@ async fn a_change_at_an_address_that_is_none_is_refused_before_anything_is_sent(
         assert!(matches!(&error, Error::Invalid { message } if message.contains("nonsense")), "{error}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_rule_for_faults_may_put_another_one_in_its_place() {
+    let cluster = MemoryCairn::new();
+    let (mut writer, healing) = (cluster.client().journal("a").unwrap().claim().await.unwrap(), cluster.clone());
+    cluster.inject(move |_| {
+        healing.inject(|_| Fault::None);
+        Fault::LoseAnswer
+    });
+    assert_eq!(writer.append("1").await.unwrap().first.0, 1);
+}
