@@ -249,10 +249,11 @@ impl Journal {
     /// held to the last 16 writers.
     ///
     /// Its writes go one at a time until one is stored as the journal's last: then the number that it goes on from has proved right, and many may
-    /// be in flight.
+    /// be in flight. Without a name they always do: another such writer may come between any two.
     #[must_use]
     pub fn writer(&self, writer: WriterId, epoch: Option<WriterEpoch>, highest: SequenceNumber) -> JournalWriter {
-        JournalWriter::new(self.in_the_name_of(&writer, epoch), writer, epoch, highest, Knowledge::Assumed)
+        let knowledge = if writer.is_empty() { Knowledge::Unfenced } else { Knowledge::Assumed };
+        JournalWriter::new(self.in_the_name_of(&writer, epoch), writer, epoch, highest, knowledge)
     }
 
     /// The writer that a claim made.

@@ -8,7 +8,7 @@
 //!
 //! A number alone does not tell whose event it is. Whoever assumes a highest number could meet a foreign event there: its first write is
 //! refused, and the second fits. So writes go alone until one is stored and is the journal's last: one that is only
-//! recognised, as an earlier life of the writer has stored it, may have others behind it.
+//! recognised, as an earlier life of the writer has stored it, may have others behind it. Those of a writer that fences nobody always go alone.
 //!
 //! Invariants
 //! - Numbers are given out without gaps, and a number is given out again only if no write with it can have been stored.
@@ -145,6 +145,8 @@ pub(crate) enum Knowledge {
     Certain,
     /// The caller says so.
     Assumed,
+    /// The caller says so, and nothing ever keeps others away: it has no name.
+    Unfenced,
 }
 
 /// Writes that have failed for certain and given their numbers back, of which the caller knows nothing yet.
@@ -236,7 +238,7 @@ impl Window {
     pub(crate) fn stored(&mut self, ticket: u64, receipt: Receipt, highest: SequenceNumber) -> Option<Outcome> {
         let index = self.landed(ticket)?;
         let entry = &mut self.entries[index];
-        if entry.lasts.last() == highest {
+        if self.knowledge == Knowledge::Assumed && entry.lasts.last() == highest {
             self.knowledge = Knowledge::Certain;
         }
         entry.is_stored = true;
@@ -298,7 +300,7 @@ impl Window {
 
     /// The writes to send again, in order; from now on new ones follow them at once, unless the first one has to prove something.
     pub(crate) fn resend(&mut self) -> Vec<(u64, Bytes)> {
-        let is_alone = self.knowledge == Knowledge::Assumed;
+        let is_alone = self.knowledge != Knowledge::Certain;
         self.is_held = is_alone;
         for entry in &mut self.entries {
             // It was refused as one before it was missing: that says nothing once it stands first without having been sent again.

@@ -66,3 +66,18 @@ async fn a_writer_that_assumes_the_right_number_has_many_in_flight_after_its_fir
     }
     assert_eq!(payloads(&cairn, "account").await, numbered(10));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_without_a_name_stores_nothing_behind_a_refused_write_however_often_it_was_right() {
+    let cairn = MemoryCairn::new().client();
+    let nameless = |highest| cairn.journal("account").unwrap().writer(WriterId::default(), None, SequenceNumber(highest));
+    let mut writer = nameless(0);
+    for payload in numbered(2) {
+        writer.append(payload).await.unwrap();
+    }
+    nameless(2).append("2").await.unwrap();
+    for submitted in [writer.submit("x").await.unwrap(), writer.submit("y").await.unwrap()] {
+        assert!(matches!(submitted.await, Err(Error::Conflict { highest: SequenceNumber(3), .. })));
+    }
+    assert_eq!(payloads(&cairn, "account").await, numbered(3));
+}
