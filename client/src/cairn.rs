@@ -342,7 +342,8 @@ impl Builder {
         self
     }
 
-    /// How many bytes of writes may be in flight, each counting for 1 KiB at least; 64 MiB by default, 8 MiB at least.
+    /// How many bytes of writes may be in flight, each counting for 1 KiB at least; 64 MiB by default, 8 MiB at least. The link must carry so much
+    /// within the [deadline](Self::deadline), by default 18 Mbit/s: a write that still waits for it then is [`Error::Unknown`].
     #[must_use]
     pub fn in_flight_bytes_max(mut self, bytes: usize) -> Self {
         self.in_flight_bytes_max = bytes;

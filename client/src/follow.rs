@@ -276,8 +276,13 @@ impl<T: InShard> Cursor for ShardCursor<T> {
         }
         let request = v1::FollowShardRequest::from(self.request.clone());
         Box::pin(async move {
-            let followed = node.follows().follow_shard(node.request(request)).await;
-            Ok(followed?.into_inner().boxed())
+            let (wide, place) = if T::IS_BEGINNING { None } else { node.wide_follows() }.unzip();
+            let followed = wide.unwrap_or_else(|| node.follows()).follow_shard(node.request(request)).await?;
+            let keeping_its_place = move |message| {
+                let _place = &place;
+                message
+            };
+            Ok(followed.into_inner().map(keeping_its_place).boxed())
         })
     }
 

@@ -62,6 +62,9 @@ pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 /// HTTP/2 window of one follow, in bytes.
 pub(crate) const FOLLOW_WINDOW_BYTES: u32 = 128 * 1024;
+/// So many follows of the events of shards at one node have the window of a stream that ends: those of one query over the most shards. A window is what
+/// a round trip brings at most.
+pub(crate) const WIDE_FOLLOWS_MAX: u32 = 64;
 /// Streams that end of which a node takes so many at once, unless it is set otherwise.
 const STREAMS_MAX: u32 = 1024;
 /// The same of follows.

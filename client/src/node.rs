@@ -1,8 +1,9 @@
 //! One node as the client sees it: its address, its connections and its pipelines.
 //!
-//! Three connections, made when first needed: one for requests and answers, one for streams that end, one for follows, which may stand
+//! Four connections, made when first needed: one for requests and answers, one for streams that end, two for follows, which may stand
 //! still for long. So a reader who stands still never holds up an acknowledgement, nor a follow a recovery; and on each connection there
 //! is room for as many streams as a node serves at once, also if none of them is read. A follow has little: there may be many for long.
+//! The first follows of whole shards, which must keep up with all writers from afar, have as much as a replay, on the second of those.
 //! Streams that have ended at the node keep their room until they are read or dropped: a gibibyte of those holds up all other reads.
 //! Short reads have a pipeline of their own, among the streams that end: no acknowledgement waits behind their events.
 
@@ -17,6 +18,7 @@ use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_api::v1::{Reason, ShortAnswer};
 use futures::FutureExt;
 use futures::future::Map;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::service::interceptor::InterceptedService;
@@ -27,7 +29,7 @@ use crate::connector::{Address, Calls, Connector, OfCluster, connect};
 use crate::error::Error;
 use crate::limits::{
     CONNECT_TIMEOUT, CONNECTION_WINDOW_BYTES, FOLLOW_WINDOW_BYTES, FOLLOWS_CONNECTION_WINDOW_BYTES, FRAME_BYTES,
-    KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES,
+    KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES, WIDE_FOLLOWS_MAX,
 };
 use crate::pipeline::{Answer, IsDeposed, Pipeline, RequestKind};
 use crate::read_turns::ReadTurns;
@@ -39,6 +41,8 @@ pub(crate) struct Node {
     calls: Calls,
     streams: Calls,
     follows: Calls,
+    wide_follows: Calls,
+    wide_follow_places: Arc<Semaphore>,
     pipeline: Mutex<Option<Pipeline>>,
     short_reads: Mutex<Option<Pipeline>>,
     short_read_turns: ReadTurns,
@@ -81,6 +85,8 @@ impl Node {
             calls: channel(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
             streams: channel(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
             follows: channel(FOLLOW_WINDOW_BYTES, FOLLOWS_CONNECTION_WINDOW_BYTES),
+            wide_follows: channel(STREAM_WINDOW_BYTES, STREAM_WINDOW_BYTES * WIDE_FOLLOWS_MAX),
+            wide_follow_places: Arc::new(Semaphore::new(WIDE_FOLLOWS_MAX as usize)),
             pipeline: Mutex::new(None),
             short_reads: Mutex::new(None),
             short_read_turns: ReadTurns::new(),
@@ -146,6 +152,12 @@ impl Node {
 
     pub(crate) fn follows(&self) -> JournalClient<Calls> {
         JournalClient::new(self.follows.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// For a follow that brings much, if there is a place: that is to be kept for as long as its stream.
+    pub(crate) fn wide_follows(&self) -> Option<(JournalClient<Calls>, OwnedSemaphorePermit)> {
+        let place = self.wide_follow_places.clone().try_acquire_owned().ok()?;
+        Some((JournalClient::new(self.wide_follows.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX), place))
     }
 
     pub(crate) fn snapshots(&self) -> SnapshotsClient<Calls> {

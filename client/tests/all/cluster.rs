@@ -9,10 +9,11 @@ use cairn_api::v1::cluster_server::{Cluster, ClusterServer};
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::{Cairn, Connector, Error};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-use tokio::sync::mpsc;
+use tokio::io::DuplexStream;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
+
+use crate::common::late_connection;
 
 /// A client whose every connection is taken and never answered, as by a process that is stopped.
 fn client_of_a_silent_node(deadline: Duration) -> Cairn {
@@ -65,31 +66,6 @@ fn client_of_late_nodes(cluster: &MemoryCairn, way: impl Fn(&str) -> (MemoryCair
         late_connection(node, address, lateness)
     };
     cluster.builder().connector(connector).build().unwrap()
-}
-
-async fn late_connection(node: MemoryCairn, address: String, lateness: Duration) -> io::Result<DuplexStream> {
-    let (mut from_node, mut to_node) = tokio::io::split(node.connect(address).await?);
-    let (near, far) = tokio::io::duplex(64 * 1024);
-    let (mut from_client, mut to_client) = tokio::io::split(far);
-    let (pieces, mut on_their_way) = mpsc::unbounded_channel();
-    tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_node).await });
-    tokio::spawn(async move {
-        let mut piece = vec![0; 16 * 1024];
-        while let Ok(len @ 1..) = from_node.read(&mut piece).await {
-            if pieces.send((Instant::now() + lateness, piece[..len].to_vec())).is_err() {
-                return;
-            }
-        }
-    });
-    tokio::spawn(async move {
-        while let Some((due, piece)) = on_their_way.recv().await {
-            tokio::time::sleep_until(due).await;
-            if to_client.write_all(&piece).await.is_err() {
-                return;
-            }
-        }
-    });
-    Ok(near)
 }
 
 #[tokio::test(start_paused = true)]

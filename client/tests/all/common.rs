@@ -1,11 +1,16 @@
 //! What tests of several kinds of calls share.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use cairn_client::memory::{Fault, MemoryCairn};
-use cairn_client::{Cairn, StoredEvent};
+use cairn_client::{Cairn, Connector, StoredEvent};
 use cairn_machine::Command;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 pub async fn events(cairn: &Cairn, name: &str) -> Vec<StoredEvent> {
     cairn.journal(name).unwrap().replay(..).start().collect_all().await.unwrap()
@@ -50,4 +55,30 @@ pub fn retried_after_a_foreign_one(
 /// The payloads "0", "1" and so on.
 pub fn numbered(count: usize) -> Vec<String> {
     (0..count).map(|index| index.to_string()).collect()
+}
+
+/// A connection on which all that the node says comes so late.
+pub async fn late_connection(node: MemoryCairn, address: String, lateness: Duration) -> io::Result<DuplexStream> {
+    let (mut from_node, mut to_node) = tokio::io::split(node.connect(address).await?);
+    let (near, far) = tokio::io::duplex(64 * 1024);
+    let (mut from_client, mut to_client) = tokio::io::split(far);
+    let (pieces, mut on_their_way) = mpsc::unbounded_channel();
+    tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_node).await });
+    tokio::spawn(async move {
+        let mut piece = vec![0; 16 * 1024];
+        while let Ok(len @ 1..) = from_node.read(&mut piece).await {
+            if pieces.send((Instant::now() + lateness, piece[..len].to_vec())).is_err() {
+                return;
+            }
+        }
+    });
+    tokio::spawn(async move {
+        while let Some((due, piece)) = on_their_way.recv().await {
+            tokio::time::sleep_until(due).await;
+            if to_client.write_all(&piece).await.is_err() {
+                return;
+            }
+        }
+    });
+    Ok(near)
 }

@@ -4,6 +4,7 @@ mod assuming;
 mod cluster;
 mod common;
 mod deadlines;
+mod far;
 mod hanging;
 mod overtaken;
 mod reading;

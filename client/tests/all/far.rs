@@ -1,0 +1,29 @@
+//! Clients that are far from their cluster.
+
+use std::time::Duration;
+
+use cairn_client::Position;
+use cairn_client::memory::MemoryCairn;
+use tokio::time::Instant;
+
+use crate::common::late_connection;
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_of_a_shard_gets_as_much_in_a_round_trip_as_a_replay_also_after_many_that_have_ended() {
+    const ROUND_TRIP: Duration = Duration::from_millis(100);
+    let (cluster, mebibytes) = (MemoryCairn::new(), 8);
+    let mut writer = cluster.client().journal("a").unwrap().claim().await.unwrap();
+    for _ in 0..16 * mebibytes {
+        writer.append(vec![7; 64 * 1024]).await.unwrap();
+    }
+    let node = cluster.clone();
+    let far = cluster.builder().connector(move |address| late_connection(node.clone(), address, ROUND_TRIP)).build().unwrap();
+    let shard = writer.journal().slice().shard(far.shards().await.unwrap());
+    for _ in 0..100 {
+        let mut at_the_end = far.follow_shard(shard, Position(u64::from(16 * mebibytes))).current().start();
+        assert!(at_the_end.next().await.unwrap().is_none());
+    }
+    let (mut follow, begun) = (far.follow_shard(shard, Position(0)).current().start(), Instant::now());
+    while follow.next().await.unwrap().is_some() {}
+    assert!(begun.elapsed() < 3 * mebibytes * ROUND_TRIP, "{:?}", begun.elapsed());
+}
