@@ -5,12 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_machine::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use cairn_machine::{Beginning, PersistenceId, Position, Refusal, ShardId, Slice, WriteOutcome, WriteReply};
 use futures::future::BoxFuture;
 use rand::RngCore;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::attempt::Failed;
@@ -19,7 +20,7 @@ use crate::connector::Connector;
 use crate::error::Error;
 use crate::follow::FollowShardRequest;
 use crate::journal::Journal;
-use crate::limits::{IN_FLIGHT_REQUEST_BYTES_MIN, UPLOADS_MAX};
+use crate::limits::{IN_FLIGHT_REQUEST_BYTES_MIN, SAVE_CALLS_BYTES_MAX, UPLOADS_MAX};
 use crate::listing::Journals;
 use crate::pipeline::RequestKind;
 use crate::request::Request;
@@ -54,9 +55,35 @@ struct Inner {
     /// In bytes: what may be in flight.
     admission: Arc<Semaphore>,
     admission_bytes_max: usize,
-    /// The turns of snapshots that travel in chunks, for each shard to which one did.
-    uploads: Mutex<BTreeMap<ShardId, Arc<Semaphore>>>,
+    /// For each shard to which a snapshot has travelled that is too large for a pipeline.
+    lanes: Mutex<BTreeMap<ShardId, Lanes>>,
     save_turns: SaveTurns,
+}
+
+/// Bounds the snapshots that are on their way to one shard: they share the link, and each try has its time.
+#[derive(Clone)]
+struct Lanes {
+    /// The turns of those that travel in chunks.
+    uploads: Arc<Semaphore>,
+    /// In bytes: those that are one call. Apart, as an upload keeps its turn for long.
+    calls: Arc<Semaphore>,
+}
+
+impl Lanes {
+    fn of_one_among(shards: u16) -> Self {
+        let calls_bytes_max = (SAVE_CALLS_BYTES_MAX / usize::from(shards)).max(SNAPSHOT_CHUNK_BYTES_MAX);
+        Self { uploads: Arc::new(Semaphore::new(UPLOADS_MAX)), calls: Arc::new(Semaphore::new(calls_bytes_max)) }
+    }
+}
+
+async fn within_half_of_the_time(
+    turn: impl Future<Output = Result<OwnedSemaphorePermit, AcquireError>>,
+    deadline: Instant,
+) -> Result<OwnedSemaphorePermit, Error> {
+    match tokio::time::timeout(deadline.saturating_duration_since(Instant::now()) / 2, turn).await {
+        Ok(turn) => Ok(turn.expect("never closed")),
+        Err(_) => Err(Error::Unavailable { message: "other large snapshots were on their way all the time".to_owned() }),
+    }
 }
 
 impl Cairn {
@@ -216,24 +243,34 @@ impl Cairn {
         persistence_id: &PersistenceId,
         deadline: Instant,
     ) -> Result<OwnedSemaphorePermit, Error> {
-        let shard = Slice::of(persistence_id).shard(self.until(deadline).shards().await?);
-        let turns = {
-            let mut uploads = self.inner.uploads.lock().unwrap_or_else(PoisonError::into_inner);
-            uploads.entry(shard).or_insert_with(|| Arc::new(Semaphore::new(UPLOADS_MAX))).clone()
-        };
-        let patience = deadline.saturating_duration_since(Instant::now()) / 2;
-        match tokio::time::timeout(patience, turns.acquire_owned()).await {
-            Ok(turn) => Ok(turn.expect("never closed")),
-            Err(_) => Err(Error::Unavailable { message: "other large snapshots were on their way all the time".to_owned() }),
-        }
+        let turn = self.lanes_of(persistence_id, deadline).await?.uploads.acquire_owned();
+        within_half_of_the_time(turn, deadline).await
+    }
+
+    /// The same for a snapshot that is one call of so many bytes: of many at once some would be given up half sent, and begin again.
+    pub(crate) async fn save_call_turn(
+        &self,
+        persistence_id: &PersistenceId,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<OwnedSemaphorePermit, Error> {
+        let bytes = u32::try_from(bytes.min(SNAPSHOT_CHUNK_BYTES_MAX)).expect("the bound is small");
+        let turn = self.lanes_of(persistence_id, deadline).await?.calls.acquire_many_owned(bytes);
+        within_half_of_the_time(turn, deadline).await
+    }
+
+    async fn lanes_of(&self, persistence_id: &PersistenceId, deadline: Instant) -> Result<Lanes, Error> {
+        let shards = self.until(deadline).shards().await?;
+        let mut lanes = self.inner.lanes.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(lanes.entry(Slice::of(persistence_id).shard(shards)).or_insert_with(|| Lanes::of_one_among(shards)).clone())
     }
 
     /// Waits until the uploads of large snapshots that have begun are over, and the chunks of those that were dropped are withdrawn, which is tried
     /// for five seconds. For a program that has dropped its saves and is about to end: else they keep their places in the shard for two minutes.
     pub async fn uploads_ended(&self) {
-        let shards: Vec<_> = self.inner.uploads.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
-        for turns in shards {
-            drop(turns.acquire_many(u32::try_from(UPLOADS_MAX).expect("they are few")).await);
+        let shards: Vec<_> = self.inner.lanes.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
+        for lanes in shards {
+            drop(lanes.uploads.acquire_many(u32::try_from(UPLOADS_MAX).expect("they are few")).await);
         }
     }
 
@@ -333,8 +370,8 @@ impl Builder {
     }
 
     /// How long one try may take before the call is tried again, perhaps elsewhere; 5 s by default,
-    /// an hour at most. That includes the time to send it, beside what else this client has on the way: on a slow link, large writes or many
-    /// snapshots at once need more, or each try is in vain. A read leaves a node that says nothing for 15 s, or for this time if it is longer,
+    /// an hour at most. That includes the time to send it, beside what else this client has on the way: on a slow link, large writes or
+    /// snapshots for many shards at once need more, or each try is in vain. A read leaves a node that says nothing for 15 s, or for this time if it is longer,
     /// and after half of its deadline at the latest.
     #[must_use]
     pub fn attempt_timeout(mut self, attempt_timeout: Duration) -> Self {
@@ -378,7 +415,7 @@ impl Builder {
             router: Arc::new(Router::new(self.endpoints, self.connector, self.attempt_timeout, seed, self.may_members_change)),
             admission: Arc::new(Semaphore::new(admission_bytes_max)),
             admission_bytes_max,
-            uploads: Mutex::default(),
+            lanes: Mutex::default(),
             save_turns: SaveTurns::default(),
         };
         Ok(Cairn { inner: Arc::new(inner), deadline: self.deadline })

@@ -67,7 +67,7 @@ pub struct Transfer {
 
 impl Journal {
     /// Saves a snapshot, replacing one at the same number: whole or not at all. One above 512 KiB travels in chunks; of these a client sends
-    /// four at a time to a shard, and the others wait for their turn, for half of their time at most.
+    /// four at a time to a shard, and the others wait for their turn, for half of their time at most. So do those above 16 KiB, of which 4 MiB are on their way, or 512 KiB to each of many shards.
     ///
     /// A client saves those of one journal one after the other, in the order of the calls: of several at one number the last one stays. One
     /// that was dropped, or whose outcome is [`Error::Unknown`], may still come behind those after it, but replaces none of them. The chunks of a
@@ -284,6 +284,8 @@ impl Journal {
                 _ => Err(Error::of_another_kind()),
             };
         }
+        let turn = self.client().save_call_turn(self.persistence_id(), request.encoded_len(), deadline).await;
+        let _turn = turn.map_err(|error| if *may_be_saved { Error::Unknown { message: error.to_string() } } else { error })?;
         let attempt = tries(request, |node, request| async move { node.snapshots().save(request).await });
         let saved = self.client().router().call_as_part(&self.target(), Effect::Command, may_be_saved, deadline, attempt).await?;
         SaveReply::try_from(saved).map_err(Error::unreadable)
