@@ -201,7 +201,7 @@ pub struct PersistRejected<E> {
 impl<E> PersistRejected<E> {
     /// Logs it, as its hook does by default.
     pub fn log(&self, persistence_id: &PersistenceId) {
-        tracing::error!(%persistence_id, error = %self.error, "events were rejected");
+        tracing::error!(?persistence_id, error = %self.error, "events were rejected");
     }
 }
 
@@ -234,7 +234,7 @@ impl<E> PersistFailure<'_, E> {
     pub fn log(&self, persistence_id: &PersistenceId) {
         let [first, behind @ ..] = &self.atomic_writes[..] else { return };
         tracing::error!(
-            %persistence_id,
+            ?persistence_id,
             outcome = ?first.outcome,
             numbers = ?first.numbers,
             events = first.events.len(),

@@ -386,7 +386,7 @@ impl<B: Behavior> Cell<B> {
         }
         match settings.stash_overflow {
             StashOverflow::Drop => {
-                tracing::warn!(persistence_id = %self.context.persistence_id(), "a command is dropped: the stash is full");
+                tracing::warn!(persistence_id = ?self.context.persistence_id(), "a command is dropped: the stash is full");
             }
             StashOverflow::Fail => self.end(Ending::Failed("the stash is full".to_owned())),
         }

@@ -86,7 +86,7 @@ impl<B: Behavior> Effect<B> {
     /// Akka: `Effect.unhandled`
     pub fn unhandled() -> Self {
         Self::step(Step::Run(Box::new(|_, context| {
-            tracing::debug!(persistence_id = %context.persistence_id(), "a command was not handled");
+            tracing::debug!(persistence_id = ?context.persistence_id(), "a command was not handled");
             Self::none()
         })))
     }

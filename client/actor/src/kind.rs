@@ -151,7 +151,10 @@ impl Supervision {
         }
         if *failures == self.restarts_max {
             let persistence_id = mailbox.persistence_id();
-            tracing::warn!(%persistence_id, "an actor is past its last restart: it is tried on, and drops its commands at each failure");
+            tracing::warn!(
+                ?persistence_id,
+                "an actor is past its last restart: it is tried on, and drops its commands at each failure"
+            );
         }
         let delay = self.backoff.delay(*failures, random);
         *failures = failures.saturating_add(1);

@@ -157,7 +157,7 @@ impl<S: 'static> Search<'_, S> {
                 Newest::Loaded(snapshot) => snapshot,
                 Newest::Damaged(error) => {
                     // Those before it cannot be asked for, as nobody knows its number.
-                    tracing::warn!(%persistence_id, %snapshots, %error, "a snapshot is damaged: all events are replayed");
+                    tracing::warn!(?persistence_id, ?snapshots, %error, "a snapshot is damaged: all events are replayed");
                     unusable.0.push(Unusable::Damaged(error));
                     break;
                 }
@@ -169,7 +169,7 @@ impl<S: 'static> Search<'_, S> {
                 Ok(state) => return Ok(Found { taken: Some((number, state)), unusable }),
                 Err(reason) => reason,
             };
-            tracing::warn!(%persistence_id, %snapshots, %number, reason, "a snapshot cannot be used: more events are replayed");
+            tracing::warn!(?persistence_id, ?snapshots, %number, reason, "a snapshot cannot be used: more events are replayed");
             unusable.0.push(Unusable::Refused { number: stands_for, reason });
             if number.0 == 0 || tried == TRIED_MAX && self.has_first_event().await? {
                 break;
@@ -196,7 +196,7 @@ impl<S: 'static> Search<'_, S> {
     /// The state of a snapshot, or why it is none.
     fn usable(&self, snapshot: Snapshot, accepts: impl Fn(&S, SequenceNumber) -> bool) -> Result<S, String> {
         if let Some(other) = self.other_source(&snapshot) {
-            return Err(format!("a view of {} has saved it: each view needs an id of its own", String::from_utf8_lossy(other)));
+            return Err(format!("a view of {:?} has saved it: each view needs an id of its own", String::from_utf8_lossy(other)));
         }
         let number = snapshot.info.sequence_number;
         let state = self.codec.decode(&snapshot.into()).map_err(|error| error.to_string())?;

@@ -193,7 +193,7 @@ fn tell<C, D: Clone, M: Clone>(
 ) -> Vec<C> {
     let Some(first) = deliveries.first() else { return Vec::new() };
     let Some(command) = command else {
-        tracing::warn!(%persistence_id, first = %first.id, count = deliveries.len(), "{what}");
+        tracing::warn!(?persistence_id, first = %first.id, count = deliveries.len(), "{what}");
         return Vec::new();
     };
     deliveries.chunks(TOLD_AT_ONCE_MAX).map(|some| command(some.to_vec())).collect()

@@ -168,9 +168,9 @@ impl RecoveryFailure {
     /// Logs it, as its hook does by default: as an error, unless the store was not reached. Of that the supervisor warns, once for each outage.
     pub fn log(&self, persistence_id: &PersistenceId) {
         if self.is_outage() {
-            tracing::debug!(%persistence_id, failure = %self, "recovery failed");
+            tracing::debug!(?persistence_id, failure = %self, "recovery failed");
         } else {
-            tracing::error!(%persistence_id, failure = %self, "recovery failed");
+            tracing::error!(?persistence_id, failure = %self, "recovery failed");
         }
     }
 
@@ -262,7 +262,7 @@ pub(crate) async fn recover<B: Behavior>(
         if let Some((number, mut usable)) = taken {
             behavior.after_snapshot(&mut usable);
             if behavior.outbox().is_some_and(|outbox| !outbox.take_met_snapshot()) {
-                tracing::warn!(%persistence_id, %number, "`after_snapshot` has restored no deliveries: if there were any, they are lost");
+                tracing::warn!(?persistence_id, %number, "`after_snapshot` has restored no deliveries: if there were any, they are lost");
             }
             state = Some(usable);
             replay.last = number;
@@ -407,7 +407,7 @@ impl<B: Behavior> Replay<'_, B> {
         self.lacks_first |= self.count == 0;
         if self.gaps <= GAPS_TOLD_MAX && self.kind.shared().history.is_kept() {
             let (persistence_id, from) = (self.persistence_id, self.last.0 + 1);
-            tracing::warn!(%persistence_id, from, %to, "no events have these numbers: if they were deleted, the state lacks them");
+            tracing::warn!(?persistence_id, from, %to, "no events have these numbers: if they were deleted, the state lacks them");
         }
     }
 

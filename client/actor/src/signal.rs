@@ -156,6 +156,6 @@ impl<S> Signal<S> {
             | Self::SnapshotsDeleted { .. }
             | Self::EventsDeleted { .. } => return,
         };
-        tracing::warn!(%persistence_id, %error, "{what}");
+        tracing::warn!(?persistence_id, %error, "{what}");
     }
 }

@@ -167,7 +167,7 @@ impl<B: Behavior> Supervisor<B> {
             let is_done_at_once = matches!(ending, Ending::DoneAtOnce);
             if std::mem::replace(&mut was_done_at_once, is_done_at_once) && is_done_at_once {
                 // What waits would start it for ever, each time with a claim.
-                tracing::debug!(persistence_id = %mailbox.persistence_id(), "commands are dropped: the actor stops before them");
+                tracing::debug!(persistence_id = ?mailbox.persistence_id(), "commands are dropped: the actor stops before them");
                 mailbox.clear();
             }
             match self.next(mailbox, ending, &mut failures).await {
@@ -233,7 +233,7 @@ impl<B: Behavior> Supervisor<B> {
 
     /// Drops what waits: whoever asked is told.
     fn give_up(&self, mailbox: &Mailbox<B::Command>, reason: StopReason) -> Next {
-        tracing::warn!(persistence_id = %mailbox.persistence_id(), ?reason, "an actor is given up");
+        tracing::warn!(persistence_id = ?mailbox.persistence_id(), ?reason, "an actor is given up");
         if !mailbox.can_rest() {
             mailbox.stop(reason);
             return Next::Over;
@@ -260,9 +260,9 @@ pub(crate) async fn back_off<C>(delay: Duration, mailbox: &Mailbox<C>) -> bool {
 
 fn tell_of_restart(persistence_id: &PersistenceId, reason: &str, delay: Duration, is_news: bool) {
     if is_news {
-        tracing::warn!(%persistence_id, reason, ?delay, "an actor failed and is started again");
+        tracing::warn!(?persistence_id, reason, ?delay, "an actor failed and is started again");
     } else {
-        tracing::debug!(%persistence_id, reason, ?delay, "an actor has still not reached its store");
+        tracing::debug!(?persistence_id, reason, ?delay, "an actor has still not reached its store");
     }
 }
 

@@ -198,7 +198,7 @@ pub enum UpdateFailure {
 impl UpdateFailure {
     /// Logs it, as its hook does by default.
     pub fn log(&self, ViewIds { persistence_id, view_id }: &ViewIds) {
-        tracing::error!(%persistence_id, %view_id, failure = %self, "a view was not updated");
+        tracing::error!(?persistence_id, ?view_id, failure = %self, "a view was not updated");
     }
 
     /// Whether the store was not reached, so that nothing is known to be wrong with the view.

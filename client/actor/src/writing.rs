@@ -121,7 +121,7 @@ async fn write_again(
             let is_open = may_be_stored && failure.outcome == PersistOutcome::NotStored;
             return Err(if is_open { WriteFailure { outcome: PersistOutcome::Unknown, ..failure } } else { failure });
         };
-        tracing::debug!(persistence_id = %write.persistence_id, %error, "a write is handed in again");
+        tracing::debug!(persistence_id = ?write.persistence_id, %error, "a write is handed in again");
         sleep_until(next).await;
         tries += 1;
         error = match system.store().write(&write).await {

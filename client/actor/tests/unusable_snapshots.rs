@@ -115,7 +115,7 @@ async fn snapshot_that_does_not_read_is_warned_of_once_and_all_events_are_replay
     let lines = warnings.lines();
     assert!(
         matches!(&lines[..], [line] if line.contains("WARN") && line.contains("a snapshot cannot be used: more events are replayed")
-            && line.contains("persistence_id=actor") && line.contains("number=2") && line.contains("not a state")),
+            && line.contains("persistence_id=\"actor\"") && line.contains("number=2") && line.contains("not a state")),
         "{lines:?}"
     );
 }
@@ -206,7 +206,7 @@ async fn snapshot_that_is_damaged_is_warned_of_and_all_events_are_replayed() {
     let lines = warnings.lines();
     assert!(
         matches!(&lines[..], [line] if line.contains("a snapshot is damaged: all events are replayed")
-            && line.contains("persistence_id=actor") && line.contains("a chunk is missing")),
+            && line.contains("persistence_id=\"actor\"") && line.contains("a chunk is missing")),
         "{lines:?}"
     );
 }

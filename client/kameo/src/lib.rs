@@ -149,7 +149,7 @@ impl<B: Behavior> Actor for Persistent<B> {
         let Err(error) = message.handle_dyn(self, myself, reply, stop).await else { return Ok(()) };
         match error.downcast_ref() {
             Some(PersistentError::Full) => {
-                tracing::warn!(persistence_id = %self.actor.persistence_id(), "no room for a command");
+                tracing::warn!(persistence_id = ?self.actor.persistence_id(), "no room for a command");
                 Ok(())
             }
             Some(PersistentError::Ended(StopReason::Done | StopReason::Superseded)) => {

@@ -109,7 +109,7 @@ where
             Ok(()) => {}
             // Whoever asked is told so, as the command is dropped.
             Err(TellError::Full(_)) => {
-                tracing::warn!(persistence_id = %running.actor().persistence_id(), "no room for a command")
+                tracing::warn!(persistence_id = ?running.actor().persistence_id(), "no room for a command")
             }
             // The actor is being stopped, with the reason.
             Err(TellError::Stopped(_)) => {}

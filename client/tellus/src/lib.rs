@@ -52,7 +52,7 @@ pub enum StoreError {
     #[error(transparent)]
     Cairn(#[from] Error),
     /// What is stored was not written by a tellus actor, or not by this version.
-    #[error("{persistence_id}: no event or snapshot of tellus: serializer {serializer_id}, manifest {manifest:?}")]
+    #[error("{persistence_id:?}: no event or snapshot of tellus: serializer {serializer_id}, manifest {manifest:?}")]
     Foreign {
         /// Whose.
         persistence_id: PersistenceId,
@@ -145,7 +145,10 @@ impl EventStore for CairnStore {
             events.push(read_event(journal.persistence_id(), stored.event)?);
         }
         match replayed.end().filter(|end| end.deleted_to.0 >= first) {
-            Some(end) => Err(Error::Gone { message: format!("{id}: its first {} events are deleted", end.deleted_to) }.into()),
+            Some(end) => {
+                Err(Error::Gone { message: format!("{:?}: its first {} events are deleted", id.to_string(), end.deleted_to) }
+                    .into())
+            }
             None => Ok(events),
         }
     }
@@ -163,7 +166,7 @@ impl SnapshotStore for CairnStore {
         let Some(before) = sequence_number.0.checked_sub(1) else { return Ok(()) };
         let superseded = Criteria { sequence_number_max: SequenceNumber(before), ..Criteria::LATEST };
         if let Err(error) = journal.delete_snapshots(superseded).await {
-            tracing::warn!(%id, %error, "superseded snapshots are kept until the next save");
+            tracing::warn!(id = id.to_string(), %error, "superseded snapshots are kept until the next save");
         }
         Ok(())
     }
@@ -179,7 +182,7 @@ impl SnapshotStore for CairnStore {
 fn unless_damaged<T>(id: &impl Display, loaded: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
     match loaded {
         Err(error @ Error::Damaged { .. }) => {
-            tracing::error!(%id, %error, "a snapshot is damaged: all events are replayed");
+            tracing::error!(id = id.to_string(), %error, "a snapshot is damaged: all events are replayed");
             Ok(None)
         }
         loaded => loaded,

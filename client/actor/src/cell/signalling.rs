@@ -22,7 +22,7 @@ impl<B: Behavior> Cell<B> {
         // Who is superseded waits no longer: what is stored is applied, and answered, before it ends.
         let ends_wait = (is_save && origin != Origin::Actor) || self.superseded.is_some();
         if let Some(oldest) = self.maintenance.hold(signal) {
-            tracing::warn!(persistence_id = %self.context.persistence_id(), "a signal is dropped: too many are kept back");
+            tracing::warn!(persistence_id = ?self.context.persistence_id(), "a signal is dropped: too many are kept back");
             oldest.log_failure(self.context.persistence_id());
         }
         if ends_wait && let Some(outcomes) = self.pending.end_wait_for_save() {

@@ -203,7 +203,7 @@ impl<S: 'static> DurableStates<S> {
         })?;
         // The change is made, and must not be called a failure.
         if let Err(error) = self.remove_before(persistence_id, offered).await {
-            tracing::warn!(%persistence_id, %error, "older revisions stay until the next change");
+            tracing::warn!(?persistence_id, %error, "older revisions stay until the next change");
         }
         Ok(())
     }

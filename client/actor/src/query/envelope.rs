@@ -39,7 +39,7 @@ pub enum QueryError {
     #[error(transparent)]
     Store(#[from] Error),
     /// An event cannot be read.
-    #[error("event {sequence_number} of {persistence_id}: {error}")]
+    #[error("event {sequence_number} of {persistence_id:?}: {error}")]
     Format {
         /// Whose event.
         persistence_id: PersistenceId,

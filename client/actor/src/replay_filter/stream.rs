@@ -84,15 +84,15 @@ impl FilteredEvents {
             self.anomalies += 1;
             let Self { persistence_id, mode, watch, .. } = self;
             match mode {
-                ReplayFilterMode::Fail => tracing::error!(%persistence_id, %anomaly, "replay filter: fail the replay"),
-                _ => tracing::warn!(%persistence_id, %mode, %anomaly, "replay filter: writers overlap"),
+                ReplayFilterMode::Fail => tracing::error!(?persistence_id, %anomaly, "replay filter: fail the replay"),
+                _ => tracing::warn!(?persistence_id, %mode, %anomaly, "replay filter: writers overlap"),
             }
             if let Some(watch) = watch {
                 watch(persistence_id, anomaly);
             }
         }
         if let (ReplayFilterMode::Fail, Some(anomaly)) = (self.mode, step.anomalies.first()) {
-            let message = format!("replay of {}: {anomaly}", self.persistence_id);
+            let message = format!("replay of {:?}: {anomaly}", self.persistence_id);
             self.end(Some(Error::Damaged { message }));
         }
     }
@@ -117,7 +117,7 @@ impl Stream for FilteredEvents {
             }
             match ready!(self.source.as_mut().poll_next(context)) {
                 Some(Ok(event)) => {
-                    tracing::trace!(persistence_id = %self.persistence_id, number = event.event.sequence_number.0, "replayed");
+                    tracing::trace!(persistence_id = ?self.persistence_id, number = event.event.sequence_number.0, "replayed");
                     if let Some(step) = self.filter.as_mut().map(|filter| filter.offer(event)) {
                         self.take(step);
                     }

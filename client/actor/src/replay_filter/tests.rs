@@ -217,7 +217,7 @@ fn a_stream_in_mode_fail_ends_with_damage() {
     let items = parse("1A 2A 3A 4A 4B 5B").into_iter().map(Ok).collect();
     let (delivered, ended, anomalies) = filtered(Fail, items);
     assert_eq!((delivered.as_str(), anomalies), ("1A 2A 3A", 1));
-    assert!(matches!(ended, Some(Error::Damaged { message }) if message.contains("replay of id: event 4")));
+    assert!(matches!(ended, Some(Error::Damaged { message }) if message.contains(r#"replay of "id": event 4"#)));
 }
 
 #[test]

@@ -104,12 +104,12 @@ impl<V: View> Cell<V> {
                 Ending::Unreached(reason) => (reason, view.mailbox().is_without_starter(), &mut failures.unreached),
             };
             if let Some(delay) = supervision.restart(count, goes_on, system.random(), view.mailbox()) {
-                tracing::warn!(%view_id, reason, ?delay, "a view failed and is started again");
+                tracing::warn!(?view_id, reason, ?delay, "a view failed and is started again");
                 if back_off(delay, view.mailbox()).await {
                     continue;
                 }
             }
-            tracing::warn!(%view_id, reason, "a view is given up");
+            tracing::warn!(?view_id, reason, "a view is given up");
             return view.mailbox().stop(StopReason::Failed(reason));
         }
     }
@@ -324,7 +324,7 @@ impl<V: View> Cell<V> {
     fn warn_of_gap(&mut self, from: u64, to: u64) {
         if !std::mem::replace(&mut self.has_met_gap, true) {
             let view_id = self.context.view_id();
-            tracing::warn!(%view_id, from, to, "no events have these numbers: if they were deleted, the view lacks them");
+            tracing::warn!(?view_id, from, to, "no events have these numbers: if they were deleted, the view lacks them");
         }
     }
 
@@ -493,7 +493,7 @@ impl<V: View> Cell<V> {
 
     fn put_aside(&mut self, message: V::Message) {
         if self.stash.put_aside(Letter::Message(message), self.kind.stash_room).is_err() {
-            tracing::warn!(view_id = %self.context.view_id(), "a message is dropped: the stash is full");
+            tracing::warn!(view_id = ?self.context.view_id(), "a message is dropped: the stash is full");
         }
     }
 }
@@ -506,5 +506,5 @@ async fn check_is_no_journal(store: &dyn Store, view_id: &PersistenceId, time_li
     if highest == SequenceNumber(0) {
         return Ok(());
     }
-    Err(Error::Invalid { message: format!("a view needs an id of its own: {view_id} is that of a journal with events") }.into())
+    Err(Error::Invalid { message: format!("a view needs an id of its own: {view_id:?} is that of a journal with events") }.into())
 }

@@ -250,7 +250,7 @@ impl ActorSystem {
         let persistence_id: PersistenceId = parse_persistence_id(persistence_id)?;
         let view_id = parse_persistence_id(view_id)?;
         if persistence_id == view_id {
-            let message = format!("the view of {persistence_id} needs an id of its own");
+            let message = format!("the view of {persistence_id:?} needs an id of its own");
             return Err(Error::Invalid { message });
         }
         let view = ViewRef::new(ViewIds { persistence_id, view_id }, kind.shared.mailbox_room);
