@@ -24,16 +24,36 @@ pub struct FormatError {
 pub type Refusal = Box<dyn std::error::Error + Send + Sync>;
 
 impl FormatError {
-    /// An error about a payload that is there.
+    /// An error about a payload that is there. Decoders quote what they find, and errors are logged: of a long message both ends are kept, and
+    /// control characters are escaped.
     #[must_use]
     pub fn about(payload: &Payload, message: impl Into<String>) -> Self {
-        Self { message: message.into(), serializer_id: payload.serializer_id, manifest: payload.manifest.clone() }
+        Self {
+            message: for_a_log_line(&message.into()),
+            serializer_id: payload.serializer_id,
+            manifest: payload.manifest.clone(),
+        }
     }
 
     /// A durable state keeps its last revision, also if that is a deletion: a journal without any may be that of an actor with snapshots.
     pub(crate) fn of_emptied_journal() -> Self {
         Self::about(&Payload::default(), "all events of the journal are deleted: it holds no durable state")
     }
+}
+
+fn for_a_log_line(message: &str) -> String {
+    /// At each end.
+    const KEPT_CHARACTERS: usize = 256;
+    let left_out = KEPT_CHARACTERS..message.chars().count().saturating_sub(KEPT_CHARACTERS);
+    let mut line = String::new();
+    for (place, character) in message.chars().enumerate() {
+        match character {
+            _ if left_out.contains(&place) => line.extend((place == left_out.start).then_some('…')),
+            control if control.is_control() => line.extend(control.escape_default()),
+            other => line.push(other),
+        }
+    }
+    line
 }
 
 /// One kind of value as bytes: the state of an actor, say.

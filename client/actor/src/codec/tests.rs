@@ -281,3 +281,15 @@ fn a_flattened_option_that_serde_cannot_read_comes_back_as_none_as_the_documents
     let back: Outer = Cbor.decode(&Cbor.encode(&Outer { inner }).expect("is taken")).expect("is read");
     assert_eq!(back.inner, None);
 }
+
+#[test]
+fn an_error_quotes_little_of_what_is_stored_and_nothing_that_ends_a_line() {
+    #[derive(Debug, serde::Serialize, serde::Deserialize)]
+    enum Known {
+        Only,
+    }
+    let stored = Json.encode(&"\n\u{1b}é".repeat(100_000)).unwrap();
+    let told = Codec::<Known>::decode(&Json, &stored).unwrap_err().to_string();
+    assert!(told.len() < 4_096 && !told.contains(char::is_control), "{told}");
+    assert!(told.starts_with("unknown variant") && told.contains("expected `Only`"), "{told}");
+}
