@@ -18,7 +18,7 @@ struct Counts {
 pub struct ReadsProgress {
     /// Whether any read is under way.
     pub is_under_way: bool,
-    /// How many have ended, however.
+    /// How many have ended, however; or steps of them.
     pub ended: u64,
 }
 
@@ -32,6 +32,12 @@ impl Reads {
     pub fn begin(&self) -> UnderWay {
         self.0.begun.fetch_add(1, Ordering::AcqRel);
         UnderWay(self.clone())
+    }
+
+    /// A read that is made of many has got one step further.
+    pub fn note_step(&self) {
+        self.0.begun.fetch_add(1, Ordering::AcqRel);
+        self.0.ended.fetch_add(1, Ordering::AcqRel);
     }
 
     /// How far they are.

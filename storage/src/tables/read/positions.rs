@@ -178,8 +178,10 @@ impl Inner {
             let mut step = index.step(self, &*table, page.next())?;
             looked_at += step.wanted.len();
             step.wanted.retain(|wanted| !wanted.is_removed());
-            keep_slices(self, &mut step.wanted, read.slices, |journal| finder.name(journal))?;
-            page.fill(&step, |wanted| finder.find(wanted))?;
+            keep_slices(self, &mut step.wanted, read.slices, |journal| {
+                finder.name(journal).inspect(|_| self.reads.note_look_up())
+            })?;
+            page.fill(&step, |wanted| finder.find(wanted).inspect(|_| self.reads.note_look_up()))?;
         }
         Ok(page.finish())
     }
@@ -207,6 +209,22 @@ mod tests {
         world.flush().await;
         world.reclaimed().await;
         assert!(finder.find(&wanted[1]).expect("nothing is damaged").is_none());
+    }
+
+    #[tokio::test]
+    async fn each_look_up_of_a_page_shows_that_the_disk_does_not_hang() {
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        for journal in 0..20 {
+            world.append(&format!("journal {journal}"), 1).await;
+        }
+        world.flush().await;
+        let ended = || world.tables().reads().iter().map(|reads| reads.ended).sum::<u64>();
+        // No journal is in those slices: only names are looked up.
+        for slices in [None, Some((1, 0))] {
+            let before = ended();
+            world.tables().read_positions(PositionsRead { slices, ..PositionsRead::ALL }).await.expect("reads");
+            assert!(ended() - before >= 20, "{slices:?}");
+        }
     }
 
     /// Writes of a megabyte, each with one small event that has a tag.

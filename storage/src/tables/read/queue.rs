@@ -84,6 +84,11 @@ impl ReadQueue {
         outcome.await.ok_or_else(ended)?
     }
 
+    /// A read by position has looked one thing up. It may look up thousands, which on a slow disk takes longer than one that hangs is waited for.
+    pub(crate) fn note_look_up(&self) {
+        self.by_position.reads.note_step();
+    }
+
     /// How far those of each size are.
     pub(crate) fn progress(&self) -> [ReadsProgress; 3] {
         [self.small_reads.progress(), self.large.reads.progress(), self.by_position.reads.progress()]
