@@ -69,7 +69,8 @@ impl WrittenShard {
             self.last = Some(up_to);
             self.first = None;
         } else {
-            self.first = Some(up_to.index + 1);
+            // A log may begin at any index, and so behind the purge.
+            self.first = self.first.max(Some(up_to.index + 1));
         }
     }
 }

@@ -362,6 +362,19 @@ fn a_commit_does_not_overtake_the_truncation_before_it() {
     ]);
 }
 
+#[test]
+fn a_log_opens_after_a_purge_below_its_first_entry() {
+    block_on(async {
+        let fs = MemoryFs::new();
+        let running = start(&fs, settings()).await;
+        append(&running.log.shard(A), entries(1, 5..8, 10)).await.expect("appended");
+        running.log.shard(A).purge(id(1, 2)).await.expect("purged");
+        running.shut_down().await;
+        let reopened = start(&fs, settings()).await;
+        assert_eq!(content(&reopened.log, A).await.expect("read").entries, entries(1, 5..8, 10));
+    });
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
