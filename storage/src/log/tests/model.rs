@@ -44,6 +44,15 @@ enum Step {
     CopyForward {
         shard: bool,
     },
+    /// Calls come while a copy waits for its read, or the writer for its sync.
+    Beside {
+        shard: bool,
+        sync: bool,
+        back: u8,
+        forward: Option<u8>,
+    },
+    /// For so long that the last batch is closed.
+    Idle,
     Settle,
     ShutDown,
     Kill,
@@ -77,7 +86,7 @@ fn shard_id(shard: bool) -> ShardId {
 }
 
 fn settings() -> LogSettings {
-    LogSettings { cache_bytes_max: 600, ..small() }
+    LogSettings { cache_bytes_max: 600, idle_close_after: Duration::from_secs(2), ..small() }
 }
 
 impl Driver {
@@ -109,6 +118,8 @@ impl Driver {
             Step::Committed { shard, back } => self.save_committed(shard, back),
             // A log that broke is found out when it settles.
             Step::CopyForward { shard } => drop(self.log().copy_forward(shard_id(shard)).await),
+            Step::Beside { shard, sync, back, forward } => self.call_beside_a_copy(shard, sync, back, forward).await,
+            Step::Idle => tokio::time::sleep(2 * settings().idle_close_after).await,
             Step::Settle => self.settle().await,
             Step::ShutDown => {
                 self.settle().await;
@@ -136,6 +147,24 @@ impl Driver {
                 self.crash(seed, again_after).await;
             }
         }
+    }
+
+    async fn call_beside_a_copy(&mut self, shard: bool, sync: bool, back: u8, forward: Option<u8>) {
+        let (log, fs) = (self.log(), self.fs.clone());
+        let hold = |held: bool| if sync { fs.hold_syncs(held) } else { fs.hold_reads(held) };
+        hold(true);
+        let meanwhile = async {
+            tokio::task::yield_now().await;
+            self.truncate(shard, back);
+            self.append(shard, 3, 100);
+            self.save_committed(shard, back % 4);
+            if let Some(forward) = forward {
+                self.purge(shard, forward);
+            }
+            tokio::task::yield_now().await;
+            hold(false);
+        };
+        drop(tokio::join!(biased; log.copy_forward(shard_id(shard)), meanwhile));
     }
 
     /// The disk works again.
@@ -324,6 +353,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (shard, any::<u8>()).prop_map(|(shard, vote)| Step::Vote { shard, vote }),
         3 => (shard, 0..6_u8).prop_map(|(shard, back)| Step::Committed { shard, back }),
         2 => shard.prop_map(|shard| Step::CopyForward { shard }),
+        3 => (shard, any::<bool>(), 0..9_u8, proptest::option::of(0..12_u8))
+            .prop_map(|(shard, sync, back, forward)| Step::Beside { shard, sync, back, forward }),
+        2 => Just(Step::Idle),
         4 => Just(Step::Settle),
         1 => Just(Step::ShutDown),
         1 => Just(Step::Kill),
