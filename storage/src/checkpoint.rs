@@ -153,4 +153,4 @@ fn next_frame(
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -18,7 +18,7 @@ use crate::memory_engine::{MemoryDisk, MemoryEngine};
 use crate::tables::tests::world::{Place, SHARD, World, check, delete, event, furnished, id, open, small, write, writer};
 use crate::tables::{MembershipChange, Tables, TablesError};
 
-pub(super) async fn frames(checkpoint: &Checkpoint) -> Vec<Bytes> {
+pub(crate) async fn frames(checkpoint: &Checkpoint) -> Vec<Bytes> {
     let mut frames = Vec::new();
     let mut cursor = Some(CheckpointCursor::default());
     while let Some(here) = cursor {
@@ -29,7 +29,7 @@ pub(super) async fn frames(checkpoint: &Checkpoint) -> Vec<Bytes> {
     frames
 }
 
-async fn install(tables: &Tables, frames: &[Bytes]) -> Result<CompleteCheckpoint, CheckpointError> {
+pub(crate) async fn install(tables: &Tables, frames: &[Bytes]) -> Result<CompleteCheckpoint, CheckpointError> {
     let mut install = tables.begin_install(0).await?;
     for frame in frames {
         install.write(frame.clone()).await?;

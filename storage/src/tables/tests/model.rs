@@ -18,6 +18,8 @@ enum Step {
     Flush,
     Join,
     Restart,
+    /// Goes on at a replica that had applied some of the entries, and gets a checkpoint.
+    Install(usize),
     Check,
 }
 
@@ -99,6 +101,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => Just(Step::Flush),
         2 => Just(Step::Join),
         2 => Just(Step::Restart),
+        1 => any::<usize>().prop_map(Step::Install),
         1 => Just(Step::Check),
     ];
     proptest::collection::vec(step, 1..40)
@@ -197,6 +200,7 @@ async fn run(place: Place, memtable_bytes_max: usize, steps: Vec<Step>) {
             Step::Flush => world.flush().await,
             Step::Join => world.join_positions(),
             Step::Restart => world.restart().await,
+            Step::Install(applied) => world.move_by_checkpoint(applied % (world.log.len() + 1)).await,
             Step::Check => world.check().await,
         }
     }

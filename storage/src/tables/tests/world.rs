@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::blocking::{Blocking, Job};
+use crate::checkpoint::tests::{frames, install};
 use crate::engine::Engine;
 use crate::engine::Scan;
 use crate::entry::EntryId;
@@ -135,6 +136,25 @@ impl World {
         while Arc::strong_count(&engine) > 1 {
             tokio::task::yield_now().await;
         }
+    }
+
+    /// Goes on at a replica that had applied so many entries and was read, and then gets a checkpoint.
+    pub(crate) async fn move_by_checkpoint(&mut self, entries: usize) {
+        let checkpoint = self.tables().checkpoint().await.expect("is made");
+        let (applied, frames) = (checkpoint.applied(), frames(&checkpoint).await);
+        drop(checkpoint);
+        self.stop().await;
+        self.place = if matches!(self.place, Place::Memory(_)) { Place::memory() } else { Place::fjall() };
+        self.start().await;
+        let mut behind = MemoryStore::new();
+        for Applied { entry, batch, .. } in &self.log[..entries] {
+            assert_eq!(self.tables().apply(*entry, Some(batch), None).await.expect("applies"), behind.apply(batch));
+        }
+        check_once(self.tables(), &behind).await;
+        if applied > self.tables().applied() {
+            self.tables().switch(install(self.tables(), &frames).await.expect("is whole")).await.expect("switches");
+        }
+        self.catch_up().await;
     }
 
     /// Applies the log's entries that the tables do not have.
