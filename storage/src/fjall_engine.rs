@@ -146,20 +146,12 @@ impl Shared {
 
     /// Names a call that failed.
     fn failed(&self, operation: &'static str) -> impl Fn(fjall::Error) -> EngineError + '_ {
-        move |error| match error {
-            fjall::Error::Poisoned => self.merge_failed(operation, error.into()),
-            error => self.judge(operation, error.into()),
-        }
+        move |error| self.judge(operation, error.into())
     }
 
-    /// The same of a merge in the background. What has stopped one of its own fjall does not say; one that filled the disk leaves there what it wrote.
-    fn merge_failed(&self, operation: &'static str, failure: Failure) -> EngineError {
-        self.judge(operation, Failure { is_full_disk: failure.is_full_disk || self.is_room_short(), ..failure })
-    }
-
-    /// Damage is the reason unless the disk is full.
+    /// Damage is the reason unless the disk is full. A merge that has filled it leaves there what it wrote.
     fn judge(&self, operation: &'static str, Failure { reason, is_full_disk }: Failure) -> EngineError {
-        if is_full_disk {
+        if is_full_disk.unwrap_or_else(|| self.room.free_bytes(&self.tables_dir) < FREE_BYTES_MIN) {
             return EngineError::Failed { operation, reason };
         }
         self.suspicion.raise();
@@ -167,10 +159,6 @@ impl Shared {
             "{reason}; start the node again: it checks every file of its tables then, and if one is wrong gets them anew from another node, if there is one"
         );
         EngineError::Failed { operation, reason }
-    }
-
-    fn is_room_short(&self) -> bool {
-        self.room.free_bytes(&self.tables_dir) < FREE_BYTES_MIN
     }
 }
 
@@ -475,7 +463,7 @@ impl Table for FjallTable {
     }
 
     fn check(&self) -> Result<(), EngineError> {
-        self.merger.failure().map_or(Ok(()), |failure| Err(self.shared.merge_failed(MERGE, failure)))
+        self.merger.failure().map_or(Ok(()), |failure| Err(self.shared.judge(MERGE, failure)))
     }
 
     fn scrub(&self, draw: usize) -> Scrub {

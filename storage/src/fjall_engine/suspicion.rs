@@ -13,13 +13,15 @@ use super::compacting::is_full_disk;
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
     pub reason: String,
-    /// Whether the system has said that there is no room: under a quota, or without inodes, it does so on a disk that looks empty.
-    pub is_full_disk: bool,
+    /// Whether the system has said that there is no room: under a quota, or without inodes, it does so on a disk that looks empty. None: it is not
+    /// known, as fjall does not say what has stopped a merge of its own.
+    pub is_full_disk: Option<bool>,
 }
 
 impl From<fjall::Error> for Failure {
     fn from(error: fjall::Error) -> Self {
-        Self { reason: error.to_string(), is_full_disk: is_full_disk(&error) }
+        let is_told = !matches!(error, fjall::Error::Poisoned);
+        Self { reason: error.to_string(), is_full_disk: is_told.then(|| is_full_disk(&error)) }
     }
 }
 

@@ -194,8 +194,18 @@ fn one_that_has_met_a_quota_on_a_disk_with_room_is_not() {
     let dir = parent.path().join("tables");
     let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens").with_free_bytes(|_| Ok(u64::MAX));
     let over_quota = fjall::Error::Storage(fjall::LsmError::Io(std::io::ErrorKind::QuotaExceeded.into()));
-    let told = engine.shared.merge_failed(MERGE, over_quota.into());
+    let told = engine.shared.judge(MERGE, over_quota.into());
     assert!(told.to_string().contains("QuotaExceeded") && !Suspicion::of(&dir).is_raised(), "{told}");
+}
+
+#[test]
+fn one_that_has_met_damage_on_a_full_disk_is() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let dir = parent.path().join("tables");
+    let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens").with_free_bytes(|_| Ok(0));
+    let cut = fjall::Error::Storage(fjall::LsmError::Io(std::io::ErrorKind::UnexpectedEof.into()));
+    drop(engine.shared.judge(MERGE, cut.into()));
+    assert!(Suspicion::of(&dir).is_raised());
 }
 
 #[cfg(target_os = "linux")]
