@@ -16,6 +16,10 @@ use crate::exit::Stop;
 
 /// Of a new file: what any has, as far as the process's mask lets it.
 const PERMISSIONS: u32 = 0o666;
+/// The part of those that is the owner's.
+const OWNER: u32 = 0o600;
+/// And that of those who are not in its group.
+const OTHERS: u32 = 0o006;
 /// As many as Linux follows.
 const LINKS_MAX: usize = 40;
 
@@ -56,13 +60,15 @@ impl Destination {
             let file = File::options().append(true).open(&path)?;
             return Ok(Self { path, out: Out::Direct(file) });
         }
-        // What only its owner may read stays so.
-        let mode = found.as_ref().map(Metadata::permissions).map_or(PERMISSIONS, |found| found.mode() & PERMISSIONS);
+        let mode = if found.is_some() { OWNER } else { PERMISSIONS };
         let beside = tempfile::Builder::new().prefix(".cairn-").permissions(Permissions::from_mode(mode)).tempfile_in(dir);
         // The file itself may be writable, as one that is handed into a container is.
         let beside = beside.map_err(|error| {
             io::Error::other(format!("it is made beside its place, in a folder that must be writable: {error}"))
         })?;
+        if let Some(found) = &found {
+            let_the_same_ones_read(beside.as_file(), found);
+        }
         Ok(Self { path, out: Out::Beside(beside) })
     }
 
@@ -86,6 +92,15 @@ impl Destination {
         };
         finished.with_context(|| format!("write {}", self.path.display()))
     }
+}
+
+/// Gives a file the group and the permissions of the one that it replaces. Another group gets no more than anybody; without permissions of our
+/// choice it stays its owner's alone.
+fn let_the_same_ones_read(file: &File, replaced: &Metadata) {
+    let mode = replaced.mode() & PERMISSIONS;
+    let is_same_group = std::os::unix::fs::fchown(file, None, Some(replaced.gid())).is_ok();
+    let allowed = if is_same_group { PERMISSIONS } else { OWNER | (mode & OTHERS) << 3 | OTHERS };
+    drop(file.set_permissions(Permissions::from_mode(mode & allowed)));
 }
 
 /// A mount point, as a file that is handed into a container is, cannot be replaced: it is written over.
@@ -167,6 +182,18 @@ mod tests {
         assert_eq!(std::fs::read(&file).expect("it is there"), b"after");
         assert_eq!(std::fs::metadata(&file).expect("it is there").permissions().mode() & 0o777, 0o600);
         assert!(std::fs::symlink_metadata(&link).expect("it is there").is_symlink());
+    }
+
+    #[test]
+    fn it_is_read_by_the_same_group() {
+        let file = NamedTempFile::new().expect("a temporary file");
+        file.as_file().set_permissions(Permissions::from_mode(0o640)).expect("the file is ours");
+        // Only root may give it just any.
+        drop(std::os::unix::fs::chown(file.path(), None, Some(4_242)));
+        let readers = || std::fs::metadata(file.path()).map(|found| (found.gid(), found.mode())).expect("it is there");
+        let before = readers();
+        write_whole(file.path(), b"after");
+        assert_eq!(readers(), before);
     }
 
     fn write_whole(path: &Path, bytes: &[u8]) {
