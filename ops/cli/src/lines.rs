@@ -18,6 +18,8 @@ use cairn_machine::{Event, Payload, PersistenceId, SequenceNumber, StoredEvent};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
+use crate::output::one_line;
+
 /// The serializer of a payload made from `timestamp_ms` and `event`. Persisted: never reuse.
 pub const LINE_SERIALIZER_ID: i32 = 0;
 /// The manifest of a payload made from `timestamp_ms` and `event`. Persisted: never reuse.
@@ -125,7 +127,7 @@ pub enum LineError {
 impl From<serde_json::Error> for LineError {
     /// Whoever reads lines of a file says which one it is: to its reader each is the first.
     fn from(error: serde_json::Error) -> Self {
-        Self::Json(error.to_string().replace(" at line 1 column ", " at column "))
+        Self::Json(one_line(&error.to_string().replace(" at line 1 column ", " at column ")))
     }
 }
 
@@ -299,5 +301,11 @@ mod tests {
             let found = Line::parse(text).expect_err(text).to_string();
             assert!(found.contains(expected) && !found.contains(" line "), "{text}: {found}");
         }
+    }
+
+    #[test]
+    fn the_name_of_an_unknown_field_moves_no_cursor() {
+        let told = Line::parse(r#"{"\u001b[2J\nforged":1}"#).expect_err("there is no such field").to_string();
+        assert!(told.contains("forged") && !told.contains(char::is_control), "{told:?}");
     }
 }

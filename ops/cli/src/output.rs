@@ -121,7 +121,7 @@ fn table(columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Table {
 }
 
 /// Text in which nothing moves the terminal's cursor: names and payloads come from anybody.
-fn one_line(text: &str) -> String {
+pub fn one_line(text: &str) -> String {
     text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
 }
 
