@@ -70,6 +70,12 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether it has something to do when it is asked to stop, beyond what dropping it does.
+    pub fn goes_on_after_a_signal(&self) -> bool {
+        use snapshot::SnapshotCommand::{Import, Save};
+        matches!(self, Self::Demo(_) | Self::Dev(_) | Self::Node(_) | Self::Snapshot(Save(_) | Import { .. }))
+    }
+
     /// Those of the [common options](Shared) that mean nothing to it.
     fn unheeded_options(&self) -> &'static [&'static str] {
         match self {

@@ -119,14 +119,12 @@ fn delete_bound(text: &str) -> Result<DeleteBound, String> {
 /// What the cluster refused, or why it could not answer.
 pub async fn run(command: &JournalCommand, shared: &Shared) -> anyhow::Result<()> {
     match command {
-        JournalCommand::Append(arguments) => signals::until_killed(append::run(arguments, shared)).await,
-        JournalCommand::Read(arguments) => signals::until_killed(read::read(arguments, shared)).await,
+        JournalCommand::Append(arguments) => append::run(arguments, shared).await,
+        JournalCommand::Read(arguments) => read::read(arguments, shared).await,
         JournalCommand::Tail(arguments) => signals::unless_stopped(read::tail(arguments, shared)).await,
-        JournalCommand::Highest { persistence_id } => signals::until_killed(highest(persistence_id, shared)).await,
-        JournalCommand::DeleteTo { persistence_id, to, permanent } => {
-            signals::until_killed(delete_to(persistence_id, *to, *permanent, shared)).await
-        }
-        JournalCommand::Ls { prefix, limit } => signals::until_killed(list(prefix, *limit, shared)).await,
+        JournalCommand::Highest { persistence_id } => highest(persistence_id, shared).await,
+        JournalCommand::DeleteTo { persistence_id, to, permanent } => delete_to(persistence_id, *to, *permanent, shared).await,
+        JournalCommand::Ls { prefix, limit } => list(prefix, *limit, shared).await,
         JournalCommand::Import { file, in_flight } => {
             signals::unless_stopped(transfer::import_file(file, *in_flight, shared)).await
         }

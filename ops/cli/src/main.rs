@@ -50,7 +50,10 @@ fn start(arguments: &Arguments) -> anyhow::Result<()> {
     // One thread: measured best for a node, whose work is many small steps that share state; the log and the tables have
     // threads of their own.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
-    let result = runtime.block_on(run(arguments));
+    let result = runtime.block_on(async {
+        let running = Box::pin(run(arguments));
+        if arguments.command.goes_on_after_a_signal() { running.await } else { signals::until_killed(running).await }
+    });
     // A blocked read of standard input must not hold up the end.
     runtime.shutdown_background();
     result
@@ -63,7 +66,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         Command::Dev(dev) => dev::run(dev).await,
         Command::Node(node) => node::run(node).await,
         Command::Config(config) => config::run(config, shared.output),
-        Command::Cluster(cluster) => signals::until_killed(cluster::run(cluster, shared)).await,
+        Command::Cluster(cluster) => cluster::run(cluster, shared).await,
         Command::Journal(journal) => journal::run(journal, shared).await,
         Command::Snapshot(snapshot) => snapshot::run(snapshot, shared).await,
         Command::Bench(bench) => signals::unless_stopped(bench::run(bench, shared)).await,

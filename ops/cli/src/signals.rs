@@ -36,7 +36,7 @@ pub async fn unless_stopped<T>(work: impl Future<Output = anyhow::Result<T>>) ->
     }
 }
 
-/// Does work that has nothing to clear away, and that a signal ends as it does any program. The first process of a container is spared what a signal
+/// Does work that a signal ends as it does any program, unless that listens itself. The first process of a container is spared what a signal
 /// does by default: it has to listen.
 ///
 /// # Errors

@@ -201,10 +201,8 @@ pub async fn run(command: &SnapshotCommand, shared: &Shared) -> anyhow::Result<(
         SnapshotCommand::Load { persistence_id, file, bounds } => {
             signals::unless_stopped(load(persistence_id, file, bounds, shared)).await
         }
-        SnapshotCommand::Ls { persistence_id, bounds } => signals::until_killed(list(persistence_id, bounds, shared)).await,
-        SnapshotCommand::Delete { persistence_id, which, bounds } => {
-            signals::until_killed(delete(persistence_id, which, bounds, shared)).await
-        }
+        SnapshotCommand::Ls { persistence_id, bounds } => list(persistence_id, bounds, shared).await,
+        SnapshotCommand::Delete { persistence_id, which, bounds } => delete(persistence_id, which, bounds, shared).await,
         SnapshotCommand::Import { file } => {
             or_withdraw(async |connected| transfer::import_file(file, shared, connected).await).await
         }
