@@ -39,15 +39,7 @@ pub enum Order {
 /// with the number up to which an import's events are to be deleted. By position a hole at the end is not known from what was written later.
 pub type Holes = BTreeMap<PersistenceId, SequenceNumber>;
 
-/// What an export has written.
-pub struct Exported {
-    /// How many events.
-    pub events: u64,
-    /// See there.
-    pub holes: Holes,
-}
-
-/// Writes the events of all journals with a prefix.
+/// Writes the events of all journals with a prefix, and says how many they were.
 ///
 /// # Errors
 /// Why they cannot be read, or written.
@@ -56,12 +48,13 @@ pub async fn export(
     prefix: &str,
     order: Order,
     out: &mut impl Write,
+    holes: &mut Holes,
     progress: impl Fn(u64),
-) -> Result<Exported> {
+) -> Result<u64> {
     let mut writer = LineWriter::new(out, progress);
     match order {
-        Order::Id => by_id(source, prefix, &mut writer).await?,
-        Order::Position => by_position(source, prefix, &mut writer).await?,
+        Order::Id => by_id(source, prefix, &mut writer, holes).await?,
+        Order::Position => by_position(source, prefix, &mut writer, holes).await?,
     }
     writer.finish()
 }
@@ -114,7 +107,12 @@ impl Losses {
     }
 }
 
-async fn by_id<W: Write, P: Fn(u64)>(source: &Source, prefix: &str, writer: &mut LineWriter<'_, W, P>) -> Result<()> {
+async fn by_id<W: Write, P: Fn(u64)>(
+    source: &Source,
+    prefix: &str,
+    writer: &mut LineWriter<'_, W, P>,
+    holes: &mut Holes,
+) -> Result<()> {
     let journals = source.journals(prefix).into_stream().map_ok(|journal| journal.persistence_id);
     let begin = |persistence_id: PersistenceId| async move {
         let mut events = Events::new(source, persistence_id);
@@ -125,7 +123,7 @@ async fn by_id<W: Write, P: Fn(u64)>(source: &Source, prefix: &str, writer: &mut
     let mut begun = std::pin::pin!(journals.map_ok(begin).try_buffered(REPLAYS_AHEAD));
     while let Some((first, events)) = begun.try_next().await? {
         if let Some(first) = first {
-            events.write_from(first, writer).await?;
+            events.write_from(first, writer, holes).await?;
         }
     }
     Ok(())
@@ -149,7 +147,12 @@ impl<'a> Events<'a> {
     }
 
     /// Writes the event that was read first, and all behind it.
-    async fn write_from<W: Write, P: Fn(u64)>(mut self, first: StoredEvent, writer: &mut LineWriter<'_, W, P>) -> Result<()> {
+    async fn write_from<W: Write, P: Fn(u64)>(
+        mut self,
+        first: StoredEvent,
+        writer: &mut LineWriter<'_, W, P>,
+        holes: &mut Holes,
+    ) -> Result<()> {
         let lines_before = writer.count;
         writer.write(&Line::of(&self.persistence_id, first))?;
         loop {
@@ -159,7 +162,7 @@ impl<'a> Events<'a> {
                 writer.take_back_last_write_of(&self.persistence_id);
                 if writer.count > lines_before {
                     let goes_on_at = next.as_ref().map_or(self.from, |event| event.event.sequence_number);
-                    writer.holes.insert(self.persistence_id.clone(), SequenceNumber(goes_on_at.0 - 1));
+                    holes.insert(self.persistence_id.clone(), SequenceNumber(goes_on_at.0 - 1));
                 }
             }
             let Some(event) = next else { return Ok(()) };
@@ -209,7 +212,12 @@ impl Met {
     }
 }
 
-async fn by_position<W: Write, P: Fn(u64)>(source: &Source, prefix: &str, writer: &mut LineWriter<'_, W, P>) -> Result<()> {
+async fn by_position<W: Write, P: Fn(u64)>(
+    source: &Source,
+    prefix: &str,
+    writer: &mut LineWriter<'_, W, P>,
+    holes: &mut Holes,
+) -> Result<()> {
     let mut exported = BTreeMap::<PersistenceId, Met>::new();
     for shard in 0..source.shards().await? {
         let mut events = source.shard(ShardId(shard));
@@ -221,7 +229,7 @@ async fn by_position<W: Write, P: Fn(u64)>(source: &Source, prefix: &str, writer
             }
         }
     }
-    overtaken(source, prefix, &exported, writer).await
+    overtaken(source, prefix, &exported, writer, holes).await
 }
 
 /// Sees to the journals whose events were deleted before their turn. Some have a hole. Of others the next events came behind the end of their
@@ -231,15 +239,16 @@ async fn overtaken<W: Write, P: Fn(u64)>(
     prefix: &str,
     exported: &BTreeMap<PersistenceId, Met>,
     writer: &mut LineWriter<'_, W, P>,
+    holes: &mut Holes,
 ) -> Result<()> {
     let mut journals = source.journals(prefix);
     while let Some(Listing { persistence_id, known, .. }) = journals.next().await? {
         if let Some(met) = exported.get(&persistence_id) {
-            writer.holes.extend(met.hole(known.deleted_to).map(|deleted_to| (persistence_id, deleted_to)));
+            holes.extend(met.hole(known.deleted_to).map(|deleted_to| (persistence_id, deleted_to)));
         } else if (1..known.highest.0).contains(&known.deleted_to.0) {
             let mut events = Events::new(source, persistence_id);
             if let Some(first) = events.next().await? {
-                events.write_from(first, writer).await?;
+                events.write_from(first, writer, holes).await?;
             }
         }
     }
@@ -251,7 +260,6 @@ struct LineWriter<'a, W, P> {
     buffer: Vec<u8>,
     last: Option<LastWrite>,
     count: u64,
-    holes: Holes,
     progress: P,
 }
 
@@ -267,7 +275,7 @@ struct LastWrite {
 
 impl<'a, W: Write, P: Fn(u64)> LineWriter<'a, W, P> {
     fn new(out: &'a mut W, progress: P) -> Self {
-        Self { out, buffer: Vec::with_capacity(BUFFER_BYTES), last: None, count: 0, holes: Holes::new(), progress }
+        Self { out, buffer: Vec::with_capacity(BUFFER_BYTES), last: None, count: 0, progress }
     }
 
     fn write(&mut self, line: &Line) -> Result<()> {
@@ -298,10 +306,10 @@ impl<'a, W: Write, P: Fn(u64)> LineWriter<'a, W, P> {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<Exported> {
+    fn finish(mut self) -> Result<u64> {
         self.flush()?;
         self.out.flush()?;
-        Ok(Exported { events: self.count, holes: self.holes })
+        Ok(self.count)
     }
 }
 
@@ -341,7 +349,7 @@ mod tests {
                 writer.write(&Line { persistence_id, write: SequenceNumber(write), event }).expect("memory takes it");
             }
         }
-        assert_eq!(writer.finish().expect("memory takes it").events, 19);
+        assert_eq!(writer.finish().expect("memory takes it"), 19);
         let lines: Vec<_> = pieces.0.iter().map(|piece| piece.iter().filter(|&&byte| byte == b'\n').count()).collect();
         assert_eq!(lines, [10, 8, 1]);
     }
@@ -355,8 +363,10 @@ mod tests {
     /// The lines of an export of a long journal and of others, which are changed when it has begun; and the numbers of its holes.
     async fn exported_under(cluster: &MemoryCairn, order: Order, change: impl Future<Output = ()>) -> (Vec<Line>, Vec<u64>) {
         let mut out = Meddling { change: Some(change), lines: Vec::new() };
-        let Exported { events, holes } =
-            export(&Source::cluster(cluster.client()), "", order, &mut out, |_| {}).await.expect("a deletion is no failure");
+        let mut holes = Holes::new();
+        let events = export(&Source::cluster(cluster.client()), "", order, &mut out, &mut holes, |_| {})
+            .await
+            .expect("a deletion is no failure");
         let text = String::from_utf8(out.lines).expect("lines are text");
         assert_eq!(text.lines().count() as u64, events);
         let lines = text.lines().map(|line| Line::parse(line).expect("a good line"));

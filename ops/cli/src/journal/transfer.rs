@@ -107,9 +107,7 @@ pub async fn export_file(file: &Path, prefix: &str, order: Order, from: &FromNod
     let before = before.context("list the journals")?;
     let mut holes = Holes::new();
     let exported = exported_file::write(to, file, "events", async |mut out, told| {
-        let exported = export(&source, prefix, order, &mut out, told).await?;
-        holes = exported.holes;
-        Ok(exported.events)
+        export(&source, prefix, order, &mut out, &mut holes, told).await
     });
     let events = exported.await?;
     // First: where nobody reads the result the command ends with that.
