@@ -54,7 +54,7 @@ pub enum SnapshotCommand {
         #[command(flatten)]
         bounds: Bounds,
     },
-    /// Save snapshots from JSON lines, each in place of one at the same number. No actor or reader must run until it has ended well; running it again is safe.
+    /// Save snapshots from JSON lines, each in place of one at the same number. No actor or reader must run until it has ended well; running it again is safe, but brings back those that were deleted since.
     #[command(after_long_help = transfer::FORMAT)]
     Import {
         /// The file; `-` is standard input.
