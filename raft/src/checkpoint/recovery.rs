@@ -51,8 +51,12 @@ pub(crate) async fn make_good(
     }
     // Also after a crash between the switch to a checkpoint and the cut.
     let Some(applied) = tables.applied() else { return Ok(()) };
-    let followed = follow_tables(log, applied).await;
-    followed.map_err(|error| StartError::Broken { shard: settings.shard, reason: format!("cut the log: {error}") })
+    let broken = |what: &str, error: LogError| StartError::Broken { shard: settings.shard, reason: format!("{what}: {error}") };
+    // Else it could be elected in an earlier term than that of its last entry: nothing would be committed, and the log not open again.
+    if raise_vote(log, Ballot::new(applied.term, applied.leader)).await.map_err(|error| broken("raise the vote", error))? {
+        tracing::error!(shard = %settings.shard, %applied, "the log is an older copy than the tables: what came behind them is lost here");
+    }
+    follow_tables(log, applied).await.map_err(|error| broken("cut the log", error))
 }
 
 /// Asks peers in turn until one gives a checkpoint that reaches to where the log is purged.
@@ -160,11 +164,15 @@ impl Offer {
 ///
 /// Nobody is granted anything by that: a candidate's log is looked at all the same. Nor is it a vote for one that has won, so that a leader
 /// still finds an older copy out.
-async fn raise_vote(log: &ShardLog, Ballot { leader_id, .. }: Ballot) -> Result<(), LogError> {
+/// Says whether the vote was lower.
+async fn raise_vote(log: &ShardLog, Ballot { leader_id, .. }: Ballot) -> Result<bool, LogError> {
     let ballot = Ballot::new(leader_id.term, leader_id.node_id);
     // One that cannot be read is for consensus to find.
     let is_behind = log.state().vote.is_none_or(|vote| decode_ballot(&vote).is_ok_and(|voted| voted < ballot));
-    if is_behind { log.save_vote(encode_ballot(&ballot)).await } else { Ok(()) }
+    if is_behind {
+        log.save_vote(encode_ballot(&ballot)).await?;
+    }
+    Ok(is_behind)
 }
 
 /// Makes a log that lacks the last entry applied go on behind that. Where it holds another one there, that one was never committed, and

@@ -45,6 +45,26 @@ async fn a_follower_with_an_older_copy_of_its_log_stops_and_the_others_go_on() {
     world.converge_on(&others, "a", &(1..=25).collect::<Vec<_>>()).await;
 }
 
+/// As where the two are volumes of their own, and only one has gone back.
+#[tokio::test]
+async fn an_only_node_goes_on_behind_tables_that_are_of_later_terms_than_its_log() {
+    let mut world = World::born(1).await;
+    let copy = world.nodes[0].copy_log();
+    for number in 1..=4 {
+        world.nodes[0].kill();
+        world.start(0).await;
+        world.write("a", number).await;
+    }
+    world.nodes[0].group().tables().flush().await.expect("flushes");
+    world.nodes[0].kill();
+    world.nodes[0].put_log_back(copy);
+    world.start(0).await;
+    tokio::time::timeout(Duration::from_secs(20), world.write("a", 5)).await.expect("it commits");
+    world.nodes[0].kill();
+    world.start(0).await;
+    world.converge("a", &[1, 2, 3, 4, 5]).await;
+}
+
 #[tokio::test]
 async fn a_node_that_comes_back_with_its_own_files_holds_what_it_acknowledged() {
     let mut world = World::born_calm(3).await;
