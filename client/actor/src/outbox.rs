@@ -112,7 +112,8 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
     /// Akka: `deliver`, `Deliver`
     ///
     /// # Errors
-    /// [`TooManyUnconfirmed`]; see [`has_room`](Self::has_room), to be asked before the event is persisted.
+    /// [`TooManyUnconfirmed`]; see [`has_room`](Self::has_room), to be asked before the event is persisted. With a limit of redeliveries
+    /// a replay takes the message all the same: an actor that goes on behind this error has other ids than its next incarnation.
     ///
     /// # Panics
     /// If [`Behavior::outbox`](crate::Behavior::outbox) has not given this outbox when the recovery began: no message would ever be sent.
@@ -124,7 +125,8 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
         Ok(())
     }
 
-    /// The receiver has confirmed a message: whether it was waiting.
+    /// The receiver has confirmed a message: whether it was waiting. One that was given up is not, but in a replay it is: let nothing that
+    /// is delivered depend on that.
     ///
     /// Akka: `confirmDelivery`, `ConfirmDelivery`
     pub fn confirm(&mut self, id: DeliveryId) -> bool {
