@@ -354,6 +354,13 @@ async fn take_directory(
     begun.lock.get_or_init(|| lock.into());
     condemned::check(&*parts.fs, dir).await?;
     if let Some(identity) = identity::read(&*parts.fs, dir, settings).await? {
+        // No reason to refuse: a volume may be all the room that there is for a copy.
+        if let Err(identity::IdentityError::Nested { path }) = identity::check_holds_none(&*parts.fs, dir).await {
+            tracing::warn!(
+                path,
+                "another data directory lies within this one, and is not used: was a copy put one level too deep?"
+            );
+        }
         return Ok(identity);
     }
     if !settings.cluster.join {

@@ -65,6 +65,18 @@ fn a_node_that_is_still_starting_ends_in_good_order_on_a_signal() {
 }
 
 #[test]
+fn a_node_says_that_it_does_not_use_a_copy_that_was_put_within_its_directory() {
+    let (_dir, mut cluster) = at_rest();
+    let (own, copy) = (cluster.dir.join("node-1"), cluster.dir.join("node-1/copy"));
+    std::fs::create_dir(&copy).expect("the directory is ours");
+    std::fs::copy(own.join("identity"), copy.join("identity")).expect("there is room");
+    cluster.start_node(1);
+    cluster.ready();
+    let says_so = |lines: &String| lines.lines().any(|line| line.contains("is not used") && line.contains("node-1/copy"));
+    wait_for("it says so", || std::fs::read_to_string(cluster.dir.join("node-1.log")).ok().filter(says_so));
+}
+
+#[test]
 fn a_command_that_waits_for_its_reader_ends_on_a_signal() {
     let (_dir, mut cluster) = at_rest();
     cluster.start_node(1);
