@@ -170,6 +170,25 @@ async fn a_lost_node_is_replaced_under_a_new_identity_while_it_is_gone() {
     assert_eq!(cluster.write("account-1", 21, b"on").await.highest, 21);
 }
 
+/// As on a machine that has got a new disk.
+#[tokio::test]
+async fn a_lost_node_is_replaced_at_its_own_addresses() {
+    let mut cluster = Cluster::of_founders(3, 2).await;
+    with_events(&cluster).await;
+    cluster.kill(3);
+    let mut settings = joining_settings(4, 2);
+    settings.listen.clone_from(&cluster.members[&3].settings.listen);
+    cluster.enlist(settings, Disk::memory());
+    cluster.start(4).await;
+    let request = v1::ReplaceRequest { node_id: 3, peer_address: peer_address(3) };
+    at_last(async || cluster.admin(1).replace(request.clone()).await).await.expect("the lost node is replaced");
+    cluster.all_ready().await;
+    assert_eq!(cluster.status(3).await.node_id, 4);
+    eventually("it votes", async || voters(&cluster.status(3).await).iter().all(|voters| *voters == [1, 2, 4]).then_some(()))
+        .await;
+    assert_events_on(&cluster, 3).await;
+}
+
 /// Starts a node that waits to be taken in, and catches up only when its disk syncs again.
 pub async fn start_with_held_syncs(cluster: &mut Cluster, id: u64) -> MemoryFs {
     let fs = MemoryFs::new();
