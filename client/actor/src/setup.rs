@@ -22,7 +22,8 @@ type Last<C> = Mutex<Option<Arc<Mailbox<C>>>>;
 ///
 /// Each incarnation has a mailbox of its own: what waits there when it fails is dropped, and whoever asked is told so. Behind one that
 /// has not reached the store the next one recovers six seconds after that one began to, at the earliest, and keeps its commands until then: so an
-/// outage does not use up the restarts that kameo allows by default, also behind an open circuit breaker.
+/// outage does not use up the restarts that kameo allows by default, also behind an open circuit breaker. Behind one whose recovery has failed
+/// otherwise it waits for half a second.
 #[derive(derive_more::Debug)]
 #[debug("Setup {{ persistence_id: {persistence_id:?}, .. }}")]
 pub struct Setup<B: Behavior> {

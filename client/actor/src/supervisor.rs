@@ -49,7 +49,7 @@ pub(crate) enum Start {
     Waiting(oneshot::Receiver<Recovery>),
 }
 
-/// Keeps incarnations apart that do not reach the store, where no back-off of ours does: a circuit breaker refuses each at once. Clones share it.
+/// Keeps incarnations apart that do not reach the store or do not recover, where no back-off of ours does: each may fail at once. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Pause {
     until: Arc<Mutex<Option<Instant>>>,
@@ -57,10 +57,18 @@ pub(crate) struct Pause {
 
 impl Pause {
     /// kameo gives an actor up for good after five restarts, unless more than five seconds lie between two of them.
-    const TIME: Duration = Duration::from_secs(6);
+    const OF_AN_OUTAGE: Duration = Duration::from_secs(6);
+    /// Each try is a claim, which a quorum syncs. Short: kameo is to give such an actor up.
+    const OF_A_FAILED_RECOVERY: Duration = Duration::from_millis(500);
 
-    fn begin_at(&self, moment: Instant) {
-        *self.until.lock().unwrap_or_else(PoisonError::into_inner) = Some(moment + Self::TIME);
+    /// Begins, if an incarnation that began at this moment has ended so that the next one has to wait.
+    fn begin_behind(&self, ending: &Ending, began: Instant, has_recovered: bool) {
+        let until = match ending {
+            Ending::Unreached(_) => began + Self::OF_AN_OUTAGE,
+            Ending::Failed(_) if !has_recovered => Instant::now() + Self::OF_A_FAILED_RECOVERY,
+            _ => return,
+        };
+        *self.until.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
     }
 
     /// Waits for what is left of it. An error is why the incarnation ends instead of recovering: its claim might take the journal from whoever
@@ -154,8 +162,8 @@ impl<B: Behavior> Supervisor<B> {
             let incarnation = self.incarnation(mailbox, recovery, &mut recovered);
             let ending = AssertUnwindSafe(incarnation).catch_unwind().await;
             let ending = ending.unwrap_or_else(|panic| Ending::Failed(panic_message(panic.as_ref())));
-            if let (Ending::Unreached(_), Some((pause, began))) = (&ending, paced.as_deref()) {
-                pause.begin_at(*began);
+            if let Some((pause, began)) = paced.as_deref() {
+                pause.begin_behind(&ending, *began, recovered.is_some());
             }
             if recovered.is_some() {
                 // The owner's bounds would leave out what was persisted since.

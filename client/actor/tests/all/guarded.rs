@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_actor::circuit_breaker::{CircuitBreakerSettings, CircuitState, Guard, GuardedStore};
 use cairn_actor::kind::WriteRetry;
 use cairn_actor::store::JournalStore;
+use cairn_actor::testing::faulty::{self, Call, FaultyStore};
 use cairn_actor::{Setup, StopReason, Supervision};
 use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::{Cairn, Error, PersistenceId};
@@ -120,6 +121,17 @@ async fn an_open_breaker_does_not_make_another_frameworks_supervisor_restart_in_
     }
     let pauses: Vec<_> = failed_at.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(was_open && pauses.iter().all(|pause| *pause >= Duration::from_secs(5)), "{pauses:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn nor_does_a_recovery_that_fails_each_time_and_kameo_still_gives_it_up() {
+    let store = FaultyStore::new(MemoryCairn::new().client());
+    let (setup, begun) = (Setup::new(system(store.clone(), 1), scripted(&Notes::default()), ID), tokio::time::Instant::now());
+    for _ in 0..6 {
+        store.next(Call::Recover, faulty::Fault::Fail(Error::Invalid { message: "on purpose".to_owned() }));
+        assert!(matches!(setup.start().unwrap().stopped().await, StopReason::Failed(_)));
+    }
+    assert!((2..5).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
