@@ -46,6 +46,7 @@ use crate::engine::{Engine, Table};
 use crate::entry::EntryId;
 use crate::keys::meta::{Membership, Meta};
 use crate::memtable::Seeded;
+use crate::reads::Reads;
 use applying::{Loaded, plan};
 use chunk_cache::ChunkCache;
 use joining::Joining;
@@ -138,6 +139,8 @@ pub(crate) struct Inner {
     flush_turn: Arc<Semaphore>,
     /// What callers read of the engine.
     reads: ReadQueue,
+    /// What applies read of it.
+    look_ups: Reads,
     /// One checkpoint is installed at a time.
     pub(crate) install_turn: Arc<Semaphore>,
     /// An installation has ended, and may have left its generation.
@@ -200,6 +203,7 @@ impl Tables {
             shard,
             opened_bytes,
             engine,
+            look_ups: Reads::default(),
             reads: ReadQueue::start(Arc::clone(&blocking), Arc::clone(&settings.position_turns)),
             blocking,
             state: RwLock::new(state),
@@ -501,7 +505,8 @@ impl Inner {
                 }
                 (plan, Arc::clone(&state.table))
             };
-            loaded = self.blocking.run(move || loaded.load(&*table, plan)).await?;
+            let look_ups = self.look_ups.clone();
+            loaded = self.blocking.run(move || loaded.load(&*table, plan, &look_ups)).await?;
         };
         // The state is free again: an observer may look at it.
         if let Some(observer) = &self.settings.applied {

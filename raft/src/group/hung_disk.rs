@@ -65,6 +65,8 @@ pub(super) struct DiskProgress {
     log_reads: Work,
     /// Up to which entry.
     applies: Work,
+    /// How many they had made.
+    look_ups: u64,
     /// Small ones, large ones, and those by position.
     table_reads: [Work; 3],
 }
@@ -105,7 +107,9 @@ impl DiskProgress {
         let applied = inner.tables.applied().map(|id| id.index);
         self.syncs.look(last > durable, durable);
         self.log_reads.look_at_reads(inner.log_reads.progress());
-        self.applies.look(committed > applied, applied);
+        let look_ups = inner.tables.look_ups_of_applies();
+        let has_looked_up = std::mem::replace(&mut self.look_ups, look_ups) != look_ups;
+        self.applies.look(committed > applied && !has_looked_up, applied);
         self.table_reads.iter_mut().zip(inner.tables.reads()).for_each(|(work, reads)| work.look_at_reads(reads));
     }
 }

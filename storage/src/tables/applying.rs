@@ -19,6 +19,7 @@ use super::error::TablesError;
 use super::state::State;
 use crate::engine::{Scan, TableView};
 use crate::keys::{chunk, head, snapshot, snapshot_chunk};
+use crate::reads::Reads;
 
 /// Rows of one read of snapshots.
 const SNAPSHOT_ROWS: usize = 1024;
@@ -81,10 +82,11 @@ pub(crate) struct Plan {
 }
 
 impl Loaded {
-    /// Reads what a plan misses. Blocks.
-    pub(crate) fn load(mut self, table: &dyn TableView, mut plan: Plan) -> Result<Self, TablesError> {
+    /// Reads what a plan misses, and counts each look-up. Blocks.
+    pub(crate) fn load(mut self, table: &dyn TableView, mut plan: Plan, look_ups: &Reads) -> Result<Self, TablesError> {
         let mut chunk = Vec::new();
         for wanted in plan.missing {
+            let _under_way = look_ups.begin();
             match wanted {
                 Wanted::Head(persistence_id) => {
                     let head = read_head(table, &persistence_id)?;

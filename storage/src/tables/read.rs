@@ -50,6 +50,12 @@ impl Tables {
         self.inner.reads.progress()
     }
 
+    /// How many things applies have looked up in the engine. One entry may need a thousand, which on a slow disk takes seconds.
+    #[must_use]
+    pub fn look_ups_of_applies(&self) -> u64 {
+        self.inner.look_ups.progress().ended
+    }
+
     /// Follows one journal's highest number.
     ///
     /// # Errors

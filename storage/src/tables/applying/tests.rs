@@ -47,7 +47,7 @@ async fn what_senders_put_into_snapshots_is_not_loaded_and_decisions_stay_what_t
     let batch = Batch { moment: Timestamp(1), commands: vec![delete_all()] };
     let inner = world.tables().inner.clone();
     let plan = plan(&inner.state(), &Loaded::default(), &batch);
-    let loaded = Loaded::default().load(&*inner.table(), plan).expect("loads");
+    let loaded = Loaded::default().load(&*inner.table(), plan, &inner.look_ups).expect("loads");
     let snapshots: Vec<_> = loaded.snapshots.values().flat_map(|(_, snapshots)| snapshots.values()).collect();
     assert_eq!(snapshots.len(), 20);
     for record in snapshots {
@@ -76,7 +76,7 @@ async fn of_stored_writes_no_more_is_loaded_than_is_sent_in_their_place() {
     let batch = Batch { moment: Timestamp(1), commands };
     let inner = world.tables().inner.clone();
     let plan = plan(&inner.state(), &Loaded::default(), &batch);
-    let loaded = Loaded::default().load(&*inner.table(), plan).expect("loads");
+    let loaded = Loaded::default().load(&*inner.table(), plan, &inner.look_ups).expect("loads");
     let bodies: Vec<usize> = loaded.writes.values().flatten().map(|write| write.body.len()).collect();
     assert_eq!((bodies.len(), bodies.iter().filter(|bytes| **bytes > 0).count()), (10, 1), "{bodies:?}");
     let replies = world.apply(batch.commands).await;
@@ -155,7 +155,7 @@ async fn deletions_look_at_no_snapshots_beyond_their_numbers() {
     let batch = Batch { moment: Timestamp(1), commands: vec![delete(8, 9), again(7), again(15), delete(19, 2), delete(5, 5)] };
     let inner = world.tables().inner.clone();
     let plan = plan(&inner.state(), &Loaded::default(), &batch);
-    let loaded = Loaded::default().load(&*inner.table(), plan).expect("loads");
+    let loaded = Loaded::default().load(&*inner.table(), plan, &inner.look_ups).expect("loads");
     assert!(loaded.snapshots[&JournalId(1)].1.keys().map(|number| number.0).eq(5..=9));
     world.apply(batch.commands).await;
     world.check().await;
@@ -179,4 +179,11 @@ async fn chunks_look_nothing_up_unless_one_may_begin_an_upload_of_a_forgotten_sa
         world.apply(vec![chunk(0), chunk(1)]).await;
     }
     world.check().await;
+}
+
+#[tokio::test]
+async fn each_look_up_of_an_apply_shows_that_the_disk_does_not_hang() {
+    let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+    world.apply((0..20).map(|journal| write(&format!("journal {journal}"), &[event(1, &[])])).collect()).await;
+    assert_eq!(world.tables().look_ups_of_applies(), 20);
 }
