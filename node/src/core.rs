@@ -48,6 +48,8 @@ pub(crate) struct Core {
     pub short_reads: Places,
     /// For reads within pipelines that may wait for a number.
     pub waiting_reads: Places,
+    /// For those that wait for one before they take a place among the replays.
+    pub waiting_replays: Places,
     pub follows: Places,
     pub disk: watch::Receiver<DiskState>,
     pub readiness: watch::Receiver<Vec<NotReady>>,
@@ -279,6 +281,24 @@ impl Core {
     /// A place among the streams that read stored data, for one that reads a shard.
     pub(crate) fn replay_place(&self, shard: &Shard) -> Result<Place, Failure> {
         self.place(&self.replays, std::slice::from_ref(shard), "replays")
+    }
+
+    /// The same once this replica is as fresh as a read of one journal asks. One that waits for a number, which may never come, waits without it.
+    pub(crate) async fn fresh_replay_place(
+        &self,
+        persistence_id: &PersistenceId,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<Place, Failure> {
+        let shard = self.shard_of(persistence_id);
+        let freshening = shard.freshen(persistence_id, freshness, deadline);
+        if !matches!(freshness, Freshness::AtLeast(_)) {
+            let place = self.replay_place(shard)?;
+            return freshening.await.map(|()| place);
+        }
+        let _waiting = self.waiting_read_place(&self.waiting_replays, shard)?;
+        self.stopping.run_until_cancelled(freshening).await.ok_or_else(failure::stopping)??;
+        self.replay_place(shard)
     }
 
     /// The same for a listing, which reads all shards.

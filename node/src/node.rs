@@ -310,6 +310,7 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
         replays: Places::new(settings.limits.replays_max),
         short_reads: Places::new(settings.limits.replays_max),
         waiting_reads: Places::new(settings.limits.in_flight_commands_max),
+        waiting_replays: Places::new(settings.limits.replays_max),
         follows: Places::new(settings.limits.follows_max),
         identity,
         own: groups.card().node.clone(),

@@ -53,7 +53,8 @@ pub(crate) fn guard_settings(limits: &LimitSettings, cut: &CancellationToken) ->
 /// Streams of one connection at the same time. One more would wait, silently and with all that comes behind it, until another one ends: so
 /// there is room for everything that the node takes, and what is too much hears why it is refused.
 fn streams_per_connection_max(limits: &LimitSettings) -> u32 {
-    let streams = limits.follows_max.saturating_add(limits.replays_max).saturating_add(CALLS_PER_CONNECTION_MAX);
+    let reading_or_waiting = limits.replays_max.saturating_mul(2);
+    let streams = limits.follows_max.saturating_add(reading_or_waiting).saturating_add(CALLS_PER_CONNECTION_MAX);
     u32::try_from(streams).unwrap_or(u32::MAX)
 }
 

@@ -125,7 +125,7 @@ pub struct LimitSettings {
     /// are answered. Default: 8192.
     pub pipeline_requests_max: usize,
     /// Replays, recoveries, snapshot loads and listings that run at the same time, on the whole node. As many short replays and
-    /// recoveries may be within pipelines beside them. Default: 1024.
+    /// recoveries may be within pipelines beside them, and as many may wait for a number. Default: 1024.
     pub replays_max: usize,
     /// Follows that run at the same time, on the whole node. Default: 8192.
     pub follows_max: usize,

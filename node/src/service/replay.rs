@@ -47,8 +47,7 @@ pub(super) async fn open(
     deadline: Instant,
 ) -> Result<ResponseStream<v1::ReplayResponse>, Failure> {
     let shard = core.shard_of(&replay.persistence_id).clone();
-    let place = core.replay_place(&shard)?;
-    shard.freshen(&replay.persistence_id, replay.freshness, deadline).await?;
+    let place = core.fresh_replay_place(&replay.persistence_id, replay.freshness, deadline).await?;
     let shared = Arc::clone(core);
     Ok(produce(core, place, |mut sink| async move { events(&shared, &shard, replay.into(), &mut sink, |events| events).await }))
 }

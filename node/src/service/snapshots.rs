@@ -87,8 +87,7 @@ fn deleted(reply: Reply) -> Result<v1::DeleteSnapshotsResponse, Failure> {
 
 async fn load(core: &Core, load: LoadSnapshot, deadline: Instant) -> Result<ResponseStream<v1::LoadResponse>, Failure> {
     let shard = core.shard_of(&load.persistence_id).clone();
-    let place = core.replay_place(&shard)?;
-    shard.freshen(&load.persistence_id, load.freshness, deadline).await?;
+    let place = core.fresh_replay_place(&load.persistence_id, load.freshness, deadline).await?;
     let snapshot = shard.tables().latest_snapshot(&load.persistence_id, load.criteria).await;
     let snapshot = snapshot.map_err(|error| failure::of_tables(&error))?;
     Ok(produce(core, place, |mut sink| async move {
@@ -119,8 +118,7 @@ pub(super) async fn send_bytes<T>(
 
 async fn list(core: &Core, list: ListSnapshots, deadline: Instant) -> Result<v1::ListSnapshotsResponse, Failure> {
     let shard = core.shard_of(&list.persistence_id);
-    let _place = core.replay_place(shard)?;
-    shard.freshen(&list.persistence_id, list.freshness, deadline).await?;
+    let _place = core.fresh_replay_place(&list.persistence_id, list.freshness, deadline).await?;
     let mut listed = SnapshotList::default();
     let mut from = Some(list.criteria.sequence_number_min);
     while let Some(start) = from {

@@ -1,8 +1,9 @@
-//! Reads within a pipeline that wait until a journal has reached a number.
+//! Reads that wait until a journal has reached a number.
 
+use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::{self, Reason, pipeline_request};
 
-use crate::common::{Cluster, Disk, at_least, write_request};
+use crate::common::{Cluster, Disk, at_least, replay_request, strong, write_request};
 use crate::pipeline::{Answer, Kind, Pipeline, request};
 
 fn awaiting_the_first_event(request_id: u64) -> pipeline_request::Request {
@@ -38,4 +39,29 @@ async fn a_read_that_waits_for_a_number_is_told_that_its_node_stops() {
     pipeline.answer(2).await;
     let ((), answer) = tokio::join!(cluster.stop(1), pipeline.answer(1));
     assert!(matches!(&answer, Answer::Failure(failure) if failure.reason() == Reason::Unavailable), "{answer:?}");
+}
+
+#[tokio::test]
+async fn a_replay_that_waits_for_a_number_keeps_no_place_from_those_that_read() {
+    let one_place = |settings: &mut cairn_node::Settings| settings.limits.replays_max = 1;
+    let cluster = Cluster::of_founders_with(1, 1, |_| Disk::memory(), one_place).await;
+    let mut journal = cluster.journal(1);
+    let waiting = tokio::spawn(async move { journal.replay(replay_request("a", at_least(1))).await.map(drop) });
+    tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+    assert!(cluster.replay(1, "b", strong()).await.0.is_empty());
+    cluster.write("a", 1, b"x").await;
+    waiting.await.expect("does not panic").expect("it reads when the number is there");
+}
+
+#[tokio::test]
+async fn such_replays_are_bounded_too_and_told_that_their_node_stops() {
+    let one_place = |settings: &mut cairn_node::Settings| settings.limits.replays_max = 1;
+    let mut cluster = Cluster::of_founders_with(1, 1, |_| Disk::memory(), one_place).await;
+    let replay = |mut journal: JournalClient<tonic::transport::Channel>| {
+        Box::pin(async move { journal.replay(replay_request("a", at_least(1))).await.map(drop) })
+    };
+    let (refused, waiting) = futures::future::select(replay(cluster.journal(1)), replay(cluster.journal(1))).await.factor_first();
+    assert_eq!(refused.expect_err("the other one has the place").code(), tonic::Code::ResourceExhausted);
+    let ((), told) = tokio::join!(cluster.stop(1), waiting);
+    assert!(told.as_ref().is_err_and(|status| status.message().contains("the node is stopping")), "{told:?}");
 }
