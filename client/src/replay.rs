@@ -82,7 +82,7 @@ impl ReplayRequest {
         Self { journal, from, to, max: SequenceNumber::MAX.0, include_deleted: false }
     }
 
-    /// How many stored events at most.
+    /// How many stored events at most. That may be within an atomic write.
     pub fn max(mut self, events: u64) -> Self {
         self.max = events.min(SequenceNumber::MAX.0);
         self
