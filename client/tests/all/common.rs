@@ -82,3 +82,28 @@ pub async fn late_connection(node: MemoryCairn, address: String, lateness: Durat
     });
     Ok(near)
 }
+
+/// Connections on each of which so many bytes at most leave the client in 8 ms; all count them in `sent`.
+pub fn slow_connector(cluster: &MemoryCairn, piece_bytes: usize, sent: Arc<AtomicUsize>) -> impl Connector + use<> {
+    let cluster = cluster.clone();
+    move |address: String| {
+        let (connecting, sent) = (cluster.connect(address), sent.clone());
+        async move {
+            let (mut from_node, mut to_node) = tokio::io::split(connecting.await?);
+            let (near, far) = tokio::io::duplex(16 * 1024);
+            let (mut from_client, mut to_client) = tokio::io::split(far);
+            tokio::spawn(async move { tokio::io::copy(&mut from_node, &mut to_client).await });
+            tokio::spawn(async move {
+                let mut piece = vec![0; piece_bytes];
+                while let Ok(len @ 1..) = from_client.read(&mut piece).await {
+                    sent.fetch_add(len, Ordering::Relaxed);
+                    tokio::time::sleep(Duration::from_millis(8)).await;
+                    if to_node.write_all(&piece[..len]).await.is_err() {
+                        return;
+                    }
+                }
+            });
+            Ok::<_, io::Error>(near)
+        }
+    }
+}

@@ -1,16 +1,15 @@
 //! Clients that are far from their cluster, or have a slow link to it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_client::memory::MemoryCairn;
-use cairn_client::{Cairn, Connector, NewSnapshot, Payload, Position, SequenceNumber};
+use cairn_client::{NewSnapshot, Payload, Position, SequenceNumber};
 use futures::future::try_join_all;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::common::late_connection;
+use crate::common::{late_connection, slow_connector};
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_of_a_shard_gets_as_much_in_a_round_trip_as_a_replay_also_after_many_that_have_ended() {
@@ -32,45 +31,18 @@ async fn a_follower_of_a_shard_gets_as_much_in_a_round_trip_as_a_replay_also_aft
     assert!(begun.elapsed() < 3 * mebibytes * ROUND_TRIP, "{:?}", begun.elapsed());
 }
 
-/// A client all of whose connections together send 10 Mbit/s, and count their bytes in `link`.
-fn client_on_a_slow_link(cluster: &MemoryCairn, link: Arc<Mutex<usize>>) -> Cairn {
-    const BYTES_PER_MILLISECOND: usize = 1_250;
-    let node = cluster.clone();
-    let connector = move |address: String| {
-        let (connecting, link) = (node.connect(address), link.clone());
-        async move {
-            let (mut from_node, mut to_node) = tokio::io::split(connecting.await?);
-            let (near, far) = tokio::io::duplex(64 * 1024);
-            let (mut from_client, mut to_client) = tokio::io::split(far);
-            tokio::spawn(async move { tokio::io::copy(&mut from_node, &mut to_client).await });
-            tokio::spawn(async move {
-                let mut piece = vec![0; 10 * BYTES_PER_MILLISECOND];
-                while let Ok(len @ 1..) = from_client.read(&mut piece).await {
-                    let mut sent = link.lock().await;
-                    *sent += len;
-                    tokio::time::sleep(Duration::from_millis((len / BYTES_PER_MILLISECOND) as u64)).await;
-                    if to_node.write_all(&piece[..len]).await.is_err() {
-                        return;
-                    }
-                }
-            });
-            Ok::<_, std::io::Error>(near)
-        }
-    };
-    cluster.builder().connector(connector).build().unwrap()
-}
-
 #[tokio::test(start_paused = true)]
 async fn snapshots_that_together_take_longer_than_a_try_are_sent_once() {
     const BYTES: usize = 400 * 1024;
-    let link = Arc::default();
-    let cairn = client_on_a_slow_link(&MemoryCairn::new(), Arc::clone(&link));
+    let (cluster, sent) = (MemoryCairn::new(), Arc::default());
+    // 10 Mbit/s.
+    let cairn = cluster.builder().connector(slow_connector(&cluster, 10_000, Arc::clone(&sent))).build().unwrap();
     let saves = (0..32).map(async |number| {
         let journal = cairn.journal(format!("account-{number}")).unwrap();
         let payload = Payload { bytes: vec![7; BYTES].into(), ..Payload::default() };
         journal.save_snapshot(NewSnapshot { sequence_number: SequenceNumber(1), payload, ..NewSnapshot::default() }).await
     });
     try_join_all(saves).await.unwrap();
-    let sent = *link.lock().await;
+    let sent = sent.load(Ordering::Relaxed);
     assert!(sent < 32 * BYTES + BYTES / 4, "{sent} bytes");
 }

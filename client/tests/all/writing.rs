@@ -2,6 +2,7 @@
 //! nothing.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -9,9 +10,8 @@ use cairn_api::v1::{Failure, Reason};
 use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::{Cairn, Connector, Error, Event, NewEvent, Payload, Refusal, SequenceNumber, Write, WriteOutcome, WriterId};
 use cairn_machine::Command;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::common::{events, fault_writes, numbered, payloads};
+use crate::common::{events, fault_writes, numbered, payloads, slow_connector};
 
 #[tokio::test(start_paused = true)]
 async fn events_come_back_as_they_were_written() {
@@ -478,35 +478,11 @@ async fn any_function_that_connects_is_a_connector() {
     cairn.journal("account").unwrap().claim().await.unwrap().append("0").await.unwrap();
 }
 
-/// Connections on which some 2 MB a second leave the client.
-fn slow_connector(cluster: &MemoryCairn) -> impl Connector + use<> {
-    let cluster = cluster.clone();
-    move |address: String| {
-        let connecting = cluster.connect(address);
-        async move {
-            let (mut from_node, mut to_node) = tokio::io::split(connecting.await?);
-            let (near, far) = tokio::io::duplex(16 * 1024);
-            let (mut from_client, mut to_client) = tokio::io::split(far);
-            tokio::spawn(async move { tokio::io::copy(&mut from_node, &mut to_client).await });
-            tokio::spawn(async move {
-                let mut piece = vec![0; 16 * 1024];
-                while let Ok(len @ 1..) = from_client.read(&mut piece).await {
-                    tokio::time::sleep(Duration::from_millis(8)).await;
-                    if to_node.write_all(&piece[..len]).await.is_err() {
-                        return;
-                    }
-                }
-            });
-            Ok::<_, std::io::Error>(near)
-        }
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn writes_that_queue_for_longer_than_a_try_may_take_are_sent_once_and_stored() {
     const WRITES: usize = 32;
     let cluster = MemoryCairn::new();
-    let cairn = cluster.builder().connector(slow_connector(&cluster)).connect().await.unwrap();
+    let cairn = cluster.builder().connector(slow_connector(&cluster, 16 * 1024, Arc::default())).connect().await.unwrap();
     let seen = fault_writes(&cluster, |_| Fault::None);
     let begun = tokio::time::Instant::now();
     let write = |number: usize| {
