@@ -15,7 +15,7 @@ use std::sync::Mutex;
 use cairn_storage::log::ShardLog;
 use cairn_storage::{EntryId, Tables};
 
-use crate::entry::decode_ballot;
+use crate::entry::ballot_of;
 use crate::identity::Party;
 use crate::log_store::entry_id;
 use crate::type_config::{Ballot, RaftLogId};
@@ -49,8 +49,7 @@ impl Acknowledged {
 /// What log and tables lack of what their node has acknowledged to the leader of `ballot`; none if nothing is missing, or if that leader is not
 /// the one that the node follows.
 pub(crate) fn missing(log: &ShardLog, tables: &Tables, ballot: &Ballot, acknowledged: &RaftLogId) -> Option<String> {
-    let before = log.state().vote;
-    let voted = before.as_ref().and_then(|vote| decode_ballot(vote).ok());
+    let voted = ballot_of(&log.state());
     if voted.is_some_and(|voted| voted > *ballot) {
         return None;
     }
@@ -60,7 +59,7 @@ pub(crate) fn missing(log: &ShardLog, tables: &Tables, ballot: &Ballot, acknowle
     }
     // Whoever was elected meanwhile may have truncated what was looked for.
     let state = log.state();
-    (state.vote == before).then(|| {
+    (ballot_of(&state) == voted).then(|| {
         format!(
             "this node has acknowledged entry {acknowledged} to the leader of {ballot}, but its log ends at {} and its vote is {}: \
              the data directory is an older copy. Wipe it and replace the node under a new id; but keep it if all nodes are going \

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
-use crate::entry::decode_ballot;
+use crate::entry::ballot_of;
 use crate::group::Group;
 use crate::limits::{CHECKPOINT_FINISH_MAX, CHECKPOINT_FRAME_MAX, CHECKPOINT_FRAMES_QUEUED_MAX};
 use crate::log_store::raft_log_id;
@@ -125,7 +125,7 @@ pub(crate) fn serve(group: &Group, index_min: u64) -> Result<Parts, Status> {
         let reading = async {
             let checkpoint = tables.checkpoint().await.map_err(|error| tables_failed(&error))?;
             // Behind the checkpoint: what was applied until then was committed under this vote, or a lower one. Without any, nothing is raised.
-            let vote = log.state().vote.and_then(|vote| decode_ballot(&vote).ok());
+            let vote = ballot_of(&log.state());
             let head = put_head(shard, &vote.unwrap_or_else(|| Ballot::new(0, 0)), &checkpoint)?;
             put_parts(head, checkpoint, &parts, Ok).await
         };

@@ -17,14 +17,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 
-use bytes::Bytes;
 use cairn_machine::NodeId;
 use cairn_storage::Tables;
-use cairn_storage::log::{ShardLog, ShardLogState};
+use cairn_storage::log::ShardLog;
 use openraft::raft::AppendEntriesRequest;
 use tonic::Status;
 
-use crate::entry::decode_ballot;
+use crate::entry::ballot_of;
 use crate::log_store::{entry_id, raft_log_id};
 use crate::proto::AppliedState;
 use crate::type_config::{Ballot, Types};
@@ -55,8 +54,8 @@ impl Divergence {
     pub fn compare(&self, follower: NodeId, ballot: &Ballot, theirs: AppliedState) {
         let own = applied_state(&self.tables);
         // One that is deposed may have cut its log.
-        let ShardLogState { vote, last, .. } = self.log.state();
-        let is_beyond = last.is_some_and(|last| last.index < theirs.index) && is_vote(vote, |voted| voted == *ballot);
+        let state = self.log.state();
+        let is_beyond = state.last.is_some_and(|last| last.index < theirs.index) && ballot_of(&state) == Some(*ballot);
         if is_beyond {
             lock(&self.beyond).insert(follower, (*ballot, theirs.index));
         }
@@ -89,7 +88,7 @@ impl Divergence {
         let mut sent = append.prev_log_id.into_iter().chain(append.entries.iter().map(|entry| entry.log_id));
         let Some(other) = sent.find(|id| id.cmp(&raft_log_id(applied)) != id.index.cmp(&applied.index)) else { return };
         // A deposed leader may have such entries. The vote is read last: that for its successor is in the log before anything is applied under it.
-        if !is_vote(self.log.state().vote, |voted| voted > append.vote) {
+        if !ballot_of(&self.log.state()).is_some_and(|voted| voted > append.vote) {
             self.note_ahead(format_args!("entry {applied}, and its leader has entry {}", entry_id(&other)));
         }
     }
@@ -111,10 +110,6 @@ impl Divergence {
     pub fn found(&self) -> Vec<NodeId> {
         lock(&self.differing).iter().copied().collect()
     }
-}
-
-fn is_vote(vote: Option<Bytes>, is_so: impl FnOnce(Ballot) -> bool) -> bool {
-    vote.and_then(|vote| decode_ballot(&vote).ok()).is_some_and(is_so)
 }
 
 fn lock<T>(guarded: &Mutex<T>) -> MutexGuard<'_, T> {

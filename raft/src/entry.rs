@@ -10,6 +10,7 @@ use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use cairn_machine::{Batch, NodeId};
+use cairn_storage::log::ShardLogState;
 use openraft::{EntryPayload, Membership};
 use uuid::Uuid;
 
@@ -113,6 +114,11 @@ pub(crate) fn encode_ballot(ballot: &Ballot) -> Bytes {
     bytes.put_u64_le(ballot.leader_id.node_id);
     bytes.put_u8(u8::from(ballot.committed));
     bytes.freeze()
+}
+
+/// The vote that a log holds; none also where it cannot be read, which is for consensus to find.
+pub(crate) fn ballot_of(state: &ShardLogState) -> Option<Ballot> {
+    decode_ballot(state.vote.as_ref()?).ok()
 }
 
 /// Decodes a vote from the log.
