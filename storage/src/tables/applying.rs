@@ -86,7 +86,7 @@ impl Loaded {
     pub(crate) fn load(mut self, table: &dyn TableView, mut plan: Plan, look_ups: &Reads) -> Result<Self, TablesError> {
         let mut chunk = Vec::new();
         for wanted in plan.missing {
-            let _under_way = look_ups.begin();
+            look_ups.note_step();
             match wanted {
                 Wanted::Head(persistence_id) => {
                     let head = read_head(table, &persistence_id)?;
