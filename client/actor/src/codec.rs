@@ -176,7 +176,7 @@ fn encode_as<T>(encoding: &impl Encoding<T>, manifest: String, value: &T) -> Res
     let serializer_id = encoding.serializer_id();
     match encoding.write(value) {
         Ok(bytes) => Ok(Payload { serializer_id, manifest, bytes }),
-        Err(refusal) => Err(FormatError::about(&Payload { serializer_id, manifest, bytes: Bytes::new() }, refusal.to_string())),
+        Err(refusal) => Err(FormatError::under(serializer_id, manifest, &refusal.to_string())),
     }
 }
 

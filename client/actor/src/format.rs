@@ -28,16 +28,17 @@ impl FormatError {
     /// control characters are escaped.
     #[must_use]
     pub fn about(payload: &Payload, message: impl Into<String>) -> Self {
-        Self {
-            message: for_a_log_line(&message.into()),
-            serializer_id: payload.serializer_id,
-            manifest: payload.manifest.clone(),
-        }
+        Self::under(payload.serializer_id, payload.manifest.clone(), &message.into())
+    }
+
+    /// The same about a payload that would have had this serializer and manifest.
+    pub(crate) fn under(serializer_id: i32, manifest: String, message: &str) -> Self {
+        Self { message: for_a_log_line(message), serializer_id, manifest }
     }
 
     /// A durable state keeps its last revision, also if that is a deletion: a journal without any may be that of an actor with snapshots.
     pub(crate) fn of_emptied_journal() -> Self {
-        Self::about(&Payload::default(), "all events of the journal are deleted: it holds no durable state")
+        Self::under(0, String::new(), "all events of the journal are deleted: it holds no durable state")
     }
 }
 
