@@ -113,7 +113,7 @@ impl ShardMap {
             // Its cluster and its number of shards are those of its settings, which no member has looked at yet.
             return self.shards().map(drop).ok_or_else(|| "the node is not part of a cluster yet".to_owned());
         }
-        if self.shards().is_none() && status.may_be_a_copy() {
+        if self.shards().is_none() && status.may_be_a_copy {
             return Err(format!("the node may be a copy that names the original's cluster: {}", status.not_ready.join(", ")));
         }
         let is_possible = u16::try_from(status.shards).is_ok_and(|shards| shards.is_power_of_two() && shards <= SLICES);

@@ -38,6 +38,12 @@ pub(crate) enum NotReady {
     Failed,
 }
 
+/// Whether a node with these reasons is not where its members know it, and does not follow a leader either.
+pub(crate) fn may_be_a_copy(reasons: &[NotReady]) -> bool {
+    reasons.iter().any(|reason| matches!(reason, NotReady::WrongAddress { .. }))
+        && reasons.iter().any(|reason| matches!(reason, NotReady::NoLeader(_) | NotReady::Unreached(_) | NotReady::Lagging(..)))
+}
+
 impl fmt::Display for NotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

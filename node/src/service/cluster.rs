@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::{answered, cluster_change};
 use crate::core::{Core, Shard};
+use crate::readiness::may_be_a_copy;
 
 /// The cluster service of one node.
 #[derive(Clone)]
@@ -68,7 +69,7 @@ fn status(core: &Core) -> v1::StatusResponse {
         own.client_address.clone_from(&core.own.client_address);
     }
     let usage = core.process.usage();
-    let disk = core.disk.borrow().clone();
+    let (disk, not_ready) = (core.disk.borrow().clone(), core.readiness.borrow().clone());
     v1::StatusResponse {
         cluster_id: core.identity.cluster_id.to_string(),
         node_id: core.identity.node_id.0,
@@ -76,7 +77,8 @@ fn status(core: &Core) -> v1::StatusResponse {
         shards: u32::from(core.settings.cluster.shards),
         nodes,
         shard_states: core.shards.iter().zip(statuses).map(|(shard, status)| shard_state(shard, status)).collect(),
-        not_ready: core.readiness.borrow().iter().map(ToString::to_string).collect(),
+        not_ready: not_ready.iter().map(ToString::to_string).collect(),
+        may_be_a_copy: may_be_a_copy(&not_ready),
         disk_free_bytes: disk.free_bytes.unwrap_or(0),
         disk_total_bytes: disk.total_bytes.unwrap_or(0),
         read_only: disk.nearly_full,

@@ -491,7 +491,7 @@ async fn a_copy_of_a_member_that_runs_elsewhere_sends_no_client_to_the_original(
     (settings.listen.peer, settings.advertise.peer) = (peer_address(9), Some(peer_address(9)));
     cluster.start(3).await;
     let status = async || cluster.admin(9).status(v1::StatusRequest::default()).await.ok().map(tonic::Response::into_inner);
-    eventually("it tells", async || status().await.filter(v1::StatusResponse::may_be_a_copy)).await;
+    eventually("it tells", async || status().await.filter(|status| status.may_be_a_copy)).await;
     let network = cluster.network.clone();
     let connector = move |address: String| {
         let network = network.clone();
