@@ -70,10 +70,10 @@ async fn fetch_from_any(
     let shard = settings.shard;
     let broken = |reason| StartError::Broken { shard, reason };
     let (mut end, mut transfers) = (Instant::now() + settings.recovery_deadline, 0);
-    let mut reason = "there is no peer to ask".to_owned();
     loop {
         // Stands before whatever the others say in this round: it is for the operator to mend, here.
         let mut no_room = None;
+        let mut reasons = Vec::new();
         for address in &settings.recovery_peers {
             let fetched = match ask(settings, peers, address, purged).await {
                 Ok(offer) => {
@@ -100,13 +100,14 @@ async fn fetch_from_any(
                     no_room = Some(format!("{address} has them, but room must be made on this disk: {}", status.message()));
                 }
                 (Err(status), None) => {
-                    reason = format!("{address}: {}", status.message());
+                    reasons.push(format!("{address}: {}", status.message()));
                     tracing::info!(%shard, %address, %status, "a peer gave no checkpoint");
                 }
             }
         }
         if settings.recovery_peers.is_empty() || Instant::now() >= end {
-            let reason = no_room.unwrap_or(reason);
+            let said = if reasons.is_empty() { "there is no peer to ask".to_owned() } else { reasons.join("; ") };
+            let reason = no_room.unwrap_or(said);
             return Err(StartError::TablesLost { shard, applied: tables.applied().map(|id| id.index), purged, reason });
         }
         // Each offer costs a peer a flush.

@@ -80,6 +80,20 @@ async fn a_node_without_room_for_its_tables_says_that_a_peer_has_them() {
 }
 
 #[tokio::test]
+async fn a_node_that_gets_its_tables_from_no_peer_says_why_of_each() {
+    let mut world = purged(3).await;
+    for node in &mut world.nodes {
+        node.kill();
+    }
+    let (network, node) = (world.network.clone(), &mut world.nodes[2]);
+    node.lose_tables();
+    node.settings.recovery_deadline = Duration::from_millis(500);
+    let refused = node.start(&network).await.expect_err("it has no tables").to_string();
+    let is_named = |address: &String| refused.contains(&format!("{address}: "));
+    assert_eq!(node.settings.recovery_peers.iter().filter(|address| is_named(address)).count(), 2, "{refused}");
+}
+
+#[tokio::test]
 async fn a_node_without_its_tables_and_without_a_peer_does_not_open() {
     let mut world = purged(1).await;
     world.nodes[0].kill();
