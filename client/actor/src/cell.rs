@@ -349,9 +349,9 @@ impl<B: Behavior> Cell<B> {
         }
     }
 
-    /// Nothing more is done then, as after a panic.
+    /// Nothing more is done then, as after a panic. Who knows that others have the journal [ends](Self::end) as superseded when it fails.
     fn has_failed(&self) -> bool {
-        matches!(self.ending, Some(Ending::Failed(_) | Ending::Unreached(_)))
+        matches!(self.ending, Some(Ending::Failed(_) | Ending::Unreached(_) | Ending::Superseded))
     }
 
     fn step(&mut self, step: Step<B>) {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_actor::actor_ref::AskError;
 use cairn_actor::delivery::DeliverySettings;
 use cairn_actor::outbox::{Outbox, Redelivery};
 use cairn_actor::retention::Retention;
@@ -11,7 +12,7 @@ use cairn_client::memory::MemoryCairn;
 use cairn_client::{Cairn, Criteria, Deletion, Error, SequenceNumber};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{Notes, Scripted, Tell, Text, make, persist, scripted, state, system};
+use crate::common::{Notes, PATIENCE, Scripted, Tell, Text, make, persist, run, scripted, state, system};
 
 const SAVE_TIME: Duration = Duration::from_secs(10);
 
@@ -112,6 +113,20 @@ async fn who_is_superseded_while_it_waits_handles_all_that_is_stored_and_calls_n
     world.cairn.journal("actor").unwrap().claim().await.unwrap();
     assert_eq!(actor.stopped().await, StopReason::Superseded);
     assert_eq!(world.noted(), ["a at 10", "ab at 10", "abc at 10"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_is_superseded_while_it_waits_does_nothing_that_stands_behind_a_failure() {
+    let world = World::new();
+    let actor = world.spawn(Retention::disabled().snapshot_when(|_, _, _| true));
+    let failing =
+        |reply_to| run(|_, _| Effect::persist("a".to_owned()).then(|_, _| Effect::fail("broken")).then_reply(reply_to, |_| ()));
+    let superseding = async {
+        sleep(SAVE_TIME / 2).await;
+        world.cairn.journal("actor").unwrap().claim().await.unwrap();
+    };
+    assert_eq!(tokio::join!(actor.ask(PATIENCE, failing), superseding).0, Err(AskError::NoAnswer));
+    assert_eq!(actor.stopped().await, StopReason::Superseded);
 }
 
 #[tokio::test(start_paused = true)]
