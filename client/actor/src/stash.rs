@@ -3,6 +3,7 @@
 //! Invariants
 //! - What is aside comes back in the order in which it was put there.
 //! - Among those that were brought back before and still wait, it takes its place by when it first came.
+//! - What an outbox has to tell its actor ends with the incarnation, unless the actor has put it aside: the next one has its own outbox.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,10 +16,17 @@ use crate::timers::Timers;
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Arrival(u64);
 
+/// A command that is handled before all that have not come yet.
+struct Brought<C> {
+    arrival: Arrival,
+    command: C,
+    is_of_outbox: bool,
+}
+
 /// The commands that have come, and are still to be handled.
 pub(crate) struct Stashed<C> {
-    /// Brought back: before all that have not come yet. By arrival.
-    front: VecDeque<(Arrival, C)>,
+    /// By arrival.
+    front: VecDeque<Brought<C>>,
     aside: VecDeque<(Arrival, C)>,
     newest: Arrival,
     /// Of the command that was handled last: what is put aside has its place, or a later one.
@@ -42,25 +50,25 @@ impl<C> Stashed<C> {
     /// Brings back so many of those that were put aside first.
     pub(crate) fn bring_back(&mut self, count: usize) {
         for (arrival, command) in self.aside.drain(..count.min(self.aside.len())) {
-            let place = self.front.partition_point(|(other, _)| *other <= arrival);
-            self.front.insert(place, (arrival, command));
+            let place = self.front.partition_point(|other| other.arrival <= arrival);
+            self.front.insert(place, Brought { arrival, command, is_of_outbox: false });
         }
         if self.aside.is_empty() {
             self.aside = VecDeque::new();
         }
     }
 
-    /// Has commands of the actor's own handled before those that have not come yet.
+    /// Has commands of the actor's outbox handled before those that have not come yet.
     pub(crate) fn bring(&mut self, commands: Vec<C>) {
         for command in commands {
             let arrival = self.arrive();
-            self.front.push_back((arrival, command));
+            self.front.push_back(Brought { arrival, command, is_of_outbox: true });
         }
     }
 
     /// The next one that was brought back, to be handled now.
     pub(crate) fn take(&mut self) -> Option<C> {
-        let (arrival, command) = self.front.pop_front()?;
+        let Brought { arrival, command, .. } = self.front.pop_front()?;
         self.handled = arrival;
         Some(command)
     }
@@ -181,6 +189,7 @@ impl<C> Stash<C> {
 
 impl<C> Drop for Stash<C> {
     fn drop(&mut self) {
+        self.stashed.front.retain(|brought| !brought.is_of_outbox);
         if !self.is_empty() {
             self.stashed.bring_back(usize::MAX);
             self.mailbox.give_back(std::iter::from_fn(|| self.stashed.take()));

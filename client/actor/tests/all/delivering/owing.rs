@@ -115,3 +115,12 @@ async fn entity_whose_sending_panics_at_each_start_of_a_new_process_sends_when_t
     seconds(60.0).await;
     assert_eq!(world.stored().await, 2, "it is confirmed, and nobody had to ask for it");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_warning_that_was_not_handled_does_not_start_an_entity_that_has_stopped_itself() {
+    let (_world, store, actor) = owing(DeliverySettings::default()).await;
+    store.next(Call::Write, Fault::Delay(Duration::from_secs(60)));
+    assert!(actor.try_tell(Command::Do(|| Effect::persist(Event::Confirmed(7)).then_stop())).is_ok());
+    seconds(300.0).await;
+    assert_eq!(store.calls(Call::Recover), 1, "its claim would take the journal from whoever has it by now");
+}
