@@ -191,7 +191,7 @@ impl<B: Behavior> Cell<B> {
     /// Handles what comes, until the incarnation ends.
     pub(crate) async fn run(mut self: Box<Self>) -> Ending {
         let ended = AssertUnwindSafe(self.handle_all()).catch_unwind().await;
-        self.log_untold_signals();
+        self.log_untold();
         match ended {
             Ok(Ending::Done) if !self.stash.has_finished_any() => Ending::DoneAtOnce,
             Ok(ending) => ending,

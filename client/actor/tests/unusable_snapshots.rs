@@ -1,5 +1,5 @@
 //! What an actor does about a snapshot that cannot be used: one that becomes no state, one that is damaged, one whose store is away, one that
-//! is gone; and what it logs of an outage. Alone in its process, as it needs the one subscriber of logs that a process can have.
+//! is gone; and what it logs of failures. Alone in its process, as it needs the one subscriber of logs that a process can have.
 
 #[expect(dead_code, reason = "the other tests use the rest")]
 mod common;
@@ -10,6 +10,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use cairn_actor::actor_ref::{ActorRef, StopReason};
+use cairn_actor::effect::Effect;
 use cairn_actor::kind::{ActorKind, Supervision};
 use cairn_actor::recovery::{Recovery, RecoveryFailure};
 use cairn_actor::store::{JournalStore, SnapshotStore};
@@ -17,7 +18,7 @@ use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{Cairn, Deletion, Error, NewEvent, NewSnapshot, Payload, PersistenceId, SequenceNumber, WriterId};
 use common::meddled::unavailable;
-use common::{Notes, Scripted, Tell, persist, scripted, state, system};
+use common::{Notes, Scripted, Tell, make, persist, scripted, state, system};
 use tokio::time::Instant;
 
 thread_local! {
@@ -298,4 +299,14 @@ async fn an_actor_warns_when_an_outage_begins_and_when_it_costs_commands_and_of_
         actor.recovered().await.unwrap();
         assert_eq!(warnings.lines().len(), expected, "{:?}", warnings.lines());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rejection_that_stands_behind_a_write_that_fails_is_logged() {
+    let (world, warnings) = (World::new().await, Warnings::capture());
+    let actor = world.spawn(&world.kind().supervision(Supervision::STOP));
+    world.store.next(Call::Write, Fault::Fail(Error::Forgotten));
+    make(&actor, |_, _| Effect::persist_async("e".to_owned()).and(Effect::persist_async("!".to_owned()))).await;
+    actor.stopped().await;
+    assert!(warnings.lines().iter().any(|line| line.contains("not for the journal")), "{:?}", warnings.lines());
 }

@@ -206,6 +206,14 @@ impl<B: Behavior> Pending<B> {
         (!batch.atomic_writes.is_empty()).then_some(batch)
     }
 
+    /// The rejections whose turn has not come.
+    pub(super) fn rejected(&self) -> impl Iterator<Item = &PersistRejected<B::Event>> {
+        self.entries.iter().filter_map(|entry| match &entry.work {
+            Work::Rejected(rejected) => Some(rejected),
+            _ => None,
+        })
+    }
+
     /// All events that are not applied, in order, where this is known of what is in flight. `last` is the number of the last one that is.
     pub(super) fn failed(&self, last: SequenceNumber, outcome: PersistOutcome) -> Vec<FailedAtomicWrite<'_, B::Event>> {
         let unsent = if outcome == PersistOutcome::Superseded { outcome } else { PersistOutcome::NotStored };

@@ -42,8 +42,9 @@ impl<B: Behavior> Cell<B> {
         self.drain();
     }
 
-    /// Of an incarnation that has ended before their turn came.
-    pub(super) fn log_untold_signals(&mut self) {
+    /// The rejections and signals of an incarnation that has ended before their turn came.
+    pub(super) fn log_untold(&mut self) {
+        self.pending.rejected().for_each(|rejected| rejected.log(self.context.persistence_id()));
         while let Some(signal) = self.maintenance.take_held_if(|| true) {
             signal.log_failure(self.context.persistence_id());
         }
