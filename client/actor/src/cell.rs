@@ -185,7 +185,10 @@ impl<B: Behavior> Cell<B> {
         });
         cell.on_recovered(replayed);
         drop(permit);
-        Ok(cell)
+        // Who fails there has not recovered, as one that panics there.
+        let Some(ending) = cell.ending.take() else { return Ok(cell) };
+        cell.log_untold();
+        Err(ending)
     }
 
     /// Handles what comes, until the incarnation ends.

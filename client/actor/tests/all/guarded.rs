@@ -7,12 +7,12 @@ use cairn_actor::circuit_breaker::{CircuitBreakerSettings, CircuitState, Guard, 
 use cairn_actor::kind::WriteRetry;
 use cairn_actor::store::JournalStore;
 use cairn_actor::testing::faulty::{self, Call, FaultyStore};
-use cairn_actor::{Setup, StopReason, Supervision};
+use cairn_actor::{Effect, Setup, StopReason, Supervision};
 use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::{Cairn, Error, PersistenceId};
 use cairn_machine::Slice;
 
-use crate::common::{Notes, persist, scripted, state, system};
+use crate::common::{Notes, Starting, persist, scripted, state, system};
 
 const ID: &str = "account-1";
 
@@ -130,6 +130,16 @@ async fn nor_does_a_recovery_that_fails_each_time_and_kameo_still_gives_it_up() 
     for _ in 0..6 {
         store.next(Call::Recover, faulty::Fault::Fail(Error::Invalid { message: "on purpose".to_owned() }));
         assert!(matches!(setup.start().unwrap().stopped().await, StopReason::Failed(_)));
+    }
+    assert!((2..5).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn nor_does_an_actor_that_fails_as_soon_as_its_recovery_is_complete() {
+    let kind = Starting::kind(|| Effect::fail("on purpose"));
+    let (setup, begun) = (Setup::new(system(MemoryCairn::new().client(), 1), kind, ID), tokio::time::Instant::now());
+    for _ in 0..6 {
+        assert_eq!(setup.start().unwrap().recovered().await, Err(StopReason::Failed("on purpose".to_owned())));
     }
     assert!((2..5).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
 }
