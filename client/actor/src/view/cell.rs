@@ -58,6 +58,8 @@ pub(super) struct Cell<V: View> {
     not_pushed: Option<UpdateFailure>,
     /// To be done after the one that is under way.
     next_update: Option<(Update, Waiting)>,
+    /// When the last awaited update of all events began: it has done, or tried, what was asked for before.
+    awaited_began: Option<Instant>,
     /// The snapshots in whose place events are replayed.
     unusable: Unusables,
     has_applied: bool,
@@ -155,6 +157,7 @@ impl<V: View> Cell<V> {
             feed: Feed::Idle,
             not_pushed: None,
             next_update: None,
+            awaited_began: None,
             unusable: Unusables::default(),
             has_applied: false,
             is_feed_new: true,
@@ -276,7 +279,10 @@ impl<V: View> Cell<V> {
                 self.view.handle(&mut self.state, message, &mut self.context);
                 self.carry_out();
             }
-            Input::Letter(Letter::Update(update, reply_to)) => self.update(update, vec![reply_to]),
+            // In an outage each takes long, and thousands would wait for their turn.
+            Input::Letter(Letter::Update { asked, reply_to, .. })
+                if reply_to.is_given_up() && Some(asked) < self.awaited_began => {}
+            Input::Letter(Letter::Update { update, reply_to, .. }) => self.update(update, vec![reply_to]),
             Input::Signal(signal) => {
                 if let Signal::SnapshotSaved { number, .. } = signal {
                     self.context.last_snapshot_number = number;
@@ -416,6 +422,9 @@ impl<V: View> Cell<V> {
 
     fn begin(&mut self, update: Update, waiting: Waiting) {
         self.is_feed_new = true;
+        if update == Update::AWAITED {
+            self.awaited_began = Some(Instant::now());
+        }
         let events = self.replay(SequenceNumber::MAX, update.max);
         self.feed = Feed::Update(Box::new(Running::new(update, waiting, events, self.kind.update_idle, None)));
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::SequenceNumber;
+use tokio::time::Instant;
 
 use super::{Update, UpdateFailure, ViewIds};
 use crate::actor_ref::{ActorRef, AskError, ReplyTo, StopReason, TellError};
@@ -13,7 +14,7 @@ use crate::mailbox::{Mailbox, MailboxBound};
 #[derive(Debug)]
 pub(super) enum Letter<M> {
     Message(M),
-    Update(Update, ReplyTo<Result<SequenceNumber, UpdateFailure>>),
+    Update { update: Update, asked: Instant, reply_to: ReplyTo<Result<SequenceNumber, UpdateFailure>> },
 }
 
 /// A reference to a view: cheap to clone, and valid while the view restarts or updates itself.
@@ -89,9 +90,10 @@ impl<M> ViewRef<M> {
     /// Akka: `Update` as a message
     ///
     /// # Errors
-    /// See [`UpdateError`]. An update that has got into the mailbox is done also where nobody waits for it any more.
+    /// See [`UpdateError`]. An update that has got into the mailbox is done also where nobody waits for it any more, unless
+    /// an awaited one of all events has begun since it was asked for.
     pub async fn update(&self, deadline: Duration, update: Update) -> Result<SequenceNumber, UpdateError> {
-        Ok(self.actor().ask(deadline, |reply_to| Letter::Update(update, reply_to)).await??)
+        Ok(self.actor().ask(deadline, |reply_to| Letter::Update { update, asked: Instant::now(), reply_to }).await??)
     }
 
     /// Asks the view to stop when it has handled what it was sent before; it takes nothing more.
@@ -123,6 +125,6 @@ fn unsent<M>(error: TellError<Letter<M>>) -> TellError<M> {
     match error.into_command() {
         Letter::Message(message) if is_full => TellError::Full(message),
         Letter::Message(message) => TellError::Stopped(message),
-        Letter::Update(..) => unreachable!("a message was sent"),
+        Letter::Update { .. } => unreachable!("a message was sent"),
     }
 }

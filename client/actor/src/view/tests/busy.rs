@@ -2,7 +2,7 @@
 
 use cairn_client::memory::Fault;
 
-use super::{AutoUpdate, Message, StopReason, ViewContext, World, seconds, tell};
+use super::*;
 
 fn again(context: &mut ViewContext<Message>) {
     context.stash(Message::Do(again));
@@ -32,8 +32,23 @@ async fn a_view_that_is_to_stop_takes_no_more_events_while_it_waits_for_a_reques
     world.memory.inject(move |_| first.take().unwrap_or(Fault::None));
     tell(&view, Message::Do(ViewContext::save_snapshot)).await;
     view.stop();
-    tokio::time::sleep(seconds(1)).await;
+    sleep(seconds(1)).await;
     world.persist(&["b"]).await;
     world.expect(&["saved 1, 1"]).await;
     assert_eq!(view.stopped().await, StopReason::Done);
+}
+
+#[tokio::test(start_paused = true)]
+async fn updates_that_are_given_up_in_an_outage_do_not_pile_up_and_the_last_one_is_done() {
+    let mut world = World::new(&["a"]).await;
+    let view = world.spawn(&world.kind().update_idle(seconds(30)).auto_update(AutoUpdate::Off));
+    world.expect(&["a-1 at start"]).await;
+    world.store.replays();
+    world.store.next(vec![Trouble::HangAfter(0); 4]);
+    for _ in 0..100 {
+        view.update(seconds(1), Update::AWAITED).await.expect_err("the journal is away");
+    }
+    world.persist(&["b"]).await;
+    assert_eq!(state(&view).await, ["a", "b"]);
+    assert_eq!(world.store.replays().len(), 4 + 1);
 }
