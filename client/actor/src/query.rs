@@ -21,6 +21,8 @@
 //! Invariants
 //! - Within a shard events come in commit order; so do those of one journal. Between shards there is no order.
 //! - Offsets are exclusive; numbers of one journal are inclusive.
+//! - An offset is behind what was passed over, too. A current question of many journals gives an item only when the next one has come, or the
+//!   end or an error: so the offset of its last one is behind all that there is.
 //! - Nothing is fetched beyond a page of each shard that nobody has taken yet: a slow reader holds nothing up and fills nothing.
 //! - A broken connection is mended by itself, and a current question ends at the state of its start all the same; an outage longer than the
 //!   client's deadline ends the stream with its error.

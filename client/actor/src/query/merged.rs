@@ -2,12 +2,15 @@
 
 use std::future::ready;
 use std::ops::RangeInclusive;
+use std::task::Poll;
 
-use cairn_client::{Cairn, Error, FollowShardRequest, InShard, Listing, PersistenceId, Position, ShardEvent, ShardId, Slice};
+use cairn_client::{
+    Cairn, Error, FollowShard, FollowShardRequest, InShard, Listing, PersistenceId, Position, ShardEvent, ShardId, Slice,
+};
 use cairn_machine::SLICES;
 use futures::future::try_join_all;
 use futures::stream::{self, BoxStream, select_all};
-use futures::{StreamExt, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 
 use super::envelope::Envelope;
 use super::offset::Offset;
@@ -25,7 +28,34 @@ pub(super) enum Until {
     Never,
 }
 
+/// How far a shard has come, and what stands there, unless that is passed over.
+struct Shown<T> {
+    shard: ShardId,
+    position: Position,
+    item: Option<T>,
+}
+
+/// The items of a shard, and how far it has come where it has none.
+fn shown<T: InShard>(shard: ShardId, mut followed: FollowShard<T>) -> impl Stream<Item = Result<Shown<T>, Error>> {
+    let mut position = followed.followed_to();
+    stream::poll_fn(move |context| {
+        let item = match followed.poll_next_unpin(context)? {
+            Poll::Ready(Some(item)) => Some(item),
+            _ if followed.followed_to() > position => None,
+            nothing => return nothing.map(|_| None),
+        };
+        position = item.as_ref().map_or(followed.followed_to(), T::position);
+        Poll::Ready(Some(Ok(Shown { shard, position, item })))
+    })
+}
+
+fn is_passed_over<T>(shown: &Result<Shown<T>, Error>) -> bool {
+    matches!(shown, Ok(Shown { item: None, .. }))
+}
+
 /// Takes in turn what the shards of these slices show after an offset, and gives what is meant, each with the offset behind it.
+///
+/// An offset is behind what was passed over, too, also in shards that show nothing: else whoever resumes would have all that read anew, each time.
 pub(super) async fn merged<T: InShard>(
     cairn: &Cairn,
     slices: RangeInclusive<u16>,
@@ -41,25 +71,31 @@ pub(super) async fn merged<T: InShard>(
         let request = request(shard, positions.get(&shard).copied().unwrap_or_default());
         let followed = if until == Until::Now { request.current().start() } else { request.start() };
         async move {
-            let mut followed = Box::pin(followed.map(move |item| (shard, item)).peekable());
-            // An offset that one shard refuses is none for the others either.
+            let mut shown = Box::pin(shown(shard, followed).peekable());
+            // A shard that refuses the offset, or does not answer, leaves no state of all of them.
             if until == Until::Now
-                && let Some((_, Err(refused @ Error::Invalid { .. }))) = followed.as_mut().peek().await
+                && let Some(Err(error)) = shown.as_mut().peek().await
             {
-                return Err(refused.clone());
+                return Err(error.clone());
             }
-            Ok(followed)
+            Ok(shown)
         }
     });
-    let items = select_all(try_join_all(opening).await?);
-    let merged = stream::try_unfold((positions, items, is_meant), move |(mut positions, mut items, is_meant)| async move {
-        while let Some((shard, item)) = items.next().await {
-            let item = item?;
-            positions.insert(shard, item.position());
-            if is_meant(&item) {
-                let offset = Offset::Positions { shards, positions: positions.clone() };
-                return Ok(Some(((item, offset), (positions, items, is_meant))));
+    let sifted = move |shown: Shown<T>| Shown { item: shown.item.filter(&is_meant), ..shown };
+    let all = select_all(try_join_all(opening).await?).map_ok(sifted).boxed().peekable();
+    let merged = stream::try_unfold((positions, Box::pin(all)), move |(mut positions, mut all)| async move {
+        while let Some(shown) = all.next().await {
+            let Shown { shard, position, item } = shown?;
+            positions.insert(shard, position);
+            let Some(item) = item else { continue };
+            // It may be the last one, and no other would tell how far the shards have come.
+            while until == Until::Now
+                && let Some(Ok(passed)) = all.as_mut().next_if(is_passed_over).await
+            {
+                positions.insert(passed.shard, passed.position);
             }
+            let offset = Offset::Positions { shards, positions: positions.clone() };
+            return Ok(Some(((item, offset), (positions, all))));
         }
         Ok(None)
     });

@@ -27,7 +27,7 @@ pub enum Offset {
     Positions {
         /// How many shards the cluster has.
         shards: u16,
-        /// The last event of each shard that was seen.
+        /// The last event of each shard that was seen, or passed over.
         positions: BTreeMap<ShardId, Position>,
     },
 }

@@ -101,6 +101,45 @@ async fn a_query_after_an_offset_gives_the_rest_both_current_and_live() {
     }
 }
 
+/// The first name of an entity type in a slice.
+fn name_in(entity_type: &str, slice: u16) -> String {
+    (0..).map(|index| format!("{entity_type}|{index}")).find(|name| ReadJournal::slice_of(&id(name)) == slice).expect("one is")
+}
+
+#[tokio::test]
+async fn the_last_offset_of_a_current_query_is_behind_all_events_of_other_types_and_slices() {
+    for (busy, slices) in [(name_in("Other", 256), 0..=1023), (name_in("Account", 257), 0..=256)] {
+        for world in worlds().await {
+            world.persist_numbered(&busy, 1..=20).await;
+            world.persist_numbered(&name_in("Account", 0), 1..=1).await;
+            let events = world.read.current_events_by_slices(Some("Account"), slices.clone(), &Offset::START).await;
+            let offsets = events.expect("begins").map_ok(|envelope| envelope.offset.to_string());
+            assert_eq!(offsets.try_collect::<Vec<_>>().await.expect("is read"), ["positions:4,0=1,1=20"]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_offset_of_a_live_query_moves_on_in_a_shard_that_shows_nothing() {
+    for world in worlds().await {
+        world.persist_numbered(&name_in("Account", 257), 1..=20).await;
+        let mut events = world.read.events_by_slices(None, 0..=256, &Offset::START).await.expect("begins");
+        assert_silent(&mut events).await;
+        world.persist_numbered(&name_in("Account", 0), 1..=1).await;
+        assert_eq!(take(&mut events, 1).await[0].offset.to_string(), "positions:4,0=1,1=20");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_current_query_does_not_begin_where_no_node_answers() {
+    let cluster = MemoryCairn::new();
+    let world = World::of(cluster.client());
+    world.persist_numbered("Account|1", 1..=1).await;
+    cluster.stop(0);
+    let refused = world.read.current_events_by_slices(None, 0..=1023, &Offset::START).await;
+    assert!(matches!(refused.err(), Some(Error::Unavailable { .. })));
+}
+
 #[tokio::test]
 async fn slices_that_are_none_are_refused() {
     for world in worlds().await {
