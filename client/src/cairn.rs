@@ -14,13 +14,14 @@ use rand::rngs::StdRng;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use crate::admission::Admission;
 use crate::attempt::Failed;
 use crate::cluster::Cluster;
 use crate::connector::Connector;
 use crate::error::Error;
 use crate::follow::FollowShardRequest;
 use crate::journal::Journal;
-use crate::limits::{IN_FLIGHT_REQUEST_BYTES_MIN, SAVE_CALLS_BYTES_MAX, UPLOADS_MAX};
+use crate::limits::{SAVE_CALLS_BYTES_MAX, UPLOADS_MAX};
 use crate::listing::Journals;
 use crate::pipeline::RequestKind;
 use crate::request::Request;
@@ -52,9 +53,7 @@ pub struct Cairn {
 
 struct Inner {
     router: Arc<Router>,
-    /// In bytes: what may be in flight.
-    admission: Arc<Semaphore>,
-    admission_bytes_max: usize,
+    admission: Admission,
     /// For each shard to which a snapshot has travelled that is too large for a pipeline.
     lanes: Mutex<BTreeMap<ShardId, Lanes>>,
     save_turns: SaveTurns,
@@ -212,25 +211,13 @@ impl Cairn {
 
     /// Waits until a request may be in flight; its bytes hold their room from then on.
     async fn admit_request(&self, request: &mut Request) -> Result<(), Error> {
-        let permit = self.admit(request.body.len(), request.deadline).await?;
+        let permit = self.admission().admit(request.body.len(), request.deadline).await?;
         request.body.admit(permit);
         Ok(())
     }
 
-    /// Waits until so many bytes more may be in flight.
-    pub(crate) async fn admit(&self, bytes: usize, deadline: Instant) -> Result<OwnedSemaphorePermit, Error> {
-        let bytes = (bytes + IN_FLIGHT_REQUEST_BYTES_MIN).min(self.inner.admission_bytes_max);
-        let permits = u32::try_from(bytes).expect("at most the bound, which fits");
-        // Whoever submits in a loop lets others run from time to time, also while there is room.
-        tokio::task::coop::consume_budget().await;
-        // While somebody waits none is free, so that nobody is overtaken.
-        if let Ok(permit) = self.inner.admission.clone().try_acquire_many_owned(permits) {
-            return Ok(permit);
-        }
-        match Box::pin(tokio::time::timeout_at(deadline, self.inner.admission.clone().acquire_many_owned(permits))).await {
-            Ok(permit) => Ok(permit.expect("never closed")),
-            Err(_) => Err(Error::Unavailable { message: "as much is in flight as may be, and stays so".to_owned() }),
-        }
+    pub(crate) fn admission(&self) -> &Admission {
+        &self.inner.admission
     }
 
     /// Waits for the turn of a snapshot that travels in chunks, behind others to its shard alone: that may have no leader.
@@ -381,6 +368,9 @@ impl Builder {
 
     /// How many bytes of writes may be in flight, each counting for 1 KiB at least; 64 MiB by default, 8 MiB at least. The link must carry so much
     /// within the [deadline](Self::deadline), by default 18 Mbit/s: a write that still waits for it then is [`Error::Unknown`].
+    ///
+    /// A write that finds no room waits. If a quarter as many bytes come to wait in the second half of its time, it leaves the room to those, and is
+    /// [`Error::Unavailable`]. So where more is written than the link carries, what it carries is still acknowledged in time, if it is 2.5 times as fast as that.
     #[must_use]
     pub fn in_flight_bytes_max(mut self, bytes: usize) -> Self {
         self.in_flight_bytes_max = bytes;
@@ -409,12 +399,9 @@ impl Builder {
         }
         // The default of the part, for production: anything that needs the same choices again hands in a seed.
         let seed = self.seed.unwrap_or_else(|| StdRng::from_os_rng().next_u64());
-        let most = u32::MAX as usize;
-        let admission_bytes_max = self.in_flight_bytes_max.clamp(IN_FLIGHT_BYTES_MAX_LEAST, most.min(Semaphore::MAX_PERMITS));
         let inner = Inner {
             router: Arc::new(Router::new(self.endpoints, self.connector, self.attempt_timeout, seed, self.may_members_change)),
-            admission: Arc::new(Semaphore::new(admission_bytes_max)),
-            admission_bytes_max,
+            admission: Admission::new(self.in_flight_bytes_max.max(IN_FLIGHT_BYTES_MAX_LEAST)),
             lanes: Mutex::default(),
             save_turns: SaveTurns::default(),
         };
@@ -445,7 +432,7 @@ mod tests {
     async fn what_a_writer_sends_is_in_flight_with_all_that_belongs_to_it() {
         let client = MemoryCairn::new().client();
         let mut writer = client.journal("journal").expect("a good id").claim().await.expect("nobody else is there");
-        let room = || client.inner.admission.available_permits();
+        let room = || client.admission().free_bytes();
         let before = room();
         let (manifest, tags) = ("m".repeat(4096), vec!["t".repeat(256); 64]);
         let payload = Payload { manifest: manifest.clone(), ..Payload::default() };
@@ -471,12 +458,12 @@ mod tests {
     async fn an_owned_write_without_an_outcome_comes_back_as_it_was_and_holds_no_room() {
         let cluster = MemoryCairn::new();
         let client = cluster.builder().connect().await.expect("it is up");
-        let (write, room) = (write_of([vec![1; 300], vec![2]]), client.inner.admission.available_permits());
+        let (write, room) = (write_of([vec![1; 300], vec![2]]), client.admission().free_bytes());
         cluster.inject(|_| Fault::LoseAnswer);
         let returned = client.write_owned(write.clone()).await.expect_err("no answer comes");
         assert!(matches!(returned.error, Error::Unknown { .. }), "{}", returned.error);
         assert_eq!(returned.write, write);
-        assert_eq!(client.inner.admission.available_permits(), room);
+        assert_eq!(client.admission().free_bytes(), room);
         cluster.inject(|_| Fault::None);
         let reply = client.write_owned(returned.write).await.expect("it is answered now");
         assert_eq!(reply.highest, SequenceNumber(2));

@@ -158,7 +158,8 @@ impl JournalWriter {
     ///
     /// # Errors
     /// [`Error::Invalid`] if it is over a limit; the error with which the writer ended, if it did; [`Error::Unavailable`] or
-    /// [`Error::ReadOnly`] if a write before it has failed, and the caller has not been told.
+    /// [`Error::ReadOnly`] if a write before it has failed, and the caller has not been told; the former also if it
+    /// [gets no room](crate::Builder::in_flight_bytes_max).
     pub async fn submit(&mut self, event: impl Into<NewEvent>) -> Result<Submitted, Error> {
         let event = event.into();
         let submitting = self.core.submit(event.encoded_len_max(), |first, heading| {
@@ -351,7 +352,7 @@ impl Core {
         encode: impl FnOnce(SequenceNumber, &Heading<'_>) -> Result<(Bytes, Lasts), Error>,
     ) -> Result<Submitted, Error> {
         let deadline = self.journal.deadline();
-        let permit = self.journal.client().admit(bytes, deadline).await?;
+        let permit = self.journal.client().admission().admit(bytes, deadline).await?;
         let (waiter, outcome) = oneshot::channel();
         let mut state = self.lock();
         let first = state.window.next()?;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cairn_client::memory::{Fault, MemoryCairn};
-use cairn_client::{Cairn, Connector, StoredEvent};
+use cairn_client::{Cairn, Connector, Event, Payload, PersistenceId, SequenceNumber, StoredEvent, Write, WriterId};
 use cairn_machine::Command;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
@@ -49,6 +49,17 @@ pub fn retried_after_a_foreign_one(
             (_, false) => Fault::LoseRequest,
             (_, true) => Fault::None,
         }
+    }
+}
+
+/// The first event of the journal with this number.
+pub fn first_write(journal: u32, payload: Payload) -> Write {
+    Write {
+        persistence_id: PersistenceId::new(format!("journal-{journal}")).unwrap(),
+        writer: WriterId::new("writer").unwrap(),
+        epoch: None,
+        after: Some(SequenceNumber(0)),
+        atomic_writes: vec![vec![Event { sequence_number: SequenceNumber(1), payload, ..Event::default() }]],
     }
 }
 

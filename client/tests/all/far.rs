@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_client::memory::MemoryCairn;
-use cairn_client::{NewSnapshot, Payload, Position, SequenceNumber};
+use cairn_client::{Error, NewSnapshot, Payload, Position, SequenceNumber, WriteReply};
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
-use crate::common::{late_connection, slow_connector};
+use crate::common::{first_write, late_connection, slow_connector};
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_of_a_shard_gets_as_much_in_a_round_trip_as_a_replay_also_after_many_that_have_ended() {
@@ -45,4 +45,35 @@ async fn snapshots_that_together_take_longer_than_a_try_are_sent_once() {
     try_join_all(saves).await.unwrap();
     let sent = sent.load(Ordering::Relaxed);
     assert!(sent < 32 * BYTES + BYTES / 4, "{sent} bytes");
+}
+
+/// What becomes of writes of 256 KiB at these milliseconds, of which a link carries eight a second, and 32 may be in flight.
+async fn outcomes_on_a_slow_link(moments: impl IntoIterator<Item = u64>) -> Vec<Result<WriteReply, Error>> {
+    let cluster = MemoryCairn::new();
+    let builder = cluster.builder().connector(slow_connector(&cluster, 16 * 1024, Arc::default()));
+    let cairn = builder.in_flight_bytes_max(8 << 20).deadline(Duration::from_secs(16)).connect().await.unwrap();
+    let payload = Payload { bytes: vec![7; 256 * 1024].into(), ..Payload::default() };
+    let writes = (0..).zip(moments).map(|(number, moment)| {
+        let (cairn, write) = (cairn.clone(), first_write(number, payload.clone()));
+        tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_millis(moment)).await;
+            cairn.write(&write).await
+        })
+    });
+    try_join_all(writes).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn where_more_is_written_than_the_link_carries_what_it_carries_is_acknowledged_and_the_rest_has_not_left() {
+    let outcomes = outcomes_on_a_slow_link((0..40_000).step_by(40)).await;
+    // Of the twelve seconds from the first deadline on.
+    let lasting = &outcomes[400..700];
+    let stored = lasting.iter().filter(|outcome| outcome.is_ok()).count();
+    let not_sent = lasting.iter().filter(|outcome| matches!(outcome, Err(Error::Unavailable { .. }))).count();
+    assert!(stored >= 80 && stored + not_sent == lasting.len(), "{stored} are stored, {not_sent} were not sent");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_that_the_link_carries_within_the_deadline_is_stored_although_another_write_comes_late() {
+    assert!(outcomes_on_a_slow_link([0; 104].into_iter().chain([8_100])).await.iter().all(Result::is_ok));
 }

@@ -11,7 +11,7 @@ use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::{Cairn, Connector, Error, Event, NewEvent, Payload, Refusal, SequenceNumber, Write, WriteOutcome, WriterId};
 use cairn_machine::Command;
 
-use crate::common::{events, fault_writes, numbered, payloads, slow_connector};
+use crate::common::{events, fault_writes, first_write, numbered, payloads, slow_connector};
 
 #[tokio::test(start_paused = true)]
 async fn events_come_back_as_they_were_written() {
@@ -480,21 +480,13 @@ async fn any_function_that_connects_is_a_connector() {
 
 #[tokio::test(start_paused = true)]
 async fn writes_that_queue_for_longer_than_a_try_may_take_are_sent_once_and_stored() {
-    const WRITES: usize = 32;
+    const WRITES: u32 = 32;
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().connector(slow_connector(&cluster, 16 * 1024, Arc::default())).connect().await.unwrap();
     let seen = fault_writes(&cluster, |_| Fault::None);
     let begun = tokio::time::Instant::now();
-    let write = |number: usize| {
-        let payload = Payload { bytes: vec![7; 1 << 20].into(), ..Payload::default() };
-        let event = Event { sequence_number: SequenceNumber(1), payload, ..Event::default() };
-        let write = Write {
-            persistence_id: cairn.journal(format!("journal-{number}")).unwrap().persistence_id().clone(),
-            writer: WriterId::new("writer").unwrap(),
-            epoch: None,
-            after: Some(SequenceNumber(0)),
-            atomic_writes: vec![vec![event]],
-        };
+    let write = |number: u32| {
+        let write = first_write(number, Payload { bytes: vec![7; 1 << 20].into(), ..Payload::default() });
         let cairn = cairn.clone();
         async move { cairn.write(&write).await }
     };
@@ -502,7 +494,7 @@ async fn writes_that_queue_for_longer_than_a_try_may_take_are_sent_once_and_stor
         assert!(matches!(written.unwrap().outcomes[..], [WriteOutcome::Stored { .. }]));
     }
     assert!(begun.elapsed() > Duration::from_secs(10), "a try may take 5 s");
-    assert_eq!(seen.load(Ordering::Relaxed), WRITES);
+    assert_eq!(seen.load(Ordering::Relaxed), WRITES as usize);
 }
 
 /// With several threads, and with real time: what the other tests cannot see.
