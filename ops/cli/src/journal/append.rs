@@ -1,6 +1,7 @@
 //! `cairn journal append`.
 
 use std::io;
+use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use base64::Engine;
@@ -11,6 +12,7 @@ use cairn_client::{
 use clap::Args;
 use futures::StreamExt;
 use serde::Serialize;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::connect::connect;
@@ -19,8 +21,6 @@ use crate::shared::Shared;
 
 use super::view::time;
 
-/// How often an append is tried whose place others take at the same moment.
-const TRIES_MAX: usize = 16;
 /// Of an append whose outcome is unknown some events may be stored, unless it is atomic.
 const REST: &str = "if that is refused, see what came after that number, and append what is missing";
 
@@ -76,7 +76,7 @@ pub async fn run(arguments: &AppendArguments, shared: &Shared) -> anyhow::Result
         check_no_snapshot_above(&journal, highest).await?;
     }
     check_events(&events, highest, arguments.atomic)?;
-    let appended = arguments.append(&journal, highest, events).await?;
+    let appended = arguments.append(&journal, highest, events, shared.deadline).await?;
     let (Some(first), Some(last)) = (appended.first(), appended.last()) else {
         return Err(anyhow!(Stop::input("there is no event to append")));
     };
@@ -159,14 +159,15 @@ async fn append_each(writer: &mut JournalWriter, events: Vec<NewEvent>) -> anyho
 
 impl AppendArguments {
     /// Stores events behind the journal's highest number. Without a claim: whoever writes there is fenced by the first event that is
-    /// stored, and by nothing that is refused.
+    /// stored, and by nothing that is refused. While others take its place it tries again, for as long as its patience lasts.
     async fn append(
         &self,
         journal: &Journal,
         mut highest: SequenceNumber,
         events: Vec<NewEvent>,
+        patience: Duration,
     ) -> anyhow::Result<Vec<Appended>> {
-        let mut tries = 1;
+        let begun = Instant::now();
         loop {
             let mut writer = journal.writer(Uuid::new_v4().into(), None, highest);
             let appended = if self.atomic {
@@ -176,13 +177,16 @@ impl AppendArguments {
             };
             match appended.as_ref().err().and_then(|error| error.downcast_ref::<Error>()) {
                 // Others were faster: nothing is stored, and it may come behind theirs.
-                Some(Error::Conflict { highest: theirs, .. }) if self.after.is_none() && tries < TRIES_MAX => highest = *theirs,
+                Some(Error::Conflict { highest: theirs, .. }) if self.after.is_none() => highest = *theirs,
                 Some(error) if !error.is_definite() => {
                     return appended.context(format!("to store nothing twice, repeat it with `--after {highest}`; {REST}"));
                 }
                 _ => return appended,
             }
-            tries += 1;
+            if begun.elapsed() >= patience {
+                let message = "others wrote to the journal at each try, until the deadline: nothing is stored";
+                return Err(anyhow!(Stop::new(Exit::Unavailable, message)));
+            }
         }
     }
 
@@ -242,6 +246,8 @@ mod tests {
     use super::*;
     use crate::failure;
 
+    const PATIENCE: Duration = Duration::from_secs(30);
+
     fn arguments(atomic: bool, after: Option<u64>) -> AppendArguments {
         AppendArguments {
             persistence_id: String::new(),
@@ -265,7 +271,7 @@ mod tests {
             _ => Fault::None,
         });
         let journal = cluster.client().journal("owned").expect("a good id");
-        let error = arguments(false, None).append(&journal, SequenceNumber(0), vec!["mine".into()]).await;
+        let error = arguments(false, None).append(&journal, SequenceNumber(0), vec!["mine".into()], PATIENCE).await;
         assert_eq!(failure::exit_of(&error.expect_err("no writes are taken")), Exit::Unavailable);
         assert_eq!(journal.highest().await.expect("it can be read").epoch, owner.epoch().expect("it was claimed"));
         cluster.inject(|_| Fault::None);
@@ -278,13 +284,22 @@ mod tests {
         journal.claim().await.expect("nobody else is there").append("theirs").await.expect("it is stored");
         for atomic in [false, true] {
             let read = SequenceNumber(0);
-            let refused = arguments(atomic, Some(0)).append(&journal, read, vec!["mine".into()]).await;
+            let refused = arguments(atomic, Some(0)).append(&journal, read, vec!["mine".into()], PATIENCE).await;
             assert_eq!(failure::exit_of(&refused.expect_err("event 1 is there")), Exit::Refused);
-            let appended = arguments(atomic, None).append(&journal, read, vec!["mine".into(), "too".into()]).await;
+            let appended = arguments(atomic, None).append(&journal, read, vec!["mine".into(), "too".into()], PATIENCE).await;
             let last = appended.expect("there is room behind them").last().expect("two events").last;
             assert_eq!(last, journal.highest().await.expect("it can be read").highest);
         }
         assert_eq!(journal.highest().await.expect("it can be read").highest, SequenceNumber(5));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_appends_at_once_are_all_stored_and_one_without_time_for_that_may_be_tried_again() {
+        let (journal, arguments) = (MemoryCairn::new().client().journal("busy").expect("a good id"), arguments(false, None));
+        let append = |patience| arguments.append(&journal, SequenceNumber(0), vec!["mine".into()], patience);
+        futures::future::try_join_all([PATIENCE; 40].map(append)).await.expect("each has its turn");
+        assert_eq!(failure::exit_of(&append(Duration::ZERO).await.expect_err("others were faster")), Exit::Unavailable);
+        assert_eq!(journal.highest().await.expect("it can be read").highest, SequenceNumber(40));
     }
 
     #[tokio::test]
@@ -303,8 +318,10 @@ mod tests {
         let cluster = MemoryCairn::new();
         cluster.inject(|_| Fault::Silence);
         let journal = cluster.client().journal("silent").expect("a good id");
-        let error =
-            arguments(false, None).append(&journal, SequenceNumber(7), vec!["one".into()]).await.expect_err("nobody answers");
+        let error = arguments(false, None)
+            .append(&journal, SequenceNumber(7), vec!["one".into()], PATIENCE)
+            .await
+            .expect_err("nobody answers");
         assert_eq!(failure::exit_of(&error), Exit::Unknown);
         assert!(failure::text(&error).contains("`--after 7`"), "{error}");
     }
