@@ -4,6 +4,7 @@
 
 use std::io::Write;
 
+use anyhow::Context;
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 
@@ -85,10 +86,13 @@ fn json_line(document: &impl Serialize) -> anyhow::Result<()> {
 
 /// Writes a line to standard output, and says so if nobody reads it.
 pub fn line(text: std::fmt::Arguments<'_>) -> anyhow::Result<()> {
+    to_standard_output(|out| writeln!(out, "{text}"))
+}
+
+/// Writes to standard output at once. An error says where it comes from: a full disk would be taken for that of the cluster.
+pub fn to_standard_output(write: impl FnOnce(&mut dyn Write) -> std::io::Result<()>) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
-    writeln!(out, "{text}")?;
-    out.flush()?;
-    Ok(())
+    write(&mut out).and_then(|()| out.flush()).context("write to standard output")
 }
 
 /// Writes a line to standard error. One that nobody takes changes neither what is done nor the exit code.

@@ -18,7 +18,7 @@ use crate::connect::connect;
 use crate::destination::Destination;
 use crate::exit::{Exit, Stop};
 use crate::journal::FromNode;
-use crate::output::Row;
+use crate::output::{Row, to_standard_output};
 use crate::progress;
 use crate::shared::Shared;
 use crate::signals;
@@ -252,10 +252,7 @@ async fn load(persistence_id: &str, file: &Path, bounds: &Bounds, shared: &Share
         return Err(anyhow!(Stop::new(Exit::NotFound, format!("no snapshot of {persistence_id:?} is within the bounds"))));
     };
     let Some(mut to) = to else {
-        let mut out = std::io::stdout().lock();
-        out.write_all(&snapshot.bytes)?;
-        out.flush()?;
-        return Ok(());
+        return to_standard_output(|out| out.write_all(&snapshot.bytes));
     };
     to.write_all(&snapshot.bytes).with_context(|| format!("write {}", file.display()))?;
     to.finish()?;

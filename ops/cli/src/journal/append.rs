@@ -88,7 +88,7 @@ pub async fn run(arguments: &AppendArguments, shared: &Shared) -> anyhow::Result
         stored: time(last.timestamp),
     });
     // Else it would be taken for the cluster's failure, and appended again.
-    told.with_context(|| format!("events {} to {} are stored; write to standard output", first.first, last.last))
+    told.with_context(|| format!("events {} to {} are stored", first.first, last.last))
 }
 
 /// A recovery from such a snapshot would leave the new events out.

@@ -1,7 +1,7 @@
 //! `cairn journal import` and `export`.
 
 use std::cell::Cell;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, anyhow};
 use cairn_machine::{PersistenceId, WriteReply};
@@ -32,7 +32,7 @@ struct ImportedView {
 #[derive(Serialize)]
 struct ExportedView {
     events: u64,
-    file: PathBuf,
+    file: String,
 }
 
 /// Tells what is stored; sends as fast as the cluster takes it.
@@ -116,11 +116,9 @@ pub async fn export_file(file: &Path, prefix: &str, order: Order, from: &FromNod
             "cairn: {persistence_id:?} is exported with a hole, as events were deleted meanwhile: after the import delete its events up to {deleted_to}"
         ));
     }
-    if let Some(events) = events {
-        shared.output.record(&ExportedView { events, file: file.to_owned() })?;
-    }
     if let Some(lacking) = before.lacking(&source, prefix).await {
         remark(format_args!("cairn: {lacking}"));
     }
-    Ok(())
+    let Some(events) = events else { return Ok(()) };
+    shared.output.record(&ExportedView { events, file: file.display().to_string() })
 }

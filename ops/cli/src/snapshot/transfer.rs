@@ -9,7 +9,7 @@
 //! - A wrong line is told when all before it are saved.
 
 use std::io::{self, BufWriter, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Context;
 use cairn_client::{Cairn, Deletion, Error, Listing, NewSnapshot, Snapshot};
@@ -93,7 +93,7 @@ struct Counts {
 struct ExportedView {
     #[serde(flatten)]
     counts: Counts,
-    file: PathBuf,
+    file: String,
 }
 
 /// Runs `cairn snapshot export`.
@@ -103,7 +103,7 @@ pub(super) async fn export_file(file: &Path, prefix: &str, from: &FromNode, shar
     let source = from.source(shared).await?;
     let exported = exported_file::write(to, file, "snapshots", async |out, told| export(&source, prefix, out, told).await);
     let Some(counts) = exported.await? else { return Ok(()) };
-    shared.output.record(&ExportedView { counts, file: file.to_owned() })
+    shared.output.record(&ExportedView { counts, file: file.display().to_string() })
 }
 
 /// Writes the snapshots of all journals with a prefix, of each the newest first.

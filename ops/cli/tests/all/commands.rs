@@ -1,6 +1,8 @@
 //! The operator's commands against a real cluster of three processes.
 
+use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
+use std::os::unix::ffi::OsStrExt;
 use std::process::Stdio;
 
 use rustix::process::Signal;
@@ -169,6 +171,23 @@ fn an_append_whose_receipt_cannot_be_printed_says_that_it_is_stored() {
     let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
     let ended = cluster.command(&["journal", "append", "a", "paid"]).stdout(full).output().expect("the binary runs");
     assert!(String::from_utf8_lossy(&ended.stderr).contains("events 1 to 1 are stored"), "{ended:?}");
+}
+
+#[test]
+fn an_export_warns_of_deleted_events_whatever_becomes_of_its_receipt_and_takes_any_name() {
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let cluster = Cluster::dev(&temporary.path().join("cluster"), &["--nodes", "1"]);
+    cluster.run(&["journal", "append", "a", "one", "two"]).ok();
+    cluster.run(&["journal", "delete-to", "a", "1"]).ok();
+    let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
+    let ended = cluster.command(&["journal", "export"]).arg(temporary.path().join("events")).stdout(full).output();
+    let said = String::from_utf8(ended.expect("the binary runs").stderr).expect("it is text");
+    assert!(said.contains("lack events") && said.contains("write to standard output"), "{said}");
+    for what in ["journal", "snapshot"] {
+        let file = temporary.path().join(OsStr::from_bytes(b"caf\xe9")).with_extension(what);
+        let ended = cluster.command(&[what, "export"]).arg(&file).output().expect("the binary runs");
+        assert!(ended.status.success() && file.exists(), "{ended:?}");
+    }
 }
 
 #[test]
