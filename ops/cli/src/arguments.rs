@@ -9,6 +9,9 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use crate::shared::Shared;
 use crate::{bench, cluster, config, demo, dev, exit, journal, node, snapshot};
 
+/// Those of [`Shared`].
+const COMMON_OPTIONS: &[&str] = &["endpoints", "output", "deadline"];
+
 /// A replicated store for the events and snapshots of persistent actors.
 #[derive(Debug, Parser)]
 #[command(name = "cairn", version, after_help = exit::TABLE, max_term_width = 110)]
@@ -26,8 +29,17 @@ impl Arguments {
     ///
     /// # Errors
     /// What is wrong with it; also a common option for a command that would not heed it. One from a variable is for other commands.
-    pub fn read(line: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Self, clap::Error> {
-        let mut commands = Self::command();
+    pub fn read(line: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Self, clap::Error> {
+        let line: Vec<OsString> = line.into_iter().map(Into::into).collect();
+        // Which command it is says which variables count.
+        let alone = Self::read_without_variables(&line, COMMON_OPTIONS);
+        Self::read_without_variables(&line, alone.map_or(&[], |arguments| arguments.command.unheeded_options()))
+    }
+
+    /// Takes no variable for these common options.
+    fn read_without_variables(line: &[OsString], options: &[&str]) -> Result<Self, clap::Error> {
+        let without = |commands: clap::Command, option| commands.mut_arg(option, |argument| argument.env(None));
+        let mut commands = options.iter().fold(Self::command(), without);
         let matches = commands.try_get_matches_from_mut(line)?;
         let arguments = Self::from_arg_matches(&matches)?;
         let is_given = |option: &&&str| matches.value_source(option) == Some(ValueSource::CommandLine);
@@ -79,7 +91,7 @@ impl Command {
     /// Those of the [common options](Shared) that mean nothing to it.
     fn unheeded_options(&self) -> &'static [&'static str] {
         match self {
-            Self::Demo(_) | Self::Dev(_) | Self::Node(_) => &["endpoints", "output", "deadline"],
+            Self::Demo(_) | Self::Dev(_) | Self::Node(_) => COMMON_OPTIONS,
             Self::Config(_) => &["endpoints", "deadline"],
             Self::Cluster(_) | Self::Journal(_) | Self::Snapshot(_) | Self::Bench(_) => &[],
         }

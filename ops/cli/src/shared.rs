@@ -50,7 +50,7 @@ pub struct Shared {
     pub deadline: Duration,
 }
 
-/// Lists are written with spaces, too. An endpoint is checked by who uses it: a variable that is set for other commands stops no node.
+/// Lists are written with spaces, too. An endpoint is checked by who uses it.
 #[expect(clippy::unnecessary_wraps, reason = "so a parser of values is made")]
 fn trimmed(endpoint: &str) -> Result<String, Infallible> {
     Ok(endpoint.trim().to_owned())

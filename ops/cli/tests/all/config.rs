@@ -80,6 +80,15 @@ fn a_wrong_variable_is_named() {
 }
 
 #[test]
+fn a_wrong_variable_for_other_commands_stops_none_that_does_not_heed_it() {
+    let code = |line: &[&str], variable| cairn().args(line).env(variable, "").output().expect("the binary runs").status.code();
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    assert_eq!(code(&["config", "check", "--in-memory", "--config", &write(dir.path(), GOOD)], "CAIRN_DEADLINE"), Some(0));
+    assert_eq!(code(&["node", "--config", "/no/such/file"], "CAIRN_OUTPUT"), Some(3), "it has come as far as its settings");
+    assert_eq!(code(&["cluster", "status"], "CAIRN_DEADLINE"), Some(2));
+}
+
+#[test]
 fn flags_win_over_variables_and_variables_over_the_file() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), &format!("{GOOD}[limits]\nreplays_max = 1\nfollows_max = 1\nconnections_max = 1\n"));
