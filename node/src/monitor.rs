@@ -243,6 +243,7 @@ impl Monitor {
         }
         let statuses = self.core.statuses();
         reasons.extend(self.not_serving(&statuses));
+        reasons.extend(wrong_address(&statuses, &self.core.own));
         if seen.iter().any(|seen| seen.hung_since.is_some_and(|since| since.elapsed() >= HUNG_READY_MAX)) {
             reasons.push(NotReady::DiskHangs);
         }
@@ -279,7 +280,7 @@ impl Monitor {
             true => Some(NotReady::Leaving(status.shard)),
             false => heard.probed().not_ready(status, lag_max),
         };
-        shards().filter_map(reason).chain(wrong_address(statuses, &self.core.own)).collect()
+        shards().filter_map(reason).collect()
     }
 
     #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]

@@ -40,8 +40,9 @@ pub(crate) enum NotReady {
 
 /// Whether a node with these reasons is not where its members know it, and does not follow a leader either.
 pub(crate) fn may_be_a_copy(reasons: &[NotReady]) -> bool {
-    reasons.iter().any(|reason| matches!(reason, NotReady::WrongAddress { .. }))
-        && reasons.iter().any(|reason| matches!(reason, NotReady::NoLeader(_) | NotReady::Unreached(_) | NotReady::Lagging(..)))
+    use NotReady::{Lagging, NoLeader, Removed, Unreached, WaitingForCluster, WrongAddress};
+    reasons.iter().any(|reason| matches!(reason, WrongAddress { .. }))
+        && reasons.iter().any(|reason| matches!(reason, NoLeader(_) | Unreached(_) | Lagging(..) | Removed | WaitingForCluster))
 }
 
 impl fmt::Display for NotReady {

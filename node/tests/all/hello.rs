@@ -500,6 +500,11 @@ async fn a_copy_of_a_member_that_runs_elsewhere_sends_no_client_to_the_original(
     let client = cairn_client::Cairn::builder().endpoints([client_address(9)]).connector(connector);
     let refused = client.deadline(Duration::from_secs(1)).connect().await.expect_err("it is not believed");
     assert!(refused.to_string().contains("may be a copy"), "{refused}");
+
+    cluster.admin(1).remove(v1::RemoveRequest { node_id: 3 }).await.expect("the others are a quorum");
+    let is_removed = |status: &v1::StatusResponse| status.not_ready.iter().any(|reason| reason == "removed");
+    let removed = eventually("it finds out", async || status().await.filter(is_removed)).await;
+    assert!(removed.may_be_a_copy, "nor when the original was removed since: {:?}", removed.not_ready);
 }
 
 /// The only member is known by the ports of its first life.
