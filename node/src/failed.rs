@@ -78,7 +78,7 @@ impl StartError {
             self,
             Self::Settings { .. }
                 | Self::Directory { .. }
-                | Self::Identity(IdentityError::Mismatch { .. })
+                | Self::Identity(IdentityError::Mismatch { .. } | IdentityError::Nested { .. })
                 | Self::Log(LogError::Unusable { .. })
                 | Self::Listen { .. }
         )

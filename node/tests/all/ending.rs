@@ -262,6 +262,7 @@ async fn no_node_begins_in_the_folder_around_a_data_directory() {
     Node::embedded(Some(folder.path().join("data"))).await.expect("starts").shutdown().await;
     let refused = Node::embedded(Some(folder.path().to_owned())).await.err().expect("it would be empty");
     assert!(refused.to_string().contains("data within it is one"), "{refused}");
+    assert!(matches!(refused, EmbeddedError::Start(refused) if refused.is_of_settings()));
     assert_eq!(
         std::fs::read_dir(folder.path()).expect("lists").filter(|found| found.as_ref().unwrap().path().is_dir()).count(),
         1
