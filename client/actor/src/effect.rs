@@ -179,7 +179,7 @@ impl<B: Behavior> Effect<B> {
 
     /// Stops the actor after all that was registered before; what is registered later is not done. One of
     /// [`Entities`](crate::registry::Entities) starts again with the next command, and delivers nothing until then. If it stops twice in a row
-    /// before it is through with any command but what it has piped to itself, as one may in `recovery_completed`, those that wait are dropped.
+    /// before it is through with any command but its own (piped, of its timers, of its outbox), as one may in `recovery_completed`, those that wait are dropped.
     ///
     /// Akka: `Effect.stop`, `context.stop(self)`, `Context.Stop`
     pub fn stop() -> Self {

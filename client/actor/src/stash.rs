@@ -68,9 +68,11 @@ impl<C> Stashed<C> {
 
     /// The next one that was brought back, to be handled now.
     pub(crate) fn take(&mut self) -> Option<C> {
-        let Brought { arrival, command, .. } = self.front.pop_front()?;
-        self.handled = arrival;
-        Some(command)
+        self.take_brought().map(|brought| brought.command)
+    }
+
+    fn take_brought(&mut self) -> Option<Brought<C>> {
+        self.front.pop_front().inspect(|brought| self.handled = brought.arrival)
     }
 
     /// A new command is handled now.
@@ -88,10 +90,10 @@ impl<C> Stashed<C> {
 pub(crate) struct Stash<C> {
     stashed: Stashed<C>,
     mailbox: Arc<Mailbox<C>>,
-    /// How many of the commands that have come the actor had piped to itself, and has not put aside.
-    piped: u64,
+    /// How many of the commands that were handled came of the actor itself, piped or by its timers or its outbox, and were not put aside.
+    own: u64,
     /// Whether the one that is handled is among them.
-    handles_piped: bool,
+    handles_own: bool,
     taken: MailboxPlace,
 }
 
@@ -101,7 +103,7 @@ pub(crate) struct MailboxPlace(u64);
 
 impl<C> Stash<C> {
     pub(crate) fn new(mailbox: Arc<Mailbox<C>>) -> Self {
-        Self { stashed: Stashed::new(), mailbox, piped: 0, handles_piped: false, taken: MailboxPlace::default() }
+        Self { stashed: Stashed::new(), mailbox, own: 0, handles_own: false, taken: MailboxPlace::default() }
     }
 
     /// Puts a command aside, or gives it back if as many are there as have room.
@@ -109,7 +111,7 @@ impl<C> Stash<C> {
         if self.stashed.aside_count() >= room {
             return Err(command);
         }
-        self.piped -= u64::from(std::mem::take(&mut self.handles_piped));
+        self.own -= u64::from(std::mem::take(&mut self.handles_own));
         self.stashed.put_aside(command);
         Ok(())
     }
@@ -138,9 +140,9 @@ impl<C> Stash<C> {
         self.taken >= place && self.stashed.front.is_empty()
     }
 
-    /// Whether the incarnation is through with any command but what it has piped to itself: if not, all that came goes to the next one.
+    /// Whether the incarnation is through with any command but its own: if not, all that came goes to the next one.
     pub(crate) fn has_finished_any(&self) -> bool {
-        self.stashed.newest.0 - self.piped > (self.stashed.front.len() + self.stashed.aside.len()) as u64
+        self.stashed.newest.0 - self.own > (self.stashed.front.len() + self.stashed.aside.len()) as u64
     }
 
     /// Gives memory back that is kept for commands that may come.
@@ -163,8 +165,8 @@ impl<C> Stash<C> {
 
     /// The same, where timers bring commands too: behind those that were brought back, as if they were piped.
     pub(crate) fn poll_take_beside(&mut self, timers: &mut Timers<C>, cx: &mut Context<'_>) -> Poll<Taken<C>> {
-        if let Some(command) = self.stashed.take() {
-            self.handles_piped = false;
+        if let Some(Brought { command, is_of_outbox, .. }) = self.stashed.take_brought() {
+            self.note_handling(is_of_outbox);
             return Poll::Ready(Taken::Command(command));
         }
         let taken = match timers.poll(|| self.mailbox.waiting_count(), cx) {
@@ -178,12 +180,16 @@ impl<C> Stash<C> {
         Poll::Ready(match taken {
             Taken::Command(Queued { command, is_piped }) => {
                 self.stashed.note_new();
-                self.piped += u64::from(is_piped);
-                self.handles_piped = is_piped;
+                self.note_handling(is_piped);
                 Taken::Command(command)
             }
             Taken::Asked(asked) => Taken::Asked(asked),
         })
+    }
+
+    fn note_handling(&mut self, is_own: bool) {
+        self.own += u64::from(is_own);
+        self.handles_own = is_own;
     }
 }
 

@@ -36,6 +36,7 @@ struct Sender {
     notes: Notes,
     /// Whether it leaves its deliveries out of its snapshots.
     is_forgetful: bool,
+    stops_when_warned: bool,
 }
 
 enum Command {
@@ -47,6 +48,8 @@ enum Command {
     GivenUp(Vec<u64>),
     Save,
     Forget,
+    /// Is put aside for ever, and makes it stop when it is warned.
+    Wait,
     Crash,
     Rest,
     Do(fn() -> Effect<Sender>),
@@ -88,7 +91,11 @@ impl Behavior for Sender {
             Command::Unconfirmed(reply_to) => Effect::reply(reply_to, self.outbox.unconfirmed_count()),
             Command::Warned(count) => {
                 self.notes.add(format!("{count} not confirmed"));
-                Effect::none()
+                if self.stops_when_warned { Effect::stop() } else { Effect::none() }
+            }
+            Command::Wait => {
+                self.stops_when_warned = true;
+                Effect::stash(Command::Wait)
             }
             Command::GivenUp(ids) => {
                 self.notes.add(format!("{ids:?} given up"));
@@ -222,7 +229,7 @@ impl World {
                 let outbox = Outbox::new(persistence_id.clone(), settings, send)
                     .on_warning(|late| Command::Warned(late.len()))
                     .on_given_up(|lost| Command::GivenUp(lost.iter().map(|delivery| delivery.id.0).collect()));
-                Sender { outbox, notes: notes.clone(), is_forgetful: false }
+                Sender { outbox, notes: notes.clone(), is_forgetful: false, stops_when_warned: false }
             },
             cairn_actor::adapter::Format::new(Cbor),
         );
@@ -377,7 +384,7 @@ async fn entity_with_messages_that_are_not_confirmed_goes_on_sending() {
             let outbox = Outbox::new(persistence_id.clone(), DeliverySettings::default(), move |_| {
                 counted.fetch_add(1, Ordering::Relaxed);
             });
-            Sender { outbox, notes: notes.clone(), is_forgetful: false }
+            Sender { outbox, notes: notes.clone(), is_forgetful: false, stops_when_warned: false }
         },
         cairn_actor::adapter::Format::new(Cbor),
     );

@@ -124,3 +124,11 @@ async fn a_warning_that_was_not_handled_does_not_start_an_entity_that_has_stoppe
     seconds(300.0).await;
     assert_eq!(store.calls(Call::Recover), 1, "its claim would take the journal from whoever has it by now");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_entity_that_stops_at_each_warning_is_not_started_for_ever_by_what_it_has_put_aside() {
+    let (_world, store, actor) = owing(DeliverySettings::default()).await;
+    assert!(actor.try_tell(Command::Wait).is_ok());
+    seconds(600.0).await;
+    assert_eq!(store.calls(Call::Recover), 1 + 2, "two that are through with no command are the last");
+}
