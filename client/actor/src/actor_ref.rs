@@ -139,6 +139,7 @@ impl<C> ActorRef<C> {
 
     /// Asks the actor to stop when it has handled what it was sent before; it takes nothing more. One that can be woken again
     /// is stopped for good, too. Handlers that persist without end hold that up, unless they [ask](crate::Context::is_stopping).
+    /// One that has not had its journal yet, and for which no command waits, gives up a recovery whose claim and snapshot take more than a second.
     ///
     /// Akka: `PoisonPill`, `context.stop`
     pub fn stop(&self) {

@@ -31,7 +31,7 @@ use crate::effect::{Defer, Effect, Few, Handler, Persist, Step};
 use crate::kind::{ActorKind, StashOverflow};
 use crate::mailbox::{Asked, Mailbox, Taken};
 use crate::maintenance::{Maintenance, Origin, Stores};
-use crate::recovery::{Recovery, RecoveryFailure, Restored, recover};
+use crate::recovery::{Recovery, RecoveryFailure, Restored, claims_in_vain, recover};
 use crate::retention::{RetentionCycle, SnapshotDue};
 use crate::signal::Signal;
 use crate::stash::Stash;
@@ -141,8 +141,11 @@ impl<B: Behavior> Cell<B> {
         };
         let mut behavior = kind.make(mailbox.persistence_id());
         let mut context = Context::new(mailbox.clone());
-        let recovered =
-            AssertUnwindSafe(recover(system, kind, mailbox, recovery, &mut behavior, &mut context)).catch_unwind().await;
+        let recovered = tokio::select! {
+            biased;
+            recovered = AssertUnwindSafe(recover(system, kind, mailbox, recovery, &mut behavior, &mut context)).catch_unwind() => recovered,
+            () = claims_in_vain(mailbox) => return Err(Ending::Stopped),
+        };
         let recovered = recovered.unwrap_or_else(|panic| Err(RecoveryFailure::Panicked(panic_message(panic.as_ref()))));
         let restored = match recovered {
             Ok(restored) => restored,

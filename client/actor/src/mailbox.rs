@@ -330,6 +330,11 @@ impl<C> Mailbox<C> {
         self.lock().is_replaced
     }
 
+    /// Whether a claim was granted in this run.
+    pub(crate) fn has_had_journal(&self) -> bool {
+        self.lock().succession.epoch.is_some()
+    }
+
     /// In whose name an incarnation claims the journal, and after which epoch alone; none if it takes the journal from anybody.
     pub(crate) fn claimant(&self, new_writer: impl FnOnce() -> WriterId) -> (WriterId, Option<WriterEpoch>) {
         let mut state = self.lock();

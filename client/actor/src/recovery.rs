@@ -206,6 +206,15 @@ pub(crate) struct Restored<S> {
     pub(crate) is_partial: bool,
 }
 
+/// Ends when an actor that does not get its journal soon has been stopped, and has nothing left to do. Its claim is tried on through an outage,
+/// and takes the journal from anybody: also from whoever has followed.
+pub(crate) async fn claims_in_vain<C>(mailbox: &Mailbox<C>) {
+    /// Who is stopped as it starts still recovers, where the store is there and its snapshot not very large.
+    const SOON: Duration = Duration::from_secs(1);
+    tokio::time::sleep(SOON).await;
+    std::future::poll_fn(|cx| if mailbox.has_had_journal() { Poll::Pending } else { mailbox.poll_nothing_left(cx) }).await;
+}
+
 /// Claims the journal and brings the state back.
 pub(crate) async fn recover<B: Behavior>(
     system: &ActorSystem,

@@ -1,5 +1,6 @@
 //! Actors of a process that ends, while the store fails or another process begins.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_actor::ActorSystem;
@@ -7,6 +8,7 @@ use cairn_actor::actor_ref::{ActorRef, StopReason};
 use cairn_actor::effect::Effect;
 use cairn_actor::kind::Supervision;
 use cairn_client::memory::MemoryCairn;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::common::meddled::{Fate, Meddled, unavailable};
@@ -32,6 +34,21 @@ async fn actor_that_is_stopped_between_two_tries_takes_the_journal_from_nobody()
     persist(&new, "a").await.unwrap();
     fails_within(Duration::ZERO, &old).await;
     sleep(PATIENCE).await;
+    persist(&new, "b").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn actor_that_is_stopped_while_its_claim_is_tried_takes_the_journal_from_nobody() {
+    let (cluster, notes, is_back) = (MemoryCairn::new(), Notes::default(), Arc::new(Notify::new()));
+    let (store, held) = (Meddled::new(cluster.client()), Fate::Held(is_back.clone()));
+    store.on_recover(move |_| held.clone());
+    let old = system(store, 1).spawn(&scripted(&notes), "actor").unwrap();
+    sleep(Duration::from_secs(5)).await;
+    old.stop();
+    let new = system(cluster.client(), 2).spawn(&scripted(&notes), "actor").unwrap();
+    persist(&new, "a").await.unwrap();
+    is_back.notify_one();
+    assert_eq!(old.stopped().await, StopReason::Done);
     persist(&new, "b").await.unwrap();
 }
 
