@@ -211,7 +211,7 @@ impl<B: Behavior> Scenario<B> {
     #[track_caller]
     pub fn when(mut self, command: B::Command) -> Self {
         self.begin();
-        assert_eq!(self.end, None, "the actor has ended");
+        self.check_goes_on();
         self.handle([command]);
         self
     }
@@ -231,12 +231,14 @@ impl<B: Behavior> Scenario<B> {
     /// The [timer](Context::start_timer) with this key runs out, and its command comes.
     ///
     /// # Panics
-    /// If the actor has no such timer.
+    /// If the actor has no such timer, and as [`when`](Self::when).
     #[track_caller]
     pub fn when_timer(mut self, key: &str) -> Self {
         self.begin();
         let Some(command) = self.context.timers.run_out(key.to_owned()) else { panic!("no timer {key:?} is active") };
-        self.when(command)
+        self.check_goes_on();
+        self.handle([command]);
+        self
     }
 
     /// A command comes that asks for an answer: none if it got none.
@@ -297,7 +299,7 @@ impl<B: Behavior> Scenario<B> {
         &self.behavior
     }
 
-    /// Ends the recovery if that is not over, and forgets what was seen before.
+    /// Ends the recovery if that is not over, forgets what was seen before, and handles what the actor has told itself.
     #[track_caller]
     fn begin(&mut self) {
         self.forget();
@@ -308,6 +310,12 @@ impl<B: Behavior> Scenario<B> {
             self.rejected
         );
         self.forget();
+        self.handle([]);
+    }
+
+    #[track_caller]
+    fn check_goes_on(&self) {
+        assert_eq!(self.end, None, "the actor has ended");
     }
 
     fn forget(&mut self) {

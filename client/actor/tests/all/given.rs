@@ -401,3 +401,34 @@ fn a_rejection_at_the_start_is_not_forgotten_with_the_first_command() {
 
     drop(given(Announcing).formatted_by(Text).when(()));
 }
+
+#[test]
+fn what_an_actor_tells_itself_as_its_recovery_ends_comes_before_its_timers_and_what_it_pipes() {
+    struct Resuming;
+
+    impl Behavior for Resuming {
+        type State = ();
+        type Command = &'static str;
+        type Event = String;
+
+        fn empty_state(&self) {}
+
+        fn apply((): &mut (), _: &String) {}
+
+        fn handle(&mut self, (): &(), command: &'static str, context: &mut Context<Self>) -> Effect<Self> {
+            if command == "resume" {
+                context.start_timer("timer", PATIENCE, "timed");
+                context.pipe_to_self(async { "piped" });
+            }
+            Effect::persist(event(command))
+        }
+
+        fn recovery_completed(&mut self, (): &(), context: &mut Context<Self>) -> Effect<Self> {
+            context.myself().try_tell("resume").unwrap();
+            Effect::none()
+        }
+    }
+
+    drop(given(Resuming).when_timer("timer").then_events(&[event("resume"), event("timed")]));
+    drop(given(Resuming).when_piped().then_events(&[event("resume"), event("piped")]));
+}
