@@ -50,7 +50,7 @@ use crate::cell::encoding::{Encoded, encode};
 use crate::context::Context;
 use crate::effect::{Defer, Effect, Few, Handler, Maintain, Persist, Step};
 use crate::format::EventFormat;
-use crate::mailbox::{Mailbox, MailboxBound, Taken};
+use crate::mailbox::{Asked, Mailbox, MailboxBound, Taken};
 use crate::outbox::Redelivery;
 use crate::stash::Stashed;
 use then::Expected;
@@ -113,7 +113,7 @@ pub struct Scenario<B: Behavior> {
 /// How the actor ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// By [`Effect::stop`].
+    /// By [`Effect::stop`], or by [`ActorRef::stop`](crate::ActorRef::stop) of itself.
     Stopped,
     /// By [`Effect::fail`], or as [`Behavior::applied`] refused an event.
     Failed(String),
@@ -342,19 +342,24 @@ impl<B: Behavior> Scenario<B> {
         let (mut commands, mut handled) = (commands.into_iter(), 0);
         while self.end.is_none()
             && let Some(command) =
-                self.stashed.take().or_else(|| self.told().or_else(|| commands.next()).inspect(|_| self.stashed.note_new()))
+                self.stashed.take().or_else(|| self.arriving(&mut commands).inspect(|_| self.stashed.note_new()))
         {
             handled += 1;
             assert!(handled <= HANDLED_MAX, "the behavior sends itself commands without end: that takes a test with an actor");
             let effect = self.behavior.handle(&self.state, command, &mut self.context);
             self.carry_out(effect);
         }
+        if self.mailbox.is_stopping() {
+            self.finish(End::Stopped);
+        }
     }
 
-    fn told(&self) -> Option<B::Command> {
+    /// What the behavior has told itself, or else the next of those that are sent, unless it has stopped taking them.
+    fn arriving(&self, sent: &mut impl Iterator<Item = B::Command>) -> Option<B::Command> {
         match self.mailbox.poll_take(&mut std::task::Context::from_waker(Waker::noop())) {
             Poll::Ready(Taken::Command(queued)) => Some(queued.command),
-            Poll::Ready(Taken::Asked(_)) | Poll::Pending => None,
+            Poll::Ready(Taken::Asked(Asked::Stop)) => None,
+            Poll::Ready(Taken::Asked(_)) | Poll::Pending => sent.next(),
         }
     }
 

@@ -307,6 +307,11 @@ fn end_and_requests_are_seen() {
     let after = scenario(&notes).when(run(|_, _| Effect::save_snapshot().and(Effect::persist(event("a")).then_stop())));
     assert_eq!(after.maintained(), [Maintain::SaveSnapshot]);
     assert_eq!(after.end(), Some(&End::Stopped));
+    let stops_itself = run(|_, context| {
+        context.myself().stop();
+        Effect::none()
+    });
+    assert_eq!(scenario(&notes).when(stops_itself).end(), Some(&End::Stopped));
     let after = scenario(&notes).when(run(|_, _| Effect::fail("enough").and(Effect::save_snapshot())));
     assert_eq!(after.end(), Some(&End::Failed(event("enough"))));
     assert_eq!(after.maintained(), [], "nothing is done behind a failure");
