@@ -3,7 +3,8 @@
 //! Handlers run in the order in which they would run in an actor whose writes all succeed at once: an asynchronous persist is applied before
 //! the next command, so what commands do beside pending events takes a test with an actor. Messages of an
 //! [outbox](crate::behavior::Behavior::outbox) go out as they would there, once: no time passes, so that none is overdue. What the
-//! behavior tells itself comes before the next command.
+//! behavior tells itself comes before the next command. No snapshot is made, so that `before_snapshot` does not run; and nothing of an
+//! actor's kind applies, such as its retention or the room of its stash.
 //!
 //! ```
 //! use cairn_actor::testing::given::given;
@@ -52,6 +53,7 @@ use crate::effect::{Defer, Effect, Few, Handler, Maintain, Persist, Step};
 use crate::format::EventFormat;
 use crate::mailbox::{Asked, Mailbox, MailboxBound, Taken};
 use crate::outbox::Redelivery;
+use crate::signal::Signal;
 use crate::stash::Stashed;
 use then::Expected;
 
@@ -238,6 +240,24 @@ impl<B: Behavior> Scenario<B> {
         let Some(command) = self.context.timers.run_out(key.to_owned()) else { panic!("no timer {key:?} is active") };
         self.check_goes_on();
         self.handle([command]);
+        self
+    }
+
+    /// The stores answer: what is [asked of them](Self::maintained) is only noted, so that no signal comes by itself.
+    ///
+    /// # Panics
+    /// As [`when`](Self::when); and if the signal says that others have the journal, as nothing is stored then.
+    #[track_caller]
+    pub fn when_signal(mut self, signal: Signal<B::State>) -> Self {
+        assert!(signal.fenced().is_none(), "an actor that is superseded stores nothing more: that takes a test with an actor");
+        self.begin();
+        self.check_goes_on();
+        if let Signal::SnapshotSaved { number, .. } = signal {
+            self.context.last_snapshot_number = number;
+        }
+        let effect = self.behavior.on_signal(signal, &self.state, &mut self.context);
+        self.carry_out(effect);
+        self.handle([]);
         self
     }
 

@@ -8,6 +8,7 @@ use cairn_actor::delivery::{DeliveryId, DeliverySettings, UnconfirmedDelivery};
 use cairn_actor::effect::{Effect, Maintain};
 use cairn_actor::format::Refusal;
 use cairn_actor::outbox::{Outbox, Redelivery};
+use cairn_actor::signal::Signal;
 use cairn_actor::testing::given::{End, Scenario, given};
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{Invalid, PersistenceId, SequenceNumber};
@@ -315,6 +316,16 @@ fn end_and_requests_are_seen() {
     let after = scenario(&notes).when(run(|_, _| Effect::fail("enough").and(Effect::save_snapshot())));
     assert_eq!(after.end(), Some(&End::Failed(event("enough"))));
     assert_eq!(after.maintained(), [], "nothing is done behind a failure");
+}
+
+#[test]
+fn a_signal_comes_when_the_test_says_so() {
+    let notes = Notes::default();
+    let saved = || Signal::SnapshotSaved { number: SequenceNumber(1), timestamp: 7 };
+    let scenario = scenario(&notes).events([event("a")]).when(run(|_, _| Effect::save_snapshot())).when_signal(saved());
+    assert_eq!(notes.all()[1..], [format!("{:?}", saved())]);
+    let (_, number) = scenario.ask(|reply_to| run(|_, context| Effect::reply(reply_to, context.last_snapshot_number())));
+    assert_eq!(number, Some(SequenceNumber(1)));
 }
 
 #[test]
