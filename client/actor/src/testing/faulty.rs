@@ -203,7 +203,7 @@ fn faulted<'a, T: Send + 'a>(
             Fault::None | Fault::BreakEvents(..) | Fault::Refuse(_) => call().await,
             Fault::Fail(error) => Err(error),
             Fault::LoseAnswer => {
-                call().await?;
+                drop(call().await);
                 Err(Error::Unknown { message: "the answer was lost on purpose".to_owned() })
             }
             Fault::Silence => std::future::pending().await,

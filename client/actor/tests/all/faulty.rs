@@ -156,6 +156,15 @@ async fn snapshots_go_wrong_too() {
     assert!(store.load(&account(), Criteria::LATEST).await.expect("is loaded").is_some());
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_answer_that_is_an_error_is_lost_too() {
+    let store = store();
+    let beyond = NewSnapshot { sequence_number: SequenceNumber(u64::MAX), ..NewSnapshot::default() };
+    assert!(matches!(store.save(&account(), beyond.clone(), None).await, Err(Error::Invalid { .. })));
+    store.next(Call::Save, Fault::LoseAnswer);
+    assert!(matches!(store.save(&account(), beyond, None).await, Err(Error::Unknown { .. })));
+}
+
 /// A store whose every fifth answer is lost, and every seventh call is not served.
 struct Unreliable(FaultyStore<Cairn>);
 
