@@ -146,6 +146,18 @@ impl<C> ActorRef<C> {
         self.mailbox.ask(Asked::Stop);
     }
 
+    /// As [`stop`](Self::stop), for an actor whose work nobody wants any more. One that has not had its journal yet drops what waits, and so
+    /// gives up a claim that takes more than a second: it would take the journal from whoever follows.
+    pub fn abandon(&self) {
+        // First, as senders may wait for the room.
+        self.stop();
+        if !self.mailbox.has_had_journal() {
+            self.mailbox.clear();
+            // It looks once more.
+            self.stop();
+        }
+    }
+
     /// Waits until the actor has recovered for the first time, through whatever restarts that takes. It starts nothing: one of
     /// [`Entities`](crate::registry::Entities) recovers with its first command. No sender needs this, as commands wait by themselves.
     ///

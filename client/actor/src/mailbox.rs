@@ -315,9 +315,13 @@ impl<C> Mailbox<C> {
 
     /// Ready when its owner has asked the actor to stop, and no command waits: none comes then any more.
     pub(crate) fn poll_nothing_left(&self, cx: &mut Context<'_>) -> Poll<()> {
-        std::task::ready!(self.poll_stop(cx));
-        let state = self.lock();
-        if state.queue.is_empty() && state.returned.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+        let mut state = self.lock();
+        if state.asked == Asked::Stop && state.queue.is_empty() && state.returned.is_empty() {
+            return Poll::Ready(());
+        }
+        // Also behind a stop: what waits may yet be dropped.
+        state.task = Some(cx.waker().clone());
+        Poll::Pending
     }
 
     /// Whether its owner has asked the actor to stop.

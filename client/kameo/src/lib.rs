@@ -10,7 +10,7 @@
 //!   kameo gives a reference the result of the first incarnation alone: of one that may have been restarted, [`Ask`] before the stop.
 //! - An actor that is stopped, also by a supervisor that starts it again, by the death of one that it is linked to or by a panic, lets its
 //!   behaviour end first: the next incarnation would take the journal from it, and what it was still to persist would be lost. One that is
-//!   killed has no time for that.
+//!   killed has no time for that; if it has not had its journal yet, it drops what it was handed and gives up a claim that takes more than a second.
 //! - A behaviour that fails, in its recovery too, drops the commands that it was handed and has not handled, and whoever asked is told so: they
 //!   have left kameo's mailbox, which outlives a restart. Some that waited there just then may be dropped too. What must not be lost is
 //!   sent as an [`Ask`]: the answer to a [`Tell`] only says that
@@ -195,6 +195,9 @@ impl<B: Behavior> Actor for Persistent<B> {
 
     /// Also for who was killed. A stop is not called normal where the behaviour failed over what it was sent before.
     async fn on_stop(&mut self, _: WeakActorRef<Self>, known: ActorStopReason) -> Result<(), PersistentError> {
+        if matches!(known, ActorStopReason::Killed) {
+            self.actor.abandon();
+        }
         match self.end().await {
             failed @ StopReason::Failed(_) if matches!(known, ActorStopReason::Normal | ActorStopReason::SupervisorRestart) => {
                 Err(PersistentError::Ended(failed))
@@ -215,7 +218,7 @@ impl<B: Behavior> Persistent<B> {
 impl<B: Behavior> Drop for Persistent<B> {
     /// An actor whose task is aborted comes to no `on_stop`.
     fn drop(&mut self) {
-        self.actor.stop();
+        self.actor.abandon();
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::common::meddled::{Fate, Meddled, unavailable};
-use crate::common::{Notes, PATIENCE, Scripted, Starting, make, persist, run, scripted, state, system};
+use crate::common::{Notes, PATIENCE, Scripted, Starting, Tell, make, persist, run, scripted, state, system};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -39,12 +39,27 @@ async fn actor_that_is_stopped_between_two_tries_takes_the_journal_from_nobody()
 
 #[tokio::test(start_paused = true)]
 async fn actor_that_is_stopped_while_its_claim_is_tried_takes_the_journal_from_nobody() {
+    claim_is_given_up_by(async |old| old.stop()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn nor_does_one_with_a_command_that_is_abandoned_when_its_stop_takes_too_long() {
+    claim_is_given_up_by(async |old| {
+        make(old, |_, _| Effect::none()).await;
+        old.stop();
+        sleep(Duration::from_secs(5)).await;
+        old.abandon();
+    })
+    .await;
+}
+
+async fn claim_is_given_up_by(ending: impl AsyncFnOnce(&ActorRef<Tell>)) {
     let (cluster, notes, is_back) = (MemoryCairn::new(), Notes::default(), Arc::new(Notify::new()));
     let (store, held) = (Meddled::new(cluster.client()), Fate::Held(is_back.clone()));
     store.on_recover(move |_| held.clone());
     let old = system(store, 1).spawn(&scripted(&notes), "actor").unwrap();
     sleep(Duration::from_secs(5)).await;
-    old.stop();
+    ending(&old).await;
     let new = system(cluster.client(), 2).spawn(&scripted(&notes), "actor").unwrap();
     persist(&new, "a").await.unwrap();
     is_back.notify_one();
