@@ -20,7 +20,8 @@
 //! A supervisor spawns the next incarnation where it hears of `ActorFailed`, with a clone of the same [`Setup`], and not where it hears of
 //! `ActorTerminated`. With a new setup who was superseded would take the journal back from who has it now, and two processes would do so in
 //! turn for ever. Behind an outage it [pauses](Setup) before it recovers. ractor tells of a `stop` only after the recovery, and so after its claim: `kill`
-//! one that is not to take the journal any more. Count the failures, and give up at last: an event that does not decode fails every recovery.
+//! one that is not to take the journal any more. One that is stopped or drained, and whose recovery or last write then fails, is told as
+//! `ActorFailed` too: remember whom you have stopped. Count the failures, and give up at last: an event that does not decode fails every recovery.
 
 #![warn(missing_debug_implementations)]
 

@@ -47,7 +47,7 @@ impl ReadJournal {
     /// As [`ReadJournal::events_by_persistence_id`], but the newest snapshot at one of these numbers comes in the place of the events that it covers.
     ///
     /// # Errors
-    /// See [`Error`].
+    /// See [`Error`]. A snapshot that is damaged ends this and all other queries from snapshots: the events that it covers may be deleted.
     ///
     /// Akka: `eventsByPersistenceIdStartingFromSnapshot`.
     pub async fn events_by_persistence_id_from_snapshot(
