@@ -157,6 +157,17 @@ fn damaged_files_behind_a_link_stay_until_they_are_moved_and_new_ones_are_made_t
 }
 
 #[test]
+fn files_of_the_next_format_are_no_damage() {
+    let (_parent, dir) = with_a_row();
+    let marker = std::fs::read(dir.join("version")).expect("reads");
+    std::fs::write(dir.join("version"), b"FJL\x04").expect("writes");
+    let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default()).err();
+    assert!(matches!(&refused, Some(EngineError::Unopenable { reason, .. }) if reason.contains("newer version")), "{refused:?}");
+    std::fs::write(dir.join("version"), marker).expect("writes");
+    assert!(has_its_row(&dir));
+}
+
+#[test]
 fn a_link_to_a_disk_that_is_not_mounted_is_no_damage() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = parent.path().join("tables");

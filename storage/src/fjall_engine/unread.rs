@@ -25,6 +25,8 @@ use super::{CURRENT_NAME, JOURNAL_SUFFIX, LOCK_NAME, RUNS_DIR, TABLES_DIR, VALUE
 
 /// What fjall's file `version` begins with, in the format that is known here. Others are for fjall to refuse.
 const MARKER: [u8; 4] = [b'F', b'J', b'L', 3];
+/// That of the format after it.
+const NEXT_MARKER: [u8; 4] = [b'F', b'J', b'L', MARKER[3] + 1];
 /// The file `current`: the manifest's number, its checksum and the kind of that.
 const CURRENT_BYTES: usize = 8 + 16 + 1;
 /// XXH3 with 128 bits, over the whole file.
@@ -84,6 +86,14 @@ pub(super) fn find_damage(dir: &Path, as_a_whole: bool) -> Result<(), Obstacle> 
         // fjall would begin anew among them, and list each name twice.
         return if has_tables { Err(wrong(&version, MISSING)) } else { Ok(()) };
     };
+    // fjall takes it for no marker at all. Releases are taken in turn, and any other number is more likely a bit that has flipped.
+    if marker.starts_with(&NEXT_MARKER) {
+        return Err(io::Error::other(format!(
+            "a newer version has written it: its format is {}, and {} is known",
+            NEXT_MARKER[3], MARKER[3]
+        ))
+        .into());
+    }
     if !marker.starts_with(&MARKER) {
         return Ok(());
     }
