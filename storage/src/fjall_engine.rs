@@ -226,17 +226,20 @@ impl FjallEngine {
     /// it held comes back from the log, or from a peer. Nothing is removed: where neither has it, what went aside is all there is.
     ///
     /// # Errors
-    /// [`EngineError::Unopenable`]: another process has it, it is of another version, the disk refuses, [`ASIDE_MAX`] are aside
-    /// already, or a damaged one is on a disk of its own.
+    /// [`EngineError::Unopenable`]: another process has it, it is of another version, or the disk refuses. [`EngineError::Damaged`] if
+    /// it cannot go aside: [`ASIDE_MAX`] are there already, or it is on a disk of its own.
     pub fn open_or_renew(dir: &Path, settings: FjallSettings) -> Result<(Self, Option<Renewed>), EngineError> {
-        let damage = match Self::open(dir, settings.clone()) {
+        let (place, reason) = match Self::open(dir, settings.clone()) {
             Ok(engine) => return Ok((engine, None)),
-            Err(damage @ EngineError::Damaged { .. }) => damage,
+            Err(EngineError::Damaged { place, reason }) => (place, reason),
             Err(error) => return Err(error),
         };
-        let reason = |error: std::io::Error| format!("{damage}; and it cannot be put aside: {error}");
-        let aside = put_aside(dir)
-            .map_err(|error| EngineError::Unopenable { place: dir.display().to_string(), reason: reason(error) })?;
+        let (damage, aside) = match put_aside(dir) {
+            Ok(aside) => (EngineError::Damaged { place, reason }, aside),
+            Err(error) => {
+                return Err(EngineError::Damaged { place, reason: format!("{reason}; and it cannot be put aside: {error}") });
+            }
+        };
         // The new name is made durable with that of the new database: both are in the same folder.
         let renewed = Self { is_renewed: true, ..Self::open(dir, settings)? };
         Ok((renewed, Some(Renewed { damage, aside })))

@@ -137,7 +137,7 @@ fn files_that_do_not_open_go_aside_and_a_new_database_takes_their_place() {
         }
         break_it();
         let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default());
-        assert!(matches!(refused, Err(EngineError::Unopenable { .. })), "{what}");
+        assert!(matches!(refused, Err(EngineError::Damaged { reason, .. }) if reason.contains("aside already")), "{what}");
         assert!(dir.exists() && parent.path().join("tables.damaged-1").exists(), "{what}: nothing is removed");
     }
 }
