@@ -61,6 +61,11 @@ impl BeatLine {
         !self.queue.is_closed()
     }
 
+    #[cfg(test)]
+    pub fn is(&self, other: &Self) -> bool {
+        self.queue.same_channel(&other.queue)
+    }
+
     /// Sends one heartbeat. The caller bounds how long it waits.
     pub async fn send(
         &self,

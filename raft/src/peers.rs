@@ -234,14 +234,8 @@ impl Peers {
         let link = self.link(&node.peer_address)?;
         let to = Party::from(node);
         let mut beats = link.beats.lock().expect("no one panics while holding it");
-        match &*beats {
-            Some((party, line)) if *party == to && line.is_open() => Ok(line.clone()),
-            _ => {
-                let line = BeatLine::open(self.identity, Arc::downgrade(&link), to);
-                *beats = Some((to, line.clone()));
-                Ok(line)
-            }
-        }
+        beats.retain(|_, line| line.is_open());
+        Ok(beats.entry(to).or_insert_with(|| BeatLine::open(self.identity, Arc::downgrade(&link), to)).clone())
     }
 
     /// Asks a shard's leader to change its members.
@@ -342,7 +336,8 @@ pub(crate) struct PeerLink {
     closed_until: Mutex<Option<Instant>>,
     refusals: Seldom,
     silence: PeerSilence,
-    beats: Mutex<Option<(Party, BeatLine)>>,
+    /// A node that is replaced and its successor may be members side by side, at one address.
+    beats: Mutex<BTreeMap<Party, BeatLine>>,
     transfers: Mutex<Weak<TransferLine>>,
 }
 

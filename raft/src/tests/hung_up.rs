@@ -126,3 +126,12 @@ async fn connections_that_end_beside_a_leader_that_lives_cost_no_term() {
     sleep(Duration::from_secs(5)).await;
     assert!(group.is_leader() && world.nodes.iter().all(|node| node.group().status().term == term));
 }
+
+#[tokio::test]
+async fn heartbeats_to_a_member_do_not_end_the_stream_to_another_one_at_its_address() {
+    let world = World::born(3).await;
+    let (peers, old) = (world.nodes[0].peers(), &world.nodes[1].info);
+    let new = crate::NodeInfo { node_id: cairn_machine::NodeId(4), ..old.clone() };
+    let [before, _, after] = [&new, old, &new].map(|node| peers.beat_line(node).expect("the address is one"));
+    assert!(before.is(&after));
+}
