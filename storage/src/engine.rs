@@ -202,7 +202,7 @@ pub trait Table: TableView {
     /// The node stops.
     fn rows_removed_estimate(&self) -> Result<u64, EngineError>;
 
-    /// Whether the merges that the engine makes by itself have gone well. Cheap.
+    /// Whether the merges that the engine makes by itself have gone well, and no compaction or sweep has met a bad checksum. Cheap.
     ///
     /// # Errors
     /// The node stops.

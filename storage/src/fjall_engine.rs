@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, TryLockError};
 
 use bytes::Bytes;
 use fjall::config::{BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy};
@@ -133,6 +133,8 @@ struct Shared {
     /// The folders of the tables that were dropped. fjall knows that too, behind a lock that it holds while it syncs.
     dropped: Mutex<BTreeSet<PathBuf>>,
     suspicion: Suspicion,
+    /// A bad checksum that a compaction or a sweep has met: from then on the tables are as behind a merge that has failed.
+    damage: OnceLock<EngineError>,
 }
 
 impl Shared {
@@ -204,6 +206,7 @@ impl FjallEngine {
             compacting: Mutex::new(()),
             dropped: Mutex::default(),
             suspicion,
+            damage: OnceLock::new(),
         });
         let merger = Arc::new(merger.map_err(|error| EngineError::Unopenable { place: place(), reason: error.to_string() })?);
         Ok(Self { database, settings, shared, merger, is_renewed: false })
@@ -446,12 +449,10 @@ impl Table for FjallTable {
     }
 
     fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        self.check_with_fjall()?;
         compacting::compact(self, is_wanted)
     }
 
     fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        self.check_with_fjall()?;
         sweeping::sweep(self, is_wanted)
     }
 
@@ -466,6 +467,7 @@ impl Table for FjallTable {
     }
 
     fn check(&self) -> Result<(), EngineError> {
+        self.shared.damage.get().cloned().map_or(Ok(()), Err)?;
         self.merger.failure().map_or(Ok(()), |failure| Err(self.shared.judge(MERGE, failure)))
     }
 

@@ -57,7 +57,13 @@ pub(super) fn compact(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> Resul
 }
 
 /// Goes over a table if no other one is being compacted or swept: each is judged by what is free when it begins.
+///
+/// Damage postpones it, and is told by [`Table::check`] and the next ingestion: a node without a quorum is to be read for as long as that goes.
 pub(super) fn in_turn(table: &FjallTable, passes: impl FnOnce() -> fjall::Result<Compaction>) -> Result<Compaction, EngineError> {
+    if let Err(failure) = table.check() {
+        return Ok(postponed(&failure.to_string()));
+    }
+    table.check_with_fjall()?;
     let _turn = match table.shared.compacting.try_lock() {
         Ok(turn) => turn,
         Err(TryLockError::WouldBlock) => return Ok(Compaction::NotItsTurn),
@@ -71,6 +77,10 @@ pub(super) fn in_turn(table: &FjallTable, passes: impl FnOnce() -> fjall::Result
         Err(error) if is_full_disk(&error) && !is_ahead_on_disk(table) => {
             tracing::warn!(%error, "a compaction has met a full disk: what a merge has written stays until the next start");
             Ok(postponed(&format!("the disk is full: {error}")))
+        }
+        Err(error @ Error::Storage(LsmError::ChecksumMismatch { .. })) => {
+            tracing::error!(%error, "a compaction has met damage");
+            Ok(postponed(&table.shared.damage.get_or_init(|| table.shared.judge("compact", error.into())).to_string()))
         }
         outcome => outcome.map_err(table.shared.failed("compact")),
     }

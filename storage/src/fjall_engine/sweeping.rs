@@ -201,7 +201,11 @@ mod tests {
         let mut bytes = std::fs::read(&path).expect("reads");
         bytes[FILE_BYTES as usize / 2] ^= 1;
         std::fs::write(&path, bytes).expect("writes");
-        assert!(matches!(table.sweep(&|| true), Err(EngineError::Failed { reason, .. }) if reason.contains("Checksum")));
+        for _ in 0..2 {
+            assert!(matches!(table.sweep(&|| true), Ok(Compaction::Postponed { .. })), "what can be read is still served");
+            assert!(matches!(table.check(), Err(EngineError::Failed { reason, .. }) if reason.contains("Checksum")));
+        }
+        assert!(table.ingest(&mut std::iter::empty()).is_err());
     }
 
     #[test]
