@@ -146,6 +146,10 @@ impl<C> ActorRef<C> {
         self.mailbox.ask(Asked::Stop);
     }
 
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.mailbox.is_stopping()
+    }
+
     /// As [`stop`](Self::stop), for an actor whose work nobody wants any more. One that has not had its journal yet drops what waits, and so
     /// gives up a claim that takes more than a second: it would take the journal from whoever follows.
     pub fn abandon(&self) {

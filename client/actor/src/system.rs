@@ -95,7 +95,9 @@ impl ActorSystem {
         persistence_id: impl Into<String>,
     ) -> Result<(ActorRef<B::Command>, ManualRecovery), Error> {
         let (start, started) = oneshot::channel();
-        Ok((self.start(kind, persistence_id, Start::Waiting(started))?, ManualRecovery { start }))
+        let actor = self.start(kind, persistence_id, Start::Waiting(started))?;
+        let waiting = actor.clone();
+        Ok((actor, ManualRecovery { start, is_stopping: Box::new(move || waiting.is_stopping()) }))
     }
 
     fn start<B: Behavior>(
@@ -202,16 +204,21 @@ impl Builder {
 /// Starts an actor that waits for it. Dropped, it stops the actor.
 ///
 /// Akka: `Recover`
-#[derive(Debug)]
+#[derive(derive_more::Debug)]
+#[debug("ManualRecovery {{ .. }}")]
 #[must_use = "the actor waits for it"]
 pub struct ManualRecovery {
     start: oneshot::Sender<Recovery>,
+    /// The actor's task may hear of a stop and of the start at once, and could not tell which came first.
+    is_stopping: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl ManualRecovery {
     /// Starts the actor's recovery. These bounds hold until it has recovered once: after a later failure it comes back as its kind says.
     pub fn start(self, recovery: Recovery) {
-        // An actor that is gone needs none.
-        let _ = self.start.send(recovery);
+        if !(self.is_stopping)() {
+            // An actor that is gone needs none.
+            let _ = self.start.send(recovery);
+        }
     }
 }

@@ -110,6 +110,15 @@ async fn actor_that_is_stopped_before_its_manual_recovery_ends_and_whoever_waits
 }
 
 #[tokio::test(start_paused = true)]
+async fn nor_is_it_by_a_start_right_behind_the_stop() {
+    let notes = Notes::default();
+    let (actor, recovery) = system(MemoryCairn::new().client(), 1).spawn_waiting(&scripted(&notes), "actor").unwrap();
+    actor.stop();
+    recovery.start(Recovery::default());
+    assert_eq!((actor.stopped().await, notes.all()), (StopReason::Done, Vec::new()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn actor_that_stops_itself_when_its_manual_recovery_is_completed_ends_and_whoever_waits_is_told() {
     let system = system(MemoryCairn::new().client(), 1);
     let (actor, recovery) = system.spawn_waiting(&Starting::kind(Effect::stop), "actor").unwrap();
