@@ -10,11 +10,12 @@
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::ops::RangeInclusive;
+use std::pin::Pin;
 
 use cairn_client::{
     Cairn, Criteria, Error, PersistenceId, Position, SequenceNumber, Snapshot, SnapshotInfo, StoredEvent, attended,
 };
-use futures::stream::{self, BoxStream};
+use futures::stream::{self, BoxStream, Peekable};
 use futures::{StreamExt, TryStreamExt};
 
 use super::merged::{Selection, Until};
@@ -94,6 +95,7 @@ impl ReadJournal {
     }
 
     /// As [`ReadJournal::events_by_slices_from_snapshots`], of the events that are stored now. A snapshot is the newest when its turn comes.
+    /// Where snapshots cover all events there is no new offset: who asks again is given them again.
     ///
     /// # Errors
     /// As [`ReadJournal::events_by_slices`].
@@ -129,7 +131,7 @@ impl ReadJournal {
         let journal = self.cairn.journal_of(persistence_id.clone());
         let deletions =
             stream::once(async move { Ok((journal.persistence_id().clone(), journal.highest_acknowledged().await?.deleted_to)) });
-        Ok(Reader::stream(self.cairn.clone(), stream::iter([Ok(start)]).boxed(), events, deletions.boxed(), to))
+        Ok(Reader::new(self.cairn.clone(), stream::iter([Ok(start)]).boxed(), events, deletions.boxed(), to).into_stream())
     }
 
     async fn slices_from_snapshots(
@@ -151,7 +153,8 @@ impl ReadJournal {
         let starts = starts.try_buffered(SNAPSHOTS_AHEAD_MAX).try_filter_map(|start| ready(Ok(start)));
         let listed = selection.journals(&self.cairn).try_filter(|journal| ready(journal.snapshots > 0));
         let deletions = listed.map_ok(|journal| (journal.persistence_id, journal.known.deleted_to));
-        Ok(Reader::stream(self.cairn.clone(), starts.boxed(), events, deletions.boxed(), u64::MAX))
+        let reader = Reader::new(self.cairn.clone(), starts.boxed(), events, deletions.boxed(), u64::MAX);
+        Ok(Reader { looks_ahead: until == Until::Now, ..reader }.into_stream())
     }
 }
 
@@ -206,7 +209,9 @@ async fn newest_snapshot(
 struct Reader {
     cairn: Cairn,
     starts: Starts,
-    events: Envelopes,
+    events: Peekable<Envelopes>,
+    /// Whether an event waits for the covered ones behind it, and takes their offset: it may be the last that is given.
+    looks_ahead: bool,
     deletions: Deletions,
     /// No snapshot above this number is given.
     to: u64,
@@ -217,10 +222,13 @@ struct Reader {
 }
 
 impl Reader {
-    fn stream(cairn: Cairn, starts: Starts, events: Envelopes, deletions: Deletions, to: u64) -> SnapshotsAndEvents {
-        let (starts, events) = (starts.fuse().boxed(), events.fuse().boxed());
-        let reader = Self { cairn, starts, events, deletions, to, last: BTreeMap::new(), held: None };
-        stream::try_unfold(reader, |mut reader| async move { Ok(reader.next().await?.map(|next| (next, reader))) }).boxed()
+    fn new(cairn: Cairn, starts: Starts, events: Envelopes, deletions: Deletions, to: u64) -> Self {
+        let (starts, events) = (starts.fuse().boxed(), events.peekable());
+        Self { cairn, starts, events, looks_ahead: false, deletions, to, last: BTreeMap::new(), held: None }
+    }
+
+    fn into_stream(self) -> SnapshotsAndEvents {
+        stream::try_unfold(self, |mut reader| async move { Ok(reader.next().await?.map(|next| (next, reader))) }).boxed()
     }
 
     async fn next(&mut self) -> Result<Option<SnapshotOrEvent>, Error> {
@@ -230,7 +238,7 @@ impl Reader {
                 return Ok(Some(SnapshotOrEvent::Snapshot(snapshot)));
             }
         }
-        while let Some(envelope) = self.next_event().await? {
+        while let Some(mut envelope) = self.next_event().await? {
             let number = envelope.sequence_number;
             if let Some(snapshot) = self.fill_gap(&envelope.persistence_id, SequenceNumber(number.0 - 1)).await? {
                 self.held = Some(envelope);
@@ -238,6 +246,9 @@ impl Reader {
             }
             if number > self.last_of(&envelope.persistence_id) {
                 self.last.insert(envelope.persistence_id.clone(), number);
+                while let Some(covered) = self.next_if_covered().await {
+                    envelope.offset = covered.offset;
+                }
                 return Ok(Some(SnapshotOrEvent::Event(envelope)));
             }
         }
@@ -265,6 +276,17 @@ impl Reader {
 
     fn last_of(&self, persistence_id: &PersistenceId) -> SequenceNumber {
         self.last.get(persistence_id).copied().unwrap_or_default()
+    }
+
+    async fn next_if_covered(&mut self) -> Option<Envelope<StoredEvent>> {
+        if !self.looks_ahead {
+            return None;
+        }
+        let next = Pin::new(&mut self.events).peek().await?.as_ref().ok()?;
+        if self.last.get(&next.persistence_id).is_none_or(|last| next.sequence_number > *last) {
+            return None;
+        }
+        self.events.next().await?.ok()
     }
 
     async fn next_event(&mut self) -> Result<Option<Envelope<StoredEvent>>, Error> {

@@ -187,3 +187,16 @@ async fn a_reader_that_leaves_while_a_snapshot_is_loaded_gets_it_when_it_is_back
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert_eq!(next(&mut stream, 1).await, ["a..2"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_last_offset_of_a_current_query_is_behind_the_events_that_snapshots_cover() {
+    for world in worlds().await {
+        let names = neighbours(2);
+        world.persist_numbered(&names[0], 1..=1).await;
+        world.retained(&names[1], 20, 20, 0).await;
+        let given = world.read.current_events_by_slices_from_snapshots(None, ALL, &Offset::START).await.expect("begins");
+        let given: Vec<_> = given.try_collect().await.expect("is read");
+        let [SnapshotOrEvent::Snapshot(_), SnapshotOrEvent::Event(last)] = &given[..] else { panic!("{given:?}") };
+        assert_eq!(all(world.read.current_events_by_slices_from_snapshots(None, ALL, &last.offset).await).await, [""; 0]);
+    }
+}
