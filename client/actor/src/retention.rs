@@ -186,6 +186,8 @@ pub struct RetentionCycle {
     is_running: bool,
     /// The snapshots that are kept, the newest last: the one before the first cycle, and those that cycles have saved.
     kept: VecDeque<SequenceNumber>,
+    /// Cycles have deleted the snapshots below this. They are not asked for again: a store may go through all that it has deleted there.
+    deleted_below: SequenceNumber,
 }
 
 impl Default for RetentionCycle {
@@ -198,7 +200,7 @@ impl RetentionCycle {
     /// The cycles of an actor whose newest snapshot is at this number; 0 = it has none, and needs all events to come back.
     #[must_use]
     pub fn after(newest: SequenceNumber) -> Self {
-        Self { is_running: false, kept: VecDeque::from([newest]) }
+        Self { is_running: false, kept: VecDeque::from([newest]), deleted_below: SequenceNumber(0) }
     }
 
     /// Keeps a new snapshot, and no more than so many. Gives the oldest of them.
@@ -227,7 +229,7 @@ impl RetentionCycle {
         let spared = if every.deletes_events { oldest } else { SequenceNumber(oldest.0.saturating_sub(1)) };
         match every.superfluous_to(number).map(|to| to.min(spared)).filter(|to| to.0 > 0) {
             Some(to) if every.deletes_events => RetentionStep::DeleteEvents { to },
-            Some(to) => RetentionStep::DeleteSnapshots(snapshots_to(to)),
+            Some(to) => self.delete_snapshots_to(to),
             None => self.end(),
         }
     }
@@ -236,12 +238,26 @@ impl RetentionCycle {
     pub fn events_deleted(&mut self, to: SequenceNumber) -> RetentionStep {
         // A snapshot at that very number is still of use: the events after it are there.
         match to.0.checked_sub(1).filter(|to| *to > 0) {
-            Some(to) => RetentionStep::DeleteSnapshots(snapshots_to(SequenceNumber(to))),
+            Some(to) => self.delete_snapshots_to(SequenceNumber(to)),
             None => self.end(),
         }
     }
 
-    /// The snapshots are deleted, or a step failed: until the next cycle nothing is tried again.
+    fn delete_snapshots_to(&self, to: SequenceNumber) -> RetentionStep {
+        RetentionStep::DeleteSnapshots(Criteria {
+            sequence_number_min: self.deleted_below.min(to),
+            sequence_number_max: to,
+            ..Criteria::LATEST
+        })
+    }
+
+    /// The snapshots up to this number are deleted.
+    pub fn snapshots_deleted(&mut self, to: SequenceNumber) -> RetentionStep {
+        self.deleted_below = SequenceNumber(to.0.saturating_add(1));
+        self.end()
+    }
+
+    /// A step failed: until the next cycle nothing is tried again.
     pub fn end(&mut self) -> RetentionStep {
         self.is_running = false;
         RetentionStep::Done
@@ -252,10 +268,6 @@ impl RetentionCycle {
     pub fn is_running(&self) -> bool {
         self.is_running
     }
-}
-
-fn snapshots_to(number: SequenceNumber) -> Criteria {
-    Criteria { sequence_number_max: number, ..Criteria::LATEST }
 }
 
 #[cfg(test)]

@@ -129,6 +129,7 @@ impl<B: Behavior> Cell<B> {
         let step = match signal {
             Signal::SnapshotSaved { number, .. } => cycle.snapshot_saved(&self.kind.shared().retention, *number),
             Signal::EventsDeleted { to } => cycle.events_deleted(*to),
+            Signal::SnapshotsDeleted { criteria } => cycle.snapshots_deleted(criteria.sequence_number_max),
             _ => cycle.end(),
         };
         match step {

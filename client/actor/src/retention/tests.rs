@@ -178,7 +178,8 @@ proptest! {
                     RetentionStep::DeleteSnapshots(_) if fails_at == 3 => cycle.end(),
                     RetentionStep::DeleteSnapshots(criteria) => {
                         snapshots.retain(|number| !criteria.matches(SequenceNumber(*number), 0));
-                        cycle.end()
+                        prop_assert!(snapshots.first() > Some(&criteria.sequence_number_max.0), "none is left behind: {snapshots:?}");
+                        cycle.snapshots_deleted(criteria.sequence_number_max)
                     }
                     RetentionStep::Done => break,
                 };

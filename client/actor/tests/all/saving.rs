@@ -6,6 +6,7 @@ use cairn_actor::actor_ref::AskError;
 use cairn_actor::delivery::DeliverySettings;
 use cairn_actor::outbox::{Outbox, Redelivery};
 use cairn_actor::retention::Retention;
+use cairn_actor::signal::Signal;
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_actor::{ActorKind, ActorRef, Behavior, Context, Effect, StopReason, Supervision};
 use cairn_client::memory::MemoryCairn;
@@ -194,6 +195,27 @@ async fn snapshots_stay_where_the_deletion_of_events_before_theirs_fails() {
         sleep(SAVE_TIME).await;
         assert_eq!(world.snapshots().await, left, "{:?}", world.notes.all());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cycle_deletes_snapshots_from_where_the_last_one_that_went_well_has_ended() {
+    let world = World::new();
+    let actor = world.spawn(Retention::snapshot_every(1, 1));
+    for number in 1..=5 {
+        if number == 4 {
+            world.store.next(Call::DeleteMatching, Fault::Fail(Error::Unavailable { message: "away".to_owned() }));
+        }
+        persist(&actor, "a").await.unwrap();
+        sleep(SAVE_TIME).await;
+    }
+    let deleted = |from, to| {
+        let criteria =
+            Criteria { sequence_number_min: SequenceNumber(from), sequence_number_max: SequenceNumber(to), ..Criteria::LATEST };
+        format!("{:?}", Signal::<()>::SnapshotsDeleted { criteria })
+    };
+    let told: Vec<_> = world.notes.all().into_iter().filter(|note| note.starts_with("SnapshotsDeleted")).collect();
+    assert_eq!(told, [deleted(0, 1), deleted(2, 2), deleted(3, 4)]);
+    assert_eq!(world.snapshots().await, [5]);
 }
 
 #[tokio::test(start_paused = true)]
