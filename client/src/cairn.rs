@@ -359,7 +359,8 @@ impl Builder {
     /// How long one try may take before the call is tried again, perhaps elsewhere; 5 s by default,
     /// an hour at most. That includes the time to send it, beside what else this client has on the way: on a slow link, large writes or
     /// snapshots for many shards at once need more, or each try is in vain. A read leaves a node that says nothing for 15 s, or for this time if it is longer,
-    /// and after half of its deadline at the latest.
+    /// and after half of its deadline at the latest. A connection on which nothing comes is given up after 6 s; where this is longer,
+    /// after 3 s more than this, and 63 s at the latest.
     #[must_use]
     pub fn attempt_timeout(mut self, attempt_timeout: Duration) -> Self {
         self.attempt_timeout = attempt_timeout.min(ATTEMPT_TIMEOUT_MAX);

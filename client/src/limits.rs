@@ -54,10 +54,12 @@ pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const STATUS_GRACE: Duration = Duration::from_millis(50);
 /// How long making a connection may take.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// HTTP/2 keep-alive: how often an unanswering peer is asked, and how long it may take.
+/// HTTP/2 keep-alive: how often an unanswering peer is asked, and how long it may take at least.
 pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// See [`KEEP_ALIVE_INTERVAL`].
 pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// What it may take where tries have more time: nothing else replaces a connection that has died without a word.
+pub(crate) const KEEP_ALIVE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// HTTP/2 window of one stream, in bytes: what a slow reader of one replay buffers.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 /// HTTP/2 window of one follow, in bytes.

@@ -29,10 +29,19 @@ use crate::connector::{Address, Calls, Connector, OfCluster, connect};
 use crate::error::Error;
 use crate::limits::{
     CONNECT_TIMEOUT, CONNECTION_WINDOW_BYTES, FOLLOW_WINDOW_BYTES, FOLLOWS_CONNECTION_WINDOW_BYTES, FRAME_BYTES,
-    KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES, WIDE_FOLLOWS_MAX,
+    KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, KEEP_ALIVE_TIMEOUT_MAX, STREAM_WINDOW_BYTES, WIDE_FOLLOWS_MAX,
 };
 use crate::pipeline::{Answer, IsDeposed, Pipeline, RequestKind};
 use crate::read_turns::ReadTurns;
+
+/// The question of the keep-alive waits behind all that the link has buffered of a try, and nothing else counts as a sign of life.
+fn keep_alive_timeout(attempt_timeout: Duration) -> Duration {
+    if attempt_timeout > KEEP_ALIVE_INTERVAL + KEEP_ALIVE_TIMEOUT {
+        attempt_timeout.min(KEEP_ALIVE_TIMEOUT_MAX)
+    } else {
+        KEEP_ALIVE_TIMEOUT
+    }
+}
 
 /// A node's connections.
 pub(crate) struct Node {
@@ -67,7 +76,7 @@ impl Node {
             // What still comes for streams that their readers have dropped counts, for all of a connection's life.
             .http2_max_local_error_reset_streams(None)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
+            .keep_alive_timeout(keep_alive_timeout(attempt_timeout));
         let channel = |stream_window_bytes: u32, connection_window_bytes: u32| {
             let (connector, address) = (connector.clone(), address.clone());
             let endpoint = endpoint

@@ -96,12 +96,22 @@ pub async fn late_connection(node: MemoryCairn, address: String, lateness: Durat
 
 /// Connections on each of which so many bytes at most leave the client in 8 ms; all count them in `sent`.
 pub fn slow_connector(cluster: &MemoryCairn, piece_bytes: usize, sent: Arc<AtomicUsize>) -> impl Connector + use<> {
+    buffering_connector(cluster, piece_bytes, 16 * 1024, sent)
+}
+
+/// The same, where the link takes so many bytes before the client has to wait.
+pub fn buffering_connector(
+    cluster: &MemoryCairn,
+    piece_bytes: usize,
+    buffer_bytes: usize,
+    sent: Arc<AtomicUsize>,
+) -> impl Connector + use<> {
     let cluster = cluster.clone();
     move |address: String| {
         let (connecting, sent) = (cluster.connect(address), sent.clone());
         async move {
             let (mut from_node, mut to_node) = tokio::io::split(connecting.await?);
-            let (near, far) = tokio::io::duplex(16 * 1024);
+            let (near, far) = tokio::io::duplex(buffer_bytes);
             let (mut from_client, mut to_client) = tokio::io::split(far);
             tokio::spawn(async move { tokio::io::copy(&mut from_node, &mut to_client).await });
             tokio::spawn(async move {

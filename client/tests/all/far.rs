@@ -9,7 +9,7 @@ use cairn_client::{Error, NewSnapshot, Payload, Position, SequenceNumber, WriteR
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
-use crate::common::{first_write, late_connection, slow_connector};
+use crate::common::{buffering_connector, first_write, late_connection, slow_connector};
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_of_a_shard_gets_as_much_in_a_round_trip_as_a_replay_also_after_many_that_have_ended() {
@@ -76,4 +76,19 @@ async fn where_more_is_written_than_the_link_carries_what_it_carries_is_acknowle
 #[tokio::test(start_paused = true)]
 async fn a_burst_that_the_link_carries_within_the_deadline_is_stored_although_another_write_comes_late() {
     assert!(outcomes_on_a_slow_link([0; 104].into_iter().chain([8_100])).await.iter().all(Result::is_ok));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_try_has_its_time_on_a_link_that_buffers_seconds_of_it() {
+    let (cluster, sent) = (MemoryCairn::new(), Arc::default());
+    // 1 Mbit/s.
+    let builder = cluster.builder().connector(buffering_connector(&cluster, 1_000, 1 << 20, Arc::clone(&sent)));
+    let cairn = builder.attempt_timeout(Duration::from_secs(60)).deadline(Duration::from_secs(120)).connect().await.unwrap();
+    cairn
+        .write(&first_write(0, Payload { bytes: vec![7; 2 << 20].into(), ..Payload::default() }))
+        .await
+        .unwrap()
+        .all_stored()
+        .unwrap();
+    assert!(sent.load(Ordering::Relaxed) < 3 << 20, "it is sent once");
 }
