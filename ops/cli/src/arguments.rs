@@ -110,4 +110,11 @@ mod tests {
         assert!(read("cairn config check --deadline 1s").is_err_and(|error| error.contains("--deadline is not for")));
         assert_eq!([read("cairn demo"), read("cairn config check -o json")], [Ok(()), Ok(())]);
     }
+
+    #[test]
+    fn a_longer_deadline_gives_a_step_more_time_and_a_shorter_one_no_less() {
+        let sixth = |line: &str| Arguments::read(line.split(' ')).expect("it is good").shared.part_of_deadline(6).as_secs();
+        let lines = ["cairn journal ls --deadline 1s", "cairn journal ls --deadline 30s", "cairn journal ls --deadline 10m"];
+        assert_eq!(lines.map(sixth), [5, 5, 100]);
+    }
 }

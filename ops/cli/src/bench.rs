@@ -183,10 +183,10 @@ struct Nodes(Vec<NodeClient>);
 
 impl Nodes {
     async fn find(shared: &Shared) -> anyhow::Result<Self> {
-        let status = crate::cluster::any_status(shared).await?;
+        let deadline = crate::cluster::node_deadline(shared);
+        let status = crate::cluster::any_status(shared, deadline).await?;
         let mut nodes = Vec::new();
         // One that is down is left out: each point would wait for it twice, and read the others late.
-        let deadline = crate::cluster::node_deadline(shared);
         let asked = status.nodes.iter().map(|node| async { NodeClient::new(&node.client_address, deadline)?.status().await });
         for (node, answer) in status.nodes.iter().zip(futures::future::join_all(asked).await) {
             match answer {

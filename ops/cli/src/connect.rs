@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use cairn_client::{Cairn, Error, Write};
+use cairn_client::{Builder, Cairn, Error, Write};
 use cairn_machine::{SequenceNumber, WriteReply, WriterId};
 use cairn_node::TelemetrySettings;
 
@@ -14,6 +14,8 @@ use crate::shared::Shared;
 
 /// What the client library warns of: endpoints that are not of one cluster.
 const WARNINGS: &str = "off,cairn_client=warn";
+/// One try to send a request has this part of the deadline: by default as long as the client library gives it.
+const TRY_PART: u32 = 6;
 /// Whoever waits for longer is told for what.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
@@ -22,8 +24,20 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// # Errors
 /// If no member answers.
 pub async fn connect(shared: &Shared) -> anyhow::Result<Cairn> {
+    connect_by(Cairn::builder(), shared).await
+}
+
+/// The same for a command that may send megabytes in one request, which on a slow link takes longer than a try has.
+///
+/// # Errors
+/// As [`connect`].
+pub async fn connect_to_send(shared: &Shared) -> anyhow::Result<Cairn> {
+    connect_by(Cairn::builder().attempt_timeout(shared.part_of_deadline(TRY_PART)), shared).await
+}
+
+async fn connect_by(builder: Builder, shared: &Shared) -> anyhow::Result<Cairn> {
     log_lines::to_standard_error(&TelemetrySettings { filter: WARNINGS.to_owned(), ..TelemetrySettings::default() })?;
-    let connecting = Cairn::builder().endpoints(shared.endpoints.iter().cloned()).deadline(shared.deadline).connect();
+    let connecting = builder.endpoints(shared.endpoints.iter().cloned()).deadline(shared.deadline).connect();
     let mut connecting = std::pin::pin!(connecting);
     let connected = match tokio::time::timeout(SILENCE_MAX, &mut connecting).await {
         Ok(connected) => connected,

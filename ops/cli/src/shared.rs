@@ -10,6 +10,9 @@ use crate::output::Format;
 /// Where the nodes of `cairn dev` listen for clients.
 const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
 
+/// As `--deadline` has it.
+const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
+
 /// What all commands share.
 #[derive(Clone, Debug, Args)]
 pub struct Shared {
@@ -37,7 +40,8 @@ pub struct Shared {
         help_heading = "Common options"
     )]
     pub output: Format,
-    /// How long one request is tried again before its outcome is given up as unknown or unavailable.
+    /// How long one request is tried again before its outcome is given up as unknown or unavailable. On a slow link raise it: one try
+    /// to send events or a snapshot has a sixth of it, and 5s at least.
     #[arg(
         long,
         global = true,
@@ -57,6 +61,11 @@ fn trimmed(endpoint: &str) -> Result<String, Infallible> {
 }
 
 impl Shared {
+    /// The time of a step: this part of the deadline, and no less than of the default one.
+    pub fn part_of_deadline(&self, part: u32) -> Duration {
+        self.deadline.max(DEFAULT_DEADLINE) / part
+    }
+
     /// Where the cluster should be, for whoever does not find it there.
     pub fn cluster(&self) -> String {
         format!(

@@ -14,7 +14,7 @@ use clap::{Args, Subcommand};
 use futures::FutureExt;
 use serde::Serialize;
 
-use crate::connect::connect;
+use crate::connect::{connect, connect_to_send};
 use crate::destination::Destination;
 use crate::exit::{Exit, Stop};
 use crate::journal::FromNode;
@@ -225,7 +225,7 @@ async fn or_withdraw(saving: impl AsyncFnOnce(&mut Option<Cairn>) -> anyhow::Res
 async fn save(arguments: &SaveArguments, shared: &Shared, connected: &mut Option<Cairn>) -> anyhow::Result<()> {
     let bytes = read(&arguments.file)?;
     let bytes_total = bytes.len();
-    let journal = connected.insert(connect(shared).await?).journal(arguments.persistence_id.as_str())?;
+    let journal = connected.insert(connect_to_send(shared).await?).journal(arguments.persistence_id.as_str())?;
     let snapshot = NewSnapshot {
         sequence_number: SequenceNumber(arguments.sequence_number),
         payload: Payload { serializer_id: arguments.serializer_id, manifest: arguments.manifest.clone(), bytes: bytes.into() },

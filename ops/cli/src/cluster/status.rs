@@ -16,6 +16,8 @@ use crate::shared::Shared;
 
 /// How long one node may take: a node that is down must not hold up the picture.
 const NODE_DEADLINE: Duration = Duration::from_millis(1_500);
+/// Where the picture is what was asked for, a node has this part of the deadline: by default just as long.
+const NODE_PART: u32 = 20;
 
 /// The cluster as its nodes tell it.
 #[derive(Serialize)]
@@ -123,10 +125,11 @@ impl Row for ShardView {
 /// # Errors
 /// If no node answers, or replicas differ; where it is to `check`, if the cluster is not whole.
 pub async fn run(check: bool, shared: &Shared) -> anyhow::Result<()> {
-    let mut first = any_status(shared).await?;
+    let deadline = shared.deadline.min(shared.part_of_deadline(NODE_PART));
+    let mut first = any_status(shared, deadline).await?;
     if check && first.nodes.len() == 1 {
         // An only founder that was wiped takes itself for the whole cluster.
-        let ask = async |address| NodeClient::new(address, node_deadline(shared)).ok()?.status().await.ok();
+        let ask = async |address| NodeClient::new(address, deadline).ok()?.status().await.ok();
         let mut others = join_all(shared.endpoints.iter().map(String::as_str).map(ask)).await.into_iter().flatten();
         first = others.find(|other| disowns(other, &first)).unwrap_or(first);
     }
@@ -136,7 +139,7 @@ pub async fn run(check: bool, shared: &Shared) -> anyhow::Result<()> {
             first.node_id
         ));
     }
-    let view = view(&first, node_deadline(shared)).await;
+    let view = view(&first, deadline).await;
     let printed = view.print(shared);
     // The verdict goes first: a reader that has left, as `head` does, is no failure.
     view.verdict(check).and(printed)
@@ -187,8 +190,9 @@ impl ClusterView {
 
 /// Every shard as its leader tells it; none if nobody answers.
 pub async fn shards(shared: &Shared) -> Vec<ShardView> {
-    match any_status(shared).await {
-        Ok(first) => view(&first, node_deadline(shared)).await.shards,
+    let deadline = node_deadline(shared);
+    match any_status(shared, deadline).await {
+        Ok(first) => view(&first, deadline).await.shards,
         Err(_) => Vec::new(),
     }
 }
@@ -198,12 +202,12 @@ pub fn node_deadline(shared: &Shared) -> Duration {
     shared.deadline.min(NODE_DEADLINE)
 }
 
-/// The first answer of an endpoint that is part of a cluster, else of any.
-pub async fn any_status(shared: &Shared) -> anyhow::Result<StatusResponse> {
+/// The first answer of an endpoint that is part of a cluster, else of any. Each has so long.
+pub async fn any_status(shared: &Shared, deadline: Duration) -> anyhow::Result<StatusResponse> {
     let mut failures = Vec::new();
     let mut waiting = None;
     // All first: a wrong one would else be told only when those before it are down.
-    let clients = shared.endpoints.iter().map(|address| NodeClient::new(address, node_deadline(shared)));
+    let clients = shared.endpoints.iter().map(|address| NodeClient::new(address, deadline));
     for client in clients.collect::<Result<Vec<_>, _>>()? {
         match client.status().await {
             // A node that waits to be taken in knows of nobody.

@@ -15,7 +15,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::connect::connect;
+use crate::connect::connect_to_send;
 use crate::exit::{Exit, Stop};
 use crate::shared::Shared;
 
@@ -69,7 +69,7 @@ struct AppendedView {
 /// What the cluster refused, or why it could not answer.
 pub async fn run(arguments: &AppendArguments, shared: &Shared) -> anyhow::Result<()> {
     let events = arguments.events()?;
-    let journal = connect(shared).await?.journal(arguments.persistence_id.as_str())?;
+    let journal = connect_to_send(shared).await?.journal(arguments.persistence_id.as_str())?;
     let HighestReply { highest, saves, .. } = journal.highest().await?;
     arguments.check_after(highest)?;
     if saves.0 > 0 {

@@ -9,7 +9,7 @@ use indicatif::ProgressBar;
 use serde::Serialize;
 
 use super::FromNode;
-use crate::connect::connect;
+use crate::connect::connect_to_send;
 use crate::destination::Destination;
 use crate::exit::{Exit, Stop};
 use crate::export::{Holes, Losses, Order, export};
@@ -76,7 +76,7 @@ impl Observer for Bar {
 pub async fn import_file(file: &Path, in_flight: u16, shared: &Shared) -> anyhow::Result<()> {
     // First, as the cluster may be waited for.
     let (input, bar) = imported_file::open(file).await?;
-    let cairn = connect(shared).await.inspect_err(|_| bar.finish_and_clear())?;
+    let cairn = connect_to_send(shared).await.inspect_err(|_| bar.finish_and_clear())?;
     let pace = Pace {
         requests_in_flight_max: usize::from(in_flight),
         writes_per_request_max: WRITES_PER_REQUEST_MAX,

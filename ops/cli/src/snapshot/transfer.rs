@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 use tokio::sync::Semaphore;
 
-use crate::connect::connect;
+use crate::connect::connect_to_send;
 use crate::destination::Destination;
 use crate::exit::Stop;
 use crate::import::InputError;
@@ -155,7 +155,7 @@ impl From<Snapshot> for Text {
 pub(super) async fn import_file(file: &Path, shared: &Shared, connected: &mut Option<Cairn>) -> anyhow::Result<()> {
     // First, as the cluster may be waited for.
     let (input, bar) = imported_file::open(file).await?;
-    let imported = async { import(input, connected.insert(connect(shared).await?)).await }.await;
+    let imported = async { import(input, connected.insert(connect_to_send(shared).await?)).await }.await;
     bar.finish_and_clear();
     shared.output.record(&imported.map_err(|error| imported_file::stopped(file, error))?)
 }
