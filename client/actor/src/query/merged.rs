@@ -32,7 +32,8 @@ pub(super) enum Until {
 struct Shown<T> {
     shard: ShardId,
     position: Position,
-    item: Option<T>,
+    /// In a box: an event is large, and would be copied from each stream into the next.
+    item: Option<Box<T>>,
 }
 
 /// The items of a shard, and how far it has come where it has none.
@@ -40,11 +41,11 @@ fn shown<T: InShard>(shard: ShardId, mut followed: FollowShard<T>) -> impl Strea
     let mut position = followed.followed_to();
     stream::poll_fn(move |context| {
         let item = match followed.poll_next_unpin(context)? {
-            Poll::Ready(Some(item)) => Some(item),
+            Poll::Ready(Some(item)) => Some(Box::new(item)),
             _ if followed.followed_to() > position => None,
             nothing => return nothing.map(|_| None),
         };
-        position = item.as_ref().map_or(followed.followed_to(), T::position);
+        position = item.as_deref().map_or(followed.followed_to(), T::position);
         Poll::Ready(Some(Ok(Shown { shard, position, item })))
     })
 }
@@ -81,7 +82,7 @@ pub(super) async fn merged<T: InShard>(
             Ok(shown)
         }
     });
-    let sifted = move |shown: Shown<T>| Shown { item: shown.item.filter(&is_meant), ..shown };
+    let sifted = move |shown: Shown<T>| Shown { item: shown.item.filter(|item| is_meant(item)), ..shown };
     let all = select_all(try_join_all(opening).await?).map_ok(sifted).boxed().peekable();
     let merged = stream::try_unfold((positions, Box::pin(all)), move |(mut positions, mut all)| async move {
         while let Some(shown) = all.next().await {
@@ -95,7 +96,7 @@ pub(super) async fn merged<T: InShard>(
                 positions.insert(passed.shard, passed.position);
             }
             let offset = Offset::Positions { shards, positions: positions.clone() };
-            return Ok(Some(((item, offset), (positions, all))));
+            return Ok(Some(((*item, offset), (positions, all))));
         }
         Ok(None)
     });
