@@ -9,7 +9,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -58,32 +57,56 @@ pub(crate) enum Origin {
     History,
 }
 
-/// What a deletion behind it relies on.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Step {
-    Save,
-    DeleteEvents,
+/// What has failed before a request has its turn, and the actor had not heard of when it asked: its deletions rely on both.
+#[derive(Clone, Copy, Default)]
+struct Unheard {
+    has_save_failed: bool,
+    has_deletion_failed: bool,
 }
 
-impl Step {
-    fn failed_in<S>(signal: &Signal<S>) -> Option<Self> {
-        match signal {
-            Signal::SnapshotNotSaved { .. } => Some(Self::Save),
-            Signal::EventsNotDeleted { .. } => Some(Self::DeleteEvents),
-            _ => None,
+impl Unheard {
+    fn note<S>(&mut self, signal: &Signal<S>) {
+        self.has_save_failed |= matches!(signal, Signal::SnapshotNotSaved { .. });
+        self.has_deletion_failed |= matches!(signal, Signal::EventsNotDeleted { .. });
+    }
+
+    /// Says why snapshots stay, if they do.
+    fn let_snapshots_go(self) -> Result<(), Error> {
+        if self.has_save_failed {
+            return Err(Error::Unavailable { message: DeleteError::BehindFailedSave.to_string() });
         }
+        if self.has_deletion_failed {
+            return Err(Error::Unavailable { message: "the deletion of events before it has failed".to_owned() });
+        }
+        Ok(())
     }
 }
 
-/// A request that waits for its turn, and may take so long then.
-type Request<S> = Box<dyn FnOnce(Duration) -> BoxFuture<'static, Signal<S>> + Send>;
+/// Begins a request, which may take so long.
+type Begin<S> = Box<dyn FnOnce(Duration, Unheard) -> BoxFuture<'static, Signal<S>> + Send>;
+
+/// A request that waits for its turn.
+struct Waiting<S> {
+    origin: Origin,
+    unheard: Unheard,
+    begin: Begin<S>,
+}
+
+impl<S> Waiting<S> {
+    /// Other deletions than the actor's own follow a request that has ended, or need none.
+    fn note(&mut self, signal: &Signal<S>) {
+        if self.origin == Origin::Actor {
+            self.unheard.note(signal);
+        }
+    }
+}
 
 /// What was asked for and has not been told of; none takes no room.
 pub(crate) struct Maintenance<S>(Option<Box<Requests<S>>>);
 
 struct Requests<S> {
     under_way: Option<(Origin, BoxFuture<'static, Signal<S>>)>,
-    waiting: VecDeque<(Origin, Request<S>)>,
+    waiting: VecDeque<Waiting<S>>,
     /// What is told of those that were one too many.
     refused: VecDeque<(Origin, Signal<S>)>,
     /// How many of these are told before all else has its turn.
@@ -92,10 +115,6 @@ struct Requests<S> {
     held: VecDeque<Signal<S>>,
     /// When the last one ends, as the actor is to stop.
     ends_at: Option<Instant>,
-    /// Tells the deletions that wait now of the next save that fails.
-    has_save_failed: Option<Arc<AtomicBool>>,
-    /// The same of the next deletion of events.
-    has_deletion_failed: Option<Arc<AtomicBool>>,
     /// The number of the last snapshot that was to be saved, unless that has failed.
     saving_to: SequenceNumber,
     /// One permit a byte of a snapshot.
@@ -113,8 +132,6 @@ impl<S: Send + 'static> Requests<S> {
             refusals_due: 0,
             held,
             ends_at: None,
-            has_save_failed: None,
-            has_deletion_failed: None,
             saving_to: SequenceNumber(0),
             snapshot_room,
         })
@@ -127,21 +144,11 @@ impl<S: Send + 'static> Requests<S> {
         })
     }
 
-    /// Tells the deletions that wait of a step that has failed.
+    /// Tells those that wait how one before them has ended.
     fn note(&mut self, signal: &Signal<S>) {
-        let Some(step) = Step::failed_in(signal) else { return };
-        if let Some(has_failed) = self.watched(step).take() {
-            has_failed.store(true, Ordering::Relaxed);
-        }
+        self.waiting.iter_mut().for_each(|waiting| waiting.note(signal));
         if matches!(signal, Signal::SnapshotNotSaved { number, .. } if *number == self.saving_to) {
             self.saving_to = SequenceNumber(0);
-        }
-    }
-
-    fn watched(&mut self, step: Step) -> &mut Option<Arc<AtomicBool>> {
-        match step {
-            Step::Save => &mut self.has_save_failed,
-            Step::DeleteEvents => &mut self.has_deletion_failed,
         }
     }
 
@@ -162,7 +169,8 @@ impl<S: Send + 'static> Requests<S> {
         let begins = self.under_way.is_none();
         if begins {
             let time_left = self.time_left();
-            self.under_way = self.waiting.pop_front().map(|(origin, request)| (origin, request(time_left)));
+            self.under_way =
+                self.waiting.pop_front().map(|Waiting { origin, unheard, begin }| (origin, begin(time_left, unheard)));
         }
         if let Some((origin, answer)) = &mut self.under_way
             && let Poll::Ready(signal) = answer.as_mut().poll(cx)
@@ -248,11 +256,11 @@ impl<S: Send + 'static> Maintenance<S> {
     }
 
     /// Carries out a request when its turn comes. What is told if it fails, gets no answer in time, or is one too many, `failed` says.
-    fn push<E: From<Error> + Send + 'static>(
+    fn push<E: From<Error> + Send + 'static, Answer: Future<Output = Result<Signal<S>, E>> + Send + 'static>(
         &mut self,
         origin: Origin,
         failed: impl FnOnce(E) -> Signal<S> + Send + 'static,
-        request: impl Future<Output = Result<Signal<S>, E>> + Send + 'static,
+        request: impl FnOnce(Unheard) -> Answer + Send + 'static,
     ) {
         if !self.takes_requests() {
             // An actor that asks again for whatever has failed would never stop.
@@ -263,32 +271,13 @@ impl<S: Send + 'static> Maintenance<S> {
             let message = format!("{REQUESTS_MAX} requests of this actor have no answer yet");
             return requests.refused.push_back((origin, failed(Error::Unavailable { message }.into())));
         }
-        let answered = move |time_left| {
+        let begin = move |time_left, unheard| {
             let late = |_| Err(Error::Unknown { message: "no answer came in time".to_owned() }.into());
-            timeout(time_left, request).map(move |outcome| outcome.unwrap_or_else(late).unwrap_or_else(failed)).boxed()
+            timeout(time_left, request(unheard)).map(move |outcome| outcome.unwrap_or_else(late).unwrap_or_else(failed)).boxed()
         };
-        requests.waiting.push_back((origin, Box::new(answered)));
-    }
-
-    /// Gives what says, when a deletion has its turn, whether such a step has failed of which the actor has not heard by now. Other deletions than
-    /// its own follow one that has ended, or need none.
-    fn watch(&mut self, step: Step, origin: Origin) -> impl FnOnce() -> bool + Send + use<S> {
-        let requests = self.0.as_mut().filter(|_| origin == Origin::Actor);
-        let watched = requests.map(|requests| {
-            let is_held = requests.held.iter().any(|signal| Step::failed_in(signal) == Some(step));
-            (is_held, requests.watched(step).get_or_insert_default().clone())
-        });
-        move || watched.is_some_and(|(is_held, has_failed)| is_held || has_failed.load(Ordering::Relaxed))
-    }
-
-    /// Gives what says, when a deletion of snapshots has its turn, why they stay.
-    fn guard_snapshots(&mut self, origin: Origin) -> impl FnOnce() -> Result<(), Error> + Send + use<S> {
-        let (has_save_failed, has_deletion_failed) = (self.watch(Step::Save, origin), self.watch(Step::DeleteEvents, origin));
-        move || match (has_save_failed(), has_deletion_failed()) {
-            (true, _) => Err(Error::Unavailable { message: DeleteError::BehindFailedSave.to_string() }),
-            (_, true) => Err(Error::Unavailable { message: "the deletion of events before it has failed".to_owned() }),
-            (false, false) => Ok(()),
-        }
+        let mut waiting = Waiting { origin, unheard: Unheard::default(), begin: Box::new(begin) };
+        requests.held.iter().for_each(|signal| waiting.note(signal));
+        requests.waiting.push_back(waiting);
     }
 
     /// Saves a snapshot that is bytes already, or tells why it is none.
@@ -304,7 +293,7 @@ impl<S: Send + 'static> Maintenance<S> {
         let requests = self.0.get_or_insert_with(Requests::new);
         requests.saving_to = number;
         let admitted = payload.and_then(|payload| Ok((requests.room_for(&payload)?, payload)));
-        self.push(origin, failed, async move {
+        self.push(origin, failed, move |_| async move {
             let (_room, payload) = admitted?;
             let snapshot = NewSnapshot { sequence_number: number, payload, metadata, timestamp: None };
             let timestamp = stores.store.save(&stores.persistence_id, snapshot, stores.claim.as_ref()).await?;
@@ -315,7 +304,7 @@ impl<S: Send + 'static> Maintenance<S> {
     /// Loads a snapshot.
     pub(crate) fn load(&mut self, stores: Stores, criteria: Criteria, codec: Option<Arc<dyn Codec<S>>>) {
         let failed = |error: SnapshotError| Signal::SnapshotNotLoaded { error };
-        self.push(Origin::Actor, failed, async move {
+        self.push(Origin::Actor, failed, move |_| async move {
             let codec = codec.ok_or(SnapshotError::NoFormat)?;
             let snapshot = match stores.store.load(&stores.persistence_id, criteria).await? {
                 Some(snapshot) => Some((snapshot.info.sequence_number, codec.decode(&snapshot.into())?)),
@@ -328,9 +317,8 @@ impl<S: Send + 'static> Maintenance<S> {
     /// Deletes one snapshot.
     pub(crate) fn delete_snapshot(&mut self, stores: Stores, number: SequenceNumber) {
         let failed = move |error: Error| Signal::SnapshotNotDeleted { number, error };
-        let guard = self.guard_snapshots(Origin::Actor);
-        self.push(Origin::Actor, failed, async move {
-            guard()?;
+        self.push(Origin::Actor, failed, move |unheard| async move {
+            unheard.let_snapshots_go()?;
             stores.store.delete(&stores.persistence_id, number, None, stores.claim.as_ref()).await?;
             Ok(Signal::SnapshotDeleted { number })
         });
@@ -339,9 +327,8 @@ impl<S: Send + 'static> Maintenance<S> {
     /// Deletes snapshots.
     pub(crate) fn delete_snapshots(&mut self, origin: Origin, stores: Stores, criteria: Criteria) {
         let failed = move |error: Error| Signal::SnapshotsNotDeleted { criteria, error };
-        let guard = self.guard_snapshots(origin);
-        self.push(origin, failed, async move {
-            guard()?;
+        self.push(origin, failed, move |unheard| async move {
+            unheard.let_snapshots_go()?;
             stores.store.delete_matching(&stores.persistence_id, criteria, stores.claim.as_ref()).await?;
             Ok(Signal::SnapshotsDeleted { criteria })
         });
@@ -357,10 +344,9 @@ impl<S: Send + 'static> Maintenance<S> {
         deletion: Deletion,
     ) {
         let failed = move |error: DeleteError| Signal::EventsNotDeleted { to, error };
-        let has_save_failed = self.watch(Step::Save, origin);
-        self.push(origin, failed, async move {
+        self.push(origin, failed, move |unheard| async move {
             let allowed = allowed?;
-            if has_save_failed() {
+            if unheard.has_save_failed {
                 return Err(DeleteError::BehindFailedSave);
             }
             stores.store.delete_to(&stores.persistence_id, allowed, deletion, stores.claim.as_ref()).await?;
