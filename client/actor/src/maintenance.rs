@@ -314,20 +314,22 @@ impl<S: Send + 'static> Maintenance<S> {
         });
     }
 
-    /// Deletes one snapshot.
-    pub(crate) fn delete_snapshot(&mut self, stores: Stores, number: SequenceNumber) {
+    /// Deletes one snapshot, or tells why it may not.
+    pub(crate) fn delete_snapshot(&mut self, stores: Result<Stores, Error>, number: SequenceNumber) {
         let failed = move |error: Error| Signal::SnapshotNotDeleted { number, error };
         self.push(Origin::Actor, failed, move |unheard| async move {
+            let stores = stores?;
             unheard.let_snapshots_go()?;
             stores.store.delete(&stores.persistence_id, number, None, stores.claim.as_ref()).await?;
             Ok(Signal::SnapshotDeleted { number })
         });
     }
 
-    /// Deletes snapshots.
-    pub(crate) fn delete_snapshots(&mut self, origin: Origin, stores: Stores, criteria: Criteria) {
+    /// Deletes snapshots, or tells why it may not.
+    pub(crate) fn delete_snapshots(&mut self, origin: Origin, stores: Result<Stores, Error>, criteria: Criteria) {
         let failed = move |error: Error| Signal::SnapshotsNotDeleted { criteria, error };
         self.push(origin, failed, move |unheard| async move {
+            let stores = stores?;
             unheard.let_snapshots_go()?;
             stores.store.delete_matching(&stores.persistence_id, criteria, stores.claim.as_ref()).await?;
             Ok(Signal::SnapshotsDeleted { criteria })

@@ -49,8 +49,8 @@ impl<B: Behavior> Cell<B> {
             Maintain::LoadSnapshot(criteria) => {
                 self.maintenance.load(stores, criteria, self.kind.shared().snapshots.clone());
             }
-            Maintain::DeleteSnapshot(number) => self.maintenance.delete_snapshot(stores, number),
-            Maintain::DeleteSnapshots(criteria) => self.maintenance.delete_snapshots(origin, stores, criteria),
+            Maintain::DeleteSnapshot(number) => self.maintenance.delete_snapshot(Ok(stores), number),
+            Maintain::DeleteSnapshots(criteria) => self.maintenance.delete_snapshots(origin, Ok(stores), criteria),
             Maintain::DeleteEvents(to, deletion) => self.delete_events(origin, to, deletion),
         }
     }
@@ -135,7 +135,7 @@ impl<B: Behavior> Cell<B> {
         match step {
             RetentionStep::DeleteEvents { to } => self.delete_events(Origin::Cycle, to, Deletion::Permanent),
             RetentionStep::DeleteSnapshots(criteria) => {
-                self.maintenance.delete_snapshots(Origin::Cycle, self.stores.clone(), criteria);
+                self.maintenance.delete_snapshots(Origin::Cycle, Ok(self.stores.clone()), criteria);
             }
             RetentionStep::Done => {}
         }

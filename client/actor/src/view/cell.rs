@@ -487,10 +487,21 @@ impl<V: View> Cell<V> {
                 self.maintenance.save(Origin::Actor, stores, self.context.last_sequence_number, payload, Some(source));
             }
             Step::LoadSnapshot(criteria) => self.maintenance.load(stores, criteria, self.kind.snapshots.clone()),
-            Step::DeleteSnapshot(number) => self.maintenance.delete_snapshot(stores, number),
-            Step::DeleteSnapshots(criteria) => self.maintenance.delete_snapshots(Origin::Actor, stores, criteria),
+            Step::DeleteSnapshot(number) => self.maintenance.delete_snapshot(self.for_deletions(stores), number),
+            Step::DeleteSnapshots(criteria) => {
+                self.maintenance.delete_snapshots(Origin::Actor, self.for_deletions(stores), criteria)
+            }
             Step::Stop => self.is_stopping = true,
         }
+    }
+
+    /// Only the id of a view with snapshots was [checked](check_is_no_journal): under that of another one they may be an actor's.
+    fn for_deletions(&self, stores: Stores) -> Result<Stores, Error> {
+        self.kind
+            .snapshots
+            .as_ref()
+            .map(|_| stores)
+            .ok_or_else(|| Error::Invalid { message: SnapshotError::NoFormat.to_string() })
     }
 
     fn snapshot(&self) -> Result<Payload, SnapshotError> {

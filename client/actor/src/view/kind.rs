@@ -135,7 +135,7 @@ impl<V: View> ViewKind<V> {
         Self { shared: Arc::new(shared) }
     }
 
-    /// How states become snapshots. Without it no snapshot is saved or read.
+    /// How states become snapshots. Without it no snapshot is saved, read or deleted.
     #[must_use]
     pub fn snapshots(self, snapshots: impl Codec<V::State>) -> Self {
         self.with(|shared| shared.snapshots = Some(Arc::new(snapshots)))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cairn_client::{Criteria, Deletion, Error, NewEvent, NewSnapshot, PersistenceId, SequenceNumber, StoredEvent};
 use tokio::time::{Instant, timeout};
 
-use super::{Message, Probe, VIEW, World, away, seconds, state, tell};
+use super::{JOURNAL, Message, Probe, VIEW, World, away, seconds, state, tell};
 use crate::actor_ref::StopReason;
 use crate::adapter::Format;
 use crate::codec::{Cbor, Json};
@@ -56,6 +56,23 @@ async fn a_view_loads_and_deletes_its_snapshots() {
     }
     world.expect(&["a-1 at start", "loaded None", "saved 1, 1"]).await;
     world.expect(&["loaded Some((SequenceNumber(1), [\"a\"]))", "deleted 1", "deleted some", "loaded None"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_view_without_snapshots_deletes_none_as_its_id_may_be_an_actors() {
+    let mut world = World::new(&["a"]).await;
+    let of_actor = world.actor.journal().clone();
+    of_actor.save_snapshot(NewSnapshot { sequence_number: SequenceNumber(1), ..NewSnapshot::default() }).await.unwrap();
+    let (seen, panics) = (world.tell.clone(), world.panics.clone());
+    let make = move |_: &ViewIds| Probe { seen: seen.clone(), panics: panics.clone(), is_closed: false, accepts_snapshots: true };
+    let swapped = world.system.spawn_view(&ViewKind::new(make, Format::new(Json)), VIEW, JOURNAL).unwrap();
+    tell(&swapped, Message::Do(|context| context.delete_snapshot(SequenceNumber(1)))).await;
+    tell(&swapped, Message::Do(|context| context.delete_snapshots(Criteria::LATEST))).await;
+    for _ in 0..2 {
+        let told = world.next().await;
+        assert!(told.contains("NotDeleted") && told.contains("no format for snapshots"), "{told}");
+    }
+    assert!(of_actor.load_snapshot(Criteria::LATEST).await.unwrap().is_some());
 }
 
 fn save_300_times(context: &mut ViewContext<Message>) {
