@@ -15,12 +15,11 @@ mod redelivering;
 mod retaining;
 mod signalling;
 
-use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll};
 
-use cairn_client::{Error, LazyTimer, SequenceNumber, Write, WriteOutcome, WriteReply};
+use cairn_client::{Error, LazyTimer, SequenceNumber, Write, WriteReply};
 use cairn_machine::prefetch;
 use futures::FutureExt;
 use tokio::time::Instant;
@@ -435,8 +434,12 @@ impl<B: Behavior> Cell<B> {
         if std::mem::replace(&mut self.is_draining, true) {
             return;
         }
-        while self.ending.is_none() && matches!(self.pending.front(), Front::Ready) {
-            self.complete_front();
+        while self.ending.is_none() {
+            match self.pending.front() {
+                Front::Ready => self.complete_front(),
+                Front::Failed(failure) => self.on_write_failure(&failure),
+                Front::Waits | Front::Stop => break,
+            }
         }
         self.is_draining = false;
     }
@@ -451,7 +454,7 @@ impl<B: Behavior> Cell<B> {
                 self.carry_out(effect);
             }
             Work::Defer(then) => then.into_iter().for_each(|handler| self.run_handler(handler)),
-            Work::Saving { .. } | Work::Stop => {}
+            Work::Saving(_) | Work::Stop => {}
         }
         self.pending.ran(stashes);
     }
@@ -506,7 +509,7 @@ impl<B: Behavior> Cell<B> {
 
     fn on_written(&mut self, answer: Result<WriteReply, WriteFailure>, last: SequenceNumber) {
         match answer {
-            Ok(reply) => self.on_outcomes(reply.outcomes.into()),
+            Ok(reply) => self.pending.answer(reply.outcomes),
             Err(failure) => {
                 if failure.outcome == PersistOutcome::NotStored {
                     self.note_owed();
@@ -525,29 +528,6 @@ impl<B: Behavior> Cell<B> {
         if !self.has_failed() {
             self.note_owed();
         }
-    }
-
-    /// Completes what the outcomes are of, and what stands between.
-    fn on_outcomes(&mut self, mut outcomes: VecDeque<WriteOutcome>) {
-        self.is_draining = true;
-        while self.ending.is_none() {
-            match self.pending.front() {
-                Front::Ready => self.complete_front(),
-                Front::InFlight => match outcomes.pop_front() {
-                    Some(WriteOutcome::Stored { .. }) => self.complete_front(),
-                    Some(WriteOutcome::Refused(refusal)) => {
-                        self.on_write_failure(&WriteFailure::from(Error::from(refusal)));
-                    }
-                    None => self.on_write_failure(&WriteFailure::missing_outcome()),
-                },
-                Front::Saving => {
-                    self.pending.keep_outcomes(outcomes);
-                    break;
-                }
-                Front::Stop | Front::Empty | Front::Waits => break,
-            }
-        }
-        self.is_draining = false;
     }
 
     /// Ends after a signal has said that others have the journal. A write in flight may have come before the other claim: it is answered first.

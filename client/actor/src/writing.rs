@@ -19,7 +19,7 @@ use crate::store::{OwnedAnswer, Store, is_superseded};
 use crate::system::ActorSystem;
 
 /// Why a write has no answer.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct WriteFailure {
     pub(crate) outcome: PersistOutcome,
     pub(crate) error: Error,

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use cairn_client::{SequenceNumber, WriteOutcome};
+use cairn_client::{Error, SequenceNumber, WriteOutcome};
 use cairn_machine::Event;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX};
 use cairn_machine::prefetch;
@@ -11,6 +11,7 @@ use super::encoding::Numbers;
 use crate::behavior::{Behavior, FailedAtomicWrite, PersistOutcome, PersistRejected};
 use crate::effect::{EachHandler, Few, Handler};
 use crate::mailbox::QUEUE_KEPT;
+use crate::writing::WriteFailure;
 
 /// All that is pending. Those that wait for the write in flight come first, then those that wait for the next one; between them
 /// stands what needs no write.
@@ -31,11 +32,7 @@ pub(super) enum Work<B: Behavior> {
     Rejected(PersistRejected<B::Event>),
     Defer(Few<Handler<B>>),
     /// Only at the front: handlers that wait until a snapshot of the retention is saved, or is not.
-    Saving {
-        then: Few<Handler<B>>,
-        /// Of what stands behind, and came in the same write.
-        outcomes: VecDeque<WriteOutcome>,
-    },
+    Saving(Few<Handler<B>>),
     Stop,
 }
 
@@ -55,21 +52,20 @@ pub(super) enum Storing {
     Waits { stored: Vec<Event>, bytes: usize },
     /// In the write in flight.
     InFlight,
+    /// Its write is answered: it is stored, or why not.
+    Answered(Result<(), Box<WriteFailure>>),
 }
 
-/// What the front waits for.
+/// What the front waits for, and so what comes next.
 pub(super) enum Front {
-    Empty,
-    /// For a write that is not sent.
+    /// For a write or a snapshot; or there is none.
     Waits,
-    /// For the write in flight.
-    InFlight,
-    /// For a snapshot to be saved.
-    Saving,
     /// To stop.
     Stop,
     /// For nothing.
     Ready,
+    /// For nothing either: it is not stored.
+    Failed(Box<WriteFailure>),
 }
 
 /// Atomic writes that go in one request.
@@ -114,28 +110,34 @@ impl<B: Behavior> Pending<B> {
     /// Makes these handlers, and all that is pending, wait for a snapshot.
     pub(super) fn wait_for_save(&mut self, then: Few<Handler<B>>) {
         self.stashing += 1;
-        self.entries.push_front(Entry { stashes: true, work: Work::Saving { then, outcomes: VecDeque::new() } });
+        self.entries.push_front(Entry { stashes: true, work: Work::Saving(then) });
+    }
+
+    /// Ends the wait for a snapshot; whether there was one.
+    pub(super) fn end_wait_for_save(&mut self) -> bool {
+        let Some(Entry { work, .. }) = self.entries.front_mut() else { return false };
+        let Work::Saving(then) = work else { return false };
+        *work = Work::Defer(std::mem::take(then));
+        true
+    }
+
+    /// Gives those of the write in flight their outcomes.
+    pub(super) fn answer(&mut self, outcomes: Vec<WriteOutcome>) {
+        let mut outcomes = outcomes.into_iter();
+        for entry in &mut self.entries {
+            let Work::Persist(Persisted { storing: storing @ Storing::InFlight, .. }) = &mut entry.work else { continue };
+            *storing = Storing::Answered(match outcomes.next() {
+                Some(WriteOutcome::Stored { .. }) => Ok(()),
+                Some(WriteOutcome::Refused(refusal)) => Err(Box::new(Error::from(refusal).into())),
+                None => Err(Box::new(WriteFailure::missing_outcome())),
+            });
+        }
     }
 
     /// Whether events that may be stored are not applied, as a snapshot is waited for.
     pub(super) fn keeps_outcomes(&self) -> bool {
-        matches!(self.entries.front(), Some(Entry { work: Work::Saving { outcomes, .. }, .. }) if !outcomes.is_empty())
-    }
-
-    /// Keeps outcomes until the snapshot is saved that is waited for, if one is.
-    pub(super) fn keep_outcomes(&mut self, left: VecDeque<WriteOutcome>) {
-        if let Some(Entry { work: Work::Saving { outcomes, .. }, .. }) = self.entries.front_mut() {
-            *outcomes = left;
-        }
-    }
-
-    /// Ends the wait for a snapshot, if there is one, and gives the outcomes that were kept.
-    pub(super) fn end_wait_for_save(&mut self) -> Option<VecDeque<WriteOutcome>> {
-        let work = &mut self.entries.front_mut()?.work;
-        let Work::Saving { then, outcomes } = work else { return None };
-        let outcomes = std::mem::take(outcomes);
-        *work = Work::Defer(std::mem::take(then));
-        Some(outcomes)
+        let is_answered = |entry: &Entry<B>| matches!(entry.work, Work::Persist(Persisted { storing: Storing::Answered(_), .. }));
+        matches!(self.entries.front(), Some(Entry { work: Work::Saving(_), .. })) && self.entries.iter().any(is_answered)
     }
 
     pub(super) fn pop(&mut self) -> Option<Entry<B>> {
@@ -171,13 +173,12 @@ impl<B: Behavior> Pending<B> {
 
     pub(super) fn front(&self) -> Front {
         match self.entries.front().map(|entry| &entry.work) {
-            None => Front::Empty,
-            Some(Work::Persist(persisted)) => match persisted.storing {
-                Storing::Nothing => Front::Ready,
-                Storing::Waits { .. } => Front::Waits,
-                Storing::InFlight => Front::InFlight,
+            None | Some(Work::Saving(_)) => Front::Waits,
+            Some(Work::Persist(persisted)) => match &persisted.storing {
+                Storing::Waits { .. } | Storing::InFlight => Front::Waits,
+                Storing::Nothing | Storing::Answered(Ok(())) => Front::Ready,
+                Storing::Answered(Err(failure)) => Front::Failed(failure.clone()),
             },
-            Some(Work::Saving { .. }) => Front::Saving,
             Some(Work::Stop) => Front::Stop,
             Some(Work::Rejected(_) | Work::Defer(_)) => Front::Ready,
         }
@@ -191,7 +192,7 @@ impl<B: Behavior> Pending<B> {
         for entry in &mut self.entries {
             let persisted = match &mut entry.work {
                 Work::Persist(persisted) => persisted,
-                Work::Saving { .. } | Work::Stop => break,
+                Work::Saving(_) | Work::Stop => break,
                 Work::Rejected(_) | Work::Defer(_) => continue,
             };
             let Storing::Waits { stored, bytes } = &mut persisted.storing else { continue };
@@ -223,7 +224,7 @@ impl<B: Behavior> Pending<B> {
             _ => None,
         });
         let failed = persisted.map(|Persisted { events, numbers, storing, .. }| {
-            let outcome = if matches!(storing, Storing::InFlight) { outcome } else { unsent };
+            let outcome = if matches!(storing, Storing::InFlight | Storing::Answered(_)) { outcome } else { unsent };
             let numbers = first..=numbers.last.0;
             first = numbers.end() + 1;
             FailedAtomicWrite { outcome, events, numbers }

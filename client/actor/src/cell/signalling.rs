@@ -25,8 +25,7 @@ impl<B: Behavior> Cell<B> {
             tracing::warn!(persistence_id = ?self.context.persistence_id(), "a signal is dropped: too many are kept back");
             oldest.log_failure(self.context.persistence_id());
         }
-        if ends_wait && let Some(outcomes) = self.pending.end_wait_for_save() {
-            self.on_outcomes(outcomes);
+        if ends_wait && self.pending.end_wait_for_save() {
             return self.go_on_after_outcomes();
         }
         self.tell_signals();
@@ -39,7 +38,6 @@ impl<B: Behavior> Cell<B> {
             self.carry_out(effect);
         }
         self.end_if_superseded();
-        self.drain();
     }
 
     /// The rejections and signals of an incarnation that has ended before their turn came.
