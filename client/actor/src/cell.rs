@@ -94,6 +94,7 @@ pub(crate) struct Cell<B: Behavior> {
     /// The store's answer that others have taken the journal, whatever it was asked: what a write in flight comes to is still told, and
     /// then the incarnation ends.
     superseded: Option<Box<Error>>,
+    /// Nothing more is done once there is one, as after a panic.
     ending: Option<Ending>,
 }
 
@@ -347,16 +348,11 @@ impl<B: Behavior> Cell<B> {
     /// Carries out the steps of an effect, in order, up to one that fails.
     fn carry_out(&mut self, effect: Effect<B>) {
         for step in effect.steps {
-            if self.has_failed() {
+            if self.ending.is_some() {
                 return;
             }
             self.step(step);
         }
-    }
-
-    /// Nothing more is done then, as after a panic. Who knows that others have the journal [ends](Self::end) as superseded when it fails.
-    fn has_failed(&self) -> bool {
-        matches!(self.ending, Some(Ending::Failed(_) | Ending::Unreached(_) | Ending::Superseded))
     }
 
     fn step(&mut self, step: Step<B>) {
@@ -378,7 +374,7 @@ impl<B: Behavior> Cell<B> {
     }
 
     fn run_handler(&mut self, handler: Handler<B>) {
-        if !self.has_failed() {
+        if self.ending.is_none() {
             let effect = handler(&self.state, &mut self.context);
             self.carry_out(effect);
         }
@@ -474,7 +470,7 @@ impl<B: Behavior> Cell<B> {
             if let Some(each) = &mut each {
                 let effect = each(event, &self.state, &mut self.context);
                 self.carry_out(effect);
-                if self.has_failed() {
+                if self.ending.is_some() {
                     return;
                 }
             }
@@ -525,7 +521,7 @@ impl<B: Behavior> Cell<B> {
         self.drain();
         self.tell_signals();
         // Not where a handler fails, or panics: what was stored with its event may be a message that is not applied yet.
-        if !self.has_failed() {
+        if self.ending.is_none() {
             self.note_owed();
         }
     }
