@@ -31,11 +31,11 @@ use crate::kind::{ActorKind, StashOverflow};
 use crate::mailbox::{Asked, Mailbox, Taken};
 use crate::maintenance::{Maintenance, Origin, Stores};
 use crate::recovery::{Recovery, RecoveryFailure, Restored, claims_in_vain, recover};
+use crate::restarts::{Failure, panic_message};
 use crate::retention::{RetentionCycle, SnapshotDue};
 use crate::signal::Signal;
 use crate::stash::Stash;
 use crate::store::Claim;
-use crate::supervisor::panic_message;
 use crate::system::ActorSystem;
 use crate::writing::{WriteFailure, Writing, may_pass};
 
@@ -59,9 +59,7 @@ pub(crate) enum Ending {
     Stopped,
     /// Another incarnation has taken the journal.
     Superseded,
-    Failed(String),
-    /// The store was not reached, or took no writes, for as long as was waited for it.
-    Unreached(String),
+    Failed(Failure),
 }
 
 pub(crate) struct Cell<B: Behavior> {
@@ -153,9 +151,8 @@ impl<B: Behavior> Cell<B> {
                 let told = AssertUnwindSafe(|| behavior.recovery_failed(&failure, mailbox.persistence_id()));
                 return Err(match catch_unwind(told) {
                     _ if failure.is_superseded() => Ending::Superseded,
-                    Err(panic) => Ending::Failed(panic_message(panic.as_ref())),
-                    Ok(()) if failure.is_outage() => Ending::Unreached(failure.to_string()),
-                    Ok(()) => Ending::Failed(failure.to_string()),
+                    Err(panic) => Ending::Failed(Failure::of_panic(panic.as_ref())),
+                    Ok(()) => Ending::Failed(Failure { reason: failure.to_string(), is_outage: failure.is_outage() }),
                 });
             }
         };
@@ -203,7 +200,7 @@ impl<B: Behavior> Cell<B> {
             Ok(ending) => ending,
             // Whatever it does when it is told so: if it were started again, it would take the journal back.
             Err(_) if self.superseded.is_some() => Ending::Superseded,
-            Err(panic) => Ending::Failed(panic_message(panic.as_ref())),
+            Err(panic) => Ending::Failed(Failure::of_panic(panic.as_ref())),
         }
     }
 
@@ -364,13 +361,17 @@ impl<B: Behavior> Cell<B> {
             Step::Unstash(count) => self.stash.bring_back(count),
             Step::Maintain(maintain) => self.maintain(maintain),
             Step::Stop => self.register(Entry { stashes: true, work: Work::Stop }),
-            Step::Fail(reason) => self.end(Ending::Failed(reason)),
+            Step::Fail(reason) => self.fail(Failure::own(reason)),
         }
     }
 
     /// The first reason to end is the one that counts, but none counts more than that others have taken the journal.
     fn end(&mut self, ending: Ending) {
         self.ending.get_or_insert(if self.superseded.is_some() { Ending::Superseded } else { ending });
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        self.end(Ending::Failed(failure));
     }
 
     fn run_handler(&mut self, handler: Handler<B>) {
@@ -389,7 +390,7 @@ impl<B: Behavior> Cell<B> {
             StashOverflow::Drop => {
                 tracing::warn!(persistence_id = ?self.context.persistence_id(), "a command is dropped: the stash is full");
             }
-            StashOverflow::Fail => self.end(Ending::Failed("the stash is full".to_owned())),
+            StashOverflow::Fail => self.fail(Failure::own("the stash is full")),
         }
     }
 
@@ -464,7 +465,7 @@ impl<B: Behavior> Cell<B> {
             self.context.pending_events -= 1;
             B::apply(&mut self.state, event);
             if let Err(refusal) = self.behavior.applied(&self.state, event, &mut self.context) {
-                return self.end(Ending::Failed(refusal.to_string()));
+                return self.fail(Failure::own(refusal.to_string()));
             }
             due = due.max(self.due(event, last, number));
             if let Some(each) = &mut each {
@@ -543,7 +544,6 @@ impl<B: Behavior> Cell<B> {
         if !atomic_writes.is_empty() {
             self.behavior.on_persist_failure(&PersistFailure { error: &failure.error, atomic_writes }, &mut self.context);
         }
-        let reason = failure.error.to_string();
-        self.end(if may_pass(&failure.error) { Ending::Unreached(reason) } else { Ending::Failed(reason) });
+        self.fail(Failure { reason: failure.error.to_string(), is_outage: may_pass(&failure.error) });
     }
 }

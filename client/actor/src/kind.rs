@@ -6,14 +6,13 @@ use std::time::Duration;
 use cairn_client::{PersistenceId, StoredEvent};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
 
 use crate::adapter::Format;
 use crate::backoff::Backoff;
 use crate::behavior::Behavior;
 use crate::codec::Cbor;
 use crate::format::{Codec, EventFormat, FormatError};
-use crate::mailbox::{Mailbox, MailboxBound};
+use crate::mailbox::MailboxBound;
 use crate::recovery::Recovery;
 use crate::replay_filter::{Anomaly, Filtering, ReplayFilterSettings};
 use crate::retention::Retention;
@@ -123,16 +122,6 @@ pub struct Supervision {
     pub stable_after: Duration,
 }
 
-/// Failures in a row. Outages are counted apart: they use up none of the restarts that an actor has for faults of its own.
-#[derive(Default)]
-pub(crate) struct Failures {
-    pub own: u32,
-    pub unreached: u32,
-}
-
-/// Between the tries of one that is past its last restart, at least: a kind may have no back-off.
-const LATE_RESTART_MIN: Duration = Duration::from_secs(1);
-
 impl Supervision {
     /// An actor that failed stays stopped.
     ///
@@ -142,35 +131,6 @@ impl Supervision {
         restarts_max: 0,
         stable_after: Duration::ZERO,
     };
-
-    /// How long to wait after one more failure before it is started again; none if it is given up. `goes_on`: whether it may not be.
-    pub(crate) fn restart<C>(&self, failures: &mut u32, goes_on: bool, random: u64, mailbox: &Mailbox<C>) -> Option<Duration> {
-        let is_late = *failures >= self.restarts_max;
-        if is_late && (self.restarts_max == 0 || !goes_on) {
-            return None;
-        }
-        if *failures == self.restarts_max {
-            let persistence_id = mailbox.persistence_id();
-            tracing::warn!(
-                ?persistence_id,
-                "an actor is past its last restart: it is tried on, and drops its commands at each failure"
-            );
-        }
-        let delay = self.backoff.delay(*failures, random);
-        *failures = failures.saturating_add(1);
-        if !is_late {
-            return Some(delay);
-        }
-        // Past its last restart: whoever asked is told, as of one that is given up.
-        mailbox.clear();
-        Some(delay.max(LATE_RESTART_MIN))
-    }
-
-    /// Whether an incarnation, which ends now and had recovered then if ever, was well. None is that began when its actor was to stop
-    /// already: one that has only waited for its write so long would be started again and again, while its owner waits.
-    pub(crate) fn is_stable(&self, recovered: Option<Instant>, began_stopping: bool) -> bool {
-        !began_stopping && recovered.is_some_and(|recovered| recovered.elapsed() >= self.stable_after)
-    }
 }
 
 impl Default for Supervision {

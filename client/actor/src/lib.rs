@@ -34,6 +34,7 @@ pub mod query;
 pub mod recovery;
 pub mod registry;
 pub mod replay_filter;
+mod restarts;
 pub mod retention;
 pub mod setup;
 pub mod signal;

@@ -5,17 +5,14 @@
 //! - What waits in the mailbox outlives an incarnation. A command during which it failed is gone: whoever asked is told so.
 //! - An actor that was superseded does not take the journal back by itself; nor does one that failed before it could be told so.
 //! - However an incarnation ends, a stop that its owner asked for is not forgotten.
-//! - Nobody is started again only to be stopped.
 //! - An entity whose messages wait for confirmation is never left at rest by failures: nobody else would wake it to send them.
 //! - No outage of the store ends an actor that nobody could start again, unless it is never to be restarted.
 
-use std::any::Any;
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_client::PersistenceId;
 use futures::FutureExt;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -23,9 +20,10 @@ use tokio::time::Instant;
 use crate::actor_ref::StopReason;
 use crate::behavior::Behavior;
 use crate::cell::{Cell, Ending};
-use crate::kind::{ActorKind, Failures};
+use crate::kind::ActorKind;
 use crate::mailbox::{Mailbox, Starter};
 use crate::recovery::Recovery;
+use crate::restarts::{Failure, Restarts, back_off};
 use crate::system::ActorSystem;
 
 /// Runs actors of one kind.
@@ -64,7 +62,7 @@ impl Pause {
     /// Begins, if an incarnation that began at this moment has ended so that the next one has to wait.
     fn begin_behind(&self, ending: &Ending, began: Instant, has_recovered: bool) {
         let until = match ending {
-            Ending::Unreached(_) => began + Self::OF_AN_OUTAGE,
+            Ending::Failed(Failure { is_outage: true, .. }) => began + Self::OF_AN_OUTAGE,
             Ending::Failed(_) if !has_recovered => Instant::now() + Self::OF_A_FAILED_RECOVERY,
             _ => return,
         };
@@ -156,12 +154,12 @@ impl<B: Behavior> Supervisor<B> {
                 recovery
             }
         };
-        let (mut failures, mut was_done_at_once) = (Failures::default(), false);
+        let (mut restarts, mut was_done_at_once) = (Restarts::default(), false);
         loop {
             let (mut recovered, began_stopping) = (None, mailbox.is_stopping());
             let incarnation = self.incarnation(mailbox, recovery, &mut recovered);
             let ending = AssertUnwindSafe(incarnation).catch_unwind().await;
-            let ending = ending.unwrap_or_else(|panic| Ending::Failed(panic_message(panic.as_ref())));
+            let ending = ending.unwrap_or_else(|panic| Ending::Failed(Failure::of_panic(panic.as_ref())));
             if let Some((pause, began)) = paced.as_deref() {
                 pause.begin_behind(&ending, *began, recovered.is_some());
             }
@@ -169,18 +167,16 @@ impl<B: Behavior> Supervisor<B> {
                 // The owner's bounds would leave out what was persisted since.
                 recovery = self.kind.shared().recovery;
             }
-            if self.kind.shared().supervision.is_stable(recovered, began_stopping) {
-                failures = Failures::default();
-            }
+            restarts.forget_if_stable(&self.kind.shared().supervision, recovered, began_stopping);
             let is_done_at_once = matches!(ending, Ending::DoneAtOnce);
             if std::mem::replace(&mut was_done_at_once, is_done_at_once) && is_done_at_once {
                 // What waits would start it for ever, each time with a claim.
                 tracing::debug!(persistence_id = ?mailbox.persistence_id(), "commands are dropped: the actor stops before them");
                 mailbox.clear();
             }
-            match self.next(mailbox, ending, &mut failures).await {
+            match self.next(mailbox, ending, &mut restarts).await {
                 Next::Again => {}
-                Next::Anew => failures = Failures::default(),
+                Next::Anew => restarts = Restarts::default(),
                 Next::Over => break,
             }
         }
@@ -204,7 +200,7 @@ impl<B: Behavior> Supervisor<B> {
         }
     }
 
-    async fn next(&self, mailbox: &Mailbox<B::Command>, ending: Ending, failures: &mut Failures) -> Next {
+    async fn next(&self, mailbox: &Mailbox<B::Command>, ending: Ending, restarts: &mut Restarts) -> Next {
         match ending {
             Ending::Rests if mailbox.can_rest() => rest(mailbox),
             Ending::Done | Ending::DoneAtOnce if mailbox.can_rest() => {
@@ -221,22 +217,12 @@ impl<B: Behavior> Supervisor<B> {
                 mailbox.set_owes(false);
                 self.give_up(mailbox, StopReason::Superseded)
             }
-            Ending::Failed(reason) => self.restart(mailbox, reason, false, failures).await,
-            Ending::Unreached(reason) => self.restart(mailbox, reason, true, failures).await,
+            Ending::Failed(failure) => {
+                let restart = restarts.wait("an actor", &self.kind.shared().supervision, &failure, mailbox, self.system.random());
+                // In a box: an actor that runs keeps no room for it.
+                if Box::pin(restart).await { Next::Again } else { self.give_up(mailbox, StopReason::Failed(failure.reason)) }
+            }
         }
-    }
-
-    async fn restart(&self, mailbox: &Mailbox<B::Command>, reason: String, is_outage: bool, failures: &mut Failures) -> Next {
-        let goes_on = mailbox.owes() || is_outage && mailbox.is_without_starter();
-        // Behind an open circuit breaker every actor of a program fails again and again, and for the same reason.
-        let is_news = !is_outage || failures.unreached == 0;
-        let failures = if is_outage { &mut failures.unreached } else { &mut failures.own };
-        let Some(delay) = self.kind.shared().supervision.restart(failures, goes_on, self.system.random(), mailbox) else {
-            return self.give_up(mailbox, StopReason::Failed(reason));
-        };
-        tell_of_restart(mailbox.persistence_id(), &reason, delay, is_news);
-        // In a box: an actor that runs keeps no room for it.
-        if Box::pin(back_off(delay, mailbox)).await { Next::Again } else { self.give_up(mailbox, StopReason::Failed(reason)) }
     }
 
     /// Drops what waits: whoever asked is told.
@@ -255,28 +241,4 @@ impl<B: Behavior> Supervisor<B> {
 /// Lets the actor rest, or stop if it was asked to, unless commands have come.
 fn rest<C>(mailbox: &Mailbox<C>) -> Next {
     if mailbox.rest(StopReason::Done) { Next::Over } else { Next::Again }
-}
-
-/// Waits for a restart. False as soon as that would only be to stop: its claim might take the journal from whoever has followed.
-pub(crate) async fn back_off<C>(delay: Duration, mailbox: &Mailbox<C>) -> bool {
-    tokio::select! {
-        biased;
-        () = poll_fn(|cx| mailbox.poll_nothing_left(cx)) => false,
-        () = tokio::time::sleep(delay) => true,
-    }
-}
-
-fn tell_of_restart(persistence_id: &PersistenceId, reason: &str, delay: Duration, is_news: bool) {
-    if is_news {
-        tracing::warn!(?persistence_id, reason, ?delay, "an actor failed and is started again");
-    } else {
-        tracing::debug!(?persistence_id, reason, ?delay, "an actor has still not reached its store");
-    }
-}
-
-/// What a panic said.
-pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-    text.unwrap_or_else(|| "a panic without a message".to_owned())
 }

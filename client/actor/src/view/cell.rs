@@ -23,27 +23,24 @@ use super::reference::Letter;
 use super::{AutoUpdate, Update, UpdateFailure, View, ViewContext, ViewIds, ViewKind, ViewRef};
 use crate::actor_ref::StopReason;
 use crate::format::FormatError;
-use crate::kind::Failures;
 use crate::mailbox::{Asked, Taken};
 use crate::maintenance::{Maintenance, Origin, Stores};
 use crate::newest_snapshot::{Found, Search, TimeLimit, Unusables, source_of_snapshot};
+use crate::restarts::{Failure, Restarts};
 use crate::signal::{Signal, SnapshotError};
 use crate::stash::Stash;
 use crate::store::Store;
-use crate::supervisor::{back_off, panic_message};
 use crate::system::ActorSystem;
 
 /// How an incarnation ended.
 enum Ending {
     Stopped,
-    Failed(String),
-    /// The store was not reached.
-    Unreached(String),
+    Failed(Failure),
 }
 
 impl From<&UpdateFailure> for Ending {
     fn from(failure: &UpdateFailure) -> Self {
-        if failure.is_outage() { Self::Unreached(failure.to_string()) } else { Self::Failed(failure.to_string()) }
+        Self::Failed(Failure { reason: failure.to_string(), is_outage: failure.is_outage() })
     }
 }
 
@@ -90,29 +87,21 @@ impl<V: View> Cell<V> {
     /// Runs the incarnations of a view, one after the other.
     pub(super) async fn supervise(system: ActorSystem, kind: ViewKind<V>, view: ViewRef<V::Message>) {
         let supervision = kind.shared().supervision;
-        let view_id = &view.ids().view_id;
-        let mut failures = Failures::default();
+        let mut restarts = Restarts::default();
         loop {
             let (mut recovered, began_stopping) = (None, view.mailbox().is_stopping());
             let incarnation = Self::incarnation(&system, &kind, &view, &mut recovered);
             let incarnation = AssertUnwindSafe(Box::pin(incarnation)).catch_unwind().await;
-            if supervision.is_stable(recovered, began_stopping) {
-                failures = Failures::default();
-            }
-            let (reason, goes_on, count) = match incarnation.unwrap_or_else(|panic| Ending::Failed(panic_message(panic.as_ref())))
-            {
-                Ending::Stopped => return view.mailbox().stop(StopReason::Done),
-                Ending::Failed(reason) => (reason, false, &mut failures.own),
-                Ending::Unreached(reason) => (reason, view.mailbox().is_without_starter(), &mut failures.unreached),
+            restarts.forget_if_stable(&supervision, recovered, began_stopping);
+            let failure = match incarnation {
+                Ok(Ending::Stopped) => return view.mailbox().stop(StopReason::Done),
+                Ok(Ending::Failed(failure)) => failure,
+                Err(panic) => Failure::of_panic(panic.as_ref()),
             };
-            if let Some(delay) = supervision.restart(count, goes_on, system.random(), view.mailbox()) {
-                tracing::warn!(?view_id, reason, ?delay, "a view failed and is started again");
-                if back_off(delay, view.mailbox()).await {
-                    continue;
-                }
+            if !restarts.wait("a view", &supervision, &failure, view.mailbox(), system.random()).await {
+                tracing::warn!(persistence_id = ?view.ids().view_id, reason = failure.reason, "a view is given up");
+                return view.mailbox().stop(StopReason::Failed(failure.reason));
             }
-            tracing::warn!(?view_id, reason, "a view is given up");
-            return view.mailbox().stop(StopReason::Failed(reason));
         }
     }
 
