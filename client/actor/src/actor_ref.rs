@@ -157,8 +157,6 @@ impl<C> ActorRef<C> {
         self.stop();
         if !self.mailbox.has_had_journal() {
             self.mailbox.clear();
-            // It looks once more.
-            self.stop();
         }
     }
 

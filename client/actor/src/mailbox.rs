@@ -394,12 +394,15 @@ impl<C> Mailbox<C> {
         !self.can_rest() && !self.is_stopping()
     }
 
-    /// Drops all commands that wait: those who asked are told so.
+    /// Drops all commands that wait: those who asked are told so, and so is a task that waits until [nothing is left](Self::poll_nothing_left).
     pub(crate) fn clear(&self) {
-        let (returned, queue) = {
+        let (returned, queue, task) = {
             let mut state = self.lock();
-            (std::mem::take(&mut state.returned), std::mem::take(&mut state.queue))
+            (std::mem::take(&mut state.returned), std::mem::take(&mut state.queue), state.task.take())
         };
+        if let Some(task) = task {
+            task.wake();
+        }
         drop(returned);
         self.room.add_permits(queue.len());
     }
@@ -513,6 +516,18 @@ mod tests {
             mailbox.stop(StopReason::Superseded);
             assert_eq!(waiting.await, heard);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn task_that_is_to_stop_hears_when_what_waits_is_dropped() {
+        let mailbox = woken();
+        mailbox.ask(Asked::Stop);
+        let of_task = mailbox.clone();
+        let waits = tokio::spawn(std::future::poll_fn(move |cx| of_task.poll_nothing_left(cx)));
+        tokio::task::yield_now().await;
+        assert!(!waits.is_finished());
+        mailbox.clear();
+        tokio::time::timeout(std::time::Duration::from_secs(1), waits).await.expect("it is woken").unwrap();
     }
 
     #[test]
