@@ -11,7 +11,7 @@
 //!
 //! Invariants
 //! - No node ends, and nothing is mended: which of the two is right only an operator knows.
-//! - A replica that is found to be ahead of its leader answers no peer, stands for no election and serves no linearizable read, for the rest of this life of its node.
+//! - A replica that is found to be ahead of its leader [takes no part](crate::replicating::Replicating::check_sound) for the rest of this life of its node.
 //! - Each follower is told of once in a life of the leader's node.
 
 use std::collections::{BTreeMap, BTreeSet};

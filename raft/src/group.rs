@@ -101,8 +101,6 @@ struct Inner {
     /// To stand for election, after the leader has hung up.
     turn: watch::Sender<Option<hung_up::Turn>>,
     failed: watch::Receiver<Option<Fatal>>,
-    /// What this node has acknowledged and does not hold any more: it must not vote or answer again.
-    lost: watch::Sender<Option<String>>,
     /// What a peer has sent that this program does not know.
     outdated: watch::Sender<Option<String>>,
     life: Life,
@@ -186,6 +184,8 @@ impl Group {
     }
 
     fn hand_over_batch(&self, term: u64, batch: &Batch) -> Result<(Answered, tokio::sync::OwnedSemaphorePermit), ProposeError> {
+        // An only voter asks no peer.
+        self.check_sound().map_err(|_| ProposeError::NotLeader { leader: None })?;
         let room = self.inner.room.clone().try_acquire_owned().map_err(|_| ProposeError::Overloaded)?;
         let (responder, answered) = ProgressResponder::complete_only();
         let leader = Ballot::new_committed(term, self.node_id().0).leader_id;
@@ -396,7 +396,8 @@ impl Group {
 
     /// Stops the shard on this node for good, as the node does not hold what it has acknowledged.
     pub(crate) fn note_lost(&self, what: String) {
-        self.inner.lost.send_if_modified(|lost| lost.replace(what).is_none());
+        // The first reason stands.
+        let _ = self.inner.replicating.lost.set(what);
     }
 
     /// Stops the shard on this node, which cannot follow a newer program (decision 30).
@@ -409,12 +410,9 @@ impl Group {
         &self.inner.replicating.divergence
     }
 
-    /// Refuses once something that was acknowledged is found to be lost: by this node, or by its leader.
+    /// See [`Replicating::check_sound`].
     pub(crate) fn check_sound(&self) -> Result<(), Status> {
-        match &*self.inner.lost.borrow() {
-            None => self.divergence().check_not_ahead(),
-            Some(lost) => Err(Status::data_loss(lost.clone())),
-        }
+        self.inner.replicating.check_sound()
     }
 
     /// The followers that this node has found, while it led, to hold another state than its own at the same entry; and the node itself, if it has

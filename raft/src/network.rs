@@ -123,8 +123,8 @@ impl PeerNetwork {
     }
 
     async fn send_vote(&self, request: VoteRequest<Types>, option: &RPCOption, pre: bool) -> Result<VoteResponse<Types>, Status> {
-        // Its longer log would win, and take the place of what was acknowledged without it.
-        self.shared.replicating.divergence.check_not_ahead()?;
+        // Its log might win, and take the place of what was acknowledged.
+        self.shared.replicating.check_sound()?;
         let message = self.request(put_vote_request(self.shared.shard, &request));
         let reply = self
             .link()?

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use cairn_storage::Tables;
 use cairn_storage::log::ShardLog;
+use tokio::sync::SetOnce;
+use tonic::Status;
 
 use crate::acknowledged::Acknowledged;
 use crate::commit_news::CommitNews;
@@ -22,6 +24,8 @@ pub(crate) struct Replicating {
     pub acknowledged: Acknowledged,
     pub held_by_all: HeldByAll,
     pub divergence: Divergence,
+    /// What this node has acknowledged and does not hold any more.
+    pub lost: SetOnce<String>,
     pub commit_news: CommitNews,
     pub trailing: Arc<Trailing>,
     pub trailing_beats: TrailingBeats,
@@ -36,12 +40,23 @@ impl Replicating {
             acknowledged: Acknowledged::default(),
             held_by_all: HeldByAll::default(),
             divergence: Divergence::new(log, tables),
+            lost: SetOnce::new(),
             commit_news: CommitNews::default(),
             trailing: Arc::new(Trailing::new(settings.trailing_max)),
             // A read waits no longer for a follower that trails than a commit does.
             trailing_beats: TrailingBeats::new(settings.trailing_max / 2),
             silence: Silence::default(),
             log_floor: LogFloor::default(),
+        }
+    }
+
+    /// Refuses once something that was acknowledged is found to be lost: by this node, or by its leader. Such a replica answers no peer,
+    /// stands for no election, proposes nothing and serves no linearizable read. If it takes itself for the leader it goes on calling the
+    /// others: only by their answers does its core hear that it was deposed.
+    pub fn check_sound(&self) -> Result<(), Status> {
+        match self.lost.get() {
+            None => self.divergence.check_not_ahead(),
+            Some(lost) => Err(Status::data_loss(lost)),
         }
     }
 }

@@ -387,7 +387,7 @@ fn admit_append(group: &Group, message: proto::AppendRequest, from: Party) -> Re
         group.check_holds(&append.vote, &acknowledged)?;
     }
     group.divergence().compare_with_leader(&append);
-    group.divergence().check_not_ahead()?;
+    group.check_sound()?;
     Ok(append)
 }
 

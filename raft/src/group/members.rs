@@ -161,7 +161,7 @@ impl Group {
     }
 
     pub(crate) async fn make_change(&self, change: Change) -> Result<(), MembersError> {
-        if !self.is_leader() {
+        if !self.is_leader() || self.check_sound().is_err() {
             return Err(MembersError::NotLeader { leader: self.leader_elsewhere() });
         }
         match change {

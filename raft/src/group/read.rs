@@ -154,8 +154,8 @@ pub(super) async fn serve(group: Weak<Inner>, behind: Behind, mut reads: mpsc::R
 
 /// Asks the quorum once, or the leader.
 async fn round(inner: &Inner, behind: Behind) -> Result<u64, ReadError> {
-    // It has applied that index, of another history.
-    inner.replicating.divergence.check_not_ahead().map_err(|_| ReadError::NoLeader { leader: None })?;
+    // It may have applied that index, of another history.
+    inner.replicating.check_sound().map_err(|_| ReadError::NoLeader { leader: None })?;
     if !inner.raft.is_leader() {
         let leader = inner.leadership.borrow().leader.clone();
         return ask_leader(inner, leader, behind).await;

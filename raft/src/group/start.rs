@@ -119,7 +119,6 @@ impl Group {
             leadership,
             turn: watch::Sender::default(),
             failed,
-            lost: watch::Sender::new(None),
             outdated: watch::Sender::new(None),
             life,
             stop: CancellationToken::new(),
@@ -226,7 +225,7 @@ async fn watch_for_failure(group: std::sync::Weak<Inner>, sender: watch::Sender<
     let (stop, shard, raft) = (inner.stop.clone(), inner.settings.shard, inner.raft.clone());
     let mut metrics = raft.server_metrics();
     let mut tables = inner.tables.failed();
-    let (mut lost, mut outdated) = (inner.lost.subscribe(), inner.outdated.subscribe());
+    let (replicating, mut outdated) = (Arc::clone(&inner.replicating), inner.outdated.subscribe());
     let pulse_stopped = pulse::stopped(raft.clone(), inner.log.clone(), inner.log_reads.clone(), inner.tables.clone());
     let life = inner.life.clone();
     drop(inner);
@@ -238,13 +237,10 @@ async fn watch_for_failure(group: std::sync::Weak<Inner>, sender: watch::Sender<
             Ok(error) => error.as_ref().map_or_else(|| "tables failed".to_owned(), ToString::to_string),
             Err(_) => return,
         },
-        lost = lost.wait_for(Option::is_some) => match lost {
-            Ok(lost) => {
-                is_lasting = true;
-                lost.clone().unwrap_or_default()
-            }
-            Err(_) => return,
-        },
+        lost = replicating.lost.wait() => {
+            is_lasting = true;
+            lost.clone()
+        }
         Ok(outdated) = outdated.wait_for(Option::is_some) => outdated.clone().unwrap_or_default(),
         () = async { while metrics.changed().await.is_ok() {} } => core_failure(&raft),
         () = life.panicked() => "one of its tasks panicked".to_owned(),

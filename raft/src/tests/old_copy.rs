@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tonic::Code;
 
-use super::world::{SHARD, World};
+use super::world::{SHARD, World, write};
+use crate::ProposeError;
 use crate::acknowledged::missing;
 use crate::type_config::{Ballot, log_id};
 
@@ -43,6 +44,35 @@ async fn a_follower_with_an_older_copy_of_its_log_stops_and_the_others_go_on() {
     }
     let others: Vec<usize> = (0..3).filter(|index| *index != old).collect();
     world.converge_on(&others, "a", &(1..=25).collect::<Vec<_>>()).await;
+}
+
+/// Its program may embed the node, and not look whether it has failed.
+#[tokio::test]
+async fn one_that_is_found_to_have_lost_something_stands_for_no_election() {
+    let mut world = World::born_calm(3).await;
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    let leader = world.leader().await;
+    world.nodes[(leader + 1) % 3].group().note_lost("a test says so".to_owned());
+    world.nodes[leader].kill();
+    tokio::time::sleep(3 * world.nodes[leader].settings.timing.election_max).await;
+    assert!(world.nodes.iter().filter(|node| node.is_running()).all(|node| !node.group().is_leader()));
+}
+
+/// As a founder that was put back to a copy from when it was alone: it elects itself, and the real leader's ballot never reaches its core.
+#[tokio::test]
+async fn an_only_voter_that_is_found_to_have_lost_something_or_to_be_ahead_acknowledges_no_write() {
+    for is_ahead in [false, true] {
+        let world = World::born(1).await;
+        world.write("a", 1).await;
+        let group = world.nodes[0].group();
+        if is_ahead {
+            group.divergence().hear_beyond(1);
+        } else {
+            group.note_lost("a test says so".to_owned());
+        }
+        assert_eq!(group.propose(write("a", 2)).await, Err(ProposeError::NotLeader { leader: None }));
+    }
 }
 
 /// As where the two are volumes of their own, and only one has gone back.
