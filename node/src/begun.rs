@@ -102,7 +102,7 @@ impl Begun {
         let Some(log) = self.log.get() else { return };
         match tokio::time::timeout_at(end, log.shutdown()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::error!(%error, "close the log"),
+            Ok(Err(error)) => Failed::Log(error).tell(&self.failed),
             Err(_) => tracing::warn!("the log did not end in time: its disk hangs"),
         }
     }

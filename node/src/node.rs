@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_machine::ShardId;
-use cairn_raft::{GroupStatus, Identity, Peers};
+use cairn_raft::{Fatal, GroupStatus, Identity, Peers};
 use cairn_storage::EntryId;
 use cairn_storage::fs::make_dir;
 use cairn_storage::log::{Log, LogError};
@@ -150,7 +150,7 @@ impl Node {
     }
 
     /// Resolves when something broke that cannot be repaired in the process: the process must end with an error, and be started
-    /// again.
+    /// again. What breaks during a [stop](Self::shutdown) is there when that returns.
     pub async fn failed(&self) -> Failed {
         let mut failed = self.inner.begun.failed.subscribe();
         let failure = failed.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());
@@ -245,7 +245,10 @@ impl Inner {
         for group in self.core.groups.all() {
             match tokio::time::timeout_at(deadline, group.tables().flush()).await {
                 Ok(Ok(_)) => {}
-                Ok(Err(error)) => tracing::warn!(shard = %group.shard(), %error, "flush the tables"),
+                Ok(Err(error)) => {
+                    let fatal = Fatal { shard: group.shard(), reason: error.to_string(), is_lasting: false };
+                    Failed::Shard(fatal).tell(&self.begun.failed);
+                }
                 // Nothing is lost: the log has it.
                 Err(_) => tracing::warn!(shard = %group.shard(), "the tables were not flushed in time"),
             }

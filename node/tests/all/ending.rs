@@ -257,6 +257,23 @@ async fn a_merge_that_fails_ends_a_node_to_which_nobody_writes() {
 }
 
 #[tokio::test]
+async fn a_flush_that_fails_while_a_node_stops_is_known_when_it_has_stopped() {
+    for fails in [false, true] {
+        let tables = MemoryDisk::new();
+        let parts = Parts { engine: Arc::new(tables.clone()), ..Parts::memory().expect("randomness") };
+        let node = Node::start(founder_settings(1, 1, 1), parts).await.expect("starts");
+        node.ready().await;
+        client_of(&node).await.journal("account-1").expect("a name").claim().await.expect("is claimed");
+        if fails {
+            tables.crash_after(0);
+        }
+        node.shutdown().await;
+        let failed = node.failed().now_or_never().map(|failed| failed.to_string());
+        assert_eq!(failed.as_ref().map(|failed| failed.contains("the power is off")), fails.then_some(true), "{failed:?}");
+    }
+}
+
+#[tokio::test]
 async fn no_node_begins_in_the_folder_around_a_data_directory() {
     let folder = tempfile::tempdir().expect("a folder");
     Node::embedded(Some(folder.path().join("data"))).await.expect("starts").shutdown().await;

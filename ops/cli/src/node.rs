@@ -5,6 +5,7 @@ use std::io::Read;
 use anyhow::{Context, anyhow};
 use cairn_node::{Node, Parts, Settings};
 use clap::Args;
+use futures::FutureExt;
 
 use crate::config::SettingsArguments;
 use crate::exit::Exit;
@@ -52,7 +53,9 @@ async fn serve(settings: Settings, stop_with_parent: bool) -> anyhow::Result<()>
         }
     }
     node.shutdown().await;
-    Ok(())
+    node.failed()
+        .now_or_never()
+        .map_or(Ok(()), |failure| Err(anyhow!(failure).context(format!("node {node_id} broke while it stopped"))))
 }
 
 async fn signalled() -> anyhow::Result<()> {
