@@ -31,6 +31,31 @@ pub(crate) struct Shard {
     pub proposer: Proposer,
 }
 
+/// Whom a read waits for. Those that are answered together wait for the same: a quorum may be gone, and one that confirms reads may commit nothing.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Awaits {
+    /// It may [wait for a number](Core::wait_for_number) all the same.
+    Nobody,
+    Quorum,
+    /// That of the writes that the leader has taken in (decision 57).
+    Commit,
+}
+
+impl From<Freshness> for Awaits {
+    fn from(freshness: Freshness) -> Self {
+        match freshness {
+            Freshness::Local | Freshness::AtLeast(_) => Self::Nobody,
+            Freshness::Strong => Self::Quorum,
+        }
+    }
+}
+
+impl From<&ReadHighest> for Awaits {
+    fn from(read: &ReadHighest) -> Self {
+        if read.settles { Self::Commit } else { read.freshness.into() }
+    }
+}
+
 /// What all services of a node share.
 pub(crate) struct Core {
     pub settings: Settings,
@@ -46,7 +71,7 @@ pub(crate) struct Core {
     pub replays: Places,
     /// For replays and recoveries within pipelines. They have places of their own, as they give way to nobody.
     pub short_reads: Places,
-    /// For reads within pipelines that may wait for a number.
+    /// For reads of the highest number that may wait for one.
     pub waiting_reads: Places,
     /// For those that wait for one before they take a place among the replays.
     pub waiting_replays: Places,
@@ -79,25 +104,17 @@ impl Shard {
         Ok(head.unwrap_or_default())
     }
 
-    /// The answer to a read of the highest number, at a replica that is [fresh](Self::freshen_highest) enough for it.
+    /// The answer to a read of the highest number, at a replica that is [fresh](Self::freshen) enough for it.
     pub(crate) async fn highest(&self, read: &ReadHighest) -> Result<HighestResponse, Failure> {
         Ok(HighestReply::from(&self.head(&read.persistence_id).await?).into())
     }
 
-    /// Waits until this replica is as fresh as a read of one journal asks.
-    pub(crate) async fn freshen(
-        &self,
-        persistence_id: &PersistenceId,
-        freshness: Freshness,
-        deadline: Instant,
-    ) -> Result<(), Failure> {
-        match freshness {
-            Freshness::Local => self.check_is_replica(),
-            Freshness::Strong => self.barrier(deadline).await,
-            Freshness::AtLeast(number) => {
-                self.check_is_replica()?;
-                self.wait_for_number(persistence_id, number, deadline).await
-            }
+    /// Waits until this replica has what a read awaits.
+    pub(crate) async fn freshen(&self, awaits: Awaits, deadline: Instant) -> Result<(), Failure> {
+        match awaits {
+            Awaits::Nobody => self.check_is_replica(),
+            Awaits::Quorum => self.barrier(deadline).await,
+            Awaits::Commit => self.group.settling_barrier(time_until(deadline)).await.map(|_| ()).map_err(failure::of_read),
         }
     }
 
@@ -107,14 +124,6 @@ impl Shard {
             return Ok(());
         }
         Err(Failure::new(Reason::Unavailable, format!("node {} is no member of shard {} yet", self.group.node_id(), self.id)))
-    }
-
-    /// As [`Shard::freshen`], for a read of the highest number, which may come behind the writes that the leader has taken in (decision 57).
-    pub(crate) async fn freshen_highest(&self, read: &ReadHighest, deadline: Instant) -> Result<(), Failure> {
-        if !read.settles {
-            return self.freshen(&read.persistence_id, read.freshness, deadline).await;
-        }
-        self.group.settling_barrier(time_until(deadline)).await.map(|_| ()).map_err(failure::of_read)
     }
 
     /// Waits until this replica has applied everything that was acknowledged before the call.
@@ -148,6 +157,7 @@ impl Shard {
     }
 
     async fn wait_for_number(&self, persistence_id: &PersistenceId, number: u64, deadline: Instant) -> Result<(), Failure> {
+        self.check_is_replica()?;
         if self.head(persistence_id).await?.highest.0 >= number {
             return Ok(());
         }
@@ -291,13 +301,11 @@ impl Core {
         deadline: Instant,
     ) -> Result<Place, Failure> {
         let shard = self.shard_of(persistence_id);
-        let freshening = shard.freshen(persistence_id, freshness, deadline);
-        if !matches!(freshness, Freshness::AtLeast(_)) {
+        let Freshness::AtLeast(number) = freshness else {
             let place = self.replay_place(shard)?;
-            return freshening.await.map(|()| place);
-        }
-        let _waiting = self.waiting_read_place(&self.waiting_replays, shard)?;
-        self.stopping.run_until_cancelled(freshening).await.ok_or_else(failure::stopping)??;
+            return shard.freshen(freshness.into(), deadline).await.map(|()| place);
+        };
+        self.wait_for_number(self.waiting_read_place(&self.waiting_replays, shard)?, persistence_id, number, deadline).await?;
         self.replay_place(shard)
     }
 
@@ -309,6 +317,19 @@ impl Core {
     /// A place among the reads that may wait for a number, of one pipeline or of all, for one in a shard.
     pub(crate) fn waiting_read_place(&self, places: &Places, shard: &Shard) -> Result<Place, Failure> {
         self.place(places, std::slice::from_ref(shard), "reads that wait for a number")
+    }
+
+    /// Waits until a journal has reached a number on this replica. That may never come: so it needs a [place](Self::waiting_read_place), and
+    /// ends with the node.
+    pub(crate) async fn wait_for_number(
+        &self,
+        _place: Place,
+        persistence_id: &PersistenceId,
+        number: u64,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        let reached = self.shard_of(persistence_id).wait_for_number(persistence_id, number, deadline);
+        self.stopping.run_until_cancelled(reached).await.ok_or_else(failure::stopping)?
     }
 
     /// A place among the streams that follow, for one that follows a shard or a journal in it.

@@ -164,7 +164,8 @@ async fn open_shard(
         mass_deletion_events_min: settings.storage.mass_deletion_events_min / u64::from(settings.cluster.shards),
         // Of what is reserved a checkpoint may take half: the rest is for what goes on beside it.
         install_free_bytes_min: (settings.disk.read_only_below_bytes / 2).max(defaults.install_free_bytes_min),
-        subscriptions_max: settings.limits.follows_max + settings.limits.in_flight_commands_max,
+        // Follows, and the reads of the highest number and the replays that wait for one.
+        subscriptions_max: settings.limits.follows_max + settings.limits.in_flight_commands_max + settings.limits.replays_max,
         flush_turns: turns.flush,
         position_turns: turns.position,
         hash_seed: seeds.hash,

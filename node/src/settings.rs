@@ -117,7 +117,7 @@ pub struct AdvertiseSettings {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitSettings {
-    /// Commands that wait for their answer, on the whole node; as many reads of pipelines may wait for a number. Default: 65536.
+    /// Commands that wait for their answer, on the whole node; as many reads of the highest number may wait for one. Default: 65536.
     pub in_flight_commands_max: usize,
     /// Bytes of commands that wait for their answer, on the whole node. Default: 256 MiB.
     pub in_flight_bytes_max: usize,

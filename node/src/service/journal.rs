@@ -61,7 +61,12 @@ impl Journal for JournalService {
         let outcome = async {
             let read = ReadHighest::try_from(request.into_inner())?;
             let shard = self.core.shard_of(&read.persistence_id);
-            shard.freshen_highest(&read, deadline).await?;
+            if let Freshness::AtLeast(number) = read.freshness {
+                let place = self.core.waiting_read_place(&self.core.waiting_reads, shard)?;
+                self.core.wait_for_number(place, &read.persistence_id, number, deadline).await?;
+            } else {
+                shard.freshen((&read).into(), deadline).await?;
+            }
             shard.highest(&read).await
         };
         answered(&self.core, "Journal/Highest", outcome.await)

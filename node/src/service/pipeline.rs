@@ -28,10 +28,10 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-use super::short::{Awaits, ShortRead};
+use super::short::ShortRead;
 use super::stream::{Place, Places, ResponseStream};
-use crate::core::{Core, Shard};
-use crate::failure::{of_unread, stopping, unexpected};
+use crate::core::{Awaits, Core, Shard};
+use crate::failure::{of_unread, unexpected};
 use crate::proposer::{Answers, Item, Submission, Ticket};
 
 /// Most responses in one message.
@@ -154,12 +154,21 @@ struct Inbound {
 /// Each with the id of its request, and its place.
 type ShortReads = Vec<(u64, ShortRead, Place)>;
 
+/// A read that may wait for a number.
+struct WaitingRead {
+    request_id: u64,
+    read: ReadHighest,
+    number: u64,
+    place_of_stream: Place,
+    place_of_node: Place,
+}
+
 /// What one message holds, sorted by shard.
 #[derive(Default)]
 struct Sorted {
     commands: BTreeMap<ShardId, VecDeque<Item>>,
-    reads: BTreeMap<ShardId, Vec<(u64, ReadHighest)>>,
-    waiting_reads: Vec<(u64, ReadHighest, [Place; 2])>,
+    reads: BTreeMap<(ShardId, Awaits), Vec<(u64, ReadHighest)>>,
+    waiting_reads: Vec<WaitingRead>,
     short_reads: BTreeMap<(ShardId, Awaits), ShortReads>,
     refused: Ready,
     /// Whether each shard takes commands, as it was when the first one came.
@@ -234,15 +243,12 @@ impl Inbound {
             Some(Kind::Highest(highest)) => {
                 let read = ReadHighest::try_from(highest)?;
                 let shard = self.core.shard_of(&read.persistence_id);
-                if matches!(read.freshness, Freshness::AtLeast(_)) {
-                    let place = |places| self.core.waiting_read_place(places, shard);
-                    sorted.waiting_reads.push((
-                        request_id,
-                        read,
-                        [place(&self.waiting_reads)?, place(&self.core.waiting_reads)?],
-                    ));
+                if let Freshness::AtLeast(number) = read.freshness {
+                    let place_of_stream = self.core.waiting_read_place(&self.waiting_reads, shard)?;
+                    let place_of_node = self.core.waiting_read_place(&self.core.waiting_reads, shard)?;
+                    sorted.waiting_reads.push(WaitingRead { request_id, read, number, place_of_stream, place_of_node });
                 } else {
-                    sorted.reads.entry(shard.id).or_default().push((request_id, read));
+                    sorted.reads.entry((shard.id, (&read).into())).or_default().push((request_id, read));
                 }
                 return Ok(());
             }
@@ -288,16 +294,11 @@ impl Inbound {
         for (shard, items) in sorted.commands {
             self.submit(&self.core.shards[usize::from(shard.0)], items);
         }
-        for (request_id, read, places) in sorted.waiting_reads {
-            self.read_waiting(request_id, read, places);
+        for waiting in sorted.waiting_reads {
+            self.read_waiting(waiting);
         }
-        for (shard, reads) in sorted.reads {
-            // Those that wait for a quorum, which may be gone, or for commits must not hold up the others.
-            let (strong, local): (Vec<_>, Vec<_>) = reads.into_iter().partition(|(_, read)| read.freshness == Freshness::Strong);
-            let (settling, strong): (Vec<_>, Vec<_>) = strong.into_iter().partition(|(_, read)| read.settles);
-            for reads in [settling, strong, local].into_iter().filter(|reads| !reads.is_empty()) {
-                self.read(shard, reads);
-            }
+        for ((shard, awaits), reads) in sorted.reads {
+            self.read(shard, awaits, reads);
         }
         for ((shard, _), reads) in sorted.short_reads {
             let mut reads = reads.into_iter();
@@ -323,19 +324,27 @@ impl Inbound {
         });
     }
 
-    fn read(&self, shard: ShardId, reads: Vec<(u64, ReadHighest)>) {
+    fn read(&self, shard: ShardId, awaits: Awaits, reads: Vec<(u64, ReadHighest)>) {
         let core = Arc::clone(&self.core);
-        self.answer_beside(async move { read_all(&core, &core.shards[usize::from(shard.0)], reads).await });
+        self.answer_beside(async move {
+            let shard = &core.shards[usize::from(shard.0)];
+            let fresh = shard.freshen(awaits, Instant::now() + core.settings.request_deadline()).await;
+            let mut ready = Vec::with_capacity(reads.len());
+            for (request_id, read) in reads {
+                ready.push(Answer::new(Ticket::of_one_outcome(request_id), highest(shard, &read, &fresh).await));
+            }
+            ready
+        });
     }
 
     /// It ends with the node: the stream stays open until all is answered, and what is sent meanwhile is not read.
-    fn read_waiting(&self, request_id: u64, read: ReadHighest, places: [Place; 2]) {
+    fn read_waiting(&self, WaitingRead { request_id, read, number, place_of_stream, place_of_node }: WaitingRead) {
         let (core, window) = (Arc::clone(&self.core), Arc::clone(&self.window));
         self.answer_beside(async move {
-            let (shard, deadline) = (core.shard_of(&read.persistence_id), Instant::now() + core.settings.request_deadline());
-            let fresh = core.stopping.run_until_cancelled(shard.freshen_highest(&read, deadline)).await;
-            let kind = highest(shard, &read, &fresh.unwrap_or_else(|| Err(stopping()))).await;
-            drop(places);
+            let deadline = Instant::now() + core.settings.request_deadline();
+            let fresh = core.wait_for_number(place_of_node, &read.persistence_id, number, deadline).await;
+            let kind = highest(core.shard_of(&read.persistence_id), &read, &fresh).await;
+            drop(place_of_stream);
             window.grow(1);
             vec![Answer::new(Ticket::of_one_outcome(request_id), kind)]
         });
@@ -363,18 +372,6 @@ impl Inbound {
             }
         }
     }
-}
-
-/// Reads of one shard, which are all fresh enough when the first one is.
-async fn read_all(core: &Arc<Core>, shard: &Shard, reads: Vec<(u64, ReadHighest)>) -> Ready {
-    let deadline = Instant::now() + core.settings.request_deadline();
-    let Some((_, first)) = reads.first() else { return Ready::new() };
-    let fresh = shard.freshen_highest(first, deadline).await;
-    let mut ready = Vec::with_capacity(reads.len());
-    for (request_id, read) in reads {
-        ready.push(Answer::new(Ticket::of_one_outcome(request_id), highest(shard, &read, &fresh).await));
-    }
-    ready
 }
 
 /// The answer to a read, once it is known whether the replica is fresh enough for it.

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use super::stream::{End, Outlet};
 use super::{recover, replay};
-use crate::core::{Core, Shard};
+use crate::core::{Awaits, Core, Shard};
 
 /// How long the tables are waited for, before the quorum is asked and again after it. Beside such a wait a call costs nothing.
 const TABLES_WAIT_MAX: Duration = Duration::from_millis(250);
@@ -27,14 +27,6 @@ const TABLES_WAIT_MAX: Duration = Duration::from_millis(250);
 pub(super) enum ShortRead {
     Replay(Replay),
     Recover(Recover),
-}
-
-/// What a read waits for. Those that are answered together wait for the same: a quorum may be gone, and one that confirms reads may commit nothing.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Awaits {
-    Nobody,
-    Quorum,
-    Commit,
 }
 
 impl ShortRead {
@@ -47,9 +39,9 @@ impl ShortRead {
 
     pub(super) fn awaits(&self) -> Awaits {
         match self {
-            Self::Replay(Replay { freshness: Freshness::Local | Freshness::AtLeast(_), .. }) => Awaits::Nobody,
+            Self::Replay(replay) => replay.freshness.into(),
             Self::Recover(Recover { writer: Some(_), .. }) => Awaits::Commit,
-            Self::Replay(_) | Self::Recover(_) => Awaits::Quorum,
+            Self::Recover(_) => Awaits::Quorum,
         }
     }
 
@@ -64,8 +56,7 @@ impl ShortRead {
                     claimed => Some(reply::answer(claimed)?),
                 }
             }
-            _ if self.awaits() == Awaits::Quorum => shard.barrier(deadline).await.map(|()| None)?,
-            _ => shard.check_is_replica().map(|()| None)?,
+            _ => shard.freshen(self.awaits(), deadline).await.map(|()| None)?,
         };
         answer.claimed = claimed.is_some();
         let sending = async {

@@ -6,9 +6,12 @@ use cairn_api::v1::{self, Reason, pipeline_request};
 use crate::common::{Cluster, Disk, at_least, replay_request, strong, write_request};
 use crate::pipeline::{Answer, Kind, Pipeline, request};
 
+fn first_event_of_a() -> v1::HighestRequest {
+    v1::HighestRequest { persistence_id: "a".into(), freshness: Some(at_least(1)), acknowledged_only: false }
+}
+
 fn awaiting_the_first_event(request_id: u64) -> pipeline_request::Request {
-    let highest = v1::HighestRequest { persistence_id: "a".into(), freshness: Some(at_least(1)), acknowledged_only: false };
-    request(request_id, Kind::Highest(highest))
+    request(request_id, Kind::Highest(first_event_of_a()))
 }
 
 #[tokio::test]
@@ -61,6 +64,19 @@ async fn such_replays_are_bounded_too_and_told_that_their_node_stops() {
         Box::pin(async move { journal.replay(replay_request("a", at_least(1))).await.map(drop) })
     };
     let (refused, waiting) = futures::future::select(replay(cluster.journal(1)), replay(cluster.journal(1))).await.factor_first();
+    assert_eq!(refused.expect_err("the other one has the place").code(), tonic::Code::ResourceExhausted);
+    let ((), told) = tokio::join!(cluster.stop(1), waiting);
+    assert!(told.as_ref().is_err_and(|status| status.message().contains("the node is stopping")), "{told:?}");
+}
+
+#[tokio::test]
+async fn such_reads_outside_of_a_pipeline_are_bounded_too_and_told_that_their_node_stops() {
+    let one_place = |settings: &mut cairn_node::Settings| settings.limits.in_flight_commands_max = 1;
+    let mut cluster = Cluster::of_founders_with(1, 1, |_| Disk::memory(), one_place).await;
+    let read = |mut journal: JournalClient<tonic::transport::Channel>| {
+        Box::pin(async move { journal.highest(first_event_of_a()).await.map(drop) })
+    };
+    let (refused, waiting) = futures::future::select(read(cluster.journal(1)), read(cluster.journal(1))).await.factor_first();
     assert_eq!(refused.expect_err("the other one has the place").code(), tonic::Code::ResourceExhausted);
     let ((), told) = tokio::join!(cluster.stop(1), waiting);
     assert!(told.as_ref().is_err_and(|status| status.message().contains("the node is stopping")), "{told:?}");
