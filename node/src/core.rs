@@ -178,6 +178,43 @@ fn time_until(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
+/// Where commands come to a shard that this node leads.
+pub(crate) struct Gate<'a> {
+    core: &'a Core,
+    shard: &'a Shard,
+    /// Why it takes nothing that needs room on the disks.
+    no_room: Option<Failure>,
+}
+
+impl Gate<'_> {
+    /// Whether a command may be proposed: it is within its limits, and the disk and the shard have room for it. Deletions and claims need
+    /// next to nothing and lead out of a full disk: for them there is always room.
+    pub(crate) fn let_in(&self, command: &Command) -> Result<(), Failure> {
+        // A command that is committed is applied: its limits are held here and never later.
+        command.check()?;
+        let grows = match command {
+            Command::Write(write) => !write.atomic_writes.is_empty(),
+            Command::SnapshotChunk(_) | Command::SaveSnapshot(_) => true,
+            Command::Claim(_)
+            | Command::WithdrawUpload(_)
+            | Command::DeleteTo(_)
+            | Command::DeleteSnapshot(_)
+            | Command::DeleteSnapshots(_) => false,
+        };
+        if grows && let Some(failure) = &self.no_room {
+            return Err(failure.clone());
+        }
+        // The rules would say so too, behind a log entry with all its bytes, at each try.
+        if let Command::SnapshotChunk(chunk) = command
+            && chunk.index == 0
+            && !self.shard.tables().takes_upload(chunk.save_id, self.core.clock.now())
+        {
+            return Err(Refusal::TooMany { what: TooMany::Uploads }.into());
+        }
+        Ok(())
+    }
+}
+
 impl Core {
     /// The shard that owns a journal.
     pub(crate) fn shard_of(&self, persistence_id: &PersistenceId) -> &Shard {
@@ -208,32 +245,16 @@ impl Core {
         })
     }
 
-    /// Whether a command may be proposed: it is within its limits, and the disk and the shard have room for it. Deletions and claims need
-    /// next to nothing and lead out of a full disk: for them there is always room.
-    pub(crate) fn may_take(&self, shard: &Shard, command: &Command) -> Result<(), Failure> {
-        // A command that is committed is applied: its limits are held here and never later.
-        command.check()?;
-        let grows = match command {
-            Command::Write(write) => !write.atomic_writes.is_empty(),
-            Command::SnapshotChunk(_) | Command::SaveSnapshot(_) => true,
-            Command::Claim(_)
-            | Command::WithdrawUpload(_)
-            | Command::DeleteTo(_)
-            | Command::DeleteSnapshot(_)
-            | Command::DeleteSnapshots(_) => false,
-        };
-        if grows && let Some(mut failure) = self.disk.borrow().refusal(&shard.group, self.identity.node_id) {
-            failure.retry_after_millis = self.settings.disk.check_interval_ms;
-            return Err(self.busy(std::slice::from_ref(shard), failure));
-        }
-        // The rules would say so too, behind a log entry with all its bytes, at each try.
-        if let Command::SnapshotChunk(chunk) = command
-            && chunk.index == 0
-            && !shard.tables().takes_upload(chunk.save_id, self.clock.now())
-        {
-            return Err(Refusal::TooMany { what: TooMany::Uploads }.into());
-        }
-        Ok(())
+    /// Asks once, for commands that have come together, whether a shard takes any: a node that begins to lead between two of them, or gets
+    /// room, would store the second without the first.
+    pub(crate) fn gate<'a>(&'a self, shard: &'a Shard) -> Result<Gate<'a>, Failure> {
+        // Before the disk is asked: a node that handed over from a full one is to name who leads now.
+        self.may_propose(shard)?;
+        let no_room = self.disk.borrow().refusal(&shard.group, self.identity.node_id).map(|failure| {
+            let retry_after_millis = self.settings.disk.check_interval_ms;
+            self.busy(std::slice::from_ref(shard), Failure { retry_after_millis, ..failure })
+        });
+        Ok(Gate { core: self, shard, no_room })
     }
 
     /// Takes commands to a shard in, if there is room for them to wait for their answer.
@@ -276,8 +297,7 @@ impl Core {
     /// Proposes one command and waits for its reply.
     pub(crate) async fn command(&self, command: Command, deadline: Instant) -> Result<Reply, Failure> {
         let shard = self.shard_of(command.persistence_id());
-        self.may_propose(shard)?;
-        self.may_take(shard, &command)?;
+        self.gate(shard)?.let_in(&command)?;
         let bytes = command.encoded_len();
         let (submission, answer) = Submission::of_one(command, bytes, self.admit(shard, 1, bytes)?);
         shard.proposer.submit(submission);

@@ -171,16 +171,9 @@ struct Sorted {
     waiting_reads: Vec<WaitingRead>,
     short_reads: BTreeMap<(ShardId, Awaits), ShortReads>,
     refused: Ready,
-    /// Whether each shard takes commands, as it was when the first one came.
-    may_propose: BTreeMap<ShardId, Result<(), Failure>>,
 }
 
 impl Sorted {
-    /// Asks once for all commands to a shard: a node that begins to lead between two of them would store the second without the first.
-    fn may_propose(&mut self, shard: ShardId, ask: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
-        self.may_propose.entry(shard).or_insert_with(ask).clone()
-    }
-
     /// How many outcomes the answers may hold together.
     fn outcomes(&self) -> usize {
         let of_commands: usize = self.commands.values().flatten().map(|item| item.ticket.outcomes).sum();
@@ -263,9 +256,6 @@ impl Inbound {
             None => return Err(Failure::new(Reason::Invalid, "kind: missing or unknown to this node")),
         };
         let shard = self.core.shard_of(command.persistence_id());
-        // Before the disk is asked: a node that handed over from a full one is to name who leads now.
-        sorted.may_propose(shard.id, || self.core.may_propose(shard))?;
-        self.core.may_take(shard, &command)?;
         let outcomes = match &command {
             Command::Write(write) => write.atomic_writes.len().max(1),
             _ => 1,
@@ -362,15 +352,25 @@ impl Inbound {
         });
     }
 
-    fn submit(&self, shard: &Shard, items: VecDeque<Item>) {
-        let bytes = items.iter().map(|item| item.bytes).sum();
-        match self.core.admit(shard, items.len(), bytes) {
-            Ok(taken) => shard.proposer.submit(Submission::of_stream(items, taken, self.answers.clone())),
-            Err(failure) => {
-                let tickets = items.iter().map(|item| item.ticket).collect();
-                let _ = self.answers.send(Answers { tickets, outcome: Err(failure) });
-            }
+    fn submit(&self, shard: &Shard, mut items: VecDeque<Item>) {
+        let gate = match self.core.gate(shard) {
+            Ok(gate) => gate,
+            Err(failure) => return self.refuse(&items, failure),
+        };
+        items.retain(|item| gate.let_in(&item.command).map_err(|failure| self.refuse([item], failure)).is_ok());
+        if items.is_empty() {
+            return;
         }
+        match self.core.admit(shard, items.len(), items.iter().map(|item| item.bytes).sum()) {
+            Ok(taken) => shard.proposer.submit(Submission::of_stream(items, taken, self.answers.clone())),
+            Err(failure) => self.refuse(&items, failure),
+        }
+    }
+
+    fn refuse<'a>(&self, items: impl IntoIterator<Item = &'a Item>, failure: Failure) {
+        let tickets = items.into_iter().map(|item| item.ticket).collect();
+        // Whoever asked may be gone.
+        let _ = self.answers.send(Answers { tickets, outcome: Err(failure) });
     }
 }
 
@@ -472,15 +472,6 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-
-    #[test]
-    fn who_refuses_a_command_refuses_those_behind_it_in_its_message() {
-        let mut sorted = Sorted::default();
-        let (led_later, led) = (ShardId(0), ShardId(1));
-        assert!(sorted.may_propose(led_later, || Err(Failure::not_leader(None))).is_err());
-        assert!(sorted.may_propose(led, || Ok(())).is_ok());
-        assert!(sorted.may_propose(led_later, || Ok(())).is_err());
-    }
 
     #[tokio::test]
     async fn a_message_holds_so_many_answers_and_outcomes_and_one_answer_whatever_it_holds() {
