@@ -94,6 +94,11 @@ impl DiskState {
     }
 }
 
+/// Whether the disk of a node that answers so is nearly full, where those of these were. One that does not serve may not have looked yet.
+pub(crate) fn is_believed_full(hello: &Hello, before: &BTreeSet<NodeId>) -> bool {
+    hello.disk_nearly_full || !hello.serves && before.contains(&hello.node.node_id)
+}
+
 /// How the other members would do in the place of a leader whose disk is nearly full.
 #[derive(Clone)]
 struct Successors {
@@ -323,9 +328,9 @@ impl Members {
         self.nearly_full.retain(|id| members.iter().any(|node| node.node_id == *id));
         self.greeted = peers.greet(members).await;
         for (id, hello) in &self.greeted {
-            if hello.disk_nearly_full {
+            if is_believed_full(hello, &self.nearly_full) {
                 self.nearly_full.insert(*id);
-            } else if hello.serves {
+            } else {
                 self.nearly_full.remove(id);
             }
         }
@@ -359,5 +364,26 @@ mod tests {
         ] {
             assert_eq!(is_nearly_full(&settings, before, space(available)), expected, "{before} {available}");
         }
+    }
+
+    #[test]
+    fn that_a_disk_has_room_again_is_believed_only_of_a_node_that_serves() {
+        let (node_id, birth_id) = (NodeId(2), uuid::Uuid::nil());
+        let hello = |serves, disk_nearly_full| Hello {
+            cluster_id: birth_id,
+            node: NodeInfo { node_id, peer_address: String::new(), client_address: String::new(), birth_id },
+            born: true,
+            shards: 1,
+            founders: Vec::new(),
+            serves,
+            applies_behind: false,
+            disk_nearly_full,
+            has_moved: false,
+            heartbeat: None,
+        };
+        let believed =
+            |before| [hello(true, false), hello(false, false), hello(false, true)].map(|hello| is_believed_full(&hello, before));
+        let (none, it) = (BTreeSet::new(), BTreeSet::from([node_id]));
+        assert_eq!((believed(&none), believed(&it)), ([false, false, true], [false, true, true]));
     }
 }
