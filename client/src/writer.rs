@@ -28,6 +28,9 @@ use window::{Entry, Lasts, Outcome, Problem, Receipt, Step, Window};
 
 pub(crate) use window::Knowledge;
 
+/// Whoever waits for a write looks after it so often: the task that is to send it again may end with another runtime, and tells nobody.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The writer of one journal: got by [`Journal::claim`], or by recovery.
 ///
 /// There is one at a time: a later claim fences this one for ever. Every write expects the one before it, so that however many
@@ -297,6 +300,14 @@ impl Submitted {
         if let Poll::Ready(outcome) = self.poll_outcome(context) {
             return Poll::Ready(outcome);
         }
+        loop {
+            self.core.go_on_here(&mut self.core.lock());
+            let looks_at = Instant::now() + LOOK_INTERVAL;
+            if looks_at >= self.deadline {
+                break;
+            }
+            ready!(self.timer.poll_until(looks_at, context));
+        }
         ready!(self.timer.poll_until(self.deadline, context));
         match self.core.expire(self.ticket) {
             Some(error) => Poll::Ready(Err(error)),
@@ -325,12 +336,7 @@ impl Future for Submitted {
     type Output = Result<Appended, Error>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let submitted = self.get_mut();
-        let receipt = submitted.poll_receipt(context);
-        if receipt.is_pending() {
-            submitted.core.go_on_here(&mut submitted.core.lock());
-        }
-        receipt.map_ok(|receipt| receipt.first)
+        self.get_mut().poll_receipt(context).map_ok(|receipt| receipt.first)
     }
 }
 

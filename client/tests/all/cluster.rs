@@ -184,6 +184,31 @@ fn a_write_that_is_left_by_one_runtime_is_sent_by_the_one_that_waits_for_it() {
 }
 
 #[test]
+fn an_append_that_is_begun_on_one_runtime_is_sent_by_the_one_that_goes_on_with_it() {
+    let journal = MemoryCairn::new().client().journal("a").unwrap();
+    let mut writer = on_own_runtime(journal.claim()).unwrap();
+    let mut append = Box::pin(writer.append("event"));
+    on_own_runtime(async { assert!(futures::poll!(&mut append).is_pending()) });
+    assert_eq!(on_own_runtime(append).unwrap().first.0, 1);
+}
+
+#[test]
+fn a_write_is_sent_although_the_runtime_that_was_to_do_so_ends_while_another_one_waits_for_it() {
+    let journal = MemoryCairn::new().client().journal("a").unwrap();
+    let mut writer = on_own_runtime(journal.claim()).unwrap();
+    let other = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let submitted = other.block_on(writer.submit("event")).unwrap();
+    let appended = on_own_runtime(async {
+        // In a task of its own, which nothing else wakes.
+        let waiting = tokio::spawn(submitted);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        other.shutdown_background();
+        waiting.await.unwrap()
+    });
+    assert_eq!(appended.unwrap().first.0, 1);
+}
+
+#[test]
 fn a_write_is_submitted_from_a_thread_without_a_runtime() {
     let cluster = MemoryCairn::new();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
