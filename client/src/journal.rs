@@ -159,7 +159,7 @@ impl Journal {
         loop {
             let known = self.read_at_the_leader(deadline).await?;
             match self.send_claim(&known, &writer, deadline).await {
-                Ok(reply) => return Ok(self.claimed_writer(writer, reply.epoch, reply.highest)),
+                Ok(claimed) => return Ok(self.claimed_writer(&writer, &claimed, SequenceNumber(0))),
                 Err(Error::EpochMoved { .. }) if tries < CLAIM_TRIES_MAX => tries += 1,
                 Err(error) => return Err(error),
             }
@@ -173,8 +173,8 @@ impl Journal {
         former: &WriterId,
         epoch: Option<WriterEpoch>,
         highest: SequenceNumber,
-        writer: WriterId,
-    ) -> Result<JournalWriter, Error> {
+        writer: &WriterId,
+    ) -> Result<ClaimReply, Error> {
         let deadline = self.deadline();
         if epoch.is_some() {
             return self.supersede(former, epoch, writer, deadline).await;
@@ -183,7 +183,7 @@ impl Journal {
         let epoch = match self.take_over(former, highest, deadline).await {
             Ok(epoch) => Some(epoch),
             // It was, by an earlier try.
-            Err(Error::Fenced { writer: holder, .. }) if holder == writer => None,
+            Err(Error::Fenced { writer: holder, .. }) if holder == *writer => None,
             Err(error) => return Err(error),
         };
         match self.supersede(former, epoch, writer, deadline).await {
@@ -220,17 +220,16 @@ impl Journal {
         &self,
         former: &WriterId,
         epoch: Option<WriterEpoch>,
-        writer: WriterId,
+        writer: &WriterId,
         deadline: Instant,
-    ) -> Result<JournalWriter, Error> {
+    ) -> Result<ClaimReply, Error> {
         let known = self.read_at_the_leader(deadline).await?;
         // An earlier try may have got through: then the journal is the new name's already.
-        let is_ours = known.writer == writer || known.writer == *former && Some(known.epoch) == epoch;
+        let is_ours = known.writer == *writer || known.writer == *former && Some(known.epoch) == epoch;
         if !is_ours {
             return Err(Error::Fenced { epoch: known.epoch, writer: known.writer, highest: known.highest });
         }
-        let claimed = self.claim_as_known(&known, &writer, deadline).await?;
-        Ok(self.claimed_writer(writer, claimed.epoch, claimed.highest))
+        self.claim_as_known(&known, writer, deadline).await
     }
 
     /// Claims the journal, only if nobody else has claimed it since it was known so.
@@ -253,12 +252,12 @@ impl Journal {
     #[must_use]
     pub fn writer(&self, writer: WriterId, epoch: Option<WriterEpoch>, highest: SequenceNumber) -> JournalWriter {
         let knowledge = if writer.is_empty() { Knowledge::Unfenced } else { Knowledge::Assumed };
-        JournalWriter::new(self.in_the_name_of(&writer, epoch), writer, epoch, highest, knowledge)
+        JournalWriter::new(self.in_the_name_of(&writer, epoch), highest, SequenceNumber(0), knowledge)
     }
 
-    /// The writer that a claim made.
-    pub(crate) fn claimed_writer(&self, writer: WriterId, epoch: WriterEpoch, highest: SequenceNumber) -> JournalWriter {
-        JournalWriter::new(self.in_the_name_of(&writer, Some(epoch)), writer, Some(epoch), highest, Knowledge::Certain)
+    /// The writer that a claim made; it numbers its events above those that a snapshot has `covered`.
+    pub(crate) fn claimed_writer(&self, writer: &WriterId, claimed: &ClaimReply, covered: SequenceNumber) -> JournalWriter {
+        JournalWriter::new(self.in_the_name_of(writer, Some(claimed.epoch)), claimed.highest, covered, Knowledge::Certain)
     }
 
     /// The same journal, whose deletions and saves of snapshots are made in the name of this writer, and fenced like its writes.

@@ -186,14 +186,13 @@ impl RecoverRequest {
         if arriving.as_ref().is_some_and(|arriving| !arriving.is_whole()) {
             return Err(Failed::Lost("the snapshot ended early".to_owned()).into());
         }
-        let writer = match (writer, claimed) {
-            (None, None) => None,
-            (Some(writer), Some(claimed)) => Some(self.journal.claimed_writer(writer.clone(), claimed.epoch, claimed.highest)),
-            _ => return Err(Error::protocol("a recovery without the claim that was asked for").into()),
-        };
         let snapshot = arriving.map(Arriving::finish);
         let after = snapshot.as_ref().map_or(SequenceNumber(0), |snapshot| snapshot.info.sequence_number);
-        let writer = writer.map(|writer| writer.numbering_above(after));
+        let writer = match (writer, claimed) {
+            (None, None) => None,
+            (Some(writer), Some(claimed)) => Some(self.journal.claimed_writer(writer, &claimed, after)),
+            _ => return Err(Error::protocol("a recovery without the claim that was asked for").into()),
+        };
         // Whatever other reads of the journal may make do with, the rest of this one is as fresh as its beginning.
         let replay = self.journal.clone().at_the_leader().replay(after.0 + 1..=self.to.0).max(self.max);
         let cursor = ReplayCursor::new(replay);

@@ -73,28 +73,16 @@ struct State {
 }
 
 impl JournalWriter {
-    pub(crate) fn new(
-        journal: Journal,
-        writer: WriterId,
-        epoch: Option<WriterEpoch>,
-        highest: SequenceNumber,
-        knowledge: Knowledge,
-    ) -> Self {
-        let target = journal.target();
-        let floor = highest.min(SequenceNumber::MAX);
+    /// The writer in whose name `journal` is. It leaves out the numbers that a snapshot has `covered`: a recovery from that would skip their
+    /// events (contract 1.2).
+    pub(crate) fn new(journal: Journal, highest: SequenceNumber, covered: SequenceNumber, knowledge: Knowledge) -> Self {
+        let (target, (writer, epoch)) = (journal.target(), journal.identity());
+        let floor = highest.max(covered).min(SequenceNumber::MAX);
         let window = Window::new(SequenceNumber(floor.0 + 1), knowledge);
         let state = Mutex::new(State { window, route: None, recovering: None, runtime: None, retry: None });
         let resuming = journal.new_writer_id();
         let core = Arc::new(Core { journal, writer, epoch, highest, floor, target, state });
         Self { core, resuming, timer: LazyTimer::default() }
-    }
-
-    /// Leaves out the numbers that a snapshot covers, before anything is written: a recovery from it would skip their events (contract 1.2).
-    pub(crate) fn numbering_above(mut self, covered: SequenceNumber) -> Self {
-        let core = Arc::get_mut(&mut self.core).expect("nothing is written yet");
-        core.floor = core.floor.max(covered.min(SequenceNumber::MAX));
-        core.lock().window.begin_at(SequenceNumber(core.floor.0 + 1));
-        self
     }
 
     /// The journal.
@@ -222,11 +210,9 @@ impl JournalWriter {
         let Core { journal, writer, epoch, highest, floor, .. } = &*self.core;
         // Only a snapshot keeps numbers from being used: the highest number that it was made with may have been assumed, and wrong.
         let covered = if floor > highest { *floor } else { SequenceNumber(0) };
-        let resumed = journal.claim_after(writer, *epoch, *highest, self.resuming.clone()).await?.numbering_above(covered);
-        let highest = resumed.submitted();
-        self.core = resumed.core;
-        self.resuming = self.core.journal.new_writer_id();
-        Ok(highest)
+        let claimed = journal.claim_after(writer, *epoch, *highest, &self.resuming).await?;
+        *self = journal.claimed_writer(&self.resuming, &claimed, covered);
+        Ok(claimed.highest)
     }
 
     /// Waits for the outcome of every atomic write of a request.

@@ -177,12 +177,6 @@ impl Window {
         Self { entries: VecDeque::new(), ticket_next: 0, next, in_flight: 0, knowledge, is_held: true, ended: None, untold: None }
     }
 
-    /// Begins with another number than it was made with.
-    pub(crate) fn begin_at(&mut self, next: SequenceNumber) {
-        debug_assert_eq!(self.ticket_next, 0, "no number was given out");
-        self.next = next;
-    }
-
     /// The number that the next event gets; an error if nothing can be written any more, or until the caller is told that a write before
     /// it has failed. Where nobody can ask for that outcome any more, this error tells of it.
     pub(crate) fn next(&mut self) -> Result<SequenceNumber, Error> {
