@@ -143,8 +143,8 @@ impl Journal {
     /// Makes the caller the journal's writer, under a new random name: everybody before is fenced for ever.
     ///
     /// # Errors
-    /// [`Error::EpochMoved`] if others claim it again and again at the same time; [`Error::Unknown`], after which it is best to
-    /// claim again.
+    /// [`Error::EpochMoved`] if others claim it again and again at the same time; [`Error::Unknown`] or [`Error::Forgotten`], after
+    /// which it is best to claim again.
     pub async fn claim(&self) -> Result<JournalWriter, Error> {
         self.claim_as(self.new_writer_id()).await
     }
@@ -158,9 +158,12 @@ impl Journal {
         let mut tries = 0;
         loop {
             let known = self.read_at_the_leader(deadline).await?;
-            match self.send_claim(&known, &writer, deadline).await {
+            let mut may_be_granted = false;
+            match self.send_claim(&known, &writer, &mut may_be_granted, deadline).await {
                 Ok(claimed) => return Ok(self.claimed_writer(&writer, &claimed, SequenceNumber(0))),
                 Err(Error::EpochMoved { .. }) if tries < CLAIM_TRIES_MAX => tries += 1,
+                // So many have claimed it since the read that this could be a late try of one that was granted. It is the first one.
+                Err(Error::Forgotten) if !may_be_granted && tries < CLAIM_TRIES_MAX => tries += 1,
                 Err(error) => return Err(error),
             }
         }
@@ -234,7 +237,7 @@ impl Journal {
 
     /// Claims the journal, only if nobody else has claimed it since it was known so.
     async fn claim_as_known(&self, known: &HighestReply, writer: &WriterId, deadline: Instant) -> Result<ClaimReply, Error> {
-        self.send_claim(known, writer, deadline).await.map_err(|error| match error {
+        self.send_claim(known, writer, &mut false, deadline).await.map_err(|error| match error {
             Error::EpochMoved { epoch, writer } => Error::Fenced { epoch, writer, highest: known.highest },
             error => error,
         })
@@ -318,10 +321,16 @@ impl Journal {
         Request { target: self.target(), kind, body: message.encode_to_vec().into(), deadline }
     }
 
-    async fn send_claim(&self, known: &HighestReply, writer: &WriterId, deadline: Instant) -> Result<ClaimReply, Error> {
+    async fn send_claim(
+        &self,
+        known: &HighestReply,
+        writer: &WriterId,
+        may_be_granted: &mut bool,
+        deadline: Instant,
+    ) -> Result<ClaimReply, Error> {
         let claim = Claim { persistence_id: self.persistence_id.clone(), writer: writer.clone(), epoch_read: known.epoch };
         let request = self.command(RequestKind::Claim, &v1::ClaimRequest::from(claim), deadline);
-        match request.call(self.client.router()).await? {
+        match request.call_as_part(self.client.router(), may_be_granted).await? {
             response::Kind::Claim(response) => ClaimReply::try_from(response).map_err(Error::unreadable),
             _ => Err(Error::of_another_kind()),
         }

@@ -94,3 +94,17 @@ async fn a_writer_has_every_number_up_to_the_last_one_and_none_beyond() {
     assert_eq!(writer.append("last").await.unwrap().last, SequenceNumber::MAX);
     assert!(matches!(writer.append("beyond").await, Err(Error::Invalid { .. })));
 }
+
+/// What a claim comes to whose first tries meet these faults.
+async fn claim_behind(faults: Vec<Fault>) -> Result<Option<WriterEpoch>, Error> {
+    let (cluster, mut faults) = (MemoryCairn::new(), faults.into_iter());
+    cluster.inject(move |_| faults.next().unwrap_or(Fault::None));
+    Ok(cluster.client().journal("account")?.claim().await?.epoch())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_that_very_many_have_overtaken_is_made_anew_unless_a_try_of_it_was_lost() {
+    let forgotten = || Fault::Refuse(Box::new(Refusal::Forgotten.into()));
+    assert_eq!(claim_behind(vec![forgotten()]).await, Ok(Some(WriterEpoch(1))));
+    assert_eq!(claim_behind(vec![Fault::LoseRequest, forgotten()]).await, Err(Error::Forgotten));
+}
