@@ -61,7 +61,7 @@ pub enum Error {
         /// What there is too much of.
         what: TooMany,
     },
-    /// Input that no server will take; the message names the field, and the limit if there is one. Nothing was applied.
+    /// Input that was not taken: malformed, or too new for the node. The message names the field, and the limit if there is one. Nothing was applied.
     #[error("invalid: {message}")]
     Invalid {
         /// What is wrong.
@@ -123,6 +123,15 @@ impl Error {
     #[must_use]
     pub fn is_definite(&self) -> bool {
         !matches!(self, Self::Unknown { .. } | Self::Forgotten | Self::Damaged { .. } | Self::Protocol { .. })
+    }
+
+    /// Whether a node has turned one try away, which says nothing of an earlier one; a refusal by the rules is about the command. A try
+    /// is also invalid where it was cut off on its way, or has met an older node; and unavailable where a newer one refuses it for an unknown reason.
+    pub(crate) fn is_of_one_try(&self) -> bool {
+        matches!(
+            self,
+            Self::ReadOnly { .. } | Self::Unsafe { .. } | Self::TooMany { .. } | Self::Invalid { .. } | Self::Unavailable { .. }
+        )
     }
 
     /// The error for a failure that is not worth another try.

@@ -85,10 +85,8 @@ async fn ask_for_members(router: Weak<Router>) {
 
 /// The error of a call whose last try was answered so, after tries of which one may have taken effect.
 pub(crate) fn final_error(failure: &Failure, may_be_applied: bool) -> Error {
-    // This try was refused for a reason that says nothing about the ones before.
-    let is_of_this_try = matches!(failure.reason(), Reason::ReadOnly | Reason::Unsafe | Reason::TooMany);
     match Error::from_failure(failure.clone()) {
-        error if may_be_applied && is_of_this_try => Error::Unknown { message: error.to_string() },
+        error if may_be_applied && error.is_of_one_try() => Error::Unknown { message: error.to_string() },
         error => error,
     }
 }

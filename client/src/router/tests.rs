@@ -63,9 +63,13 @@ async fn an_obstacle_is_told_until_a_round_meets_none() {
 
 #[test]
 fn an_answer_about_its_own_try_says_nothing_of_an_earlier_one() {
-    for (reason, is_of_this_try) in
-        [(Reason::Unsafe, true), (Reason::ReadOnly, true), (Reason::TooMany, true), (Reason::Invalid, false)]
-    {
+    for (reason, is_of_this_try) in [
+        (Reason::Unsafe, true),
+        (Reason::ReadOnly, true),
+        (Reason::TooMany, true),
+        (Reason::Invalid, true),
+        (Reason::Fenced, false),
+    ] {
         let failure = Failure::new(reason, "test");
         assert!(!matches!(final_error(&failure, false), Error::Unknown { .. }));
         assert_eq!(matches!(final_error(&failure, true), Error::Unknown { .. }), is_of_this_try, "{reason:?}");

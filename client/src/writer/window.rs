@@ -353,8 +353,7 @@ impl Window {
 
     /// The first write is refused for good, and with it all that expect it.
     fn refuse(&mut self, error: &Error, outcomes: &mut Outcomes) {
-        // An answer such as "read-only" is about one try, a refusal by the rules is about the write.
-        if matches!(error, Error::ReadOnly { .. } | Error::Invalid { .. } | Error::Unsafe { .. }) {
+        if error.is_of_one_try() {
             return self.take_back_from(0, error, &error.to_string(), outcomes);
         }
         // The journal may yet come to the number that it expects, and an earlier try after that.
