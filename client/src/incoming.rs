@@ -10,7 +10,6 @@ use crate::attempt::Failed;
 use crate::error::Error;
 use crate::flow::Messages;
 use crate::node::Node;
-use crate::retry::Retry;
 use crate::router::{Effect, Router, Target};
 use crate::silence::next_unless_silent;
 
@@ -90,15 +89,13 @@ impl Router {
                 Ok(Err(Incomplete::Failed(failed))) => failed,
                 Err(_) => Failed::Lost(format!("{address} did not send all in time")),
             };
-            // What is gone was superseded while it travelled, and nothing of it was handed out: there is something newer.
-            if let Some(failure) = failed.final_answer().filter(|failure| failure.reason() != Reason::Gone) {
-                return Err(Error::from_failure(failure.clone()));
-            }
             self.note(target, &address, &failed);
-            let retry = retry.get_or_insert_with(|| Retry::new(self.random_u64()));
-            if !retry.wait(&failed, deadline).await {
-                return Err(failed.at_the_deadline(may_be_applied));
-            }
+            let failed = match failed {
+                // It was superseded while it travelled, and nothing of it was handed out: there is something newer.
+                Failed::Answered(gone) if gone.reason() == Reason::Gone => Failed::Lost(gone.message),
+                failed => failed,
+            };
+            self.wait_for_next_try(&failed, effect, &mut may_be_applied, &mut retry, deadline).await?;
         }
     }
 }
