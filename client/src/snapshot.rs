@@ -138,21 +138,37 @@ impl Journal {
         saved
     }
 
-    async fn upload_and_save(&self, mut save: SaveSnapshot, bytes: &Bytes, deadline: Instant) -> Result<SaveReply, Error> {
-        let (mut chunks_there, mut uploads, mut overtaken, mut may_be_saved) = (0, 0, 0, false);
+    async fn upload_and_save(&self, save: SaveSnapshot, bytes: &Bytes, deadline: Instant) -> Result<SaveReply, Error> {
+        let mut may_be_saved = false;
+        self.try_until_saved(save, bytes, &mut may_be_saved, deadline).await.map_err(|error| match error {
+            // These say nothing of a try without an answer: that may still find the number free, or have used the chunks up.
+            Error::Overtaken { .. } | Error::UploadIncomplete { .. } | Error::Unavailable { .. } if may_be_saved => {
+                Error::Unknown { message: error.to_string() }
+            }
+            error => error,
+        })
+    }
+
+    async fn try_until_saved(
+        &self,
+        mut save: SaveSnapshot,
+        bytes: &Bytes,
+        may_be_saved: &mut bool,
+        deadline: Instant,
+    ) -> Result<SaveReply, Error> {
+        let (mut chunks_there, mut uploads, mut overtaken) = (0, 0, 0);
         loop {
             if matches!(save.data, SnapshotData::Uploaded { .. }) {
-                let uploaded = self.upload(&save, bytes, chunks_there, &mut may_be_saved, deadline).await;
-                chunks_there = uploaded.map_err(|error| after_all_tries(error, may_be_saved))?;
+                chunks_there = self.upload(&save, bytes, chunks_there, may_be_saved, deadline).await?;
             }
-            match self.send_save(save.clone(), &mut may_be_saved, deadline).await {
+            match self.send_save(save.clone(), may_be_saved, deadline).await {
                 // The server dropped it in favour of others, or lost it with its leader: what is there is kept.
                 Err(Error::UploadIncomplete { chunks }) if uploads < UPLOAD_TRIES_MAX => {
                     uploads += 1;
                     chunks_there = chunks;
                 }
                 // So many were saved meanwhile that this could be a late try of one that is forgotten. It is the first try of its own.
-                Err(Error::Forgotten) if !may_be_saved => {
+                Err(Error::Forgotten) if !*may_be_saved => {
                     let saves = self.read_at_the_leader(deadline).await?.saves;
                     // Then its id is that of an old snapshot, which no other try changes.
                     if std::mem::replace(&mut save.saves_read, saves) == saves {
@@ -164,7 +180,7 @@ impl Journal {
                     overtaken += 1;
                     save.saves_read = saves;
                 }
-                outcome => return outcome.map_err(|error| after_all_tries(error, may_be_saved)),
+                outcome => return outcome,
             }
         }
     }
@@ -284,8 +300,7 @@ impl Journal {
                 _ => Err(Error::of_another_kind()),
             };
         }
-        let turn = self.client().save_call_turn(self.persistence_id(), request.encoded_len(), deadline).await;
-        let _turn = turn.map_err(|error| if *may_be_saved { Error::Unknown { message: error.to_string() } } else { error })?;
+        let _turn = self.client().save_call_turn(self.persistence_id(), request.encoded_len(), deadline).await?;
         let attempt = tries(request, |node, request| async move { node.snapshots().save(request).await });
         let saved = self.client().router().call_as_part(&self.target(), Effect::Command, may_be_saved, deadline, attempt).await?;
         SaveReply::try_from(saved).map_err(Error::unreadable)
@@ -335,14 +350,6 @@ impl Journal {
             self.tell_transfer(bytes.len().min(index as usize * SNAPSHOT_CHUNK_BYTES_MAX), bytes.len() as u64);
         }
         Ok(count)
-    }
-}
-
-/// What ends a save. These refusals say nothing of a try without an answer: that may still find the number free, or have used the chunks up.
-fn after_all_tries(error: Error, may_be_saved: bool) -> Error {
-    match error {
-        Error::Overtaken { .. } | Error::UploadIncomplete { .. } if may_be_saved => Error::Unknown { message: error.to_string() },
-        error => error,
     }
 }
 
