@@ -54,7 +54,7 @@ pub struct Cairn {
 struct Inner {
     router: Arc<Router>,
     admission: Admission,
-    /// For each shard to which a snapshot has travelled that is too large for a pipeline.
+    /// For each shard to which a snapshot has travelled.
     lanes: Mutex<BTreeMap<ShardId, Lanes>>,
     save_turns: SaveTurns,
 }
@@ -64,7 +64,7 @@ struct Inner {
 struct Lanes {
     /// The turns of those that travel in chunks.
     uploads: Arc<Semaphore>,
-    /// In bytes: those that are one call. Apart, as an upload keeps its turn for long.
+    /// In bytes: those that are one request. Apart, as an upload keeps its turn for long.
     calls: Arc<Semaphore>,
 }
 
@@ -81,7 +81,7 @@ async fn within_half_of_the_time(
 ) -> Result<OwnedSemaphorePermit, Error> {
     match tokio::time::timeout(deadline.saturating_duration_since(Instant::now()) / 2, turn).await {
         Ok(turn) => Ok(turn.expect("never closed")),
-        Err(_) => Err(Error::Unavailable { message: "other large snapshots were on their way all the time".to_owned() }),
+        Err(_) => Err(Error::Unavailable { message: "other snapshots were on their way all the time".to_owned() }),
     }
 }
 
@@ -234,8 +234,9 @@ impl Cairn {
         within_half_of_the_time(turn, deadline).await
     }
 
-    /// The same for a snapshot that is one call of so many bytes: of many at once some would be given up half sent, and begin again.
-    pub(crate) async fn save_call_turn(
+    /// The same for a snapshot that is one request of so many bytes: of many at once some would be given up half sent, and begin again, and
+    /// in the pipeline writes would wait behind them all.
+    pub(crate) async fn save_turn(
         &self,
         persistence_id: &PersistenceId,
         bytes: usize,

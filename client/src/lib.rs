@@ -5,7 +5,7 @@
 //!
 //! What a call promises
 //! - It is tried again, also at other nodes, until its outcome is known or its deadline ends. Every try is the same command, and
-//!   takes effect once. Only a write that has [waited long for room](Builder::in_flight_bytes_max), and a large snapshot, may make way sooner.
+//!   takes effect once. Only a write that has [waited long for room](Builder::in_flight_bytes_max), and a snapshot that has for its turn, may make way sooner.
 //! - At the deadline it ends with [`Error::Unknown`] if it may have taken effect, and with [`Error::Unavailable`] if it certainly
 //!   has not: never with a guess.
 //! - Reads are linearizable unless a weaker freshness is asked for.

@@ -88,7 +88,7 @@ pub(crate) const CLAIM_TRIES_MAX: u32 = 16;
 pub(crate) const LIST_PAGE_JOURNALS: u32 = 1_000;
 /// Snapshots that travel in chunks to one shard at the same time: more would be whole no sooner, and it has room for 64 of all clients.
 pub(crate) const UPLOADS_MAX: usize = 4;
-/// Bytes of snapshots that are one call each, and travel at the same time: 10 Mbit/s carry them within a try. Each shard has its share, as it may
+/// Bytes of snapshots that are one request each, and travel at the same time: 10 Mbit/s carry them within a try. Each shard has its share, as it may
 /// have no leader, and at least what the largest takes.
 pub(crate) const SAVE_CALLS_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Times an upload of a snapshot is begun anew because the server lost it.

@@ -121,7 +121,7 @@ impl Pipeline {
     /// Opens the stream in the background. A request that has no answer after `attempt_timeout` is given up. The stream ends if its node
     /// has said nothing for so long, or says nothing and leads nothing any more: then all its requests go elsewhere.
     pub(crate) fn open(calls: Calls, attempt_timeout: Duration, is_deposed: IsDeposed) -> Self {
-        // Writes are bounded by the bytes in flight that the client admits. The other requests have some kilobytes at most, and are as many as
+        // Writes and saves are bounded by the bytes in flight that the client admits. The other requests are small, and as many as
         // there are callers that wait for one.
         let (queue, submissions) = mpsc::unbounded_channel();
         let waiting = Arc::new(Mutex::new(Waiting::default()));

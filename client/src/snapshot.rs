@@ -67,7 +67,7 @@ pub struct Transfer {
 
 impl Journal {
     /// Saves a snapshot, replacing one at the same number: whole or not at all. One above 512 KiB travels in chunks; of these a client sends
-    /// four at a time to a shard, and the others wait for their turn, for half of their time at most. So do those above 16 KiB, of which 4 MiB are on their way, or 512 KiB to each of many shards.
+    /// four at a time to a shard, and the others wait for their turn, for half of their time at most. So do smaller ones, of which 4 MiB are on their way, or 512 KiB to each of many shards.
     ///
     /// A client saves those of one journal one after the other, in the order of the calls: of several at one number the last one stays. One
     /// that was dropped, or whose outcome is [`Error::Unknown`], may still come behind those after it, but replaces none of them. The chunks of a
@@ -292,15 +292,18 @@ impl Journal {
     }
 
     async fn send_save(&self, save: SaveSnapshot, may_be_saved: &mut bool, deadline: Instant) -> Result<SaveReply, Error> {
+        // It has had its turn as an upload, and would lose its chunks at the end of another queue.
+        let has_turn = matches!(save.data, SnapshotData::Uploaded { .. });
         let request = v1::SaveRequest::from(save);
-        if request.encoded_len() <= PIPELINED_SAVE_BYTES_MAX {
+        let bytes = request.encoded_len();
+        let _turn = if has_turn { None } else { Some(self.client().save_turn(self.persistence_id(), bytes, deadline).await?) };
+        if bytes <= PIPELINED_SAVE_BYTES_MAX {
             let request = self.command(RequestKind::Save, &request, deadline);
             return match request.call_as_part(self.client().router(), may_be_saved).await? {
                 response::Kind::Save(saved) => SaveReply::try_from(saved).map_err(Error::unreadable),
                 _ => Err(Error::of_another_kind()),
             };
         }
-        let _turn = self.client().save_call_turn(self.persistence_id(), request.encoded_len(), deadline).await?;
         let attempt = tries(request, |node, request| async move { node.snapshots().save(request).await });
         let saved = self.client().router().call_as_part(&self.target(), Effect::Command, may_be_saved, deadline, attempt).await?;
         SaveReply::try_from(saved).map_err(Error::unreadable)

@@ -92,3 +92,28 @@ async fn a_try_has_its_time_on_a_link_that_buffers_seconds_of_it() {
         .unwrap();
     assert!(sent.load(Ordering::Relaxed) < 3 << 20, "it is sent once");
 }
+#[tokio::test(start_paused = true)]
+async fn where_more_small_snapshots_are_saved_than_the_link_carries_writes_get_through_and_no_outcome_is_unknown() {
+    let cluster = MemoryCairn::new();
+    let builder = cluster.builder().connector(slow_connector(&cluster, 10_000, Arc::default()));
+    let cairn = builder.deadline(Duration::from_secs(16)).connect().await.unwrap();
+    let payload = Payload { bytes: vec![7; 15 * 1024].into(), ..Payload::default() };
+    // Of which the link carries two in five.
+    let saves = (0..4_000).map(|number| {
+        let journal = cairn.journal(format!("saved-{number}")).unwrap();
+        let snapshot = NewSnapshot { sequence_number: SequenceNumber(1), payload: payload.clone(), ..NewSnapshot::default() };
+        tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_millis(5 * number)).await;
+            journal.save_snapshot(snapshot).await
+        })
+    });
+    let saves = try_join_all(saves.collect::<Vec<_>>());
+    tokio::time::sleep(Duration::from_secs(19)).await;
+    let begun = Instant::now();
+    cairn.write(&first_write(0, Payload::default())).await.unwrap().all_stored().unwrap();
+    assert!(begun.elapsed() < Duration::from_secs(5), "a write has taken {:?}", begun.elapsed());
+    let outcomes = saves.await.unwrap();
+    let saved = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
+    let not_sent = outcomes.iter().filter(|outcome| matches!(outcome, Err(Error::Unavailable { .. }))).count();
+    assert!(saved >= 1_600 && saved + not_sent == outcomes.len(), "{saved} are saved, {not_sent} were not sent");
+}
