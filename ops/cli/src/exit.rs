@@ -36,7 +36,7 @@ Exit codes:
     2  the command line cannot be understood
     3  a setting, a file or a value is wrong; it was not applied
     4  refused by the rules or by a safety check; it was not applied, and trying again is no use
-    5  the cluster did not take it in time; it was not applied, try again
+    5  not taken in time, or others kept getting in between; it was not applied, try again
     6  nobody knows whether it was applied, or still will be: run it again; for `journal append`,
        deletions and `cluster remove` see below first
     7  there is no such snapshot or shard

@@ -71,14 +71,12 @@ fn exit_of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
 fn exit_of_client(error: &Error) -> Exit {
     match error {
         Error::Invalid { .. } => Exit::Input,
-        Error::Conflict { .. }
-        | Error::Fenced { .. }
+        Error::Conflict { .. } | Error::Fenced { .. } | Error::TooMany { .. } | Error::Unsafe { .. } => Exit::Refused,
+        Error::Unavailable { .. }
+        | Error::ReadOnly { .. }
         | Error::EpochMoved { .. }
         | Error::Overtaken { .. }
-        | Error::UploadIncomplete { .. }
-        | Error::TooMany { .. }
-        | Error::Unsafe { .. } => Exit::Refused,
-        Error::Unavailable { .. } | Error::ReadOnly { .. } => Exit::Unavailable,
+        | Error::UploadIncomplete { .. } => Exit::Unavailable,
         Error::Unknown { .. } | Error::Forgotten | Error::Protocol { .. } => Exit::Unknown,
         Error::NotFound { .. } => Exit::NotFound,
         Error::Gone { .. } | Error::Damaged { .. } => Exit::Damaged,
@@ -90,6 +88,7 @@ fn exit_of_client(error: &Error) -> Exit {
 #[cfg(test)]
 mod tests {
     use anyhow::anyhow;
+    use cairn_machine::{SaveNumber, WriterEpoch, WriterId};
 
     use super::*;
 
@@ -114,6 +113,9 @@ mod tests {
         check(Error::Unknown { message: message() }, Exit::Unknown);
         check(Error::Forgotten, Exit::Unknown);
         check(Error::Unavailable { message: message() }, Exit::Unavailable);
+        check(Error::EpochMoved { epoch: WriterEpoch(1), writer: WriterId::default() }, Exit::Unavailable);
+        check(Error::Overtaken { saves: SaveNumber(1) }, Exit::Unavailable);
+        check(Error::UploadIncomplete { chunks: 1 }, Exit::Unavailable);
         check(Error::Unsafe { message: message() }, Exit::Refused);
         check(Error::Invalid { message: message() }, Exit::Input);
         check(Error::Damaged { message: message() }, Exit::Damaged);
