@@ -10,8 +10,7 @@ use crate::output::Format;
 /// Where the nodes of `cairn dev` listen for clients.
 const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
 
-/// As `--deadline` has it.
-const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
+const DEFAULT_DEADLINE: &str = "30s";
 
 /// What all commands share.
 #[derive(Clone, Debug, Args)]
@@ -47,7 +46,7 @@ pub struct Shared {
         global = true,
         env = "CAIRN_DEADLINE",
         value_parser = humantime::parse_duration,
-        default_value = "30s",
+        default_value = DEFAULT_DEADLINE,
         value_name = "DURATION",
         help_heading = "Common options"
     )]
@@ -60,10 +59,15 @@ fn trimmed(endpoint: &str) -> Result<String, Infallible> {
     Ok(endpoint.trim().to_owned())
 }
 
+/// What `--deadline` is unless it is given.
+pub fn default_deadline() -> Duration {
+    humantime::parse_duration(DEFAULT_DEADLINE).expect("it is a duration")
+}
+
 impl Shared {
     /// The time of a step: this part of the deadline, and no less than of the default one.
     pub fn part_of_deadline(&self, part: u32) -> Duration {
-        self.deadline.max(DEFAULT_DEADLINE) / part
+        self.deadline.max(default_deadline()) / part
     }
 
     /// Where the cluster should be, for whoever does not find it there.

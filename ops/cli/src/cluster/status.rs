@@ -12,11 +12,10 @@ use serde::Serialize;
 use crate::exit::{Exit, Stop};
 use crate::node_client::NodeClient;
 use crate::output::{Format, Row, line, remark};
-use crate::shared::Shared;
+use crate::shared::{Shared, default_deadline};
 
-/// How long one node may take: a node that is down must not hold up the picture.
-const NODE_DEADLINE: Duration = Duration::from_millis(1_500);
-/// Where the picture is what was asked for, a node has this part of the deadline: by default just as long.
+/// One node may take this part of the default deadline: one that is down must not hold up the picture. Where the picture is what was asked
+/// for, it is that of a longer deadline, too.
 const NODE_PART: u32 = 20;
 
 /// The cluster as its nodes tell it.
@@ -199,7 +198,7 @@ pub async fn shards(shared: &Shared) -> Vec<ShardView> {
 
 /// How long one node may take.
 pub fn node_deadline(shared: &Shared) -> Duration {
-    shared.deadline.min(NODE_DEADLINE)
+    shared.deadline.min(default_deadline() / NODE_PART)
 }
 
 /// The first answer of an endpoint that is part of a cluster, else of any. Each has so long.
