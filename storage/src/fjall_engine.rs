@@ -233,19 +233,14 @@ impl FjallEngine {
     /// it cannot go aside: [`ASIDE_MAX`] are there already, or it is on a disk of its own.
     pub fn open_or_renew(dir: &Path, settings: FjallSettings) -> Result<(Self, Option<Renewed>), EngineError> {
         let (place, reason) = match Self::open(dir, settings.clone()) {
-            Ok(engine) => return Ok((engine, None)),
             Err(EngineError::Damaged { place, reason }) => (place, reason),
-            Err(error) => return Err(error),
+            opened => return opened.map(|engine| (engine, None)),
         };
-        let (damage, aside) = match put_aside(dir) {
-            Ok(aside) => (EngineError::Damaged { place, reason }, aside),
-            Err(error) => {
-                return Err(EngineError::Damaged { place, reason: format!("{reason}; and it cannot be put aside: {error}") });
-            }
-        };
+        let damage = |reason| EngineError::Damaged { place: place.clone(), reason };
+        let aside = put_aside(dir).map_err(|error| damage(format!("{reason}; and it cannot be put aside: {error}")))?;
         // The new name is made durable with that of the new database: both are in the same folder.
         let renewed = Self { is_renewed: true, ..Self::open(dir, settings)? };
-        Ok((renewed, Some(Renewed { damage, aside })))
+        Ok((renewed, Some(Renewed { damage: damage(reason), aside })))
     }
 
     fn open_table(&self, name: &str) -> Result<FjallTable, EngineError> {
