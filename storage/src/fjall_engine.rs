@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
 use bytes::Bytes;
 use fjall::config::{BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy};
@@ -23,7 +23,7 @@ use crate::engine::{Ascending, Compaction, Engine, EngineError, Manner, Order, R
 use crate::fs::parent;
 use merging::Merger;
 use room::{FREE_BYTES_MIN, Room};
-use suspicion::{Failure, Suspicion};
+use suspicion::{Failure, FirstFailure, Suspicion};
 use unread::{Obstacle, is_bad_sector};
 use write_back::WriteBack;
 
@@ -133,8 +133,7 @@ struct Shared {
     /// The folders of the tables that were dropped. fjall knows that too, behind a lock that it holds while it syncs.
     dropped: Mutex<BTreeSet<PathBuf>>,
     suspicion: Suspicion,
-    /// A bad checksum that a compaction or a sweep has met: from then on the tables are as behind a merge that has failed.
-    damage: OnceLock<EngineError>,
+    first_failure: Arc<FirstFailure>,
 }
 
 impl Shared {
@@ -198,7 +197,8 @@ impl FjallEngine {
         sync_dir(parent(dir))?;
         suspicion.clear();
         let room = Arc::new(Room::of_disk());
-        let merger = Merger::start(database.clone(), Arc::clone(&room));
+        let first_failure = Arc::default();
+        let merger = Merger::start(database.clone(), Arc::clone(&room), Arc::clone(&first_failure));
         let shared = Arc::new(Shared {
             tables_dir,
             room,
@@ -206,7 +206,7 @@ impl FjallEngine {
             compacting: Mutex::new(()),
             dropped: Mutex::default(),
             suspicion,
-            damage: OnceLock::new(),
+            first_failure,
         });
         let merger = Arc::new(merger.map_err(|error| EngineError::Unopenable { place: place(), reason: error.to_string() })?);
         Ok(Self { database, settings, shared, merger, is_renewed: false })
@@ -379,8 +379,10 @@ impl FjallTable {
     /// Fails if a background merge has failed before, one of ours or of fjall's worker: nothing is merged then, and fjall says so only to
     /// its own writes, behind any ingestion.
     fn check_with_fjall(&self) -> Result<(), EngineError> {
-        self.check()?;
-        self.database.persist(PersistMode::Buffer).map_err(self.shared.failed(MERGE))
+        if let Err(error) = self.database.persist(PersistMode::Buffer) {
+            self.shared.first_failure.note(MERGE, error);
+        }
+        self.check()
     }
 
     fn values_dir(&self) -> PathBuf {
@@ -462,8 +464,7 @@ impl Table for FjallTable {
     }
 
     fn check(&self) -> Result<(), EngineError> {
-        self.shared.damage.get().cloned().map_or(Ok(()), Err)?;
-        self.merger.failure().map_or(Ok(()), |failure| Err(self.shared.judge(MERGE, failure)))
+        self.shared.first_failure.get().map_or(Ok(()), |(operation, failure)| Err(self.shared.judge(operation, failure)))
     }
 
     fn scrub(&self, draw: usize) -> Scrub {

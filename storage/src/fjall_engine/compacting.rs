@@ -25,6 +25,7 @@ use super::merging::{is_left_to_us, levels_of};
 use super::moving::{self, Files, Moves};
 use super::room::{Estimate, FREE_BYTES_MIN, StaleFile, small_files, stale_files};
 use super::small_files::small_file_bytes;
+use super::suspicion::Failure;
 use super::{FjallTable, NO_KEY};
 use crate::engine::{Compaction, EngineError, Table};
 use crate::fs;
@@ -60,10 +61,9 @@ pub(super) fn compact(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> Resul
 ///
 /// Damage postpones it, and is told by [`Table::check`] and the next ingestion: a node without a quorum is to be read for as long as that goes.
 pub(super) fn in_turn(table: &FjallTable, passes: impl FnOnce() -> fjall::Result<Compaction>) -> Result<Compaction, EngineError> {
-    if let Err(failure) = table.check() {
+    if let Err(failure) = table.check_with_fjall() {
         return Ok(postponed(&failure.to_string()));
     }
-    table.check_with_fjall()?;
     let _turn = match table.shared.compacting.try_lock() {
         Ok(turn) => turn,
         Err(TryLockError::WouldBlock) => return Ok(Compaction::NotItsTurn),
@@ -80,7 +80,10 @@ pub(super) fn in_turn(table: &FjallTable, passes: impl FnOnce() -> fjall::Result
         }
         Err(error @ Error::Storage(LsmError::ChecksumMismatch { .. })) => {
             tracing::error!(%error, "a compaction has met damage");
-            Ok(postponed(&table.shared.damage.get_or_init(|| table.shared.judge("compact", error.into())).to_string()))
+            let damage = Failure::from(error);
+            table.shared.first_failure.note("compact", damage.clone());
+            // Also where it is not the first: the next start is to look at every file.
+            Ok(postponed(&table.shared.judge("compact", damage).to_string()))
         }
         outcome => outcome.map_err(table.shared.failed("compact")),
     }

@@ -13,7 +13,7 @@
 //! - One merge of the thread at a time, and tables take turns.
 //! - None of them touches a level that is lent.
 //! - None begins without [room](super::room). The levels above are merged meanwhile, and it is looked at again until there is some.
-//! - After one has failed there is none any more, and [`Merger::failure`] says how.
+//! - After one has failed there is none any more, and the [`FirstFailure`] says how.
 //! - A table that was made with another strategy is left to fjall's worker.
 
 use std::collections::VecDeque;
@@ -27,12 +27,13 @@ use std::time::Duration;
 use fjall::{AbstractTree, Database, Keyspace};
 use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
 
+use super::MERGE;
 use super::dropping::close_files;
 use super::levels::{FILE_BYTES, LEVELS, Levels, Merge};
 use super::moving::{self, Files, Moves};
 use super::room::Room;
 use super::small_files::joined;
-use super::suspicion::Failure;
+use super::suspicion::FirstFailure;
 
 /// More bytes than any level has.
 const NEVER_BYTES: f32 = 1e18;
@@ -86,7 +87,6 @@ struct State {
     /// The table of a [`Loan`], and the uppermost level of that.
     lent: Option<(PathBuf, usize)>,
     is_stopped: bool,
-    failure: Option<Failure>,
 }
 
 impl State {
@@ -127,10 +127,11 @@ impl Drop for Loan<'_> {
 
 impl Merger {
     /// Starts the thread, with the priority of this one.
-    pub(super) fn start(database: Database, room: Arc<Room>) -> std::io::Result<Self> {
+    pub(super) fn start(database: Database, room: Arc<Room>, first_failure: Arc<FirstFailure>) -> std::io::Result<Self> {
         let queue = Arc::new(Queue { room, state: Mutex::default(), changed: Condvar::new() });
         let served = Arc::clone(&queue);
-        let thread = std::thread::Builder::new().name("cairn-merges".to_owned()).spawn(move || served.serve(&database))?;
+        let thread =
+            std::thread::Builder::new().name("cairn-merges".to_owned()).spawn(move || served.serve(&database, &first_failure))?;
         Ok(Self { queue, thread: Some(thread) })
     }
 
@@ -184,11 +185,6 @@ impl Merger {
         state.postponed.retain(|postponed| postponed.path() != table.path());
     }
 
-    /// How a merge has failed, if one has.
-    pub(super) fn failure(&self) -> Option<Failure> {
-        self.queue.lock().failure.clone()
-    }
-
     /// Begins no merge any more.
     pub(super) fn stop(&self) {
         self.queue.lock().is_stopped = true;
@@ -240,7 +236,7 @@ impl Queue {
         self.changed.notify_all();
     }
 
-    fn serve(&self, database: &Database) {
+    fn serve(&self, database: &Database, first_failure: &FirstFailure) {
         let served = catch_unwind(AssertUnwindSafe(|| {
             while let Some((table, lent)) = self.next() {
                 match merge_once(database, &self.room, &table, lent)? {
@@ -253,16 +249,15 @@ impl Queue {
             }
             Ok::<_, lsm_tree::Error>(())
         }));
-        let error = match served {
-            Ok(Ok(())) => None,
+        match served {
+            Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::error!(%error, "a merge of the tables failed");
-                Some(fjall::Error::Storage(error))
+                first_failure.note(MERGE, fjall::Error::Storage(error));
             }
             // A panic has been told where it happened.
-            Err(_) => Some(fjall::Error::Poisoned),
-        };
-        self.lock().failure = error.map(Failure::from);
+            Err(_) => first_failure.note(MERGE, fjall::Error::Poisoned),
+        }
         self.leave_the_table();
     }
 }

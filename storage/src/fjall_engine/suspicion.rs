@@ -6,6 +6,7 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use super::compacting::is_full_disk;
 
@@ -22,6 +23,21 @@ impl From<fjall::Error> for Failure {
     fn from(error: fjall::Error) -> Self {
         let is_told = !matches!(error, fjall::Error::Poisoned);
         Self { reason: error.to_string(), is_full_disk: is_told.then(|| is_full_disk(&error)) }
+    }
+}
+
+/// The first merge that has failed, or compaction that has met a bad checksum: from then on nothing is ingested or compacted.
+#[derive(Default)]
+pub(super) struct FirstFailure(OnceLock<(&'static str, Failure)>);
+
+impl FirstFailure {
+    pub fn note(&self, operation: &'static str, failure: impl Into<Failure>) {
+        self.0.get_or_init(|| (operation, failure.into()));
+    }
+
+    /// With the name of what has failed.
+    pub fn get(&self) -> Option<(&'static str, Failure)> {
+        self.0.get().cloned()
     }
 }
 

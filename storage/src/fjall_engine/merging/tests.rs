@@ -370,7 +370,7 @@ async fn after_a_merge_that_failed_nothing_is_ingested() {
         std::fs::remove_file(file.expect("lists").path()).expect("is removed");
     }
     bench.ingest(0..10, |_| false);
-    bench.until("it fails", |bench| bench.engine.merger.failure().is_some()).await;
+    bench.until("it fails", |bench| bench.engine.shared.first_failure.get().is_some()).await;
     let failed = bench.table.check().expect_err("it has failed");
     assert!(failed.to_string().contains("NotFound"), "it says how: {failed}");
     let refused = bench.table.ingest(&mut std::iter::empty()).expect_err("it is refused");
