@@ -13,6 +13,7 @@
 
 mod applied;
 mod applying;
+mod caches;
 mod chunk_cache;
 mod compacting;
 mod error;
@@ -35,9 +36,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use cairn_machine::{
-    Batch, Decision, PersistenceId, Position, Reply, SaveId, ShardId, ShardState, Slice, Timestamp, apply_batch_by,
-};
+use cairn_machine::{Batch, Decision, Position, Reply, SaveId, ShardId, ShardState, Timestamp, apply_batch_by};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
@@ -48,9 +47,7 @@ use crate::keys::meta::{Membership, Meta};
 use crate::memtable::Seeded;
 use crate::reads::Reads;
 use applying::{Loaded, plan};
-use chunk_cache::ChunkCache;
 use joining::Joining;
-use journal_cache::JournalCache;
 use mass_deletion::MassDeletion;
 use observers::Observers;
 use read::queue::ReadQueue;
@@ -74,10 +71,6 @@ pub(crate) use run::chunk_rows;
 
 /// Frozen memtables that may wait for their flush; apply waits when one more would be needed.
 const FROZEN_MAX: usize = 2;
-/// Journals whose names readers by position find in memory: some megabytes.
-const NAMES_CACHED_MAX: u64 = 64 * 1024;
-/// Journals whose slices they find there, six bytes each. Each reader of some slices asks for those of all journals.
-const SLICES_CACHED_MAX: u64 = 1024 * 1024;
 
 /// A change of membership, as consensus encodes it: opaque here.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,9 +143,6 @@ pub(crate) struct Inner {
     failure: watch::Sender<Option<TablesError>>,
     durable: Option<watch::Receiver<Option<u64>>>,
     observers: Observers,
-    pub(crate) chunk_cache: ChunkCache,
-    names: JournalCache<PersistenceId, NAMES_CACHED_MAX>,
-    slices: JournalCache<Slice, SLICES_CACHED_MAX>,
     reclaim: Mutex<reclaiming::Queue>,
     mass_deletion: Mutex<MassDeletion>,
     damages: AtomicU64,
@@ -198,7 +188,7 @@ impl Tables {
         let newest = newest_position(&opened.meta.shard);
         let seed = Seeded(settings.hash_seed);
         let joining = Joining::new(settings.hash_seed, newest);
-        let state = State::new(opened.table, opened.generation, opened.meta, seed, settings.cached_heads_max);
+        let state = State::new(opened.table, opened.generation, opened.meta, &settings);
         let inner = Arc::new(Inner {
             shard,
             opened_bytes,
@@ -216,9 +206,6 @@ impl Tables {
             failure: watch::Sender::new(None),
             durable,
             observers: Observers::new(newest, settings.subscriptions_max, seed),
-            chunk_cache: ChunkCache::new(seed, settings.chunk_cache_bytes_max),
-            names: JournalCache::new(),
-            slices: JournalCache::new(),
             reclaim: Mutex::new(reclaiming::Queue::new(opened.removals, opened.rows_removed, joining)),
             mass_deletion: Mutex::new(MassDeletion::new(settings.mass_deletion_events_min, Instant::now())),
             damages: AtomicU64::new(0),
@@ -431,12 +418,10 @@ impl Inner {
         let removals = generations::read_removals(&*table)?;
         let progress = Progress { applied: meta.applied, flushed: meta.applied };
         let newest = newest_position(&meta.shard);
-        let seed = Seeded(self.settings.hash_seed);
-        let new = State::new(table, generation, meta, seed, self.settings.cached_heads_max);
+        let new = State::new(table, generation, meta, &self.settings);
         let old = std::mem::replace(&mut *self.state_mut(), new);
         // What was installed holds nothing that was removed.
         *self.reclaim() = reclaiming::Queue::new(removals, 0, Joining::new(self.settings.hash_seed, newest));
-        self.chunk_cache.clear();
         // In this order: who has waited for an entry asks for the newest position next.
         self.observers.advance(newest, &[]);
         self.progress.send_replace(progress);

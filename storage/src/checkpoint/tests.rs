@@ -256,6 +256,22 @@ async fn tables_go_on_from_an_installed_checkpoint() {
     check(&tables, &world.model).await;
 }
 
+/// As a replica that differs is mended, unnoticed.
+#[tokio::test]
+async fn what_readers_have_found_in_tables_of_another_history_goes_with_them() {
+    let mut differing = World::new(Place::memory(), small(usize::MAX)).await;
+    for name in ["x", "y", "z"] {
+        differing.append(name, 1).await;
+    }
+    differing.flush().await;
+    differing.check().await;
+    let world = furnished(Place::memory(), small(4_000)).await;
+    let whole = frames(&world.tables().checkpoint().await.expect("is made")).await;
+    let tables = differing.tables();
+    tables.switch(install(tables, &whole).await.expect("is whole")).await.expect("switches");
+    check(tables, &world.model).await;
+}
+
 /// The bytes of a checkpoint as the first version of the format made them.
 const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/checkpoint-v1.txt");
 

@@ -73,13 +73,6 @@ impl ChunkCache {
         Some(write)
     }
 
-    /// Another generation has other chunks.
-    pub(crate) fn clear(&self) {
-        let mut kept = self.kept();
-        kept.chunks.clear();
-        kept.bytes = 0;
-    }
-
     fn kept(&self) -> MutexGuard<'_, Kept> {
         self.kept.lock().expect("nobody panics while holding it")
     }
@@ -164,10 +157,7 @@ mod tests {
         for journal in 1..=10 {
             cache.take_from(chunk(journal, 5), SequenceNumber(5));
         }
-        let found = || (1..=10).filter_map(|journal| cache.take(JournalId(journal), SequenceNumber(5))).count();
-        assert_eq!(found(), 3);
-        cache.clear();
-        assert_eq!(found(), 0);
+        assert_eq!((1..=10).filter_map(|journal| cache.take(JournalId(journal), SequenceNumber(5))).count(), 3);
     }
 
     #[test]

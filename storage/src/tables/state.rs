@@ -15,6 +15,8 @@ use cairn_machine::{
 };
 use tokio::time::Instant;
 
+use super::TablesSettings;
+use super::caches::Caches;
 use super::head_cache::HeadCache;
 use crate::engine::Table;
 use crate::entry::EntryId;
@@ -32,6 +34,8 @@ pub(crate) struct Frozen {
 pub(crate) struct State {
     pub(crate) table: Arc<dyn Table>,
     pub(crate) generation: u64,
+    /// Of this table: readers take both together.
+    pub(crate) caches: Arc<Caches>,
     pub(crate) seed: Seeded,
     pub(crate) active: Memtable,
     /// What was drawn for its size.
@@ -46,11 +50,12 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(crate) fn new(table: Arc<dyn Table>, generation: u64, meta: Meta, seed: Seeded, cached_heads_max: usize) -> Self {
-        let flushed = meta.applied;
+    pub(crate) fn new(table: Arc<dyn Table>, generation: u64, meta: Meta, settings: &TablesSettings) -> Self {
+        let (seed, flushed) = (Seeded(settings.hash_seed), meta.applied);
+        let caches = Arc::new(Caches::new(seed, settings.chunk_cache_bytes_max));
         let active = Memtable::new(seed);
-        let (frozen, cached) = (VecDeque::new(), HeadCache::new(seed, cached_heads_max));
-        Self { table, generation, seed, active, draw: seed.0, frozen, cached, meta, flushed, removals: None }
+        let (frozen, cached) = (VecDeque::new(), HeadCache::new(seed, settings.cached_heads_max));
+        Self { table, generation, caches, seed, active, draw: seed.0, frozen, cached, meta, flushed, removals: None }
     }
 
     /// The last entry that is in the engine, or on its way there.
@@ -177,7 +182,12 @@ mod tests {
         const BYTES_MAX: usize = 1_000;
         let full_at = |seed| {
             let table = MemoryEngine::open(MemoryDisk::new()).open("t").expect("opens");
-            let mut state = State::new(table, 1, Meta::default(), Seeded(seed), 1);
+            let mut state = State::new(
+                table,
+                1,
+                Meta::default(),
+                &TablesSettings { hash_seed: seed, cached_heads_max: 1, ..TablesSettings::default() },
+            );
             let is_full = move |_: &usize| {
                 state.active.bytes += 1;
                 if state.has_room(BYTES_MAX) {

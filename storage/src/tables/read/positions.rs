@@ -156,7 +156,7 @@ impl Inner {
         if step.wanted.first().is_some_and(|first| end.0 - first.position.0 > STEP_ROWS as u64) {
             return Ok(None);
         }
-        keep_slices(self, &mut step.wanted, read.slices, |journal| name_in_memory(&state, journal))?;
+        keep_slices(&state.caches, &mut step.wanted, read.slices, |journal| name_in_memory(&state, journal))?;
         if bytes_in_memory(&state, &step.wanted) > NEWEST_BYTES_MAX {
             return Ok(None);
         }
@@ -170,15 +170,18 @@ impl Inner {
         index: Index<'_>,
         read: PositionsRead,
     ) -> Result<PositionsPage<Events>, TablesError> {
-        let table = self.table();
-        let mut page = Page::new(index, read, self.state().shard().next_position);
-        let mut finder = Finder::new(self, &*table, index, read.include_deleted);
+        let (table, caches, end) = {
+            let state = self.state();
+            (Arc::clone(&state.table), Arc::clone(&state.caches), state.shard().next_position)
+        };
+        let mut page = Page::new(index, read, end);
+        let mut finder = Finder::new(self, &*table, &caches, index, read.include_deleted);
         let mut looked_at = 0;
         while !page.is_done() && looked_at < LOOKED_AT_MAX {
             let mut step = index.step(self, &*table, page.next())?;
             looked_at += step.wanted.len();
             step.wanted.retain(|wanted| !wanted.is_removed());
-            keep_slices(self, &mut step.wanted, read.slices, |journal| {
+            keep_slices(&caches, &mut step.wanted, read.slices, |journal| {
                 finder.name(journal).inspect(|_| self.reads.note_look_up())
             })?;
             page.fill(&step, |wanted| finder.find(wanted).inspect(|_| self.reads.note_look_up()))?;
@@ -203,7 +206,8 @@ mod tests {
         let inner = Arc::clone(&world.tables().inner);
         let table = inner.table();
         let wanted = Index::Positions.step(&inner, &*table, Position(1)).expect("reads").wanted;
-        let mut finder = Finder::new(&inner, &*table, Index::Positions, false);
+        let caches = Arc::clone(&inner.state().caches);
+        let mut finder = Finder::new(&inner, &*table, &caches, Index::Positions, false);
         assert!(finder.find(&wanted[0]).expect("reads").is_some());
         world.apply(vec![delete("a", 2, true)]).await;
         world.flush().await;

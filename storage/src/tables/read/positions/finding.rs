@@ -12,6 +12,7 @@ use crate::keys::position::WriteRef;
 use crate::keys::{chunk, name};
 use crate::memtable::Seeded;
 use crate::tables::applying::{read_chunk, read_head};
+use crate::tables::caches::Caches;
 use crate::tables::read::{Watermarks, after};
 use crate::tables::state::State;
 use crate::tables::{Inner, TablesError};
@@ -28,20 +29,20 @@ pub(super) struct Found {
 
 /// Keeps what is of journals in these slices, both inclusive; none: all.
 pub(super) fn keep_slices(
-    inner: &Inner,
+    caches: &Caches,
     wanted: &mut Vec<WriteRef>,
     slices: Option<(u16, u16)>,
     name_of: impl Fn(JournalId) -> Result<PersistenceId, TablesError>,
 ) -> Result<(), TablesError> {
     let Some((first, last)) = slices else { return Ok(()) };
-    let mut cached = inner.slices.lock();
+    let mut cached = caches.slices.lock();
     for write in std::mem::take(wanted) {
         let slice = match cached.get(write.journal) {
             Some(slice) => *slice,
             None => {
                 drop(cached);
                 let slice = Slice::of(&name_of(write.journal)?);
-                cached = inner.slices.lock();
+                cached = caches.slices.lock();
                 cached.put(write.journal, slice);
                 slice
             }
@@ -94,8 +95,14 @@ struct Journal {
 }
 
 impl<'a> Finder<'a> {
-    pub(super) fn new(inner: &'a Inner, table: &'a dyn Table, index: Index<'_>, include_deleted: bool) -> Self {
-        let sources = Sources { inner, table, is_tagged: matches!(index, Index::Tag(_)) };
+    pub(super) fn new(
+        inner: &'a Inner,
+        table: &'a dyn Table,
+        caches: &'a Caches,
+        index: Index<'_>,
+        include_deleted: bool,
+    ) -> Self {
+        let sources = Sources { inner, table, caches, is_tagged: matches!(index, Index::Tag(_)) };
         Self { sources, include_deleted, journals: HashMap::with_hasher(Seeded(inner.settings.hash_seed)) }
     }
 
@@ -128,6 +135,7 @@ impl<'a> Finder<'a> {
 struct Sources<'a> {
     inner: &'a Inner,
     table: &'a dyn Table,
+    caches: &'a Caches,
     /// Whether every write that is looked for has tags.
     is_tagged: bool,
 }
@@ -139,7 +147,7 @@ impl Sources<'_> {
     }
 
     fn name(&self, journal: JournalId) -> Result<PersistenceId, TablesError> {
-        if let Some(persistence_id) = self.inner.names.lock().get(journal) {
+        if let Some(persistence_id) = self.caches.names.lock().get(journal) {
             return Ok(persistence_id.clone());
         }
         if let Some((persistence_id, _)) = self.inner.state().journal(journal) {
@@ -147,7 +155,7 @@ impl Sources<'_> {
         }
         let persistence_id = name::decode(&self.table.get(&name::key(journal))?.ok_or_else(|| nameless(journal))?)?;
         if persistence_id.as_bytes().len() <= CACHED_NAME_BYTES_MAX {
-            self.inner.names.lock().put(journal, persistence_id.clone());
+            self.caches.names.lock().put(journal, persistence_id.clone());
         }
         Ok(persistence_id)
     }
@@ -188,7 +196,7 @@ impl Sources<'_> {
 
     /// The first write in the engine that ends at `sought` or behind it.
     fn write_from(&self, wanted: &WriteRef, sought: SequenceNumber) -> Result<Option<StoredWrite>, TablesError> {
-        if let Some(write) = self.inner.chunk_cache.take(wanted.journal, sought) {
+        if let Some(write) = self.caches.chunks.take(wanted.journal, sought) {
             return Ok(Some(write));
         }
         let guessed = if sought == wanted.first { self.chunk_ending_with(wanted)? } else { None };
@@ -196,7 +204,7 @@ impl Sources<'_> {
             Some(chunk) => Some(chunk),
             None => read_chunk(self.table, wanted.journal, sought)?,
         };
-        Ok(chunk.and_then(|chunk| self.inner.chunk_cache.take_from(chunk, sought)))
+        Ok(chunk.and_then(|chunk| self.caches.chunks.take_from(chunk, sought)))
     }
 
     /// Where many journals take turns most chunks hold one write, so that their keys are known. A search would look into every run.
