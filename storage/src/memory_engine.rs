@@ -81,7 +81,7 @@ impl MemoryDisk {
         self.0.is_merging_held_up.store(is_held_up, Ordering::SeqCst);
     }
 
-    /// From now on its tables say that a merge has failed.
+    /// From now on its tables say that a merge has failed, and ingest nothing.
     pub fn fail_a_merge(&self) {
         self.0.has_merge_failed.store(true, Ordering::SeqCst);
     }
@@ -195,6 +195,7 @@ impl TableView for MemoryTable {
 
 impl Table for MemoryTable {
     fn ingest_in(&self, _: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+        self.check()?;
         let mut ascending = Ascending::default();
         let run: Vec<RunRow> = run.map(|row| ascending.check(&row.0).map(|()| row)).collect::<Result<_, _>>()?;
         if run.is_empty() {

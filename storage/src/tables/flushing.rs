@@ -287,14 +287,20 @@ impl Inner {
         }
     }
 
-    /// Removes some of what permanent deletions left; false if the tables are broken.
+    /// Whether that is why nothing is ingested. What only gives space back waits then, and leaves it to [`Tables::look_after_merges`] to break
+    /// the tables: a node without a quorum is to be read for as long as that goes.
+    pub(super) async fn has_merge_failed(&self) -> bool {
+        let table = self.table();
+        self.blocking.run(move || table.check().is_err()).await
+    }
+
+    /// Removes some of what permanent deletions left; false if that cannot go on.
     async fn reclaim_step(self: Arc<Self>) -> bool {
         let _turn = self.flush_turn.acquire().await.expect("it is never closed");
         let _turn_among_shards = self.turn_among_shards().await;
         let removals = self.reclaim().next(RECLAIM_JOURNALS_MAX);
         if removals.is_empty() {
-            self.join_positions().await;
-            return true;
+            return self.join_positions().await;
         }
         let (table, rows_max) = (self.table(), self.settings.reclaim_rows_max);
         // Trimming writes before anything is given back: not on a disk that is nearly full.
@@ -306,6 +312,7 @@ impl Inner {
                 self.reclaim().done(&step);
                 true
             }
+            Err(_) if self.has_merge_failed().await => false,
             Err(error) => {
                 self.fail(error);
                 false

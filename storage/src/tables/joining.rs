@@ -190,8 +190,8 @@ fn look_up(table: &dyn TableView, write: &WriteRef) -> Result<(Kept, usize), Tab
 }
 
 impl Inner {
-    /// Does the next step. The caller has the turn to flush.
-    pub(super) async fn join_positions(&self) {
+    /// Does the next step; false if that cannot go on. The caller has the turn to flush.
+    pub(super) async fn join_positions(&self) -> bool {
         let (table, mut joining) = (self.table(), std::mem::take(&mut self.reclaim().joining));
         let step = move || {
             let outcome = joining.step(&*table);
@@ -201,9 +201,11 @@ impl Inner {
         self.reclaim().joining = joining;
         match outcome {
             Ok(rows_removed) => self.reclaim().rows_removed += rows_removed,
+            Err(_) if self.has_merge_failed().await => return false,
             // Damage is not for this to mend.
             Err(error) => drop(self.note(error)),
         }
+        true
     }
 }
 

@@ -377,6 +377,21 @@ async fn removed_events_stay_as_long_as_the_engine_has_many_runs_to_merge() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn removed_events_that_stay_behind_a_merge_that_has_failed_keep_nobody_from_reading_the_rest() {
+    let (mut world, disk) = world_of_chunks(10).await;
+    disk.set_runs(RUNS_MAX + 1);
+    world.apply(vec![delete("j0", 1, true)]).await;
+    world.flush().await;
+    disk.fail_a_merge();
+    disk.set_runs(1);
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!((rows(&world, Family::Chunk), world.tables().failed().borrow().clone()), (10, None));
+    world.check().await;
+    world.tables().look_after_merges().await;
+    assert!(world.tables().failed().borrow().is_some());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_permanent_deletion_is_flushed_in_time_while_removed_events_wait_for_merges() {
     let disk = MemoryDisk::new();
     let settings = TablesSettings { flush_removals_after: Duration::from_secs(1), ..small(1 << 20) };
