@@ -423,7 +423,7 @@ impl Inner {
         // What was installed holds nothing that was removed.
         *self.reclaim() = reclaiming::Queue::new(removals, 0, Joining::new(self.settings.hash_seed, newest));
         // In this order: who has waited for an entry asks for the newest position next.
-        self.observers.advance(newest, &[]);
+        self.observers.begin_anew(newest);
         self.progress.send_replace(progress);
         drop(old);
         self.wake_flusher.notify_one();

@@ -272,6 +272,21 @@ async fn what_readers_have_found_in_tables_of_another_history_goes_with_them() {
     check(tables, &world.model).await;
 }
 
+#[tokio::test]
+async fn the_newest_position_and_numbers_are_those_of_a_checkpoint_also_where_another_history_had_more() {
+    let (mut differing, mut world) =
+        (World::new(Place::memory(), small(4_000)).await, World::new(Place::memory(), small(4_000)).await);
+    differing.write("a", &Vec::from_iter((1..=10).map(|number| event(number, &[])))).await;
+    for _ in 0..3 {
+        world.append("a", 1).await;
+    }
+    let whole = frames(&world.tables().checkpoint().await.expect("is made")).await;
+    let tables = differing.tables();
+    let subscription = tables.subscribe(&id("a")).await.expect("subscribes");
+    tables.switch(install(tables, &whole).await.expect("is whole")).await.expect("switches");
+    assert_eq!((subscription.highest(), *tables.newest_position().borrow()), (SequenceNumber(3), Position(3)));
+}
+
 /// The bytes of a checkpoint as the first version of the format made them.
 const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/checkpoint-v1.txt");
 

@@ -95,27 +95,27 @@ impl Observers {
     /// Tells followers what an entry changed.
     pub(crate) fn advance(&self, newest: Position, changed: &[(PersistenceId, SequenceNumber)]) {
         if !changed.is_empty() {
-            let journals = lock(&self.journals);
-            for (persistence_id, highest) in changed {
-                if let Some(followers) = journals.get(persistence_id) {
-                    raise(&followers.highest, *highest);
-                }
+            self.raise(changed);
+        }
+        self.position.send_if_modified(|position| std::mem::replace(position, newest) != newest);
+    }
+
+    /// Tells followers of numbers that their journals have reached.
+    pub(crate) fn raise(&self, reached: &[(PersistenceId, SequenceNumber)]) {
+        let journals = lock(&self.journals);
+        for (persistence_id, highest) in reached {
+            if let Some(followers) = journals.get(persistence_id) {
+                followers.highest.send_if_modified(|known| std::mem::replace(known, (*highest).max(*known)) < *highest);
             }
         }
-        self.position.send_if_modified(|position| {
-            let is_newer = newest > *position;
-            *position = newest.max(*position);
-            is_newer
-        });
     }
-}
 
-fn raise(sender: &watch::Sender<SequenceNumber>, highest: SequenceNumber) {
-    sender.send_if_modified(|known| {
-        let is_newer = highest > *known;
-        *known = highest.max(*known);
-        is_newer
-    });
+    /// Goes on from another generation, and forgets the journals' numbers until they are [raised](Self::raise) again: those of a replica that
+    /// had another history may have been higher, as its newest position may.
+    pub(crate) fn begin_anew(&self, newest: Position) {
+        lock(&self.journals).values().for_each(|followers| _ = followers.highest.send_replace(SequenceNumber(0)));
+        self.advance(newest, &[]);
+    }
 }
 
 fn lock(journals: &Journals) -> MutexGuard<'_, HashMap<PersistenceId, Followers, Seeded>> {

@@ -63,20 +63,25 @@ impl Tables {
     pub async fn subscribe(&self, persistence_id: &PersistenceId) -> Result<Subscription, TablesError> {
         // Registered first: what is applied from now on is seen, what was applied before is read.
         let subscription = self.inner.observers.subscribe(persistence_id)?;
-        if let Some(head) = self.head(persistence_id).await? {
-            let newest = *self.inner.observers.position().borrow();
-            self.inner.observers.advance(newest, &[(persistence_id.clone(), head.highest)]);
-        }
+        self.refresh_subscription(persistence_id.clone()).await?;
         Ok(subscription)
     }
 
     /// Tells followers of journals what another generation brought.
     pub(crate) async fn refresh_subscriptions(&self) -> Result<(), TablesError> {
         for persistence_id in self.inner.observers.subscribed() {
-            if let Some(head) = self.head(&persistence_id).await? {
-                let newest = *self.inner.observers.position().borrow();
-                self.inner.observers.advance(newest, &[(persistence_id, head.highest)]);
-            }
+            self.refresh_subscription(persistence_id).await?;
+        }
+        Ok(())
+    }
+
+    async fn refresh_subscription(&self, persistence_id: PersistenceId) -> Result<(), TablesError> {
+        let generation = self.inner.state().generation;
+        let Some(head) = self.head(&persistence_id).await? else { return Ok(()) };
+        // Held until it is told. Whoever has switched another generation in meanwhile tells of that one.
+        let state = self.inner.state();
+        if state.generation == generation {
+            self.inner.observers.raise(&[(persistence_id, head.highest)]);
         }
         Ok(())
     }
