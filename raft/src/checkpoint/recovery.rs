@@ -17,7 +17,7 @@ use cairn_storage::{EntryId, Tables};
 use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
 
-use super::{take_frames, take_head};
+use super::{meta_of, take_frames, take_head};
 use crate::entry::{decode_ballot, encode_ballot};
 use crate::error::StartError;
 use crate::identity::Party;
@@ -47,7 +47,7 @@ pub(crate) async fn make_good(
         && applied < Some(purged.index)
     {
         tracing::warn!(shard = %settings.shard, ?applied, purged = purged.index, "the tables are lost");
-        fetch_from_any(settings, log, tables, peers, purged.index).await?;
+        fetch_from_any(settings, log, tables, peers, purged).await?;
     }
     // Also after a crash between the switch to a checkpoint and the cut.
     let Some(applied) = tables.applied() else { return Ok(()) };
@@ -65,7 +65,7 @@ async fn fetch_from_any(
     log: &ShardLog,
     tables: &Tables,
     peers: &Peers,
-    purged: u64,
+    purged: EntryId,
 ) -> Result<(), StartError> {
     let shard = settings.shard;
     let broken = |reason| StartError::Broken { shard, reason };
@@ -108,7 +108,12 @@ async fn fetch_from_any(
         if settings.recovery_peers.is_empty() || Instant::now() >= end {
             let said = if reasons.is_empty() { "there is no peer to ask".to_owned() } else { reasons.join("; ") };
             let reason = no_room.unwrap_or(said);
-            return Err(StartError::TablesLost { shard, applied: tables.applied().map(|id| id.index), purged, reason });
+            return Err(StartError::TablesLost {
+                shard,
+                applied: tables.applied().map(|id| id.index),
+                purged: purged.index,
+                reason,
+            });
         }
         // Each offer costs a peer a flush.
         let pause = if no_room.is_some() { NO_ROOM_PAUSE } else { ROUND_PAUSE };
@@ -126,13 +131,13 @@ struct Offer {
     _line: Arc<TransferLine>,
 }
 
-async fn ask(settings: &GroupSettings, peers: &Peers, address: &str, index_min: u64) -> Result<Offer, Status> {
+async fn ask(settings: &GroupSettings, peers: &Peers, address: &str, purged: EntryId) -> Result<Offer, Status> {
     let hello = peers.hello(address, &[]).await?;
     let to = Party::from(&hello.node);
     if to.node_id == peers.identity().node_id {
         return Err(Status::invalid_argument("that is this node"));
     }
-    let message = proto::FetchCheckpointRequest { shard: u32::from(settings.shard.0), index_min };
+    let message = proto::FetchCheckpointRequest { shard: u32::from(settings.shard.0), index_min: purged.index };
     let request = peers.request(message, Some(to));
     let line = peers.link(address)?.transfer_line()?;
     let mut client = line.client();
@@ -140,11 +145,12 @@ async fn ask(settings: &GroupSettings, peers: &Peers, address: &str, index_min: 
     let mut parts = response.await.map_err(|_| Status::deadline_exceeded("it did not answer in time"))??.into_inner();
     let head = take_head(&mut parts).await?;
     let applied = head.applied.as_ref().map(take_log_id).ok_or_else(|| Status::invalid_argument("applied is missing"))?;
-    if applied.index < index_min {
+    if applied.index < purged.index {
         return Err(Status::failed_precondition(format!("its checkpoint ends at {}", applied.index)));
     }
     let (applied, ballot) = (entry_id(&applied), take_ballot(head.ballot.as_ref())?);
-    check_answered(&ballot, &Ballot::new(applied.term, applied.leader))?;
+    // Against a term that is known here: the vote is raised for good before any frame is checked.
+    check_answered(&ballot, &Ballot::new(purged.term, purged.leader))?;
     Ok(Offer { head, applied, ballot, parts, _line: line })
 }
 
@@ -152,9 +158,7 @@ impl Offer {
     /// Makes it the current state of `tables`.
     async fn take(mut self, tables: &Tables) -> Result<EntryId, Status> {
         let installed = take_frames(tables, &self.head, &mut self.parts).await?;
-        if installed.applied() != Some(self.applied) {
-            return Err(Status::data_loss("its checkpoint does not end where its head says"));
-        }
+        meta_of(&installed, &self.head)?;
         tables.switch(installed).await.map_err(|error| Status::internal(error.to_string()))?;
         Ok(self.applied)
     }
