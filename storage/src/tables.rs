@@ -121,7 +121,7 @@ pub struct Tables {
 
 pub(crate) struct Inner {
     pub(crate) shard: ShardId,
-    opened_bytes: u64,
+    opened_bytes: AtomicU64,
     pub(crate) settings: TablesSettings,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) blocking: Arc<dyn Blocking>,
@@ -191,7 +191,7 @@ impl Tables {
         let state = State::new(opened.table, opened.generation, opened.meta, &settings);
         let inner = Arc::new(Inner {
             shard,
-            opened_bytes,
+            opened_bytes: opened_bytes.into(),
             engine,
             look_ups: Reads::default(),
             reads: ReadQueue::start(Arc::clone(&blocking), Arc::clone(&settings.position_turns)),
@@ -232,10 +232,10 @@ impl Tables {
         drop(self.inner.apply_turn.acquire().await);
     }
 
-    /// What they took on disk when they were opened, in bytes.
+    /// What they took on disk when they were opened, or a checkpoint was switched in, in bytes.
     #[must_use]
     pub fn opened_bytes(&self) -> u64 {
-        self.inner.opened_bytes
+        self.inner.opened_bytes.load(Ordering::Relaxed)
     }
 
     /// The last entry applied, in memory. None: the tables are empty, which with a log that was purged means that they are lost.
@@ -416,6 +416,7 @@ impl Inner {
     /// Replaces the whole state by that of another generation. Blocks; both turns are held.
     pub(crate) fn replace(&self, table: Arc<dyn Table>, generation: u64, meta: Meta) -> Result<(), TablesError> {
         let removals = generations::read_removals(&*table)?;
+        self.opened_bytes.store(table.disk_bytes(), Ordering::Relaxed);
         let progress = Progress { applied: meta.applied, flushed: meta.applied };
         let newest = newest_position(&meta.shard);
         let new = State::new(table, generation, meta, &self.settings);

@@ -241,6 +241,7 @@ async fn tables_go_on_from_an_installed_checkpoint() {
     let complete = install(&tables, &whole).await.expect("is whole");
     tables.switch(complete).await.expect("switches");
     assert!(subscription.wait_above(SequenceNumber(39)).await, "followers hear of what it brought");
+    assert!(tables.opened_bytes() >= tables.statistics().await.disk_bytes, "they may have shrunk since");
 
     let from = world.applied_index();
     for number in 41..=60 {
