@@ -85,7 +85,7 @@ async fn journal(core: &Core, shard: &Shard, follow: Follow, sink: &Sink<v1::Fol
 /// When a follower must hear how far it is, whether there is something to show or not.
 #[derive(Clone, Copy)]
 enum Due {
-    /// It has heard nothing yet: whoever lost a connection shall know that all is well again. The opening has shown that the replica is in touch.
+    /// It has not heard yet that it has caught up: whoever lost a connection shall know that all is well again. The opening has shown that the replica is in touch.
     AtOnce,
     At(Instant),
 }
@@ -220,7 +220,8 @@ impl Cursor<'_> {
                 is_open = moved => if !is_open { return Ok(()) },
                 in_touch = still_in_touch(self.shard, self.due) => {
                     in_touch?;
-                    self.tell(Shown::default(), sink).await?;
+                    sink.send(self.response(Shown::default())).await?;
+                    self.due = Due::next(self.core);
                 }
             }
         }
@@ -240,7 +241,10 @@ impl Cursor<'_> {
             self.followed_to = self.end.map_or(reached, |end| reached.min(end)).max(self.followed_to);
             self.core.metrics.replayed_events.inc_by(shown.events.len() as u64);
             if !is_vain || self.due.is_now() {
-                self.tell(shown, sink).await?;
+                sink.send(self.response(shown)).await?;
+                if is_at_end || !matches!(self.due, Due::AtOnce) {
+                    self.due = Due::next(self.core);
+                }
             }
             if is_at_end {
                 if self.end.is_none() {
@@ -249,12 +253,6 @@ impl Cursor<'_> {
                 return Ok(());
             }
         }
-    }
-
-    async fn tell(&mut self, shown: Shown, sink: &Sink<v1::FollowShardResponse>) -> Result<(), End> {
-        sink.send(self.response(shown)).await?;
-        self.due = Due::next(self.core);
-        Ok(())
     }
 
     /// What is behind the cursor, where the next page begins, and whether there is none yet.

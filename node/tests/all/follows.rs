@@ -51,6 +51,21 @@ async fn a_follower_of_a_journal_gets_what_is_there_and_then_what_comes() {
     assert_eq!(seen, (2..=20u8).map(|number| vec![number]).collect::<Vec<_>>());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_follower_of_a_shard_hears_at_once_that_it_has_caught_up_behind_many_pages_with_nothing_for_it() {
+    let node = Node::start(founder_settings(1, 1, 1), Parts::memory().expect("randomness")).await.expect("starts");
+    node.ready().await;
+    let cairn = client_of(&node).await;
+    let mut writer = cairn.journal("a").expect("a name").claim().await.expect("is claimed");
+    for _ in 0..20 {
+        writer.write(vec![vec!["event".into()]; 1_000]).await.expect("is stored");
+    }
+    let other = (writer.journal().slice().number() + 1) % 1024;
+    let mut follow = cairn.follow_shard(ShardId(0), Position(0)).slices(other, other).start();
+    tokio::time::timeout(Duration::from_millis(500), follow.next()).await.expect_err("nothing is for it");
+    assert_eq!(follow.followed_to(), Position(20_000));
+}
+
 #[tokio::test]
 async fn a_follower_of_a_shard_gets_every_event_in_commit_order_and_filters_by_tag_and_slice() {
     let cluster = Cluster::of_calm_founders(3, 1).await;
