@@ -153,9 +153,9 @@ async fn whole(dir: &Path, shards: Option<u16>, events: &[u8]) -> anyhow::Result
     Ok(())
 }
 
-/// How many events an import takes from lines: the last one needs no end, and an empty one is none.
+/// How many events an import takes from lines: the last one needs no end, and a blank one is none.
 fn count_events(lines: &[u8]) -> u64 {
-    lines.split(|byte| *byte == b'\n').filter(|line| line.iter().any(|byte| *byte != b'\r')).count() as u64
+    lines.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()).count() as u64
 }
 
 /// Imports, while leaders are killed and restarted.

@@ -10,6 +10,7 @@
 //! - What is read ahead is bounded in count, and with what is in flight in bytes. Beside it there is a small entry for each journal that the input has named.
 
 mod input;
+mod input_lines;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::Future;
@@ -21,6 +22,7 @@ use futures::stream::FuturesUnordered;
 use tokio::io::AsyncBufRead;
 
 pub use input::{InputError, InputWrite, InputWrites};
+pub use input_lines::InputLines;
 
 /// How the writers of every import are called: always the same, so that a second run is the same writes again. Persisted: never change.
 const WRITER: &str = "cairn-import";

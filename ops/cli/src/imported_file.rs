@@ -62,6 +62,6 @@ mod tests {
         assert!(says_so("events.jsonl", without_answer(Error::Unknown { message: String::new() })));
         assert!(!says_so("-", unavailable()), "standard input is used up");
         assert!(!says_so("events.jsonl", without_answer(Error::Invalid { message: String::new() })));
-        assert!(!says_so("events.jsonl", InputError::TooLong { line: 1 }.into()));
+        assert!(!says_so("events.jsonl", InputError::TooLong { line: 1, bytes_max: 1 }.into()));
     }
 }

@@ -10,12 +10,13 @@ use std::io;
 
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX};
 use cairn_machine::{AtomicWrite, Event, Invalid, PersistenceId, SequenceNumber, check_event, check_size};
-use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
+use tokio::io::AsyncBufRead;
 
+use super::InputLines;
 use crate::lines::{Line, LineError};
 
 /// Longest line in bytes: the largest event in base64, with the largest names.
-const LINE_BYTES_MAX: usize = 8 * 1024 * 1024;
+const LINE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 /// One atomic write of the input, as it is sent.
 #[derive(Clone, Debug)]
@@ -56,11 +57,13 @@ pub enum InputError {
         /// What is wrong.
         source: LineError,
     },
-    /// A line is longer than any event.
-    #[error("line {line}: longer than {LINE_BYTES_MAX} bytes")]
+    /// A line is longer than any event, or any snapshot.
+    #[error("line {line}: longer than {bytes_max} bytes")]
     TooLong {
         /// Which line, from 1.
         line: u64,
+        /// The longest that there is.
+        bytes_max: u64,
     },
     /// The events of an atomic write cannot be stored together.
     #[error("atomic write {write} of {persistence_id:?}, from line {line} on: {source}")]
@@ -115,11 +118,8 @@ pub enum InputError {
 
 /// Reads atomic writes.
 pub struct InputWrites<R> {
-    input: R,
-    line: u64,
-    bytes: Vec<u8>,
+    lines: InputLines<R>,
     open: Option<Open>,
-    ended: bool,
     /// The last atomic write of each journal that ended.
     closed: HashMap<PersistenceId, Closed>,
 }
@@ -151,7 +151,7 @@ impl Open {
 impl<R: AsyncBufRead + Unpin> InputWrites<R> {
     /// Reads from here.
     pub fn new(input: R) -> Self {
-        Self { input, line: 0, bytes: Vec::new(), open: None, ended: false, closed: HashMap::new() }
+        Self { lines: InputLines::new(input, LINE_BYTES_MAX), open: None, closed: HashMap::new() }
     }
 
     /// The next atomic write; none at the end. Safe to drop and to call again: nothing that was read is lost.
@@ -159,13 +159,8 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
     /// # Errors
     /// [`InputError`]; what comes after a wrong line is not read.
     pub async fn next(&mut self) -> Result<Option<InputWrite>, InputError> {
-        while !self.ended {
-            if !self.read_line().await? {
-                self.ended = true;
-                break;
-            }
-            let closed = self.take_line()?;
-            if let Some(open) = closed {
+        while let Some((line, bytes)) = self.lines.next().await? {
+            if let Some(open) = self.take_line(line, &bytes)? {
                 return self.close(open).map(Some);
             }
         }
@@ -175,30 +170,10 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
         }
     }
 
-    /// Reads until the end of a line stands in `bytes`; false at the end of the input.
-    async fn read_line(&mut self) -> Result<bool, InputError> {
-        let line = self.line + 1;
-        // What a call has read that was dropped is there still.
-        let mut bounded = (&mut self.input).take((LINE_BYTES_MAX + 1).saturating_sub(self.bytes.len()) as u64);
-        bounded.read_until(b'\n', &mut self.bytes).await.map_err(|source| InputError::Read { line, source })?;
-        if self.bytes.len() > LINE_BYTES_MAX { Err(InputError::TooLong { line }) } else { Ok(!self.bytes.is_empty()) }
-    }
-
-    /// Takes the line that was read into the open atomic write; gives back the one that it closed.
-    fn take_line(&mut self) -> Result<Option<Open>, InputError> {
-        self.line += 1;
-        let line = self.line;
-        let bytes = std::mem::take(&mut self.bytes);
-        let text = match std::str::from_utf8(&bytes) {
-            Ok(text) => text.trim_end_matches(['\n', '\r']),
-            Err(error) => {
-                let source = io::Error::new(io::ErrorKind::InvalidData, error);
-                return Err(InputError::Read { line, source });
-            }
-        };
-        if text.is_empty() {
-            return Ok(None);
-        }
+    /// Takes a line into the open atomic write; gives back the one that it closed.
+    fn take_line(&mut self, line: u64, bytes: &[u8]) -> Result<Option<Open>, InputError> {
+        let text = std::str::from_utf8(bytes)
+            .map_err(|error| InputError::Read { line, source: io::Error::new(io::ErrorKind::InvalidData, error) })?;
         let Line { persistence_id, write, event } = Line::parse(text).map_err(|source| InputError::Line { line, source })?;
         if let Some(open) = &mut self.open
             && open.write == write
@@ -253,7 +228,7 @@ mod tests {
 
     #[tokio::test]
     async fn lines_of_one_write_are_one_atomic_write() {
-        let text = [line("a", 1, 1), line("a", 2, 1), line("b", 1, 1), line("a", 3, 3), "\n".to_owned(), line("a", 4, 4)];
+        let text = [line("a", 1, 1), line("a", 2, 1), line("b", 1, 1), line("a", 3, 3), "\n \t\r\n".to_owned(), line("a", 4, 4)];
         let found = read(&text.concat()).await.expect("good lines");
         let expected = [("a", 1, 2), ("b", 1, 1), ("a", 3, 3), ("a", 4, 4)];
         assert_eq!(found, expected.map(|(id, first, last)| (id.to_owned(), first, last)));

@@ -17,13 +17,12 @@ use cairn_machine::limits::SNAPSHOT_BYTES_MAX;
 use cairn_machine::{Criteria, Event, PersistenceId, SequenceNumber, WriteOutcome, WriterId};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
+use tokio::io::AsyncBufRead;
 use tokio::sync::Semaphore;
 
 use crate::connect::connect_to_send;
 use crate::destination::Destination;
-use crate::exit::Stop;
-use crate::import::InputError;
+use crate::import::{InputError, InputLines};
 use crate::journal::FromNode;
 use crate::lines::{LineError, PayloadText};
 use crate::output::remark;
@@ -163,11 +162,13 @@ pub(super) async fn import_file(file: &Path, shared: &Shared, connected: &mut Op
 /// Stores what each line tells.
 async fn import(input: impl AsyncBufRead + Unpin, cairn: &Cairn) -> anyhow::Result<Counts> {
     let room = &Semaphore::new(SAVED_AT_ONCE_BYTES_MAX as usize);
-    let admitted = stream::try_unfold(Lines { input, line: 0 }, |mut lines| async move {
-        let Some((persistence_id, told)) = lines.next().await? else { return anyhow::Ok(None) };
+    let admitted = stream::try_unfold(InputLines::new(input, LINE_BYTES_MAX), |mut lines| async move {
+        let Some((line, text)) = lines.next().await? else { return anyhow::Ok(None) };
+        let (persistence_id, told) = parse(&text).map_err(|source| InputError::Line { line, source })?;
+        drop(text);
         let bytes = if let Told::Snapshot(snapshot) = &told { snapshot.payload.bytes.len() } else { 0 };
         let permit = room.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX).min(SAVED_AT_ONCE_BYTES_MAX)).await;
-        Ok(Some(((lines.line, persistence_id, told, permit.expect("it is never closed")), lines)))
+        Ok(Some(((line, persistence_id, told, permit.expect("it is never closed")), lines)))
     });
     let stored = admitted.map(|admitted| async move {
         let (line, persistence_id, told, _permit) = admitted?;
@@ -200,32 +201,6 @@ async fn empty_to(cairn: &Cairn, persistence_id: PersistenceId, sequence_number:
         ));
     }
     Ok(())
-}
-
-/// Reads what lines tell.
-struct Lines<R> {
-    input: R,
-    /// The last one that was read, from 1.
-    line: u64,
-}
-
-impl<R: AsyncBufRead + Unpin> Lines<R> {
-    /// That of the next line which is not empty; none at the end.
-    async fn next(&mut self) -> anyhow::Result<Option<(PersistenceId, Told)>> {
-        loop {
-            self.line += 1;
-            let (line, mut bytes) = (self.line, Vec::new());
-            let read = (&mut self.input).take(LINE_BYTES_MAX + 1).read_until(b'\n', &mut bytes).await;
-            match read.map_err(|source| InputError::Read { line, source })? as u64 {
-                0 => return Ok(None),
-                length if length > LINE_BYTES_MAX => {
-                    return Err(Stop::input(format!("line {line}: longer than any snapshot")).into());
-                }
-                _ if bytes.trim_ascii().is_empty() => {}
-                _ => return Ok(Some(parse(bytes.trim_ascii_end()).map_err(|source| InputError::Line { line, source })?)),
-            }
-        }
-    }
 }
 
 fn parse(line: &[u8]) -> Result<(PersistenceId, Told), LineError> {
