@@ -183,12 +183,9 @@ struct Nodes(Vec<NodeClient>);
 
 impl Nodes {
     async fn find(shared: &Shared) -> anyhow::Result<Self> {
-        let deadline = crate::cluster::node_deadline(shared);
-        let status = crate::cluster::any_status(shared, deadline).await?;
         let mut nodes = Vec::new();
         // One that is down is left out: each point would wait for it twice, and read the others late.
-        let asked = status.nodes.iter().map(|node| async { NodeClient::new(&node.client_address, deadline)?.status().await });
-        for (node, answer) in status.nodes.iter().zip(futures::future::join_all(asked).await) {
+        for (node, answer) in crate::cluster::members(shared).await? {
             match answer {
                 Ok(_) => nodes.push(NodeClient::new(&node.client_address, GAUGE_DEADLINE)?),
                 Err(error) => remark(format_args!("CPU and memory are without node {}: {error}", node.node_id)),

@@ -3,7 +3,7 @@
 mod catching_up;
 mod status;
 
-pub use status::{any_status, node_deadline};
+pub use status::members;
 
 use cairn_client::Cluster;
 use cairn_machine::{NodeId, ShardId};

@@ -196,13 +196,22 @@ pub async fn shards(shared: &Shared) -> Vec<ShardView> {
     }
 }
 
+/// What each member says of itself, or why it does not.
+///
+/// # Errors
+/// If no endpoint answers.
+pub async fn members(shared: &Shared) -> anyhow::Result<Vec<(Node, Result<StatusResponse, String>)>> {
+    let deadline = node_deadline(shared);
+    Ok(ask_members(&any_status(shared, deadline).await?, deadline).await)
+}
+
 /// How long one node may take.
-pub fn node_deadline(shared: &Shared) -> Duration {
+fn node_deadline(shared: &Shared) -> Duration {
     shared.deadline.min(default_deadline() / NODE_PART)
 }
 
 /// The first answer of an endpoint that is part of a cluster, else of any. Each has so long.
-pub async fn any_status(shared: &Shared, deadline: Duration) -> anyhow::Result<StatusResponse> {
+async fn any_status(shared: &Shared, deadline: Duration) -> anyhow::Result<StatusResponse> {
     let mut failures = Vec::new();
     let mut waiting = None;
     // All first: a wrong one would else be told only when those before it are down.
