@@ -42,7 +42,11 @@ fn main() -> ExitCode {
     let arguments = Arguments::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
     match start(&arguments) {
         Ok(()) => exit::Exit::Done.into(),
-        Err(error) => failure::report(&error).into(),
+        Err(error) => {
+            // A command that has listened to signals has taken from them what they do by default.
+            let _watched = signals::exit_where_blocked();
+            failure::report(&error).into()
+        }
     }
 }
 

@@ -58,7 +58,10 @@ pub fn exit_soon(exit: Exit) {
 
 /// Ends the process a while after a signal, unless what this gives is dropped before. The runtime's only thread hears of none while it
 /// writes to a pipe that nobody reads.
-fn exit_where_blocked() -> anyhow::Result<oneshot::Sender<()>> {
+///
+/// # Errors
+/// If the system gives no thread.
+pub fn exit_where_blocked() -> anyhow::Result<oneshot::Sender<()>> {
     let (watched, noticed) = oneshot::channel();
     let watch = async {
         let overdue = async {

@@ -36,11 +36,33 @@ fn a_node_whose_log_lines_cannot_be_written_serves_and_stops_as_any_other() {
     serves_and_stops_with_log_lines_to(unread);
 }
 
-#[test]
-fn so_does_one_whose_log_lines_nobody_takes_and_it_ends_when_it_fails() {
-    let (_stalled, pipe) = std::io::pipe().expect("a pipe");
+/// A pipe that is full for as long as the other thing is kept.
+fn full_pipe() -> (PipeWriter, impl Sized) {
+    let (stalled, pipe) = std::io::pipe().expect("a pipe");
     let filling = Command::new("cat").arg("/dev/zero").stdout(pipe.try_clone().expect("one more descriptor")).spawn();
-    let _filling = Process(filling.expect("it runs"));
+    (pipe, (stalled, Process(filling.expect("it runs"))))
+}
+
+#[test]
+fn a_command_whose_error_nobody_takes_ends_on_a_signal() {
+    let (pipe, _kept_full) = full_pipe();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    silent.set_nonblocking(true).expect("it is open");
+    let endpoint = silent.local_addr().expect("it has one").to_string();
+    let export = cairn().args(["--endpoints", &endpoint, "--deadline", "1s", "journal", "export", "-"]).stderr(pipe).spawn();
+    let mut export = Process(export.expect("the binary runs"));
+    let (mut connection, _) = wait_for("it calls", || silent.accept().ok());
+    connection.read_to_end(&mut Vec::new()).expect("it hangs up when it has failed");
+    let ended = wait_for("it ends", || {
+        send(&export.0, Signal::TERM);
+        export.0.try_wait().expect("it is our child")
+    });
+    assert_eq!(ended.code(), Some(130));
+}
+
+#[test]
+fn a_node_whose_log_lines_nobody_takes_serves_and_stops_as_any_other_and_ends_when_it_fails() {
+    let (pipe, _kept_full) = full_pipe();
     serves_and_stops_with_log_lines_to(pipe.try_clone().expect("one more descriptor"));
     let (_dir, cluster) = at_rest();
     std::fs::write(cluster.dir.join("node-1/condemned"), "").expect("the directory is ours");
