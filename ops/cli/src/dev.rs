@@ -47,7 +47,6 @@ pub async fn run(arguments: &DevArguments) -> anyhow::Result<()> {
     let dir = arguments.dir.as_deref().or(temporary.as_ref().map(tempfile::TempDir::path)).context("no directory")?;
     let ports = if arguments.free_ports { Ports::Free } else { Ports::WellKnown };
     let mut cluster = LocalCluster::open(dir, arguments.nodes, arguments.shards, ports)?;
-    cluster.start()?;
     let ended = {
         let mut signal = std::pin::pin!(signals::stop());
         tokio::select! {
@@ -66,9 +65,10 @@ pub async fn run(arguments: &DevArguments) -> anyhow::Result<()> {
     })
 }
 
-/// Tells when the cluster is ready, and then only returns if a node ended by itself. One that was killed is started again: trying
+/// Starts the cluster, tells when it is ready, and then only returns if a node ended by itself. One that was killed is started again: trying
 /// that out is what a local cluster is for.
 async fn stay(cluster: &mut LocalCluster, lasting: bool, dir: &std::path::Path) -> anyhow::Result<()> {
+    cluster.start()?;
     let statuses = cluster.serving(READY_DEADLINE).await?;
     for status in statuses.iter().filter(|status| !status.not_ready.is_empty()) {
         line(format_args!("node {} is not ready: {}", status.node_id, status.not_ready.join(", ")))?;
