@@ -112,6 +112,7 @@ pub trait JournalStore: Send + Sync + 'static {
     /// Whether the journal can take the events of an atomic write, as far as that can be told from them alone. Persistent actors ask before
     /// they number them for good: what is not admitted is [rejected](crate::Behavior::on_persist_rejected), and the actor goes on, where a
     /// write that fails ends it. Limits that every journal has, those of Cairn, need no mention here.
+    /// [`DurableStates`](crate::durable_state::DurableStates) asks too, and fails with [`Error::Invalid`].
     ///
     /// A store around another one asks that.
     ///

@@ -19,6 +19,8 @@ use crate::writing::{WriteFailure, write_until_known};
 
 /// The durable states of one type. Cheap to clone.
 ///
+/// Each call begins with a replay, which no [circuit breaker](crate::circuit_breaker) guards: in an outage it takes the store's own time.
+///
 /// A read disturbs nobody. A change takes the journal: an actor that has this state is superseded when it next writes.
 ///
 /// Akka: `DurableStateStore`, `DurableStateUpdateStore`
@@ -189,12 +191,14 @@ impl<S: 'static> DurableStates<S> {
     /// Stores the next revision, if this one is the newest still.
     async fn store_after(&self, persistence_id: &PersistenceId, read: Revision, event: NewEvent) -> Result<(), StateError> {
         let offered = read.next();
+        let events = vec![event.numbered(SequenceNumber(offered.0))];
+        self.system.store().admit(&events).map_err(|message| Error::Invalid { message })?;
         let write = Write {
             persistence_id: persistence_id.clone(),
             writer: self.system.new_writer(),
             epoch: None,
             after: Some(SequenceNumber(read.0)),
-            atomic_writes: vec![vec![event.numbered(SequenceNumber(offered.0))]],
+            atomic_writes: vec![events],
         };
         self.write(write).await.map_err(|WriteFailure { outcome, error }| match error {
             error if outcome == PersistOutcome::Unknown => StateError::Unknown(error),

@@ -125,7 +125,7 @@ impl<S> FaultyStore<S> {
     }
 
     /// Does not [admit](JournalStore::admit) the next atomic write of an actor, for this reason: the actor hears of it, and goes on. Asked several
-    /// times, the ones after it too.
+    /// times, the ones after it too. A change of [`DurableStates`](crate::durable_state::DurableStates) counts as one, and fails.
     ///
     /// Akka: `PersistenceTestKit.rejectNextPersisted`, `rejectNextNPersisted`; `Reject`.
     pub fn reject_next(&self, reason: impl Into<String>) {

@@ -203,6 +203,14 @@ async fn a_state_that_is_too_large_takes_no_revision() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_change_that_the_store_does_not_admit_is_refused_without_an_actor_too() {
+    let world = World::new();
+    world.store.reject_next("not this one");
+    assert_eq!(world.upsert(1, "a").await, Err(StateError::Store(Error::Invalid { message: "not this one".to_owned() })));
+    world.assert_is(None, 0).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_change_from_outside_supersedes_the_actor_and_a_read_or_a_conflict_does_not() {
     let world = World::new();
     let actor = world.spawn(&world.kind()).await;
