@@ -8,7 +8,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cairn_api::CLUSTER_ID_METADATA;
+use cairn_api::{CLUSTER_ID_METADATA, SHARDS_METADATA};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
@@ -53,14 +53,22 @@ pub(crate) type Calls = InterceptedService<Channel, OfCluster>;
 /// Names the client's cluster in each call, once a node has said which one that is. An address may come to belong to another cluster: that
 /// refuses the call, and nothing of one cluster ever gets into the other.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct OfCluster(pub(crate) Arc<OnceLock<String>>);
+pub(crate) struct OfCluster(pub(crate) Arc<OnceLock<KnownCluster>>);
+
+/// What never changes of a cluster.
+#[derive(Debug)]
+pub(crate) struct KnownCluster {
+    pub(crate) id: String,
+    pub(crate) shards: u32,
+}
 
 impl Interceptor for OfCluster {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let id = self.0.get().and_then(|id| AsciiMetadataValue::try_from(id).ok());
-        if let Some(id) = id {
+        let Some(KnownCluster { id, shards }) = self.0.get() else { return Ok(request) };
+        if let Ok(id) = AsciiMetadataValue::try_from(id) {
             request.metadata_mut().insert(CLUSTER_ID_METADATA, id);
         }
+        request.metadata_mut().insert(SHARDS_METADATA, (*shards).into());
         Ok(request)
     }
 }

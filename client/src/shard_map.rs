@@ -9,7 +9,7 @@ use cairn_api::v1::StatusResponse;
 use cairn_machine::{SLICES, ShardId, Slice};
 use tokio::time::Instant;
 
-use crate::connector::OfCluster;
+use crate::connector::{KnownCluster, OfCluster};
 use crate::limits::{LEADER_SUSPECTED, REFRESH_ADDRESSES_MAX};
 
 /// The map.
@@ -106,8 +106,8 @@ impl ShardMap {
 
     /// Takes over what a node knows. A node of another cluster is not believed, nor at first one that may be a copy.
     pub(crate) fn learn(&mut self, status: &StatusResponse) -> Result<(), String> {
-        if let Some(cluster_id) = self.cluster.0.get().filter(|known| **known != status.cluster_id) {
-            return Err(format!("a node of another cluster answered: {} instead of {cluster_id}", status.cluster_id));
+        if let Some(KnownCluster { id, .. }) = self.cluster.0.get().filter(|known| known.id != status.cluster_id) {
+            return Err(format!("a node of another cluster answered: {} instead of {id}", status.cluster_id));
         }
         if status.nodes.is_empty() {
             // Its cluster and its number of shards are those of its settings, which no member has looked at yet.
@@ -120,7 +120,7 @@ impl ShardMap {
         if !is_possible || self.shards().is_some_and(|known| u32::from(known) != status.shards) {
             return Err(format!("the node has a number of shards that the cluster cannot have: {}", status.shards));
         }
-        self.cluster.0.get_or_init(|| status.cluster_id.clone());
+        self.cluster.0.get_or_init(|| KnownCluster { id: status.cluster_id.clone(), shards: status.shards });
         self.shards.resize(status.shards as usize, None);
         let members = status.nodes.iter().filter(|node| !node.client_address.is_empty());
         let members: BTreeMap<u64, String> = members.map(|node| (node.node_id, node.client_address.clone())).collect();

@@ -7,7 +7,7 @@ use cairn_api::v1::cluster_server::ClusterServer;
 use cairn_api::v1::journal_server::JournalServer;
 use cairn_api::v1::snapshots_server::SnapshotsServer;
 use cairn_api::v1::{Failure, Reason};
-use cairn_api::{CLUSTER_ID_METADATA, MESSAGE_BYTES_MAX};
+use cairn_api::{CLUSTER_ID_METADATA, MESSAGE_BYTES_MAX, SHARDS_METADATA};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -110,13 +110,16 @@ pub(crate) async fn keep_serving(
 
 /// Refuses calls that are meant for another cluster: their callers knew somebody else at this address.
 fn for_this_cluster(core: &Core) -> impl Interceptor + Clone + use<> {
-    let (own, address) = (core.identity.cluster_id.to_string(), core.own.client_address.clone());
-    move |request: Request<()>| match request.metadata().get(CLUSTER_ID_METADATA) {
-        Some(meant) if meant != own.as_str() => {
-            let message = format!("the node at {address} is of cluster {own}, and not of cluster {meant:?}, which is meant");
-            Err(Failure::new(Reason::Unavailable, message).into())
-        }
-        _ => Ok(request),
+    let (id, shards) = (core.identity.cluster_id.to_string(), core.settings.cluster.shards.to_string());
+    let address = core.own.client_address.clone();
+    move |request: Request<()>| {
+        let other = |key, own: &str| request.metadata().get(key).filter(|meant| *meant != own);
+        let message = match (other(CLUSTER_ID_METADATA, &id), other(SHARDS_METADATA, &shards)) {
+            (Some(meant), _) => format!("the node at {address} is of cluster {id}, and not of cluster {meant:?}, which is meant"),
+            (_, Some(meant)) => format!("the node at {address} is of cluster {id} with {shards} shards, and {meant:?} are meant"),
+            (None, None) => return Ok(request),
+        };
+        Err(Failure::new(Reason::Unavailable, message).into())
     }
 }
 

@@ -50,6 +50,9 @@ pub mod v1 {
 /// The metadata by which a call names the cluster that it is meant for. A node of another one refuses it; without it every node answers.
 pub const CLUSTER_ID_METADATA: &str = "cairn-cluster-id";
 
+/// The same for the number of that cluster's shards, in decimal: one that was founded anew with another number may have kept the id.
+pub const SHARDS_METADATA: &str = "cairn-shards";
+
 /// How often a node tells a follower how far it has come, where nothing else is to be told.
 pub const FOLLOW_PROGRESS_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 

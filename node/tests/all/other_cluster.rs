@@ -9,15 +9,25 @@ use cairn_node::{Node, Parts, Settings};
 use uuid::Uuid;
 
 /// A cluster of one on a network of its own. All of them have the same address there.
-async fn cluster() -> Node {
+async fn cluster(id: u128, shards: u16) -> Node {
     let mut settings = Settings::embedded(None);
-    settings.cluster.id = Uuid::new_v4();
+    (settings.cluster.id, settings.cluster.shards) = (Uuid::from_u128(id), shards);
     Node::start(settings, Parts::memory().expect("randomness")).await.expect("it starts")
 }
 
 #[tokio::test(start_paused = true)]
 async fn nothing_that_is_meant_for_one_cluster_gets_into_another_that_came_to_its_address() {
-    let clusters = [cluster().await, cluster().await];
+    assert_second_refuses([cluster(1, 1).await, cluster(2, 1).await]).await;
+}
+
+/// Its queries would read some of the shards, and take that for all events.
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_was_founded_anew_with_its_id_and_more_shards_is_another_one() {
+    assert_second_refuses([cluster(1, 1).await, cluster(1, 2).await]).await;
+}
+
+/// Lets the second cluster take the address of the first, under a client that knows that.
+async fn assert_second_refuses(clusters: [Node; 2]) {
     let address = clusters[0].addresses().client.clone();
     let connectors = clusters.each_ref().map(Node::connector);
     let second =
