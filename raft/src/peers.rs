@@ -125,6 +125,15 @@ impl Peers {
         self.ask_who(address, founders, None, FIRST_QUESTION_MAX).await
     }
 
+    /// Asks who is at `address` now, and leaves the link that was kept: that may lead to whoever had the address before, and runs on.
+    ///
+    /// # Errors
+    /// As [`Self::hello`].
+    pub async fn hello_anew(&self, address: &str) -> Result<Hello, Status> {
+        self.links.lock().expect("no one panics while holding it").remove(address);
+        self.hello(address, &[]).await
+    }
+
     async fn ask_who(&self, address: &str, founders: &[String], to: Option<Party>, deadline: Duration) -> Result<Hello, Status> {
         // Who is meant is known, and is asked again and again.
         let link = if to.is_some() { self.link(address) } else { self.passing_link(address) }?;

@@ -99,6 +99,18 @@ async fn a_name_that_has_led_to_another_node_is_looked_up_again() {
     assert!(ask().await.is_ok());
 }
 
+/// As when a removed node runs on, and its name is given to the one that is added in its place.
+#[tokio::test(start_paused = true)]
+async fn who_is_at_an_address_is_not_asked_of_whoever_a_kept_link_leads_to() {
+    let world = World::born_here(3, 1).await;
+    let [now, before, asking] = [0, 1, 2].map(|index| &world.nodes[index]);
+    let connector = Connector { network: world.network.clone(), from: asking.info.peer_address.clone() };
+    let peers = Peers::new(asking.identity(), Arc::new(Misled(connector, Mutex::new(Some(before.info.peer_address.clone())))));
+    peers.link(&now.info.peer_address).expect("it is an address");
+    assert_eq!(peers.hello_anew(&now.info.peer_address).await.expect("it answers").node, now.info);
+    assert_eq!(peers.greet(vec![now.info.clone()]).await.len(), 1, "and so from then on");
+}
+
 #[tokio::test]
 async fn a_malformed_call_is_an_error_and_the_shard_goes_on() {
     let world = World::born(1).await;

@@ -58,7 +58,7 @@ pub(super) async fn hello_at(core: &Core, peer_address: &str) -> Result<Hello, F
     if !cairn_api::is_address(peer_address) {
         return Err(Failure::new(Reason::Invalid, format!("peer_address: {peer_address:?} is not host:port")));
     }
-    answer(|| core.peers.hello(peer_address, &[])).await.map_err(|status| match status.code() {
+    answer(|| core.peers.hello_anew(peer_address)).await.map_err(|status| match status.code() {
         tonic::Code::PermissionDenied => unsafe_change(format!("the node at {peer_address}: {}", status.message())),
         tonic::Code::Unimplemented => {
             let message = format!("peer_address: {peer_address} does not speak to peers; is it a node's client port?");
@@ -88,7 +88,7 @@ pub(super) async fn waiting_node(
     Ok(hello.node)
 }
 
-/// What a waiting node answers. One that has just been started may be asked first over a connection to its last life.
+/// What a waiting node answers. One that has just been started may not listen yet.
 async fn answer<T, Fut>(ask: impl Fn() -> Fut) -> Result<T, Status>
 where
     Fut: Future<Output = Result<T, Status>>,
