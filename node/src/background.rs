@@ -90,7 +90,11 @@ fn segments_max(settings: &Settings) -> u32 {
 
 /// Forms the cluster, if that is this node's to do.
 async fn form(core: Arc<Core>, failed: watch::Sender<Option<Failed>>) {
-    if let Err(error) = cairn_raft::form(&core.groups, &core.peers, may_be_known(&core.settings)).await {
+    let formed = cairn_raft::form(&core.groups, &core.peers, may_be_known(&core.settings)).await;
+    // A stop closes the shards before it ends the tasks: that is no failure of the birth.
+    if let Err(error) = formed
+        && !core.stopping.is_cancelled()
+    {
         Failed::Birth(error).tell(&failed);
     }
 }

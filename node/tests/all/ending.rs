@@ -273,6 +273,18 @@ async fn a_flush_that_fails_while_a_node_stops_is_known_when_it_has_stopped() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_stopped_at_any_step_of_its_birth_has_not_failed() {
+    for steps in 0..32 {
+        let node = Node::start(founder_settings(1, 1, 2), Parts::memory().expect("randomness")).await.expect("starts");
+        for _ in 0..steps {
+            tokio::task::yield_now().await;
+        }
+        node.shutdown().await;
+        assert_eq!(node.failed().now_or_never().map(|failed| failed.to_string()), None, "after {steps} steps");
+    }
+}
+
 #[tokio::test]
 async fn no_node_begins_in_the_folder_around_a_data_directory() {
     let folder = tempfile::tempdir().expect("a folder");
