@@ -210,6 +210,11 @@ impl System for Cluster {
         highest(&mut self.client(), journal).await
     }
 
+    /// A batch leaves 3.4 with a large read buffer, which it copies for each request from then on; defragmenting drops it.
+    async fn tidy(&self) -> Result<()> {
+        self.settle().await
+    }
+
     async fn settle(&self) -> Result<()> {
         for connections in &self.members {
             MaintenanceClient::new(connections[0].clone()).defragment(api::DefragmentRequest {}).await?;
