@@ -88,11 +88,12 @@ impl Server {
         Ok(())
     }
 
-    /// Kills it with SIGKILL and waits until it is gone.
-    pub fn kill(&self) -> Result<()> {
+    /// Kills it with SIGKILL and waits until it is gone; on another thread, as the clients go on meanwhile.
+    #[expect(clippy::disallowed_methods, reason = "real processes are measured: nothing is simulated")]
+    pub async fn kill(&self) -> Result<()> {
         let mut child = self.child.lock().unwrap_or_else(PoisonError::into_inner).take().context("the server does not run")?;
         child.kill().with_context(|| format!("kill {}", self.name))?;
-        child.wait().with_context(|| format!("wait for {}", self.name))?;
+        tokio::task::spawn_blocking(move || child.wait()).await?.with_context(|| format!("wait for {}", self.name))?;
         Ok(())
     }
 
@@ -136,7 +137,7 @@ pub async fn stop_all(servers: &[Server]) {
     for server in servers {
         while !server.has_ended() {
             if Instant::now() >= end {
-                let _ = server.kill();
+                let _ = server.kill().await;
             }
             tokio::time::sleep(LOOK_INTERVAL).await;
         }

@@ -222,11 +222,11 @@ impl System for Cluster {
 
     async fn kill_leader(&self) -> Result<()> {
         let leader = *self.by_shards_led().await?.last().context("no nodes")?;
-        self.servers[leader].kill()
+        self.servers[leader].kill().await
     }
 
     async fn restart_node(&self) -> Result<Duration> {
-        self.servers[0].kill()?;
+        self.servers[0].kill().await?;
         let started = Instant::now();
         self.servers[0].start_again()?;
         self.until_it_serves_again(0).await?;
@@ -235,7 +235,7 @@ impl System for Cluster {
 
     async fn replace_node(&self) -> Result<Duration> {
         let lost = *self.by_shards_led().await?.first().context("no nodes")?;
-        self.servers[lost].kill()?;
+        self.servers[lost].kill().await?;
         let (started, node) = (Instant::now(), Addresses::new(self.servers.len() as u64 + 1, &free_ports(2)?));
         let server = self.launcher.start(&node, &[])?;
         self.client()?.cluster().replace(NodeId(lost as u64 + 1), node.peer).await.context("replace the node")?;

@@ -223,7 +223,7 @@ impl System for Cluster {
     }
 
     async fn kill_leader(&self) -> Result<()> {
-        self.servers[leader(&self.members).await?].kill()
+        self.servers[leader(&self.members).await?].kill().await
     }
 
     async fn stop(&self) {

@@ -289,7 +289,7 @@ impl System for Cluster {
     }
 
     async fn kill_leader(&self) -> Result<()> {
-        self.servers.get(leader(&self.stream).await?).context("no such server")?.kill()
+        self.servers.get(leader(&self.stream).await?).context("no such server")?.kill().await
     }
 
     async fn stop(&self) {
