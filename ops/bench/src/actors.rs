@@ -149,8 +149,7 @@ pub(crate) async fn measure_recover(
 /// Measures how much of this process's memory an actor takes that has nothing to do, right after its last write: it gives some back
 /// two minutes later. An operation is the start of one, with its first event.
 pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> Result<Measured, Error> {
-    let meter = Meter::start(run.warm_up, run.duration);
-    let start = async |actors: &[ActorRef<Command>]| {
+    let start = async |actors: &[ActorRef<Command>], meter: &Meter| {
         let each = futures::stream::iter(actors.iter().map(Ok::<_, Error>));
         each.try_for_each_concurrent(ACTORS_IN_FLIGHT, |actor| async {
             let begun = Instant::now();
@@ -161,12 +160,15 @@ pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> 
         .await
     };
     let first = spawn_all(run, &counters(), &format!("{prefix}-first"), IDLE_ACTORS_BEFORE)?;
-    start(&first).await?;
+    start(&first, &Meter::start(Duration::ZERO, Duration::ZERO)).await?;
     let before = run.gauge.own_memory_bytes();
+    // Each is started once: those before were the warm-up, and the time ends with the last one.
+    let (meter, mut took) = (Meter::start(Duration::ZERO, run.duration), run.duration);
     let idle = spawn_all(run, &counters(), prefix, actors)?;
-    let measured = measure(run, &meter, start(&idle)).await?;
+    let load = async { start(&idle, &meter).await.map(|()| took = took.min(meter.begin().elapsed())) };
+    let measured = measure(run, &meter, load).await?;
     let taken = run.gauge.own_memory_bytes().saturating_sub(before);
-    Ok(Measured { idle_actor_bytes: Some(taken / actors as u64), ..measured })
+    Ok(Measured { idle_actor_bytes: Some(taken / actors as u64), seconds: took.as_secs_f64(), ..measured })
 }
 
 fn counters() -> ActorKind<Counter> {

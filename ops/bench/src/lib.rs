@@ -195,6 +195,15 @@ mod tests {
         assert_eq!(last.highest().await.expect("reads").highest, SequenceNumber(1));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn each_start_of_an_idle_actor_counts_and_the_time_after_the_last_does_not() {
+        let cairn = MemoryCairn::new().client();
+        let run = Run { warm_up: Duration::from_secs(2), ..run_on(&cairn) };
+        let measured = run.measure(&Point::Idle { actors: 3 }, 0).await.expect("is measured");
+        assert_eq!(measured.counts.events, 3);
+        assert!(measured.seconds < run.duration.as_secs_f64(), "{}", measured.seconds);
+    }
+
     #[tokio::test]
     async fn actors_with_retention_delete_behind_their_snapshots_and_a_run_leaves_none_of_those() {
         let cairn = MemoryCairn::new().client();
