@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cairn_node::{CairnRules, EngineFactory, Node, OnRuntime, Parts, Settings};
 use cairn_storage::MemoryDisk;
+use futures::FutureExt;
 use tokio::sync::oneshot;
 
 use crate::blocking::SimulatedBlocking;
@@ -211,7 +212,7 @@ impl Machine {
                     biased;
                     failed = node.failed() => Ended::Failed(failed.to_string()),
                     _ = asked_to_stop => match tokio::time::timeout(stop_max, node.shutdown()).await {
-                        Ok(()) => Ended::Stopped,
+                        Ok(()) => node.failed().now_or_never().map_or(Ended::Stopped, |failed| Ended::Failed(failed.to_string())),
                         Err(_) => Ended::Failed(format!("its stop has not ended within {stop_max:?}")),
                     },
                 }

@@ -223,3 +223,26 @@ fn two_nodes_have_no_minority() {
         Ok(())
     });
 }
+
+/// The node dies in a flush, after so many.
+fn dies_in_flush(flushes: u64) -> Fault {
+    Fault::DiesInFlush { who: WHO, flushes }
+}
+
+/// How often a node has died in a flush: after a write, these steps, and a stop, which flushes.
+fn deaths_in_a_flush<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) -> Steps) -> Option<u64> {
+    let report = Simulation::new(1).nodes(1).tolerating_faults_in_vain().run(move |cluster| async move {
+        assert!(takes_writes(&cluster).await);
+        steps(cluster.clone()).await;
+        cluster.begin_for(Fault::Stop { who: WHO }, SECOND).await;
+        sleep(SECOND).await;
+        cluster.ready().await;
+        Ok(())
+    });
+    report.faults.get(dies_in_flush(0).kind()).copied()
+}
+
+#[test]
+fn a_node_that_breaks_while_it_stops_has_not_stopped_in_order() {
+    assert_eq!(deaths_in_a_flush(|cluster| async move { _ = cluster.begin(dies_in_flush(0)).await }), Some(1));
+}
