@@ -241,10 +241,12 @@ impl World {
         kinds.into_iter().for_each(|kind| self.struck(kind));
     }
 
-    /// A node that cannot go on while its tables take no more flushes died in one.
+    /// A node that cannot go on because its tables take no more flushes died in one.
     pub(super) fn count_flush(&mut self, machine: &Machine, ended: &Ended) {
         let strikes = |active: &&Active| active.node == machine.id() && matches!(active.fault, Fault::DiesInFlush { .. });
-        if let (Ended::Failed(_), Some(active)) = (ended, self.active.iter().find(strikes)) {
+        if let (Ended::Failed(why), Some(active)) = (ended, self.active.iter().find(strikes))
+            && why.contains(super::giving_up::NAME_OF_A_FAILED_FLUSH)
+        {
             self.struck(active.fault.kind());
         }
     }
@@ -351,15 +353,15 @@ impl World {
         match active.fault {
             Fault::FullDisk { .. } => machine.disk().set_room(alike.and_then(room_of)),
             Fault::DiesIn { .. } => machine.disk().strike(alike.and_then(deadly_call_of)),
+            Fault::DiesInFlush { .. } => match (machine.tables(), alike) {
+                (Tables::Memory(tables), Some(Fault::DiesInFlush { flushes, .. })) => tables.crash_after(flushes),
+                (Tables::Memory(tables), _) => tables.restart(),
+                (Tables::Fjall(_), _) => {}
+            },
             // What it has begun is the other one's by now.
             _ if alike.is_some() => {}
             Fault::DamagedLog { .. } => self.mend_log(&machine),
             Fault::LateDelivery { .. } => machine.network().deliver(),
-            Fault::DiesInFlush { .. } => {
-                if let Tables::Memory(tables) = machine.tables() {
-                    tables.restart();
-                }
-            }
             // These leave nothing that ends with them,
             Fault::Crash { .. } | Fault::CrashAll { .. } | Fault::CrashQuorum { .. } | Fault::Stop { .. } => {}
             Fault::DiskError { .. } | Fault::ClockJump { .. } | Fault::Reset { .. } | Fault::Loss { .. } => {}

@@ -8,8 +8,10 @@ use crate::machine::{Ended, Machine};
 use super::losses::names_damage;
 use super::{Violation, World};
 
-/// What the calls say that the world makes fail: of a disk, and of tables in a flush.
-const NAMES_OF_FAILED_CALLS: [&str; 2] = ["injected", "the power is off"];
+/// What tables say whose flush the world makes fail.
+pub(super) const NAME_OF_A_FAILED_FLUSH: &str = "the power is off";
+/// What all calls say that the world makes fail: those of a disk too.
+const NAMES_OF_FAILED_CALLS: [&str; 2] = ["injected", NAME_OF_A_FAILED_FLUSH];
 /// What a full disk says. That may be a peer's, or one that was to be waited out.
 const NAME_OF_A_FULL_DISK: &str = "no storage space";
 

@@ -246,3 +246,19 @@ fn deaths_in_a_flush<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) ->
 fn a_node_that_breaks_while_it_stops_has_not_stopped_in_order() {
     assert_eq!(deaths_in_a_flush(|cluster| async move { _ = cluster.begin(dies_in_flush(0)).await }), Some(1));
 }
+
+#[test]
+fn no_node_dies_in_a_flush_for_a_fault_that_is_over() {
+    assert_eq!(deaths_in_a_flush(|cluster| async move { overlap(&cluster, dies_in_flush(1_000), dies_in_flush(0)).await }), None);
+}
+
+#[test]
+fn a_node_that_dies_of_its_log_has_not_died_in_a_flush() {
+    let deaths = deaths_in_a_flush(|cluster| async move {
+        cluster.begin(dies_in_flush(1_000)).await;
+        cluster.begin(Fault::DiskError { who: WHO, access: Access::Sync }).await;
+        takes_writes(&cluster).await;
+        cluster.ready().await;
+    });
+    assert_eq!(deaths, None);
+}
