@@ -69,7 +69,7 @@ impl Cluster {
         history::now()
     }
 
-    /// Waits until every node is ready, and a rolling restart or a change of the members is over.
+    /// Waits until every node is ready, and a rolling restart, a loss of files or a change of the members is over.
     pub async fn ready(&self) {
         self.ask(Request::Ready).await;
     }

@@ -201,7 +201,7 @@ impl World {
                 self.grant(Request::Heal)
             }
             Request::Restart(node) => Some(if self.restart(node) { node } else { 0 }),
-            Request::Ready => (self.all_ready() && !self.is_stop_due() && self.roster.is_settled()).then_some(0),
+            Request::Ready => (self.all_ready() && !self.is_stop_due() && self.is_settled()).then_some(0),
             Request::Leader(shard) => self.leader(shard).filter(|leader| !self.is_out(leader)).map(|leader| leader.id()),
             Request::Begun if self.all_ready() || self.now() >= FAULTS_FROM => {
                 self.miss_those_that_are_over();

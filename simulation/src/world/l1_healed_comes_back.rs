@@ -28,9 +28,12 @@ impl World {
 
     /// Waits until nobody is being taken in, out or replaced.
     pub(super) fn settle(&mut self) -> Result<(), Violation> {
-        self.step_until("L1", "changes of the cluster are made once it is healed", CHANGES_MAX, |world| {
-            world.losing.is_none() && world.roster.is_settled()
-        })
+        self.step_until("L1", "changes of the cluster are made once it is healed", CHANGES_MAX, |world| world.is_settled())
+    }
+
+    /// Whether no machine is losing its files, and no change of the members is under way.
+    pub(super) fn is_settled(&self) -> bool {
+        self.losing.is_none() && self.roster.is_settled()
     }
 
     /// Waits until every node that is there runs and is not stopping, whether or not it is ready, but for those that are out of action.

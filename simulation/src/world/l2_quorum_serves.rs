@@ -87,7 +87,7 @@ impl World {
 
     /// Machines that are of no use to the others, no more than a quorum can do without. None where it is not certain who has a vote.
     fn out_of_action(&self) -> BTreeSet<u64> {
-        if self.losing.is_some() || !self.roster.is_settled() {
+        if !self.is_settled() {
             return BTreeSet::new();
         }
         let is_out = |id: &u64| self.up_at.contains_key(id) || self.active.iter().any(|active| active.takes_out(*id));

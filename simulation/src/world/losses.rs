@@ -88,7 +88,7 @@ impl World {
         let Tables::Memory(tables) = machine.tables() else { return false };
         let id = machine.id();
         let can_be_replaced = self.roster.spares_left > 0 && self.may_leave(id);
-        let is_possible = self.losing.is_none() && self.roster.is_settled() && machine.node().is_some();
+        let is_possible = self.is_settled() && machine.node().is_some();
         if !is_possible || (loss.needs_replacement() && !can_be_replaced) {
             return false;
         }

@@ -108,3 +108,16 @@ fn while_a_majority_has_damaged_logs_nobody_is_answered_and_afterwards_nothing_i
         Ok(())
     });
 }
+
+#[test]
+fn a_cluster_is_ready_only_when_a_loss_is_over_so_that_another_one_can_begin() {
+    let report = Simulation::new(17).time_max(Duration::from_secs(60)).run(|cluster| async move {
+        cluster.client().journal("account-1")?.claim().await?.append("before").await?;
+        for _ in 0..2 {
+            cluster.begin(Fault::Loss { who: Who::Follower(0), loss: Loss::Tables }).await;
+            cluster.ready().await;
+        }
+        Ok(())
+    });
+    assert_eq!(report.faults.get("lost tables"), Some(&2));
+}
