@@ -111,6 +111,7 @@ impl Changes {
             let leading_already = |shard: &Shard| shard.group.leader().filter(|leader| to == Some(leader.node_id));
             // A node that was removed, or is cut off, still knows the leaders of its time.
             see_members(&core, shards.iter().filter(|shard| leading_already(shard).is_some())).await?;
+            let mut stayed = Vec::new();
             for shard in shards {
                 if let Some(leader) = leading_already(shard) {
                     steps.did(format!("shard {} is led by node {} already", shard.id, leader.node_id));
@@ -118,14 +119,18 @@ impl Changes {
                 }
                 match transfer(&core, shard, to, &mut steps).await {
                     Ok(()) => steps.is_begun = true,
-                    // To be asked again would hand back what has moved.
+                    // The others are tried yet: to be asked again would hand back what has moved.
                     Err(failure) if to.is_none() && steps.is_begun && failure.reason() != Reason::Unknown => {
-                        steps.did(format!("shard {} was not handed over: {}", shard.id, failure.message));
+                        stayed.push(format!("shard {} was not handed over: {}", shard.id, failure.message));
                     }
-                    Err(failure) => return Err(steps.broken_off(failure)),
+                    Err(failure) if stayed.is_empty() => return Err(steps.broken_off(failure)),
+                    Err(failure) => {
+                        stayed.push(failure.message);
+                        break;
+                    }
                 }
             }
-            Ok(steps.response())
+            if stayed.is_empty() { Ok(steps.response()) } else { Err(steps.broken_off(Failure::unknown(stayed.join("; ")))) }
         })
         .await
     }

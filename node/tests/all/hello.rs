@@ -316,15 +316,32 @@ async fn wait_until_read_only(network: &DuplexNetwork) {
     .await;
 }
 
+/// Node 1 leads the first shard and node 2 the second, of which node 3 does not hear.
+async fn with_a_shard_that_one_does_not_hear_of(network: &DuplexNetwork) -> [Node; 3] {
+    let one = start(1, parts(1, network.clone())).await;
+    let two = start(2, parts(2, Firewall { network: network.clone(), closed: vec![peer_address(3)] })).await;
+    let three = start(3, parts(3, network.clone())).await;
+    eventually("each leads one", async || (one.leads() == [SHARD] && two.leads() == [ShardId(1)]).then_some(())).await;
+    [one, two, three]
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hand_over_to_whoever_will_do_is_half_done_where_a_later_shard_stays() {
+    let network = DuplexNetwork::new();
+    let _nodes = with_a_shard_that_one_does_not_hear_of(&network).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let mut admin = ClusterClient::new(channel(&network, &client_address(3)));
+    let status = admin.transfer_leader(v1::TransferLeaderRequest::default()).await.expect_err("it knows no leader of the second");
+    let half_done = Failure::from_status(&status).expect("a failure of ours");
+    assert_eq!(half_done.reason(), Reason::Unknown, "{half_done:?}");
+    assert!(half_done.message.starts_with("half done: shard 1 was not handed over"), "{half_done:?}");
+}
+
 /// Asked of all shards, it goes from one to the next.
 #[tokio::test(start_paused = true)]
 async fn handing_leadership_over_is_half_done_only_where_some_of_it_has_moved() {
     let network = DuplexNetwork::new();
-    let one = start(1, parts(1, network.clone())).await;
-    // What it leads node 3 does not hear of.
-    let two = start(2, parts(2, Firewall { network: network.clone(), closed: vec![peer_address(3)] })).await;
-    let _three = start(3, parts(3, network.clone())).await;
-    eventually("each leads one", async || (one.leads() == [SHARD] && two.leads() == [ShardId(1)]).then_some(())).await;
+    let _nodes = with_a_shard_that_one_does_not_hear_of(&network).await;
     let request = v1::TransferLeaderRequest { shard: None, node_id: 3 };
     let ask = async || {
         let outcome = ClusterClient::new(channel(&network, &client_address(1))).transfer_leader(request).await;

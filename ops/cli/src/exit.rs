@@ -38,7 +38,7 @@ Exit codes:
     4  refused by the rules or by a safety check; it was not applied, and trying again is no use
     5  not taken in time, or others kept getting in between; it was not applied, try again
     6  nobody knows whether it was applied, or still will be: run it again; for `journal append`,
-       deletions and `cluster remove` see below first
+       deletions, `cluster remove` and `transfer-leader` see below first
     7  there is no such snapshot or shard
     8  stored data is damaged, or was removed while it was read
   130  stopped by Ctrl-C; also by SIGTERM or SIGHUP, where work may take long: `demo`, `bench`,
@@ -52,6 +52,7 @@ What ends with 6 may arrive late, also after a read has not shown it. Repeat `jo
 names: by now there may be more to delete. A snapshot that was saved at that very number meanwhile
 goes too, unless `--until` spares it. A late `snapshot save` replaces nothing that was saved since,
 but may come after a deletion; a late `cluster remove` takes out a node that has got that id since.
+Without `--to`, `transfer-leader` would hand back what has moved: name each `--shard` that has not.
 Where a command was sent twice within one run, it tells what the last try found left to do.
 
 A journal that nobody has written to is an empty one, and removing a node that is not there does

@@ -75,6 +75,7 @@ impl Operator {
 
 async fn carry_out(cairn: &Cairn, order: Order) -> Outcome {
     let cluster = cairn.cluster().with_change_deadline(ORDER_MAX);
+    let is_hand_over = matches!(order, Order::HandOver);
     let outcome = match order {
         Order::HandOver => cluster.transfer_leader(None, None).await,
         Order::Add(peer_address) => cluster.add(peer_address).await,
@@ -84,6 +85,8 @@ async fn carry_out(cairn: &Cairn, order: Order) -> Outcome {
     tracing::info!(target: "world", ?outcome, "an order was carried out");
     match outcome {
         Ok(_) => Outcome::Done,
+        // One shard that has moved makes it a fault that has struck.
+        Err(Error::Unknown { message }) if is_hand_over && message.contains("was not handed over") => Outcome::Done,
         Err(Error::Unsafe { message }) if message.contains("a node comes empty") => Outcome::NotEmpty,
         Err(_) => Outcome::Failed,
     }
