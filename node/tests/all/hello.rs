@@ -223,6 +223,9 @@ async fn a_node_that_clients_would_not_find_is_not_given_its_shard_back() {
         write(&network, number).await;
     }
     assert_eq!(one.leads(), []);
+    let to_whoever_will_do = v1::TransferLeaderRequest { shard: Some(SHARD.0.into()), node_id: 0 };
+    ClusterClient::new(channel(&network, &client_address(1))).transfer_leader(to_whoever_will_do).await.expect("is handed over");
+    assert_eq!(one.leads(), [], "nor does it take the shard where it is asked for a successor");
 }
 
 /// A node, and its disk.
