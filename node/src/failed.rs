@@ -54,7 +54,7 @@ pub enum StartError {
     #[error("open the log: {0}")]
     Log(#[from] LogError),
     /// The system gives no thread for the log.
-    #[error("start the log's writer: {0}")]
+    #[error("start a thread for the log: {0}")]
     LogWriter(io::Error),
     /// The engine cannot be opened.
     #[error("open the tables: {0}")]

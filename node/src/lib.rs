@@ -49,7 +49,7 @@ pub use failed::{DigestError, Failed, StartError};
 pub use identity::IdentityError;
 pub use network::{DuplexNetwork, Io, Listener, Network, ReadWrite, TcpNetwork};
 pub use node::{Addresses, Node, ShardDigest};
-pub use parts::{EngineFactory, FjallFactory, LogRunner, OnRuntime, OnThread, Parts};
+pub use parts::{EngineFactory, FjallFactory, LogOpening, LogRunner, OnRuntime, OnThread, Parts};
 pub use process::{OwnProcess, Process, Usage};
 pub use settings::{
     AdvertiseSettings, ClusterSettings, DiskSettings, FounderSettings, LimitSettings, ListenSettings, LogFormat, NodeSettings,

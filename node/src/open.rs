@@ -18,6 +18,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngCore};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
+use tracing::Instrument;
 
 use crate::background;
 use crate::begun::Begun;
@@ -63,7 +64,8 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: Std
         dir_lock: begun.lock.get().cloned(),
         ..LogSettings::default()
     };
-    let (log, writer, report) = Log::open(Arc::clone(&parts.log_fs), log_dir(opening.dir), log_settings).await?;
+    let log_opening = Log::open(Arc::clone(&parts.log_fs), log_dir(opening.dir), log_settings).in_current_span();
+    let (log, writer, report) = parts.log_runner.open(Box::pin(log_opening)).map_err(StartError::LogWriter)?.await?;
     tracing::info!(?report, "opened the log");
     begun.log.get_or_init(|| log.clone());
     parts.log_runner.run(writer).map_err(StartError::LogWriter)?;

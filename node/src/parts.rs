@@ -9,9 +9,11 @@ use cairn_raft::Pace;
 use cairn_storage::blocking::{Blocking, InlineBlocking, ThreadBlocking};
 use cairn_storage::fjall_engine::places_aside;
 use cairn_storage::fs::{Fs, MemoryFs, OsFs};
-use cairn_storage::log::{LogWriter, spawn_log_thread};
+use cairn_storage::log::{Log, LogError, LogWriter, RecoveryReport, spawn_log_thread};
 use cairn_storage::tables::{AppliedObserver, CairnRules, Rules};
 use cairn_storage::{Engine, EngineError, FjallEngine, MemoryDisk, MemoryEngine};
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use rand::TryRngCore;
 use rand::rngs::OsRng;
 
@@ -64,8 +66,19 @@ pub trait EngineFactory: Send + Sync + 'static {
     fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError>;
 }
 
-/// Runs a log's writer.
+/// A log that is being opened.
+pub type LogOpening = BoxFuture<'static, Result<(Log, LogWriter, RecoveryReport), LogError>>;
+
+/// Runs what calls a log's files, which may block: its opening, and its writer.
 pub trait LogRunner: Send + Sync + 'static {
+    /// Has the log opened; by default where that is awaited.
+    ///
+    /// # Errors
+    /// If the system gives no thread.
+    fn open(&self, opening: LogOpening) -> io::Result<LogOpening> {
+        Ok(opening)
+    }
+
     /// Starts the writer; it ends by itself when the log is shut down.
     ///
     /// # Errors
@@ -201,6 +214,13 @@ impl EngineFactory for MemoryDisk {
 pub struct OnThread;
 
 impl LogRunner for OnThread {
+    /// Probes and signals are heard meanwhile. An opening that is given up holds the data directory until it has ended.
+    fn open(&self, opening: LogOpening) -> io::Result<LogOpening> {
+        let ((work, opened), runtime) = (opening.remote_handle(), tokio::runtime::Handle::current());
+        std::thread::Builder::new().name("log-opening".to_owned()).spawn(move || runtime.block_on(work))?;
+        Ok(opened.boxed())
+    }
+
     fn run(&self, writer: LogWriter) -> io::Result<()> {
         spawn_log_thread(writer).map(|_| ())
     }

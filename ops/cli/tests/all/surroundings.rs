@@ -1,6 +1,6 @@
 //! Processes whose output nobody takes, and signals that come at a bad time.
 
-use std::io::{BufRead, BufReader, PipeWriter, Read};
+use std::io::{BufRead, BufReader, PipeWriter, Read, Write};
 use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -192,4 +192,23 @@ fn dev_starts_a_killed_node_again_and_goes_on_though_nobody_reads_what_it_says()
     let cluster = Cluster::dev(&dir.path().join("cluster"), &["--nodes", "1"]);
     kill_process(child_of(cluster.dev_process()), Signal::KILL).expect("the node runs");
     cluster.run(&["journal", "append", "order-1", "one"]).ok();
+}
+
+#[test]
+fn a_node_whose_log_hangs_while_it_opens_answers_probes_and_ends_on_a_signal() {
+    let (_dir, mut cluster) = at_rest();
+    // Whoever opens a pipe without a writer waits for ever.
+    let segment = cluster.dir.join("node-1/log/0000000001.segment");
+    std::fs::remove_file(&segment).expect("it was there");
+    assert!(Command::new("mkfifo").arg(segment).status().expect("it runs").success());
+    let settings = std::fs::read_to_string(cluster.dir.join("node-1.toml")).expect("it is there");
+    let address = settings.lines().find_map(|line| line.strip_prefix("http = ")).expect("it has one").trim_matches('"');
+    cluster.start_node(1);
+    let mut probe = wait_for("it listens", || std::net::TcpStream::connect(address).ok());
+    probe.set_read_timeout(Some(std::time::Duration::from_secs(30))).expect("it is open");
+    probe.write_all(b"GET /livez HTTP/1.1\r\nhost: cairn\r\nconnection: close\r\n\r\n").expect("it is open");
+    let mut answer = String::new();
+    probe.read_to_string(&mut answer).expect("it answers");
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    assert_eq!(cluster.stop_node(1), Some(0));
 }
