@@ -325,7 +325,7 @@ impl Group {
         self.purge_log().await
     }
 
-    /// The same without a flush.
+    /// The same without a flush, unless a purge waits for one.
     pub(crate) async fn purge_log(&self) -> Result<(), String> {
         upkeep::purge_now(&self.inner).await
     }

@@ -8,7 +8,8 @@
 //!   gives its space back, and what a follower reads, or needs behind its checkpoint, does not hold what other shards wrote.
 //! - No more is copied than is written: a shard that was copied holds twice what is live again only when so much was written since.
 //! - A log that nobody writes to shrinks to the current segment and the spare, as far as its entries are [held by all](crate::held_by_all).
-//!   For that a shard is flushed at most once for each segment that was begun: what is committed only later waits for the next one.
+//!   For that a shard is flushed at most once for each segment that was begun, and once more for a purge that it has put off as the leader: what
+//!   is committed only later waits for the next one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

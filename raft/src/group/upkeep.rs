@@ -237,6 +237,11 @@ async fn end_joint(inner: &Inner, before: Option<RaftLogId>) -> Option<RaftLogId
 
 /// Lets leave the log what is flushed and no follower needs, however little that is, and waits for it.
 pub(super) async fn purge_now(inner: &Inner) -> Result<(), String> {
+    let purged_next = inner.raft.metrics().borrow_watched().purged.map_or(0, |id| id.index + 1);
+    if purged_next < inner.purge_told_next.load(Ordering::Relaxed) && !inner.raft.is_leader() {
+        // What the core has put off as the leader it takes up only with a newer checkpoint: the next leader's first entry gives one.
+        inner.tables.flush().await.map_err(|error| error.to_string())?;
+    }
     let Some(flushed) = inner.tables.flushed().map(|id| id.index) else { return Ok(()) };
     let end = Instant::now() + COMPACT_MAX;
     loop {

@@ -335,3 +335,25 @@ pub async fn append_and_purge(shard: &ShardLog, count: u64) {
     }
     shard.purge(id(count - 1)).await.expect("it is purged");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_purge_that_a_leader_has_put_off_is_made_when_it_follows() {
+    let mut world = World::founders(3, 4);
+    world.nodes.iter_mut().for_each(|node| node.settings.log_keep_entries = 0);
+    world.start_all_here().await;
+    world.birth().await;
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    let old = world.leader().await;
+    let (next, behind) = ((old + 1) % 3, (old + 2) % 3);
+    world.nodes[behind].hold_syncs(true);
+    world.write_among(&[old], "a", 2, Bytes::new()).await;
+    let group = world.nodes[old].group();
+    tokio::time::timeout(Duration::from_millis(200), group.compact_log()).await.expect_err("a follower reads it");
+    let told = group.status().checkpoint;
+    group.transfer_leader(world.nodes[next].info.node_id).await.expect("two of three elect it");
+    until("it follows", || (group.status().applied > told).then_some(())).await;
+    assert!(group.status().purged < told, "it is put off");
+    group.purge_log().await.expect("nobody reads it any more");
+    assert!(group.status().purged >= told);
+}
