@@ -196,9 +196,13 @@ pub enum UpdateFailure {
 }
 
 impl UpdateFailure {
-    /// Logs it, as its hook does by default.
+    /// Logs it, as its hook does by default: as an error, unless the store was not reached. Of that a view warns once for each outage.
     pub fn log(&self, ViewIds { persistence_id, view_id }: &ViewIds) {
-        tracing::error!(?persistence_id, ?view_id, failure = %self, "a view was not updated");
+        if self.is_outage() {
+            tracing::debug!(?persistence_id, ?view_id, failure = %self, "a view was not updated");
+        } else {
+            tracing::error!(?persistence_id, ?view_id, failure = %self, "a view was not updated");
+        }
     }
 
     /// Whether the store was not reached, so that nothing is known to be wrong with the view.

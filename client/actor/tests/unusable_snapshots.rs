@@ -10,11 +10,13 @@ use std::sync::Once;
 use std::time::Duration;
 
 use cairn_actor::actor_ref::{ActorRef, StopReason};
+use cairn_actor::adapter::Format;
 use cairn_actor::effect::Effect;
 use cairn_actor::kind::{ActorKind, Supervision};
 use cairn_actor::recovery::{Recovery, RecoveryFailure};
 use cairn_actor::store::{JournalStore, SnapshotStore};
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
+use cairn_actor::view::{AutoUpdate, View, ViewContext, ViewKind};
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{Cairn, Deletion, Error, NewEvent, NewSnapshot, Payload, PersistenceId, SequenceNumber, WriterId};
 use common::meddled::unavailable;
@@ -309,4 +311,37 @@ async fn a_rejection_that_stands_behind_a_write_that_fails_is_logged() {
     make(&actor, |_, _| Effect::persist_async("e".to_owned()).and(Effect::persist_async("!".to_owned()))).await;
     actor.stopped().await;
     assert!(warnings.lines().iter().any(|line| line.contains("not for the journal")), "{:?}", warnings.lines());
+}
+
+/// A view whose hooks are as by default.
+struct Idle;
+
+impl View for Idle {
+    type State = ();
+    type Event = u64;
+    type Message = ();
+
+    fn empty_state(&self) {}
+
+    fn apply(&mut self, (): &mut (), _: &u64, _: &mut ViewContext<()>) {}
+
+    fn handle(&mut self, (): &mut (), (): (), _: &mut ViewContext<()>) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_view_warns_once_of_each_outage_and_logs_each_other_failure() {
+    let nonsense = || Error::Protocol { message: "nonsense".to_owned() };
+    let every = AutoUpdate::every(Duration::from_secs(5));
+    // One that does not update itself meets the first outage alone.
+    let cases = [(every, unavailable as fn() -> Error, 2), (AutoUpdate::Off, unavailable, 1), (every, nonsense, 2 * 5)];
+    for (auto_update, error, expected) in cases {
+        let (world, warnings) = (World::new().await, Warnings::capture());
+        let kind = ViewKind::new(|_| Idle, Format::cbor()).auto_update(auto_update);
+        let _view = system(world.store.clone(), 1).spawn_view(&kind, "empty", "view").unwrap();
+        for _ in 0..2 {
+            (0..5).for_each(|_| world.store.next(Call::Replay, Fault::Fail(error())));
+            tokio::time::sleep(Duration::from_secs(600)).await;
+        }
+        assert_eq!(warnings.lines().len(), expected, "{:?}", warnings.lines());
+    }
 }

@@ -70,6 +70,8 @@ pub(super) struct Cell<V: View> {
     /// Which of feed, mailbox and timer is asked first.
     turn: usize,
     has_met_gap: bool,
+    /// Whether it has warned of an outage since an update last succeeded.
+    is_outage_told: bool,
     is_stopping: bool,
     ending: Option<Ending>,
 }
@@ -156,6 +158,7 @@ impl<V: View> Cell<V> {
             maintenance: Maintenance::new(),
             turn: 0,
             has_met_gap: false,
+            is_outage_told: false,
             is_stopping: false,
             ending: None,
             kind,
@@ -338,6 +341,7 @@ impl<V: View> Cell<V> {
             return;
         }
         let last = self.context.last_sequence_number;
+        self.is_outage_told = false;
         self.end_update(&Ok(last));
         if self.next_update.is_none() && matches!(self.kind.auto_update, AutoUpdate::Pushed { .. }) {
             self.follow();
@@ -363,6 +367,8 @@ impl<V: View> Cell<V> {
 
     fn end_for(&mut self, failure: UpdateFailure) {
         let ending = Ending::from(&failure);
+        // Its restarts warn of that, over all incarnations.
+        self.is_outage_told = true;
         self.give_update_up(failure);
         self.ending = (!self.is_stopping).then_some(ending);
     }
@@ -372,6 +378,7 @@ impl<V: View> Cell<V> {
         let is_news =
             !matches!(self.feed, Feed::Follow(_)) || self.not_pushed.replace(failure.clone()).as_ref() != Some(&failure);
         if is_news {
+            self.warn_of_outage(&failure);
             self.view.update_failed(&failure, &mut self.context);
         }
         self.end_update(&Err(failure));
@@ -380,6 +387,14 @@ impl<V: View> Cell<V> {
             self.wake_in(retry);
         }
         self.begin_next_update();
+    }
+
+    /// Of its first failure alone: all views of a program fail again and again, and for the same reason.
+    fn warn_of_outage(&mut self, failure: &UpdateFailure) {
+        if failure.is_outage() && !std::mem::replace(&mut self.is_outage_told, true) {
+            let ids = self.context.ids();
+            tracing::warn!(persistence_id = ?ids.persistence_id, view_id = ?ids.view_id, %failure, "a view does not reach its store, and goes on with what it has");
+        }
     }
 
     /// Tells those who wait for it.
