@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::io;
 
+use cairn_api::event_codec::{event_len, length_delimited_len};
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX};
 use cairn_machine::{AtomicWrite, Event, Invalid, PersistenceId, SequenceNumber, check_event, check_size};
 use tokio::io::AsyncBufRead;
@@ -134,17 +135,18 @@ struct Open {
     persistence_id: PersistenceId,
     write: SequenceNumber,
     events: Vec<Event>,
-    payload_bytes: usize,
+    /// What they take on the wire, which is what a node holds against its limit.
+    bytes: usize,
 }
 
 impl Open {
     /// What is too much is said at once, so that a file that never changes its `write` is not read into memory.
     fn push(&mut self, event: Event) -> Result<(), Invalid> {
         check_event(&event)?;
-        self.payload_bytes += event.payload.bytes.len();
+        self.bytes += length_delimited_len(event_len(&event));
         self.events.push(event);
         check_size("events of an atomic write", self.events.len(), ATOMIC_WRITE_EVENTS_MAX)?;
-        check_size("bytes of an atomic write", self.payload_bytes, ATOMIC_WRITE_BYTES_MAX)
+        check_size("bytes of an atomic write", self.bytes, ATOMIC_WRITE_BYTES_MAX)
     }
 }
 
@@ -189,12 +191,13 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
         if event.sequence_number < write {
             return Err(InputError::BeforeItsFirst { line, persistence_id, write, first: event.sequence_number });
         }
-        Ok(self.open.replace(Open { line, persistence_id, write, payload_bytes: event.payload.bytes.len(), events: vec![event] }))
+        let bytes = length_delimited_len(event_len(&event));
+        Ok(self.open.replace(Open { line, persistence_id, write, bytes, events: vec![event] }))
     }
 
     fn close(&mut self, open: Open) -> Result<InputWrite, InputError> {
         let Open { line, persistence_id, write, events, .. } = open;
-        let atomic_write = match AtomicWrite::new(&events) {
+        let atomic_write = match cairn_client::check_atomic_write(&events).and_then(|_| AtomicWrite::new(&events)) {
             Ok(atomic_write) => atomic_write,
             Err(source) => return Err(InputError::AtomicWrite { line, persistence_id, write, source }),
         };
@@ -252,6 +255,15 @@ mod tests {
     async fn an_atomic_write_of_too_many_bytes_is_not_read_to_its_end() {
         let event = format!("\"{}\"", "x".repeat(ATOMIC_WRITE_BYTES_MAX / 8));
         let text = (1..=9).map(|number| line("a", number, 1).replace("{}", &event)).collect::<String>() + "not read\n";
+        let error = InputWrites::new(text.as_bytes()).next().await.expect_err("it is too large");
+        assert!(matches!(error, InputError::AtomicWrite { line: 1, source: Invalid::TooLarge { .. }, .. }), "{error}");
+    }
+
+    #[tokio::test]
+    async fn an_atomic_write_is_measured_as_it_travels_and_not_by_its_payloads() {
+        // A payload has some 30 bytes more, and on the wire as many again.
+        let event = format!("\"{}\"", "x".repeat(ATOMIC_WRITE_BYTES_MAX / 1_000 - 40));
+        let text = (1..=1_000).map(|number| line("a", number, 1).replace("{}", &event)).collect::<String>() + "not read\n";
         let error = InputWrites::new(text.as_bytes()).next().await.expect_err("it is too large");
         assert!(matches!(error, InputError::AtomicWrite { line: 1, source: Invalid::TooLarge { .. }, .. }), "{error}");
     }
