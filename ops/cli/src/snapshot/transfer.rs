@@ -154,7 +154,8 @@ impl From<Snapshot> for Text {
 pub(super) async fn import_file(file: &Path, shared: &Shared, connected: &mut Option<Cairn>) -> anyhow::Result<()> {
     // First, as the cluster may be waited for.
     let (input, bar) = imported_file::open(file).await?;
-    let imported = async { import(input, connected.insert(connect_to_send(shared).await?)).await }.await;
+    let cairn = connected.insert(connect_to_send(shared).await.inspect_err(|_| bar.finish_and_clear())?);
+    let imported = import(input, cairn).await;
     bar.finish_and_clear();
     shared.output.record(&imported.map_err(|error| imported_file::stopped(file, error))?)
 }

@@ -353,3 +353,13 @@ fn a_cluster_that_is_not_there_ends_with_code_5_and_is_told_on_standard_error_al
         assert!(ended.err.contains("127.0.0.1:1") && ended.err.contains("--endpoints"), "{command:?}: {ended:?}");
     }
 }
+
+#[test]
+fn an_import_that_has_reached_no_cluster_does_not_say_that_it_can_be_continued() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = write(dir.path(), "");
+    for family in ["journal", "snapshot"] {
+        let ended = run(&["--endpoints", "127.0.0.1:1", "--deadline", "300ms", family, "import", &file]);
+        assert!(ended.code == 5 && !ended.err.contains("continues"), "{family}: {ended:?}");
+    }
+}
