@@ -31,8 +31,13 @@ pub(crate) struct Request {
 impl Request {
     /// Sends it until it is answered, or its deadline ends.
     pub(crate) async fn call(&self, router: &Arc<Router>) -> Result<response::Kind, Error> {
+        self.call_as_part(router, &mut false).await
+    }
+
+    /// The same as one step of a longer call, as [`Router::call_as_part`] makes it.
+    pub(crate) async fn call_as_part(&self, router: &Arc<Router>, may_be_applied: &mut bool) -> Result<response::Kind, Error> {
         let Some(node) = router.connected(&self.target) else {
-            return Box::pin(self.call_as_part(router, &mut false)).await;
+            return Box::pin(self.go_on(router, self.try_anew(router), may_be_applied)).await;
         };
         let mut submitted = self.submit(&node);
         let mut answer = poll_fn(move |context| {
@@ -40,7 +45,7 @@ impl Request {
             submitted.poll_unpin(context)
         });
         let failed = match until_doubted(self.deadline, &mut answer).await {
-            Ok(Ok(kind)) => return Ok(kind),
+            Ok(Ok(kind)) => return self.answered(kind, *may_be_applied),
             Ok(Err(failed)) => Some(failed),
             Err(_) => None,
         };
@@ -51,12 +56,12 @@ impl Request {
             };
             tried.inspect_err(|failed| router.note(&self.target, node.address(), failed))
         };
-        Box::pin(self.go_on(router, first, &mut false)).await
+        Box::pin(self.go_on(router, first, may_be_applied)).await
     }
 
-    /// The same as one step of a longer call, as [`Router::call_as_part`] makes it.
-    pub(crate) async fn call_as_part(&self, router: &Arc<Router>, may_be_applied: &mut bool) -> Result<response::Kind, Error> {
-        self.go_on(router, self.try_anew(router), may_be_applied).await
+    /// An answer is the outcome, unless an earlier try may yet change that.
+    fn answered(&self, kind: response::Kind, may_be_applied: bool) -> Result<response::Kind, Error> {
+        may_be_applied.then(|| too_early(&self.body, &kind)).flatten().map_or(Ok(kind), Err)
     }
 
     /// Waits for the first try, and makes those after it.
@@ -71,8 +76,7 @@ impl Request {
         let mut answer = first.await;
         loop {
             match answer {
-                Ok(kind) if *may_be_applied => return too_early(&self.body, &kind).map_or(Ok(kind), Err),
-                Ok(kind) => return Ok(kind),
+                Ok(kind) => return self.answered(kind, *may_be_applied),
                 Err(failed) => router.wait_for_next_try(&failed, effect, may_be_applied, &mut retry, self.deadline).await?,
             }
             answer = self.try_anew(router).await;
