@@ -388,7 +388,7 @@ impl Journal {
     }
 
     /// In whose name deletions and saves are made.
-    pub(crate) fn identity(&self) -> (WriterId, Option<WriterEpoch>) {
-        (self.writer.clone(), self.epoch)
+    pub(crate) fn identity(&self) -> (&WriterId, Option<WriterEpoch>) {
+        (&self.writer, self.epoch)
     }
 }

@@ -105,7 +105,7 @@ impl Journal {
             payload: Payload { bytes: Bytes::new(), ..payload },
             data: if bytes.len() > SNAPSHOT_CHUNK_BYTES_MAX { uploaded(&bytes) } else { SnapshotData::Inline(bytes) },
             metadata,
-            writer,
+            writer: writer.clone(),
             epoch,
         };
         Command::SaveSnapshot(Box::new(save.clone())).check()?;
@@ -254,7 +254,7 @@ impl Journal {
             sequence_number,
             timestamp,
             saves_read: Some(self.saves(deadline).await?),
-            writer,
+            writer: writer.clone(),
             epoch,
         };
         let request = v1::DeleteSnapshotRequest::from(delete);
@@ -276,7 +276,7 @@ impl Journal {
             persistence_id: self.persistence_id().clone(),
             criteria,
             saves_read: Some(self.saves(deadline).await?),
-            writer,
+            writer: writer.clone(),
             epoch,
         };
         let request = self.command(RequestKind::DeleteSnapshots, &v1::DeleteSnapshotsRequest::from(delete), deadline);

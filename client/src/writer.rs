@@ -40,7 +40,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// After an [`Error`] that is not [`Error::is_definite`], or a refusal, it writes no more until [`JournalWriter::resume`].
 #[derive(derive_more::Debug)]
-#[debug("JournalWriter {{ persistence_id: {:?}, epoch: {:?}, .. }}", core.journal.persistence_id(), core.epoch)]
+#[debug("JournalWriter {{ persistence_id: {:?}, epoch: {:?}, .. }}", core.journal.persistence_id(), self.epoch())]
 pub struct JournalWriter {
     core: Arc<Core>,
     /// The name under which it will begin anew: the same in each try, so that one that got through is known.
@@ -50,9 +50,8 @@ pub struct JournalWriter {
 }
 
 struct Core {
+    /// In the writer's name.
     journal: Journal,
-    writer: WriterId,
-    epoch: Option<WriterEpoch>,
     /// The journal's highest number when it was made.
     highest: SequenceNumber,
     /// Its events are numbered from above this on: that, or the number of a snapshot above it.
@@ -76,12 +75,12 @@ impl JournalWriter {
     /// The writer in whose name `journal` is. It leaves out the numbers that a snapshot has `covered`: a recovery from that would skip their
     /// events (contract 1.2).
     pub(crate) fn new(journal: Journal, highest: SequenceNumber, covered: SequenceNumber, knowledge: Knowledge) -> Self {
-        let (target, (writer, epoch)) = (journal.target(), journal.identity());
+        let target = journal.target();
         let floor = highest.max(covered).min(SequenceNumber::MAX);
         let window = Window::new(SequenceNumber(floor.0 + 1), knowledge);
         let state = Mutex::new(State { window, route: None, recovering: None, runtime: None, retry: None });
         let resuming = journal.new_writer_id();
-        let core = Arc::new(Core { journal, writer, epoch, highest, floor, target, state });
+        let core = Arc::new(Core { journal, highest, floor, target, state });
         Self { core, resuming, timer: LazyTimer::default() }
     }
 
@@ -100,13 +99,13 @@ impl JournalWriter {
     /// Who writes.
     #[must_use]
     pub fn writer_id(&self) -> &WriterId {
-        &self.core.writer
+        self.core.journal.identity().0
     }
 
     /// The epoch of the claim; none if the writer was made without one.
     #[must_use]
     pub fn epoch(&self) -> Option<WriterEpoch> {
-        self.core.epoch
+        self.core.journal.identity().1
     }
 
     /// The number of the last event that was submitted: the journal's highest once all writes in flight are stored.
@@ -201,16 +200,16 @@ impl JournalWriter {
     /// without an epoch could; [`Error::Unavailable`]; [`Error::Unknown`], after which it may be tried again; [`Error::Invalid`] for a
     /// writer without an epoch and without a name, which nothing can fence: it stays as it was.
     pub async fn resume(&mut self) -> Result<SequenceNumber, Error> {
-        if self.core.epoch.is_none() && self.core.writer.is_empty() {
+        if self.epoch().is_none() && self.writer_id().is_empty() {
             return Err(Invalid::WriterId { reason: "empty" }.into());
         }
         let mut outcomes = Vec::new();
         self.core.lock().window.abandon(&mut outcomes);
         hand_out(outcomes);
-        let Core { journal, writer, epoch, highest, floor, .. } = &*self.core;
+        let Core { journal, highest, floor, .. } = &*self.core;
         // Only a snapshot keeps numbers from being used: the highest number that it was made with may have been assumed, and wrong.
         let covered = if floor > highest { *floor } else { SequenceNumber(0) };
-        let claimed = journal.claim_after(writer, *epoch, *highest, &self.resuming).await?;
+        let claimed = journal.claim_after(self.writer_id(), self.epoch(), *highest, &self.resuming).await?;
         *self = journal.claimed_writer(&self.resuming, &claimed, covered);
         Ok(claimed.highest)
     }
@@ -349,7 +348,8 @@ impl Core {
         let mut state = self.lock();
         let first = state.window.next()?;
         let (persistence_id, after) = (self.journal.persistence_id(), Some(self.highest_at(before(first))));
-        let (body, lasts) = encode(first, &Heading { persistence_id, writer: &self.writer, epoch: self.epoch, after })?;
+        let (writer, epoch) = self.journal.identity();
+        let (body, lasts) = encode(first, &Heading { persistence_id, writer, epoch, after })?;
         let mut entry = Entry::new(first, lasts, body.clone(), deadline, waiter);
         entry.permit = Some(permit);
         let ticket = state.window.push(entry);
