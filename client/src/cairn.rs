@@ -21,12 +21,12 @@ use crate::connector::Connector;
 use crate::error::Error;
 use crate::follow::FollowShardRequest;
 use crate::journal::Journal;
-use crate::limits::{SAVE_CALLS_BYTES_MAX, UPLOADS_MAX};
+use crate::limits::{SMALL_SAVES_BYTES_MAX, UPLOADS_MAX};
 use crate::listing::Journals;
 use crate::pipeline::RequestKind;
 use crate::request::Request;
 use crate::router::{Effect, Router, Target};
-use crate::save_turns::SaveTurns;
+use crate::save_order::SaveOrder;
 use crate::write::{ReturnedWrite, Write, parse_persistence_id, reply_to_write};
 
 /// How long a call may take by default, all its tries together.
@@ -56,7 +56,7 @@ struct Inner {
     admission: Admission,
     /// For each shard to which a snapshot has travelled.
     lanes: Mutex<BTreeMap<ShardId, Lanes>>,
-    save_turns: SaveTurns,
+    save_order: SaveOrder,
 }
 
 /// Bounds the snapshots that are on their way to one shard: they share the link, and each try has its time.
@@ -65,13 +65,13 @@ struct Lanes {
     /// The turns of those that travel in chunks.
     uploads: Arc<Semaphore>,
     /// In bytes: those that are one request. Apart, as an upload keeps its turn for long.
-    calls: Arc<Semaphore>,
+    small_saves: Arc<Semaphore>,
 }
 
 impl Lanes {
     fn of_one_among(shards: u16) -> Self {
-        let calls_bytes_max = (SAVE_CALLS_BYTES_MAX / usize::from(shards)).max(SNAPSHOT_CHUNK_BYTES_MAX);
-        Self { uploads: Arc::new(Semaphore::new(UPLOADS_MAX)), calls: Arc::new(Semaphore::new(calls_bytes_max)) }
+        let small_bytes_max = (SMALL_SAVES_BYTES_MAX / usize::from(shards)).max(SNAPSHOT_CHUNK_BYTES_MAX);
+        Self { uploads: Arc::new(Semaphore::new(UPLOADS_MAX)), small_saves: Arc::new(Semaphore::new(small_bytes_max)) }
     }
 }
 
@@ -236,14 +236,14 @@ impl Cairn {
 
     /// The same for a snapshot that is one request of so many bytes: of many at once some would be given up half sent, and begin again, and
     /// in the pipeline writes would wait behind them all.
-    pub(crate) async fn save_turn(
+    pub(crate) async fn small_save_turn(
         &self,
         persistence_id: &PersistenceId,
         bytes: usize,
         deadline: Instant,
     ) -> Result<OwnedSemaphorePermit, Error> {
         let bytes = u32::try_from(bytes.min(SNAPSHOT_CHUNK_BYTES_MAX)).expect("the bound is small");
-        let turn = self.lanes_of(persistence_id, deadline).await?.calls.acquire_many_owned(bytes);
+        let turn = self.lanes_of(persistence_id, deadline).await?.small_saves.acquire_many_owned(bytes);
         within_half_of_the_time(turn, deadline).await
     }
 
@@ -262,8 +262,8 @@ impl Cairn {
         }
     }
 
-    pub(crate) fn save_turns(&self) -> &SaveTurns {
-        &self.inner.save_turns
+    pub(crate) fn save_order(&self) -> &SaveOrder {
+        &self.inner.save_order
     }
 
     pub(crate) fn router(&self) -> &Arc<Router> {
@@ -405,7 +405,7 @@ impl Builder {
             router: Arc::new(Router::new(self.endpoints, self.connector, self.attempt_timeout, seed, self.may_members_change)),
             admission: Admission::new(self.in_flight_bytes_max.max(IN_FLIGHT_BYTES_MAX_LEAST)),
             lanes: Mutex::default(),
-            save_turns: SaveTurns::default(),
+            save_order: SaveOrder::default(),
         };
         Ok(Cairn { inner: Arc::new(inner), deadline: self.deadline })
     }

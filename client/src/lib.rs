@@ -37,7 +37,7 @@ mod replay;
 mod request;
 mod retry;
 mod router;
-mod save_turns;
+mod save_order;
 mod shard_map;
 mod silence;
 mod snapshot;

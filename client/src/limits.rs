@@ -90,7 +90,7 @@ pub(crate) const LIST_PAGE_JOURNALS: u32 = 1_000;
 pub(crate) const UPLOADS_MAX: usize = 4;
 /// Bytes of snapshots that are one request each, and travel at the same time: 10 Mbit/s carry them within a try. Each shard has its share, as it may
 /// have no leader, and at least what the largest takes.
-pub(crate) const SAVE_CALLS_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub(crate) const SMALL_SAVES_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Times an upload of a snapshot is begun anew because the server lost it.
 pub(crate) const UPLOAD_TRIES_MAX: u32 = 8;
 /// Times a save goes on behind one that has overtaken it: so many clients may save at one number at once.

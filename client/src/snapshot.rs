@@ -22,7 +22,7 @@ use crate::limits::{OVERTAKEN_TRIES_MAX, PIPELINED_SAVE_BYTES_MAX, UPLOAD_TRIES_
 use crate::node::tries;
 use crate::pipeline::RequestKind;
 use crate::router::Effect;
-use crate::save_turns::Place;
+use crate::save_order::Place;
 use withdrawal::Withdrawal;
 
 /// A state to be saved.
@@ -80,7 +80,7 @@ impl Journal {
         let deadline = self.deadline();
         let bytes = snapshot.payload.bytes.clone();
         let save = self.checked_save(snapshot)?;
-        let place = self.client().save_turns().place(self.persistence_id());
+        let place = self.client().save_order().place(self.persistence_id());
         // In a task of its own, which ends when the call is dropped: one that is kept and not polled would hold up those behind it.
         let mut saving = JoinSet::new();
         saving.spawn(self.clone().save_in_turn(place, save, bytes, deadline));
@@ -296,7 +296,8 @@ impl Journal {
         let has_turn = matches!(save.data, SnapshotData::Uploaded { .. });
         let request = v1::SaveRequest::from(save);
         let bytes = request.encoded_len();
-        let _turn = if has_turn { None } else { Some(self.client().save_turn(self.persistence_id(), bytes, deadline).await?) };
+        let _turn =
+            if has_turn { None } else { Some(self.client().small_save_turn(self.persistence_id(), bytes, deadline).await?) };
         if bytes <= PIPELINED_SAVE_BYTES_MAX {
             let request = self.command(RequestKind::Save, &request, deadline);
             return match request.call_as_part(self.client().router(), may_be_saved).await? {

@@ -15,24 +15,24 @@ use crate::error::Error;
 
 /// The saves under way: for each journal the numbers of their places, in the order of the calls.
 #[derive(Clone, Default)]
-pub(crate) struct SaveTurns(Arc<Mutex<BTreeMap<PersistenceId, watch::Sender<BTreeSet<u64>>>>>);
+pub(crate) struct SaveOrder(Arc<Mutex<BTreeMap<PersistenceId, watch::Sender<BTreeSet<u64>>>>>);
 
 /// A save's place in the queue of its journal, until it is dropped.
 pub(crate) struct Place {
-    turns: SaveTurns,
+    order: SaveOrder,
     persistence_id: PersistenceId,
     number: u64,
     queue: watch::Receiver<BTreeSet<u64>>,
 }
 
-impl SaveTurns {
+impl SaveOrder {
     /// A place behind all those that there are.
     pub(crate) fn place(&self, persistence_id: &PersistenceId) -> Place {
         let mut queues = self.lock();
         let queue = queues.entry(persistence_id.clone()).or_default();
         let number = queue.borrow().last().map_or(0, |last| last + 1);
         queue.send_modify(|numbers| _ = numbers.insert(number));
-        Place { turns: self.clone(), persistence_id: persistence_id.clone(), number, queue: queue.subscribe() }
+        Place { order: self.clone(), persistence_id: persistence_id.clone(), number, queue: queue.subscribe() }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PersistenceId, watch::Sender<BTreeSet<u64>>>> {
@@ -53,7 +53,7 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut queues = self.turns.lock();
+        let mut queues = self.order.lock();
         let Some(queue) = queues.get(&self.persistence_id) else { return };
         queue.send_modify(|numbers| _ = numbers.remove(&self.number));
         let is_empty = queue.borrow().is_empty();
@@ -73,14 +73,14 @@ mod tests {
     async fn a_save_waits_for_those_of_its_own_journal_alone_and_leaves_nothing_behind() {
         let in_a_second = || Instant::now() + Duration::from_secs(1);
         let [account, other] = ["account", "other"].map(|id| PersistenceId::new(id).expect("not blank"));
-        let turns = SaveTurns::default();
-        let [mut first, given_up, mut last, mut elsewhere] = [&account, &account, &account, &other].map(|id| turns.place(id));
+        let order = SaveOrder::default();
+        let [mut first, given_up, mut last, mut elsewhere] = [&account, &account, &account, &other].map(|id| order.place(id));
         assert!(first.turn(in_a_second()).await.is_ok() && elsewhere.turn(in_a_second()).await.is_ok());
         drop(given_up);
         assert!(matches!(last.turn(in_a_second()).await, Err(Error::Unavailable { .. })));
         drop(first);
         assert!(last.turn(in_a_second()).await.is_ok());
         drop((last, elsewhere));
-        assert!(turns.lock().is_empty());
+        assert!(order.lock().is_empty());
     }
 }
