@@ -379,6 +379,8 @@ impl FjallTable {
     /// Fails if a background merge has failed before, one of ours or of fjall's worker: nothing is merged then, and fjall says so only to
     /// its own writes, behind any ingestion.
     fn check_with_fjall(&self) -> Result<(), EngineError> {
+        // Asking fjall waits for any ingestion.
+        self.check()?;
         if let Err(error) = self.database.persist(PersistMode::Buffer) {
             self.shared.first_failure.note(MERGE, error);
         }
