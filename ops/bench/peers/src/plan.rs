@@ -53,10 +53,10 @@ pub enum Point {
     Storm,
     /// Many journals again and again, which were written event by event and side by side, as actors do.
     ReplaySingles,
-    /// A node of a million events is killed and started again, five times: how long until it serves, in the median.
-    Restart,
     /// The leader is killed under load. Last on its cluster: the killed node stays dead.
     Failover,
+    /// A node of a million events is killed and started again, five times: how long until it serves, in the median.
+    Restart,
     /// Long: for a minute 128 writers at a time append to 100,000 journals, in no order, as actors do.
     Scattered,
     /// Long: ten minutes of 30,000 writes a second, each timed from when it was due.
@@ -111,7 +111,7 @@ impl Point {
 
     /// Whether it runs on a cluster of its own.
     pub(crate) fn is_alone(self) -> bool {
-        self.is_long() || matches!(self, Self::Disk | Self::DiskSingles)
+        self.is_long() || matches!(self, Self::Disk | Self::DiskSingles | Self::Restart)
     }
 
     /// Whether other systems are not asked to do it: none of them says when exactly a node serves again, and at their rates these
@@ -244,6 +244,7 @@ mod tests {
         let points = Point::value_variants();
         let together: Vec<_> = points.iter().copied().filter(|point| !point.is_alone()).collect();
         assert_eq!((together.first(), together.last()), (Some(&Point::Idle), Some(&Point::Failover)));
+        assert!(!together.iter().any(|point| point.is_ours_alone()), "each system has the same past at each point");
         assert!(points.is_sorted(), "points are sorted before they run");
     }
 }
