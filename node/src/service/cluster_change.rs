@@ -314,6 +314,10 @@ async fn transfer(core: &Core, shard: &Shard, to: Option<NodeId>, steps: &mut St
         let outcome = shard.group.transfer_leader(candidate).await;
         // Any other one will do, also one that was elected instead.
         let elected = shard.group.leader().map(|now| now.node_id).filter(|now| to.is_none() && *now != leader.node_id);
+        // Where no leader was found nobody has asked it.
+        if !matches!(outcome, Ok(()) | Err(MembersError::NotLeader { .. })) && elected != Some(candidate) {
+            steps.note_not_taken(candidate);
+        }
         match outcome.map(|()| candidate).or_else(|error| elected.ok_or(error)) {
             Ok(successor) => {
                 steps.did(format!("shard {} is led by node {successor}", shard.id));
@@ -321,10 +325,7 @@ async fn transfer(core: &Core, shard: &Shard, to: Option<NodeId>, steps: &mut St
             }
             // Whoever was asked may be about to lead.
             Err(error @ MembersError::Unknown { .. }) => return Err(failure::of_members(error)),
-            Err(error) => {
-                steps.note_not_taken(candidate);
-                last = failure::of_members(error);
-            }
+            Err(error) => last = failure::of_members(error),
         }
     }
     Err(last)

@@ -1,5 +1,6 @@
 //! What a node says of itself to its peers, and what comes of it: who is handed leadership, and who takes writes.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -10,6 +11,7 @@ use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_machine::{NodeId, PersistenceId, ShardId, Slice};
 use cairn_node::{AdvertiseSettings, DuplexNetwork, FounderSettings, Io, Listener, Network, Node, Parts, Settings, TcpNetwork};
+use cairn_raft::Role;
 use cairn_storage::blocking::{Blocking, Job};
 use cairn_storage::fs::MemoryFs;
 use tokio::sync::Semaphore;
@@ -356,6 +358,36 @@ async fn handing_leadership_over_is_half_done_only_where_some_of_it_has_moved() 
     assert!(half_done.message.contains("shard 0 is led by node 3"), "{half_done:?}");
     let again = ask().await.expect("a failure of ours");
     assert_ne!(again.reason(), Reason::Unknown, "nothing has moved: {again:?}");
+}
+
+/// Each try leaves a shard without a leader until another one is elected.
+#[tokio::test(start_paused = true)]
+async fn a_voter_in_whose_place_another_was_elected_is_not_asked_for_the_next_shard() {
+    let network = DuplexNetwork::new();
+    let [mut slow, second, third] = [1, 2, 3].map(|id| {
+        let mut settings = founder_settings(id, 3, SHARDS);
+        settings.raft.spread_leaders = false;
+        settings
+    });
+    // So that node 3 stands before it does.
+    common::calm(&mut slow);
+    let cannot_call = Firewall { network: network.clone(), closed: vec![peer_address(1), peer_address(3)] };
+    let one = Node::start(slow, parts(1, network.clone())).await.expect("starts");
+    let two = Node::start(second, parts(2, cannot_call)).await.expect("starts");
+    let _three = Node::start(third, parts(3, network.clone())).await.expect("starts");
+    eventually("the first founder leads all", async || (one.leads().len() == usize::from(SHARDS)).then_some(())).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let mut admin = ClusterClient::new(channel(&network, &client_address(1)));
+    let asking = tokio::spawn(async move { admin.transfer_leader(v1::TransferLeaderRequest::default()).await });
+    let mut stood_in = BTreeSet::new();
+    eventually("it is answered", async || {
+        stood_in.extend(two.status().into_iter().filter(|status| status.role == Role::Candidate).map(|status| status.shard));
+        asking.is_finished().then_some(())
+    })
+    .await;
+    let done = asking.await.expect("no panic").expect("they are handed over").into_inner();
+    assert_eq!(done.steps, ["shard 0 is led by node 3", "shard 1 is led by node 3"]);
+    assert_eq!(stood_in, BTreeSet::from([SHARD]));
 }
 
 /// Those that are silent may have room, but not for this writer.
