@@ -123,10 +123,9 @@ impl Changes {
                     Err(failure) if to.is_none() && steps.is_begun && failure.reason() != Reason::Unknown => {
                         stayed.push(format!("shard {} was not handed over: {}", shard.id, failure.message));
                     }
-                    Err(failure) if stayed.is_empty() => return Err(steps.broken_off(failure)),
                     Err(failure) => {
                         stayed.push(failure.message);
-                        break;
+                        return Err(steps.broken_off(Failure { message: stayed.join("; "), ..failure }));
                     }
                 }
             }
