@@ -85,13 +85,20 @@ pub struct Hello {
     pub applies_behind: bool,
     /// Whether it has found its disk nearly full; it looks for the first time when it begins to serve.
     pub disk_nearly_full: bool,
-    /// Whether it has another client address than the members know, who send clients there. Known only to who [greets](Peers::greet) it.
+    /// Whether it has another client address than the members know, who send clients there. Known once it is [held against](Self::held_against) them.
     pub has_moved: bool,
     /// Between its heartbeats where it leads; none before a shard is open.
     pub heartbeat: Option<Duration>,
 }
 
 impl Hello {
+    /// Held against what the members of a shard know of the node: that tells whether it [has moved](Self::has_moved).
+    #[must_use]
+    pub fn held_against(mut self, known: &NodeInfo) -> Self {
+        self.has_moved |= self.node.client_address != known.client_address;
+        self
+    }
+
     /// Whether callers would be served at once, if it were handed a shard.
     #[must_use]
     pub fn is_fit_to_lead(&self) -> bool {
@@ -192,8 +199,7 @@ impl Peers {
                 ask().await.ok()?;
             }
             let hello = ask().await.ok()?;
-            let has_moved = hello.node.client_address != node.client_address;
-            (Party::from(&hello.node) == meant).then_some((id, Hello { has_moved, ..hello }))
+            (Party::from(&hello.node) == meant).then_some((id, hello.held_against(&node)))
         });
         join_all(greeted).await.into_iter().flatten().collect()
     }

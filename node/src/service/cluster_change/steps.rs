@@ -132,9 +132,7 @@ pub(super) async fn greet_voters(core: &Core) -> BTreeMap<NodeId, Hello> {
     let voters = core.statuses().into_iter().flat_map(|status| status.members.voters);
     let (as_known, others): (Vec<_>, Vec<_>) = voters.partition(|node| node.node_id == own);
     let mut greeted = core.peers.greet(others).await;
-    let hello = core.groups.hello();
-    let has_moved = as_known.iter().any(|known| known.client_address != hello.node.client_address);
-    greeted.insert(own, Hello { has_moved, ..hello });
+    greeted.insert(own, as_known.iter().fold(core.groups.hello(), Hello::held_against));
     greeted
 }
 
