@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::{NodeId, ShardId};
-use cairn_raft::{FailedHandOvers, Group, Groups, Hello, MembersError, NodeInfo, Peers, is_majority};
+use cairn_raft::{FailedHandOvers, Fitness, Group, Groups, Hello, MembersError, NodeInfo, Peers, is_majority};
 use cairn_storage::fs::{DiskSpace, Fs};
 use cairn_storage::log::LAST_NAME;
 use tokio::sync::watch;
@@ -104,8 +104,8 @@ pub(crate) fn is_believed_full(hello: &Hello, before: &BTreeSet<NodeId>) -> bool
 struct Successors {
     /// They would lead no better: their disks are nearly full too, or they serve no clients.
     no_better: BTreeSet<NodeId>,
-    /// They have said that they are [fit to lead](Hello::is_fit_to_lead).
-    fit: BTreeSet<NodeId>,
+    /// Of those that have answered.
+    fitness: BTreeMap<NodeId, Fitness>,
 }
 
 /// Watches the disks for as long as the node runs.
@@ -285,12 +285,13 @@ fn has_roomy_quorum(group: &Group, own: NodeId, nearly_full: &BTreeSet<NodeId>, 
 }
 
 /// Who has enough of the log to be handed the shard comes first: one that waits for a checkpoint is fit, for all that it knows.
+/// One that has moved is worth it only where it could take writes: clients may never find it, and reads and deletions are served here.
 fn roomy_successor(group: &Group, own: NodeId, successors: &Successors) -> Option<NodeId> {
     let voters = roomy_voters(group, own, &successors.no_better, Duration::MAX);
-    voters
-        .into_iter()
-        .max_by_key(|(id, matched)| (group.check_caught_up(*id).is_ok(), successors.fit.contains(id), *matched))
-        .map(|(id, _)| id)
+    let fitness = |id: &NodeId| successors.fitness.get(id).copied();
+    let (best, _) = voters.iter().max_by_key(|(id, matched)| (group.check_caught_up(**id).is_ok(), fitness(id), **matched))?;
+    let takes_writes = is_majority(voters.keys().filter_map(fitness).count(), group.status().members.voters.len());
+    (takes_writes || fitness(best) != Some(Fitness::Moved)).then_some(*best)
 }
 
 /// What a leader must know of the other members, and whoever may come to lead.
@@ -338,10 +339,11 @@ impl Members {
     }
 
     fn successors(&self) -> Successors {
-        let said = |is_so: fn(&Hello) -> bool| -> BTreeSet<NodeId> {
-            self.greeted.iter().filter(|(_, hello)| is_so(hello)).map(|(id, _)| *id).collect()
-        };
-        Successors { no_better: &self.nearly_full | &said(|hello| !hello.serves), fit: said(Hello::is_fit_to_lead) }
+        let not_serving = self.greeted.iter().filter(|(_, hello)| !hello.serves).map(|(id, _)| *id);
+        Successors {
+            no_better: self.nearly_full.iter().copied().chain(not_serving).collect(),
+            fitness: self.greeted.iter().map(|(id, hello)| (*id, hello.fitness())).collect(),
+        }
     }
 }
 

@@ -43,7 +43,7 @@ use crate::held_by_all::HeldByAll;
 use crate::identity::NodeInfo;
 use crate::intake::{Intake, Intakes};
 use crate::log_store::LogMeter;
-use crate::peers::{Hello, Peers};
+use crate::peers::{Fitness, Hello, Peers};
 use crate::replicating::Replicating;
 use crate::runtime::Life;
 use crate::settings::GroupSettings;
@@ -473,16 +473,16 @@ impl Group {
     }
 
     /// The voter that has most of the log, among those heard of within a lease. Before that counts, in this order, whether it serves its
-    /// clients, has enough of the log to be handed the shard, and is fit to lead.
+    /// clients, has enough of the log to be handed the shard, and how fit it is to lead.
     async fn best_successor(&self) -> Option<Successor> {
         let (status, lease) = (self.status(), self.inner.settings.timing.election_max);
         let heard: Vec<_> = self.living_voters(&status).filter(|(node, _)| self.votes_on(node.node_id)).collect();
         // Who falls silent just now must not hold up the hand-over, nor what the others say.
         let questions = heard.iter().map(|&(node, _)| tokio::time::timeout(lease, self.inner.peers.greet(vec![node.clone()])));
         let greeted: BTreeMap<_, _> = join_all(questions).await.into_iter().flatten().flatten().collect();
-        let serves = |node: &NodeInfo| greeted.get(&node.node_id).is_some_and(|hello| hello.serves);
-        let is_fit = |node: &NodeInfo| greeted.get(&node.node_id).is_some_and(Hello::is_fit_to_lead);
-        let rank = |node: &NodeInfo| (serves(node), self.check_caught_up(node.node_id).is_ok(), is_fit(node));
+        let fitness = |node: &NodeInfo| greeted.get(&node.node_id).map_or(Fitness::NotServing, Hello::fitness);
+        let serves = |node: &NodeInfo| fitness(node) != Fitness::NotServing;
+        let rank = |node: &NodeInfo| (serves(node), self.check_caught_up(node.node_id).is_ok(), fitness(node));
         let (best, _) = heard.into_iter().max_by_key(|(node, follower)| (rank(node), follower.matched))?;
         Some(Successor { node_id: best.node_id, serves: serves(best) })
     }

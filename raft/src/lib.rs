@@ -59,7 +59,7 @@ pub use identity::{Identity, NodeInfo};
 pub use intake::{Intake, Intakes};
 pub use log_pins::release_log_pins;
 pub use pace::Pace;
-pub use peers::{Hello, PeerConnector, Peers};
+pub use peers::{Fitness, Hello, PeerConnector, Peers};
 pub use seldom::Seldom;
 pub use service::PeerService;
 pub use settings::{GroupSettings, Timing};

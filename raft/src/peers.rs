@@ -99,11 +99,38 @@ impl Hello {
         self
     }
 
+    /// How callers would fare, if it were handed a shard.
+    #[must_use]
+    pub fn fitness(&self) -> Fitness {
+        if !self.serves {
+            Fitness::NotServing
+        } else if self.has_moved {
+            Fitness::Moved
+        } else if self.applies_behind || self.disk_nearly_full {
+            Fitness::Burdened
+        } else {
+            Fitness::Fit
+        }
+    }
+
     /// Whether callers would be served at once, if it were handed a shard.
     #[must_use]
     pub fn is_fit_to_lead(&self) -> bool {
-        self.serves && !self.applies_behind && !self.disk_nearly_full && !self.has_moved
+        self.fitness() == Fitness::Fit
     }
+}
+
+/// How well a node would lead, by what it says of itself; the worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fitness {
+    /// It serves no clients.
+    NotServing,
+    /// Clients are sent to where it was, and may never find it.
+    Moved,
+    /// Clients find it, and wait until it has applied its log, or cannot write while its disk is nearly full.
+    Burdened,
+    /// Clients are served at once.
+    Fit,
 }
 
 /// Every peer of this node, by address.

@@ -253,6 +253,39 @@ async fn a_leader_whose_disk_fills_hands_over_to_a_node_that_is_fit_to_lead() {
     eventually("node 2 leads", async || two.leads().contains(&SHARD).then_some(())).await;
 }
 
+/// Node 1 leads, node 2 has moved, and the disk of node 3 is nearly full.
+async fn beside_a_moved_node_and_a_full_disk() -> [Node; 3] {
+    let network = DuplexNetwork::new();
+    let of_two = parts(2, network.clone());
+    let (one, two) = (start(1, parts(1, network.clone())).await, start(2, of_two.clone()).await);
+    let (three, disk) = start_on_a_disk(3, network.clone()).await;
+    two.ready().await;
+    two.shutdown().await;
+    drop(two);
+    let two = Node::start(elsewhere(2), of_two).await.expect("starts");
+    disk.limit_growth(Some(100 << 20));
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    eventually("node 1 leads", async || one.leads().contains(&SHARD).then_some(())).await;
+    [one, two, three]
+}
+
+/// Of two that are alike it would take the lower id.
+#[tokio::test(start_paused = true)]
+async fn an_operator_hands_over_to_a_full_disk_rather_than_to_a_node_that_clients_would_not_find() {
+    let [one, _two, _three] = beside_a_moved_node_and_a_full_disk().await;
+    let done = client_of(&one).await.cluster().transfer_leader(Some(SHARD), None).await.expect("is handed over");
+    assert_eq!(done, ["shard 0 is led by node 3"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_does_not_make_way_for_a_node_that_has_moved_and_could_take_no_write_either() {
+    let [one, _two, three] = beside_a_moved_node_and_a_full_disk().await;
+    one.shutdown().await;
+    drop(one);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(three.leads().contains(&SHARD));
+}
+
 /// A network on which some addresses are not reached, as behind a firewall.
 struct Firewall {
     network: DuplexNetwork,

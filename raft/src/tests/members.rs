@@ -258,6 +258,22 @@ async fn who_hands_over_prefers_a_node_that_serves_clients_also_while_another_on
     assert_eq!(world.leader().await, 1, "clients reach node 2");
 }
 
+/// Of two that have the whole log it would take the greater id.
+#[tokio::test(start_paused = true)]
+async fn who_hands_over_prefers_a_full_disk_to_a_node_that_clients_would_not_find() {
+    let mut world = World::new(3);
+    world.start_all_here().await;
+    let mut members: Vec<_> = world.nodes.iter().map(|node| node.info.clone()).collect();
+    members[2].client_address = "where-it-was:1".to_owned();
+    world.nodes[0].group().initialize(members).await.expect("it is born");
+    world.birth().await;
+    world.nodes[world.leader().await].group().transfer_leader(NodeId(1)).await.expect("it takes over");
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    world.nodes[1].groups().set_disk_nearly_full(true);
+    assert!(world.nodes[0].group().hand_over(PATIENCE).await, "a follower takes over");
+    assert_eq!(world.leader().await, 1, "clients reach node 2");
+}
+
 /// Waits until the leader, whoever it is by then, has not heard of a node for so long that it counts as dead; one that never
 /// answered it does at once. It has heard of all others.
 async fn until_silent(world: &World, id: NodeId) -> Group {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_api::v1::{ChangeResponse, Failure};
 use cairn_machine::NodeId;
-use cairn_raft::{GroupMembers, Hello, MembersError};
+use cairn_raft::{Fitness, GroupMembers, Hello, MembersError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -47,8 +47,8 @@ impl Steps {
         }
     }
 
-    /// Puts first who is best asked to lead. Last are those that do not answer, and before them those that have not taken other shards
-    /// over: one that is behind is waited for each time. Else first those that are fit to, then those that serve.
+    /// Puts first who is best asked to lead. Last are those that do not answer, and before them those that would serve no client. Within
+    /// each of these, who has not taken other shards over comes last: one that is behind is waited for each time. Else the fittest first.
     ///
     /// They are greeted once in a change: one that is silent would cost a second for each shard.
     pub(super) async fn rank_successors(&mut self, core: &Core, voters: &mut [NodeId]) {
@@ -56,8 +56,8 @@ impl Steps {
             self.greeted = Some(greet_voters(core).await);
         }
         voters.sort_by_key(|voter| {
-            let hello = self.greeted.as_ref().and_then(|greeted| greeted.get(voter));
-            (hello.is_none(), self.not_taken.get(voter), Reverse(hello.map(|hello| (hello.serves, hello.is_fit_to_lead()))))
+            let fitness = self.greeted.as_ref().and_then(|greeted| greeted.get(voter)).map(Hello::fitness);
+            (fitness.is_none(), fitness <= Some(Fitness::Moved), self.not_taken.get(voter), Reverse(fitness))
         });
     }
 
