@@ -140,7 +140,7 @@ async fn purge(inner: &Inner, lately: &Lately) {
         inner.settings.log_behind_bytes_max.max(kept(inner).bytes.saturating_mul(2))
     };
     let purge_to = purge_to(inner, checkpoint, lately.from);
-    let purged_next = metrics.purged.map_or(0, |id| id.index + 1);
+    let purged_next = metrics.purged.next_index();
     let behind_from = keep_from(inner, behind_bytes_max);
     let is_much = purge_to >= purged_next + PURGE_ENTRIES_MIN || inner.meter.bytes_before(purge_to) >= PURGE_BYTES_MIN;
     let is_worth_it = is_much || behind_from > purged_next;
@@ -237,20 +237,17 @@ async fn end_joint(inner: &Inner, before: Option<RaftLogId>) -> Option<RaftLogId
 
 /// Lets leave the log what is flushed and no follower needs, however little that is, and waits for it.
 pub(super) async fn purge_now(inner: &Inner) -> Result<(), String> {
-    let purged_next = inner.raft.metrics().borrow_watched().purged.map_or(0, |id| id.index + 1);
-    if purged_next < inner.purge_told_next.load(Ordering::Relaxed) && !inner.raft.is_leader() {
+    let purged_next = || inner.raft.metrics().borrow_watched().purged.next_index();
+    if purged_next() < inner.purge_told_next.load(Ordering::Relaxed) && !inner.raft.is_leader() {
         // What the core has put off as the leader it takes up only with a newer checkpoint: the next leader's first entry gives one.
         inner.tables.flush().await.map_err(|error| error.to_string())?;
     }
     let Some(flushed) = inner.tables.flushed().map(|id| id.index) else { return Ok(()) };
     let end = Instant::now() + COMPACT_MAX;
     loop {
-        let (checkpoint, purged_next) = {
-            let now = inner.raft.metrics().borrow_watched().clone();
-            (now.snapshot.map(|id| id.index), now.purged.map_or(0, |id| id.index + 1))
-        };
+        let checkpoint = inner.raft.metrics().borrow_watched().snapshot.map(|id| id.index);
         let purge_to = purge_to(inner, flushed, 0);
-        if checkpoint >= Some(flushed) && (purge_to == 0 || purged_next > purge_to) {
+        if checkpoint >= Some(flushed) && (purge_to == 0 || purged_next() > purge_to) {
             return Ok(());
         }
         if Instant::now() > end {
