@@ -69,9 +69,6 @@ pub use settings::TablesSettings;
 pub(crate) use generations::{drop_others, make_current, read_meta};
 pub(crate) use run::chunk_rows;
 
-/// Frozen memtables that may wait for their flush; apply waits when one more would be needed.
-const FROZEN_MAX: usize = 2;
-
 /// A change of membership, as consensus encodes it: opaque here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipChange {
@@ -450,7 +447,7 @@ impl Inner {
                 if state.has_room(self.settings.memtable_bytes_max) {
                     return Ok(());
                 }
-                if state.frozen.len() < FROZEN_MAX {
+                if state.may_freeze() {
                     state.freeze();
                     self.wake_flusher.notify_one();
                     return Ok(());

@@ -13,7 +13,7 @@ use super::error::TablesError;
 use super::reclaiming::{self, Occasion};
 use super::run::Run;
 use super::state::Frozen;
-use super::{FROZEN_MAX, Generation, Inner, Tables, drop_others};
+use super::{Generation, Inner, Tables, drop_others};
 use crate::blocking::BlockingExt;
 use crate::entry::EntryId;
 
@@ -53,7 +53,7 @@ impl Tables {
                 if applied == state.frozen_to() {
                     break applied;
                 }
-                if state.frozen.len() < FROZEN_MAX {
+                if state.may_freeze() {
                     state.freeze();
                     inner.wake_flusher.notify_one();
                     break applied;
@@ -103,7 +103,7 @@ fn removals_due(weak: &Weak<Inner>) -> Option<Instant> {
     // Whoever deletes on a disk that is nearly full waits for the space.
     let rests_max = if inner.is_room_short.load(Ordering::Acquire) { 1 } else { REMOVALS_RESTS_MAX };
     // While others wait for their flush it waits too; the flusher looks again after each.
-    state.removals_due(rest, rest * rests_max).filter(|_| state.frozen.len() < FROZEN_MAX)
+    state.removals_due(rest, rest * rests_max).filter(|_| state.may_freeze())
 }
 
 /// Freezes the active memtable if that is due.
@@ -113,7 +113,7 @@ fn freeze_removals(weak: &Weak<Inner>) {
     }
     let Some(inner) = weak.upgrade() else { return };
     let mut state = inner.state_mut();
-    if state.frozen.len() < FROZEN_MAX {
+    if state.may_freeze() {
         state.freeze();
     }
 }

@@ -23,6 +23,9 @@ use crate::entry::EntryId;
 use crate::keys::meta::{Membership, Meta};
 use crate::memtable::{Memtable, Seeded};
 
+/// Frozen memtables that may wait for their flush; apply waits when one more would be needed.
+const FROZEN_MAX: usize = 2;
+
 /// A memtable that waits for its flush, with what was true at its end.
 #[derive(Debug)]
 pub(crate) struct Frozen {
@@ -154,6 +157,11 @@ impl State {
     /// apply the same entries, and with one size all would flush and merge at the same moment, so that no quorum is ever undisturbed.
     pub(crate) fn has_room(&self, bytes_max: usize) -> bool {
         self.active.bytes < bytes_max - self.draw as usize % (bytes_max / 4 + 1)
+    }
+
+    /// Whether one more memtable may wait for its flush.
+    pub(crate) fn may_freeze(&self) -> bool {
+        self.frozen.len() < FROZEN_MAX
     }
 
     /// Freezes the active memtable as it is now.
