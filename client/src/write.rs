@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use cairn_api::event::persistence_id;
-use cairn_api::event_codec::{encode_event, event_len, length_delimited_len, open_field, take_events};
+use cairn_api::event_codec::{atomic_write_len, encode_event, length_delimited_len, open_field, take_events};
 use cairn_api::v1;
 use cairn_api::v1::pipeline_response::response;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
@@ -254,10 +254,6 @@ const EVENT_FRAMING_BYTES_MAX: usize = 64;
 /// What a tag needs beside its text, in bytes.
 const TAG_FRAMING_BYTES_MAX: usize = 3;
 
-fn atomic_write_len(events: &[Event]) -> usize {
-    events.iter().map(|event| length_delimited_len(event_len(event))).sum()
-}
-
 /// Reads the answer to a write of `count` atomic writes.
 pub(crate) fn reply_to_write(answer: response::Kind, count: usize) -> Result<WriteReply, Error> {
     let response::Kind::Write(response) = answer else { return Err(Error::of_another_kind()) };
@@ -294,6 +290,8 @@ pub(crate) fn parse_persistence_id(text: impl Into<String>) -> Result<Persistenc
 
 #[cfg(test)]
 mod tests {
+    use cairn_api::event_codec::event_len;
+
     use super::*;
 
     fn payload(id: i32, manifest: &str, bytes: usize) -> Payload {

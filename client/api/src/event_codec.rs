@@ -193,6 +193,12 @@ fn put_payload(out: &mut impl Sink, payload: &Payload) {
     put_bytes(out, DATA, &payload.bytes);
 }
 
+/// How many bytes these events take on the wire as an atomic write, its own key and length not counted.
+#[must_use]
+pub fn atomic_write_len(events: &[Event]) -> usize {
+    events.iter().map(|event| length_delimited_len(event_len(event))).sum()
+}
+
 /// How many bytes an event takes on the wire, its own key and length not counted.
 #[must_use]
 pub fn event_len(event: &Event) -> usize {

@@ -4,7 +4,7 @@ use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX, WRI
 use cairn_machine::{AtomicWrite, Claim, DeleteTo, Invalid, SequenceNumber, Write, check_size};
 
 use crate::event::{persistence_id, writer_id};
-use crate::event_codec::take_events;
+use crate::event_codec::{atomic_write_len, take_events};
 use crate::number::{epoch, sequence_number, signed};
 use crate::pipeline::PipelinedWrite;
 use crate::v1;
@@ -32,9 +32,10 @@ impl TryFrom<PipelinedWrite> for Write {
         let mut bytes = persistence_id.as_bytes().len() + writer.as_bytes().len();
         let mut last = SequenceNumber(0);
         for wire in &wire.atomic_writes {
-            // As it travels, which is more than is stored: what was taken once can be sent again, by an import.
-            check_size("bytes of an atomic write", wire.len(), ATOMIC_WRITE_BYTES_MAX)?;
-            let atomic_write = AtomicWrite::new(&take_events(wire)?)?;
+            let events = take_events(wire)?;
+            // As it has come, and as our client would send it, which is more than is stored: what was taken once can be sent again, by an import.
+            check_size("bytes of an atomic write", wire.len().max(atomic_write_len(&events)), ATOMIC_WRITE_BYTES_MAX)?;
+            let atomic_write = AtomicWrite::new(&events)?;
             if atomic_write.first() <= last {
                 let found = atomic_write.first().to_wire();
                 return Err(Invalid::SequenceNumber { found, reason: "numbers rise strictly over all atomic writes of a write" });

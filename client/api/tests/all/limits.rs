@@ -119,6 +119,17 @@ fn an_atomic_write_is_within_its_limits() {
 }
 
 #[test]
+fn a_payload_that_is_left_out_counts_as_the_empty_one_that_an_import_would_send() {
+    let events = |len, second_payload| {
+        let payload = Some(v1::Payload { data: vec![1; len].into(), ..Default::default() });
+        vec![v1::Event { payload, ..event(1) }, v1::Event { payload: second_payload, ..event(2) }]
+    };
+    let probe = ATOMIC_WRITE_BYTES_MAX - 100;
+    let added = prost::Message::encoded_len(&v1::AtomicWrite { events: events(probe, Some(v1::Payload::default())) }) - probe;
+    check("bytes of an atomic write", ATOMIC_WRITE_BYTES_MAX, |len| atomic_write(events(len - added, None)));
+}
+
+#[test]
 fn a_write_is_within_its_limits() {
     let of_count = |count: usize| {
         let atomic_writes = (1..=count).map(|number| v1::AtomicWrite { events: vec![event(number as i64)] });
