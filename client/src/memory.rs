@@ -106,7 +106,7 @@ impl MemoryCairn {
         self.world.break_connections();
     }
 
-    /// Asks `choose` for each command that reaches a leader what shall happen to it.
+    /// Asks `choose` for each valid command that reaches a leader what shall happen to it.
     pub fn inject(&self, choose: impl FnMut(&Command) -> Fault + Send + 'static) {
         self.world.inject(Box::new(choose));
     }

@@ -177,6 +177,7 @@ impl World {
     /// Carries out a command as the leader would.
     pub(super) fn execute(&self, node: u16, command: Command) -> Result<Reply, Trouble> {
         self.check_leader(node)?;
+        command.check().map_err(Failure::from)?;
         let choose = self.faults.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let fault = choose.map_or(Fault::None, |choose| choose.lock().unwrap_or_else(PoisonError::into_inner)(&command));
         match fault {

@@ -3,11 +3,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cairn_api::event_codec::{atomic_write_len, length_delimited_len};
 use cairn_api::v1::Failure;
 use cairn_client::memory::{Command, Fault, MemoryCairn};
-use cairn_client::{Appended, Error, NewSnapshot, Payload, Refusal, SequenceNumber, WriterEpoch, WriterId};
+use cairn_client::{Appended, Error, NewEvent, NewSnapshot, Payload, Refusal, SequenceNumber, WriterEpoch, WriterId};
+use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_BYTES_MAX};
 
-use crate::common::fault_writes;
+use crate::common::{fault_writes, first_write};
 
 /// What becomes of the events 3 and 4 where their first tries are lost, and the next ones find the journal at this number.
 async fn in_conflict_behind_lost_tries(highest: u64) -> [Result<Appended, Error>; 2] {
@@ -93,6 +95,19 @@ async fn a_writer_has_every_number_up_to_the_last_one_and_none_beyond() {
     assert!(matches!(writer.append_all(["last", "beyond"]).await, Err(Error::Invalid { .. })));
     assert_eq!(writer.append("last").await.unwrap().last, SequenceNumber::MAX);
     assert!(matches!(writer.append("beyond").await, Err(Error::Invalid { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_fits_the_wire_and_not_the_log_is_refused_in_memory_as_by_a_node() {
+    let of_bytes = |number, bytes: usize| vec![NewEvent::from(vec![7_u8; bytes]).numbered(SequenceNumber(number))];
+    let mut write = first_write(0, Payload::default());
+    // Each empty event takes a byte more in the log than on the wire.
+    write.atomic_writes.extend((2..=998).map(|number| of_bytes(number, 0)));
+    write.atomic_writes.push(of_bytes(999, ATOMIC_WRITE_BYTES_MAX - 100));
+    let on_the_wire: usize = write.atomic_writes.iter().map(|events| length_delimited_len(atomic_write_len(events))).sum();
+    write.atomic_writes.push(of_bytes(1_000, WRITE_BYTES_MAX - on_the_wire - 100));
+    let error = MemoryCairn::new().client().write(&write).await.err();
+    assert!(matches!(&error, Some(Error::Invalid { message }) if message.contains("bytes of a write")), "{error:?}");
 }
 
 /// What a claim comes to whose first tries meet these faults.
