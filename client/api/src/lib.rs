@@ -3,7 +3,7 @@
 //! Why a crate of its own: server and client must agree, so what both of them convert stands once, next to the schema.
 //! Input is parsed here: what comes out of a conversion is within every limit of [`cairn_machine::limits`], and what goes over one is
 //! refused with the name of the field, its size and the limit. A node has the rules check a command once more before it is proposed, as
-//! what is committed is applied.
+//! what is committed is applied. The bytes of a whole write are left to that check: they are those that it takes in the log.
 //!
 //! Where to start reading: [`v1`] is generated from `proto/cairn/v1/*.proto`, whose comments are the reference; [`failure`] is the
 //! one table from domain error to gRPC code; [`event`], [`write`](mod@write), [`journal`], [`snapshot`] and [`reply`] hold the

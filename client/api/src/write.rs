@@ -1,6 +1,6 @@
 //! Commands of the journal: write, claim and delete-to.
 
-use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
+use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX};
 use cairn_machine::{AtomicWrite, Claim, DeleteTo, Invalid, SequenceNumber, Write, check_size};
 
 use crate::event::{persistence_id, writer_id};
@@ -29,7 +29,6 @@ impl TryFrom<PipelinedWrite> for Write {
         let epoch = wire.epoch.map(|number| epoch("epoch", number)).transpose()?;
         let after = wire.after.map(|after| sequence_number("after", after)).transpose()?;
         let mut atomic_writes = Vec::with_capacity(wire.atomic_writes.len());
-        let mut bytes = persistence_id.as_bytes().len() + writer.as_bytes().len();
         let mut last = SequenceNumber(0);
         for wire in &wire.atomic_writes {
             let events = take_events(wire)?;
@@ -41,8 +40,6 @@ impl TryFrom<PipelinedWrite> for Write {
                 return Err(Invalid::SequenceNumber { found, reason: "numbers rise strictly over all atomic writes of a write" });
             }
             last = atomic_write.last();
-            bytes += atomic_write.body().len();
-            check_size("bytes of a write", bytes, WRITE_BYTES_MAX)?;
             atomic_writes.push(atomic_write);
         }
         Ok(Self { persistence_id, writer, epoch, after, atomic_writes })

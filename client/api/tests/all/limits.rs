@@ -8,7 +8,7 @@ use cairn_machine::limits::{
     PERSISTENCE_ID_BYTES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_CHUNKS_MAX, TAG_BYTES_MAX, TAGS_MAX,
     WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX, WRITER_ID_BYTES_MAX,
 };
-use cairn_machine::{AtomicWrite, Claim, DeleteSnapshots, DeleteTo, Invalid, SaveSnapshot, SnapshotChunk, Write};
+use cairn_machine::{AtomicWrite, Claim, Command, DeleteSnapshots, DeleteTo, Invalid, SaveSnapshot, SnapshotChunk, Write};
 
 /// Checks that `try_with` takes sizes up to `limit` and refuses the next one, as too large, by name.
 fn check<T>(name: &str, limit: usize, try_with: impl Fn(usize) -> Result<T, Invalid>) {
@@ -145,12 +145,11 @@ fn a_write_is_within_its_limits() {
                 ..event(number)
             }],
         };
-        Write::try_from(write(vec![atomic_write(1, first), atomic_write(2, second)]))
+        Command::Write(Write::try_from(write(vec![atomic_write(1, first), atomic_write(2, second)])).unwrap())
     };
-    let (first, probe) = (ATOMIC_WRITE_BYTES_MAX - 100, 1_000);
-    let size = |write: &Write| write.atomic_writes.iter().map(|one| one.body().len()).sum::<usize>() + 2;
-    let added = size(&of_payloads(first, probe).unwrap()) - probe;
-    check("bytes of a write", WRITE_BYTES_MAX, |len| of_payloads(first, len - added - 1));
+    let (first, probe) = (ATOMIC_WRITE_BYTES_MAX - 100, 60_000);
+    let added = of_payloads(first, probe).encoded_len() - probe;
+    check("bytes of a write", WRITE_BYTES_MAX, |len| of_payloads(first, len - added).check());
 }
 
 #[test]
