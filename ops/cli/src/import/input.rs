@@ -8,9 +8,9 @@
 use std::collections::HashMap;
 use std::io;
 
-use cairn_api::event_codec::{event_len, length_delimited_len};
+use cairn_client::check_atomic_write;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX};
-use cairn_machine::{AtomicWrite, Event, Invalid, PersistenceId, SequenceNumber, check_event, check_size};
+use cairn_machine::{AtomicWrite, Event, Invalid, PersistenceId, SequenceNumber, check_size};
 use tokio::io::AsyncBufRead;
 
 use super::InputLines;
@@ -142,11 +142,14 @@ struct Open {
 impl Open {
     /// What is too much is said at once, so that a file that never changes its `write` is not read into memory.
     fn push(&mut self, event: Event) -> Result<(), Invalid> {
-        check_event(&event)?;
-        self.bytes += length_delimited_len(event_len(&event));
+        self.bytes += check_atomic_write(std::slice::from_ref(&event))?;
         self.events.push(event);
         check_size("events of an atomic write", self.events.len(), ATOMIC_WRITE_EVENTS_MAX)?;
         check_size("bytes of an atomic write", self.bytes, ATOMIC_WRITE_BYTES_MAX)
+    }
+
+    fn error(&self, source: Invalid) -> InputError {
+        InputError::AtomicWrite { line: self.line, persistence_id: self.persistence_id.clone(), write: self.write, source }
     }
 }
 
@@ -181,7 +184,7 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
             && open.write == write
             && open.persistence_id == persistence_id
         {
-            open.push(event).map_err(|source| InputError::AtomicWrite { line: open.line, persistence_id, write, source })?;
+            open.push(event).map_err(|source| open.error(source))?;
             return Ok(None);
         }
         if self.closed.get(&persistence_id).is_some_and(|closed| closed.write == write) {
@@ -191,16 +194,14 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
         if event.sequence_number < write {
             return Err(InputError::BeforeItsFirst { line, persistence_id, write, first: event.sequence_number });
         }
-        let bytes = length_delimited_len(event_len(&event));
-        Ok(self.open.replace(Open { line, persistence_id, write, bytes, events: vec![event] }))
+        let mut open = Open { line, persistence_id, write, events: Vec::with_capacity(1), bytes: 0 };
+        open.push(event).map_err(|source| open.error(source))?;
+        Ok(self.open.replace(open))
     }
 
     fn close(&mut self, open: Open) -> Result<InputWrite, InputError> {
+        let atomic_write = AtomicWrite::new(&open.events).map_err(|source| open.error(source))?;
         let Open { line, persistence_id, write, events, .. } = open;
-        let atomic_write = match cairn_client::check_atomic_write(&events).and_then(|_| AtomicWrite::new(&events)) {
-            Ok(atomic_write) => atomic_write,
-            Err(source) => return Err(InputError::AtomicWrite { line, persistence_id, write, source }),
-        };
         let first = atomic_write.first();
         match self.closed.insert(persistence_id.clone(), Closed { write, last: atomic_write.last() }) {
             Some(Closed { last, .. }) if first <= last => Err(InputError::NotRising { line, persistence_id, first, last }),
@@ -266,6 +267,13 @@ mod tests {
         let text = (1..=1_000).map(|number| line("a", number, 1).replace("{}", &event)).collect::<String>() + "not read\n";
         let error = InputWrites::new(text.as_bytes()).next().await.expect_err("it is too large");
         assert!(matches!(error, InputError::AtomicWrite { line: 1, source: Invalid::TooLarge { .. }, .. }), "{error}");
+    }
+
+    #[tokio::test]
+    async fn the_first_event_of_an_atomic_write_is_checked_as_it_is_read() {
+        let text = line("a", 1, 1).replace("{}", r#"{},"tags":[""]"#) + "not read\n";
+        let error = read(&text).await.expect_err("a tag is empty");
+        assert!(matches!(error, InputError::AtomicWrite { line: 1, .. }), "{error}");
     }
 
     #[tokio::test]
