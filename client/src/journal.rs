@@ -387,7 +387,7 @@ impl Journal {
         self.read_at.clone().map_or(Target::Slice(self.slice), Target::Address)
     }
 
-    /// In whose name deletions and saves are made.
+    /// In whose name writes, deletions and saves are made.
     pub(crate) fn identity(&self) -> (&WriterId, Option<WriterEpoch>) {
         (&self.writer, self.epoch)
     }
