@@ -59,7 +59,7 @@ pub(crate) struct OfCluster(pub(crate) Arc<OnceLock<KnownCluster>>);
 #[derive(Debug)]
 pub(crate) struct KnownCluster {
     pub(crate) id: String,
-    pub(crate) shards: u32,
+    pub(crate) shards: u16,
 }
 
 impl Interceptor for OfCluster {

@@ -24,7 +24,7 @@ pub(crate) struct ShardMap {
     /// That of the member that answered first.
     cluster: OfCluster,
     /// One place for each shard; none before a member has answered.
-    shards: Vec<Option<Leader>>,
+    leaders: Vec<Option<Leader>>,
     /// Which address is asked for what any node can answer.
     any: usize,
 }
@@ -40,7 +40,7 @@ struct Leader {
 
 impl ShardMap {
     pub(crate) fn new(endpoints: Vec<String>) -> Self {
-        Self { endpoints, members: BTreeMap::new(), members_at: 0, cluster: OfCluster::default(), shards: Vec::new(), any: 0 }
+        Self { endpoints, members: BTreeMap::new(), members_at: 0, cluster: OfCluster::default(), leaders: Vec::new(), any: 0 }
     }
 
     /// The cluster, as calls to its nodes name it.
@@ -50,7 +50,7 @@ impl ShardMap {
 
     /// How many shards the cluster has; none before a member has answered.
     pub(crate) fn shards(&self) -> Option<u16> {
-        u16::try_from(self.shards.len()).ok().filter(|shards| *shards > 0)
+        self.cluster.0.get().map(|known| known.shards)
     }
 
     /// The shard of a slice; none before a member has answered.
@@ -60,14 +60,14 @@ impl ShardMap {
 
     /// The address of a shard's leader, unless it is unknown or under suspicion. The clock is read for a suspect alone.
     pub(crate) fn leader(&self, shard: ShardId, now: impl FnOnce() -> Instant) -> Option<&str> {
-        let leader = self.shards.get(usize::from(shard.0))?.as_ref()?;
+        let leader = self.leaders.get(usize::from(shard.0))?.as_ref()?;
         let is_suspected = leader.suspected_until.is_some_and(|until| now() < until);
         (!is_suspected).then_some(leader.address.as_str())
     }
 
     /// The same, also under suspicion.
     pub(crate) fn last_leader(&self, shard: ShardId) -> Option<&str> {
-        Some(&self.shards.get(usize::from(shard.0))?.as_ref()?.address)
+        Some(&self.leaders.get(usize::from(shard.0))?.as_ref()?.address)
     }
 
     /// Whether the leaders of all shards are other nodes than the one at this address.
@@ -90,7 +90,7 @@ impl ShardMap {
     pub(crate) fn addresses(&self) -> Vec<String> {
         let mut addresses: Vec<String> = self.endpoints.clone();
         // A hint may name a member that is newer than the last status.
-        for address in self.members.values().chain(self.shards.iter().flatten().map(|leader| &leader.address)) {
+        for address in self.members.values().chain(self.leaders.iter().flatten().map(|leader| &leader.address)) {
             if !addresses.contains(address) {
                 addresses.push(address.clone());
             }
@@ -116,12 +116,12 @@ impl ShardMap {
         if self.shards().is_none() && status.may_be_a_copy {
             return Err(format!("the node may be a copy that names the original's cluster: {}", status.not_ready.join(", ")));
         }
-        let is_possible = u16::try_from(status.shards).is_ok_and(|shards| shards.is_power_of_two() && shards <= SLICES);
-        if !is_possible || self.shards().is_some_and(|known| u32::from(known) != status.shards) {
+        let possible = u16::try_from(status.shards).ok().filter(|shards| shards.is_power_of_two() && *shards <= SLICES);
+        let Some(shards) = possible.filter(|shards| self.shards().is_none_or(|known| known == *shards)) else {
             return Err(format!("the node has a number of shards that the cluster cannot have: {}", status.shards));
-        }
-        self.cluster.0.get_or_init(|| KnownCluster { id: status.cluster_id.clone(), shards: status.shards });
-        self.shards.resize(status.shards as usize, None);
+        };
+        self.cluster.0.get_or_init(|| KnownCluster { id: status.cluster_id.clone(), shards });
+        self.leaders.resize(usize::from(shards), None);
         let members = status.nodes.iter().filter(|node| !node.client_address.is_empty());
         let members: BTreeMap<u64, String> = members.map(|node| (node.node_id, node.client_address.clone())).collect();
         let committed = status.committed_in_all();
@@ -131,7 +131,7 @@ impl ShardMap {
         }
         for shard in &status.shard_states {
             let address = members.get(&shard.leader).cloned();
-            let (Some(place), Some(address)) = (self.shards.get_mut(shard.shard as usize), address) else { continue };
+            let (Some(place), Some(address)) = (self.leaders.get_mut(shard.shard as usize), address) else { continue };
             let named_by = Some(shard.leader).filter(|leader| *leader == status.node_id);
             let is_same = |known: &Leader| known.address == address || known.named_by == Some(shard.leader);
             match place {
@@ -146,7 +146,7 @@ impl ShardMap {
 
     /// Follows a hint.
     pub(crate) fn hint(&mut self, shard: ShardId, address: &str) {
-        let Some(place) = self.shards.get_mut(usize::from(shard.0)) else { return };
+        let Some(place) = self.leaders.get_mut(usize::from(shard.0)) else { return };
         // A hint has no term: the next status from the same term on overrules it.
         let term = place.as_ref().map_or(0, |known| known.term);
         *place = Some(Leader { address: address.to_owned(), named_by: None, term, suspected_until: None });
@@ -154,7 +154,7 @@ impl ShardMap {
 
     /// A node could not serve a shard as its leader: others are asked first for a while.
     pub(crate) fn suspect(&mut self, shard: ShardId, address: &str, now: Instant) {
-        match self.shards.get_mut(usize::from(shard.0)) {
+        match self.leaders.get_mut(usize::from(shard.0)) {
             Some(Some(leader)) if leader.address == address => leader.suspected_until = Some(now + LEADER_SUSPECTED),
             _ => {}
         }
@@ -176,8 +176,7 @@ impl ShardMap {
 
     /// Whether every shard's leader is known and trusted.
     pub(crate) fn is_complete(&self, now: Instant) -> bool {
-        let shards = self.shards.len();
-        shards > 0 && (0..shards).all(|shard| self.leader(ShardId(u16::try_from(shard).unwrap_or(u16::MAX)), || now).is_some())
+        self.shards().is_some_and(|shards| (0..shards).all(|shard| self.leader(ShardId(shard), || now).is_some()))
     }
 }
 
