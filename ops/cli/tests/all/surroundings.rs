@@ -1,6 +1,7 @@
 //! Processes whose output nobody takes, and signals that come at a bad time.
 
 use std::io::{BufRead, BufReader, PipeWriter, Read, Write};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -15,6 +16,12 @@ fn at_rest() -> (TempDir, Cluster) {
     let at_rest = Cluster::at_rest(&cluster.dir, &cluster.endpoints, 1);
     assert_eq!(cluster.stop(), 0);
     (dir, at_rest)
+}
+
+/// Puts a pipe without a writer in the place of a file: whoever opens it waits for ever.
+fn make_hang(file: &Path) {
+    std::fs::remove_file(file).expect("it was there");
+    assert!(Command::new("mkfifo").arg(file).status().expect("it runs").success());
 }
 
 fn code_after_sigterm(mut process: Process) -> Option<i32> {
@@ -74,10 +81,7 @@ fn a_node_whose_log_lines_nobody_takes_serves_and_stops_as_any_other_and_ends_wh
 #[test]
 fn a_node_that_is_still_starting_ends_in_good_order_on_a_signal() {
     let (_dir, mut cluster) = at_rest();
-    // Whoever reads this waits for ever.
-    let version = cluster.dir.join("node-1/tables/version");
-    std::fs::remove_file(&version).expect("it was there");
-    assert!(Command::new("mkfifo").arg(version).status().expect("it runs").success());
+    make_hang(&cluster.dir.join("node-1/tables/version"));
     let log = cluster.dir.join("node-1.log");
     std::fs::remove_file(&log).expect("it was there");
     cluster.start_node(1);
@@ -197,10 +201,7 @@ fn dev_starts_a_killed_node_again_and_goes_on_though_nobody_reads_what_it_says()
 #[test]
 fn a_node_whose_log_hangs_while_it_opens_answers_probes_and_ends_on_a_signal() {
     let (_dir, mut cluster) = at_rest();
-    // Whoever opens a pipe without a writer waits for ever.
-    let segment = cluster.dir.join("node-1/log/0000000001.segment");
-    std::fs::remove_file(&segment).expect("it was there");
-    assert!(Command::new("mkfifo").arg(segment).status().expect("it runs").success());
+    make_hang(&cluster.dir.join("node-1/log/0000000001.segment"));
     let settings = std::fs::read_to_string(cluster.dir.join("node-1.toml")).expect("it is there");
     let address = settings.lines().find_map(|line| line.strip_prefix("http = ")).expect("it has one").trim_matches('"');
     cluster.start_node(1);
