@@ -10,7 +10,7 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::{Criteria, Error, Payload, PersistenceId, SequenceNumber, Snapshot};
+use cairn_client::{Criteria, Error, Payload, PersistenceId, SequenceNumber, Snapshot, SnapshotInfo};
 use futures::StreamExt;
 use tokio::time::{Instant, timeout};
 
@@ -119,6 +119,11 @@ pub(crate) fn source_of_snapshot(journal: &PersistenceId) -> Payload {
     Payload { manifest: SOURCE_MANIFEST.to_owned(), bytes: journal.as_bytes().to_vec().into(), ..Payload::default() }
 }
 
+/// The journal of the view that has saved a snapshot; none if no view has.
+pub(crate) fn source_named_by(snapshot: &SnapshotInfo) -> Option<&[u8]> {
+    snapshot.metadata.as_ref().filter(|metadata| metadata.manifest == SOURCE_MANIFEST).map(|metadata| &*metadata.bytes)
+}
+
 /// Where snapshots are looked for, and what they become.
 pub(crate) struct Search<'a, S> {
     pub(crate) store: &'a Arc<dyn Store>,
@@ -189,8 +194,7 @@ impl<S: 'static> Search<'_, S> {
 
     /// The journal of the view that has saved a snapshot, if that is another one.
     fn other_source<'s>(&self, snapshot: &'s Snapshot) -> Option<&'s [u8]> {
-        let source = snapshot.info.metadata.as_ref().filter(|metadata| metadata.manifest == SOURCE_MANIFEST)?;
-        Some(&*source.bytes).filter(|source| *source != self.journal.as_bytes())
+        source_named_by(&snapshot.info).filter(|source| *source != self.journal.as_bytes())
     }
 
     /// The state of a snapshot, or why it is none.

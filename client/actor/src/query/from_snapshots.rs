@@ -4,6 +4,7 @@
 //!
 //! Invariants
 //! - Within a stream the numbers of a journal rise, of snapshots and events alike.
+//! - The snapshot of a view stands for no events of the id that it is saved under, and is passed over (decision 68).
 //! - An event that does not follow the last number of its journal is given only after a look for a snapshot that fills the gap: retention
 //!   goes on while a reader catches up. A stream that ends looks for those behind its last events, too.
 
@@ -20,6 +21,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use super::merged::{Selection, Until};
 use super::{Envelope, Envelopes, Offset, ReadJournal};
+use crate::newest_snapshot::source_named_by;
 use crate::store::again_if_gone;
 
 /// Snapshots that are loaded together, and held until the reader takes them.
@@ -142,7 +144,7 @@ impl ReadJournal {
     ) -> Result<SnapshotsAndEvents, Error> {
         let events = selection.clone().events(&self.cairn, offset, until).await?;
         let (cairn, positions) = (self.cairn.clone(), offset.positions(self.cairn.shards().await?)?);
-        // The snapshots of a view have a name under which there never was an event.
+        // Where there never was an event, as under the id of a view, no snapshot stands for one.
         let listed =
             selection.clone().journals(&cairn).try_filter(|journal| ready(journal.snapshots > 0 && journal.known.highest.0 > 0));
         let starts = listed.map_ok(move |journal| {
@@ -180,7 +182,8 @@ impl Start {
     async fn after(cairn: Cairn, persistence_id: PersistenceId, position: Option<Position>) -> Result<Option<Self>, Error> {
         let journal = cairn.journal_of(persistence_id.clone());
         if let Some(position) = position
-            && let Some(SnapshotInfo { sequence_number: last, .. }) = journal.snapshots(Criteria::LATEST).await?.pop()
+            && let Some(SnapshotInfo { sequence_number: last, .. }) =
+                journal.snapshots(Criteria::LATEST).await?.into_iter().rfind(is_of_no_view)
             // The last event that it covers, or else the first one after it.
             && let Some(stored) = journal.replay(last.0..).max(1).start().next().await?
             && stored.position <= position
@@ -191,18 +194,31 @@ impl Start {
     }
 }
 
+fn is_of_no_view(snapshot: &SnapshotInfo) -> bool {
+    source_named_by(snapshot).is_none()
+}
+
+/// The numbers begin with 1 or more.
 async fn newest_snapshot(
     cairn: &Cairn,
     persistence_id: &PersistenceId,
     numbers: RangeInclusive<u64>,
 ) -> Result<Option<Snapshot>, Error> {
     let sequence_number_min = SequenceNumber(*numbers.start());
-    let sequence_number_max = SequenceNumber(*numbers.end()).min(SequenceNumber::MAX);
-    if sequence_number_min > sequence_number_max {
-        return Ok(None);
-    }
+    let mut sequence_number_max = SequenceNumber(*numbers.end()).min(SequenceNumber::MAX);
     let journal = cairn.journal_of(persistence_id.clone());
-    again_if_gone(|| journal.load_snapshot(Criteria { sequence_number_min, sequence_number_max, ..Criteria::LATEST })).await
+    while sequence_number_min <= sequence_number_max {
+        let criteria = Criteria { sequence_number_min, sequence_number_max, ..Criteria::LATEST };
+        match again_if_gone(|| journal.load_snapshot(criteria)).await? {
+            Some(snapshot) if !is_of_no_view(&snapshot.info) => {
+                // By the list: a view may have kept many, and large ones.
+                let Some(own) = journal.snapshots(criteria).await?.into_iter().rfind(is_of_no_view) else { break };
+                sequence_number_max = own.sequence_number.min(SequenceNumber(snapshot.info.sequence_number.0 - 1));
+            }
+            newest => return Ok(newest),
+        }
+    }
+    Ok(None)
 }
 
 /// Gives the snapshots, and then the events that are not covered.

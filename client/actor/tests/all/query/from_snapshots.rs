@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_actor::query::{SnapshotOrEvent, SnapshotsAndEvents};
-use cairn_client::{Write, WriterId};
+use cairn_client::{Payload, Write, WriterId};
 
 use super::*;
 
@@ -198,5 +198,25 @@ async fn the_last_offset_of_a_current_query_is_behind_the_events_that_snapshots_
         let given: Vec<_> = given.try_collect().await.expect("is read");
         let [SnapshotOrEvent::Snapshot(_), SnapshotOrEvent::Event(last)] = &given[..] else { panic!("{given:?}") };
         assert_eq!(all(world.read.current_events_by_slices_from_snapshots(None, ALL, &last.offset).await).await, [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_snapshot_of_a_view_under_the_id_of_a_journal_stands_for_none_of_its_events() {
+    for world in worlds().await {
+        for (number, source) in [(3, "a"), (9, "b")] {
+            let source = Payload { manifest: "cairn.view-of.v1".to_owned(), bytes: source.into(), ..Payload::default() };
+            let snapshot =
+                NewSnapshot { sequence_number: SequenceNumber(number), metadata: Some(source), ..NewSnapshot::default() };
+            world.cairn.journal("a").expect("a name").save_snapshot(snapshot).await.expect("is saved");
+        }
+        world.retained("a", 4, 1, 0).await;
+        let of_journal = world.read.current_events_by_persistence_id_from_snapshot(&id("a"), 0..=NO_BOUND).await;
+        assert_eq!(all(of_journal).await, ["a..1", "a-2", "a-3", "a-4"]);
+        let after =
+            async |offset: &Offset| all(world.read.current_events_by_slices_from_snapshots(None, ALL, offset).await).await;
+        assert_eq!(after(&Offset::START).await, ["a..1", "a-2", "a-3", "a-4"]);
+        let events = take(&mut world.read.current_all_events(&Offset::START).await.expect("begins"), 2).await;
+        assert_eq!(after(&events[1].offset).await, ["a-3", "a-4"]);
     }
 }
