@@ -131,8 +131,9 @@ impl ReadJournal {
             Until::Never => self.events_by_persistence_id(persistence_id, after),
         };
         let journal = self.cairn.journal_of(persistence_id.clone());
-        let deletions =
-            stream::once(async move { Ok((journal.persistence_id().clone(), journal.highest_acknowledged().await?.deleted_to)) });
+        let deletions = stream::once(attended(async move {
+            Ok((journal.persistence_id().clone(), journal.highest_acknowledged().await?.deleted_to))
+        }));
         Ok(Reader::new(self.cairn.clone(), stream::iter([Ok(start)]).boxed(), events, deletions.boxed(), to).into_stream())
     }
 

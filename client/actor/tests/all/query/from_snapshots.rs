@@ -189,6 +189,20 @@ async fn a_reader_that_leaves_while_a_snapshot_is_loaded_gets_it_when_it_is_back
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_reader_that_leaves_while_a_journal_is_asked_for_deletions_comes_to_its_end_when_it_is_back() {
+    let cluster = MemoryCairn::new();
+    let world = World::of(cluster.client());
+    world.retained("a", 2, 2, 0).await;
+    let mut stream = world.read.events_by_persistence_id_from_snapshot(&id("a"), 0..=2).await.expect("begins");
+    assert_eq!(next(&mut stream, 1).await, ["a..2"]);
+    cluster.depose();
+    assert_silent(&mut stream).await;
+    cluster.lead(0);
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    assert_eq!(next(&mut stream, 1).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_last_offset_of_a_current_query_is_behind_the_events_that_snapshots_cover() {
     for world in worlds().await {
         let names = neighbours(2);
