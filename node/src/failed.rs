@@ -55,7 +55,7 @@ pub enum StartError {
     Log(#[from] LogError),
     /// The system gives no thread for the log.
     #[error("start a thread for the log: {0}")]
-    LogWriter(io::Error),
+    LogThread(io::Error),
     /// The engine cannot be opened.
     #[error("open the tables: {0}")]
     Engine(#[from] EngineError),

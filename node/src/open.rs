@@ -65,10 +65,10 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: Std
         ..LogSettings::default()
     };
     let log_opening = Log::open(Arc::clone(&parts.log_fs), log_dir(opening.dir), log_settings).in_current_span();
-    let (log, writer, report) = parts.log_runner.open(Box::pin(log_opening)).map_err(StartError::LogWriter)?.await?;
+    let (log, writer, report) = parts.log_runner.open(Box::pin(log_opening)).map_err(StartError::LogThread)?.await?;
     tracing::info!(?report, "opened the log");
     begun.log.get_or_init(|| log.clone());
-    parts.log_runner.run(writer).map_err(StartError::LogWriter)?;
+    parts.log_runner.run(writer).map_err(StartError::LogThread)?;
     let engine = open_engine(settings, parts, opening.dir).await?;
     opening.metrics.corruption.inc_by(engine.damages());
 

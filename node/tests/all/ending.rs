@@ -181,7 +181,7 @@ impl LogRunner for OneThread {
 async fn a_start_that_fails_when_some_of_the_logs_writer_runs_waits_for_that_to_end() {
     let parts = Parts { log_runner: Arc::new(OneThread), ..Parts::memory().expect("randomness") };
     let refused = Node::start(founder_settings(1, 1, 1), parts).await;
-    assert!(matches!(refused, Err(StartError::LogWriter(_))), "{:?}", refused.err());
+    assert!(matches!(refused, Err(StartError::LogThread(_))), "{:?}", refused.err());
     everything_ends().await;
 }
 

@@ -124,6 +124,6 @@ mod tests {
         let refused = || io::Error::from(io::ErrorKind::AddrInUse);
         check(StartError::Listen { address: message(), error: refused() }, Exit::Input);
         check(StartError::Condemned { path: "condemned".into(), reason: message() }, Exit::Damaged);
-        check(StartError::LogWriter(refused()), Exit::Failed);
+        check(StartError::LogThread(refused()), Exit::Failed);
     }
 }
