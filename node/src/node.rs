@@ -371,7 +371,7 @@ async fn take_directory(
         identity::check_holds_none(&*parts.fs, dir).await?;
     }
     // The log first: a directory with an identity and without a log has lost what it voted and acknowledged.
-    match Log::create(&*parts.log_fs, &open::log_dir(dir)).await {
+    match Log::create(&*parts.fs, &open::log_dir(dir)).await {
         Err(LogError::Unusable { .. }) => return Err(identity::lost(dir).into()),
         created => created?,
     }

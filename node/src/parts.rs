@@ -37,9 +37,9 @@ pub struct Parts {
     pub clock: Arc<dyn Clock>,
     /// Where randomness comes from: everything random in a node is drawn from it, election timeouts included.
     pub seed: [u8; 32],
-    /// Where the identity is kept, where entries are read back from the log, and whose space is watched.
+    /// Where the identity is kept, where a new log is made and entries are read back from it, and whose space is watched.
     pub fs: Arc<dyn Fs>,
-    /// Where the log's writer writes: the same files, but its calls may block, as it runs where nobody waits for it.
+    /// Where the log is opened and written: the same files, but these calls may block, as only what the log's runner runs makes them.
     pub log_fs: Arc<dyn Fs>,
     /// What keeps the tables.
     pub engine: Arc<dyn EngineFactory>,

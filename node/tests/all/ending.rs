@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use cairn_node::{DuplexNetwork, EmbeddedError, EngineFactory, LogRunner, Node, Parts, StartError, StorageSettings};
+use cairn_node::{DuplexNetwork, EmbeddedError, EngineFactory, LogOpening, LogRunner, Node, Parts, StartError, StorageSettings};
 use cairn_storage::blocking::{Blocking, Job};
+use cairn_storage::fs::{Fs, MemoryFs};
 use cairn_storage::log::LogWriter;
 use cairn_storage::{Engine, EngineError, MemoryDisk, MemoryEngine, Table};
 use futures::FutureExt;
@@ -183,6 +184,31 @@ async fn a_start_that_fails_when_some_of_the_logs_writer_runs_waits_for_that_to_
     let refused = Node::start(founder_settings(1, 1, 1), parts).await;
     assert!(matches!(refused, Err(StartError::LogThread(_))), "{:?}", refused.err());
     everything_ends().await;
+}
+
+/// Gets no thread at all.
+struct NoThread;
+
+impl LogRunner for NoThread {
+    fn open(&self, _: LogOpening) -> std::io::Result<LogOpening> {
+        Err(std::io::Error::other("no more threads"))
+    }
+
+    fn run(&self, _: LogWriter) -> std::io::Result<()> {
+        unreachable!("no log is open")
+    }
+}
+
+/// On a disk that hangs they would keep the runtime from hearing a signal.
+#[tokio::test(start_paused = true)]
+async fn a_first_start_leaves_calls_that_may_block_to_the_logs_runner() {
+    let may_block = Arc::new(MemoryFs::new());
+    let parts = Parts { log_fs: may_block.clone(), log_runner: Arc::new(NoThread), ..Parts::memory().expect("randomness") };
+    let refused = Node::start(founder_settings(1, 1, 1), parts.clone()).await;
+    assert!(matches!(refused, Err(StartError::LogThread(_))), "{:?}", refused.err());
+    let log = std::path::Path::new("memory/log");
+    assert!(!may_block.exists(log).await.expect("looks"));
+    assert!(parts.fs.exists(log).await.expect("looks"));
 }
 
 /// Each has connections to the others, and streams that are never through.
