@@ -48,6 +48,8 @@ pub async fn run(arguments: &DevArguments) -> anyhow::Result<()> {
     let ports = if arguments.free_ports { Ports::Free } else { Ports::WellKnown };
     let mut cluster = LocalCluster::open(dir, arguments.nodes, arguments.shards, ports)?;
     let ended = {
+        // Nodes end with this process in any case. Their stop below is not watched: it may take longer.
+        let _watched = signals::exit_where_blocked()?;
         let mut signal = std::pin::pin!(signals::stop());
         tokio::select! {
             biased;

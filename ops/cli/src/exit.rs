@@ -45,7 +45,7 @@ Exit codes:
        `snapshot save` and `load`, `journal tail`, each `import` and `export`. Others end by it as any
        program does (143 in a shell; 130 as the first process of a container). `node` and `dev` are
        meant to be stopped so, and end with 0; `node` with 1 or 8 if its log or its tables
-       break meanwhile
+       break meanwhile, `dev` with 130 if it waits for a reader of its output
 
 What ends with 6 may arrive late, also after a read has not shown it. Repeat `journal append` with
 `--after` and the highest number from before it, and a deletion with the number that its message

@@ -198,6 +198,28 @@ fn dev_starts_a_killed_node_again_and_goes_on_though_nobody_reads_what_it_says()
     cluster.run(&["journal", "append", "order-1", "one"]).ok();
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn dev_ends_on_a_signal_while_it_waits_for_its_reader_and_so_does_its_node() {
+    let (_dir, cluster) = at_rest();
+    // Of a socket it is known when it is full.
+    let (reader, mut output) = std::os::unix::net::UnixStream::pair().expect("two sockets");
+    reader.set_read_timeout(Some(crate::support::DEADLINE)).expect("it is open");
+    let given = std::os::fd::OwnedFd::from(output.try_clone().expect("one more descriptor"));
+    let dev = Process(cairn().args(["dev", "--dir"]).arg(&cluster.dir).stdout(given).spawn().expect("the binary runs"));
+    assert!(BufReader::new(&reader).lines().any(|line| line.expect("it greets").contains("Ctrl-C")));
+    output.set_nonblocking(true).expect("it is open");
+    while output.write_all(&[0]).is_ok() {}
+    output.set_nonblocking(false).expect("it is open");
+    // Once it has started the node again it says so, before anything else.
+    kill_process(child_of(&dev.0), Signal::KILL).expect("the node runs");
+    cluster.run(&["journal", "append", "order-1", "one"]).ok();
+    assert_eq!(code_after_sigterm(dev), Some(130));
+    let has_stopped =
+        |lines: &String| lines.split_once("parent process is gone").is_some_and(|(_, rest)| rest.contains("stopped"));
+    wait_for("its node stops", || std::fs::read_to_string(cluster.dir.join("node-1.log")).ok().filter(has_stopped));
+}
+
 #[test]
 fn a_node_whose_log_hangs_while_it_opens_answers_probes_and_ends_on_a_signal() {
     let (_dir, mut cluster) = at_rest();
