@@ -195,8 +195,11 @@ pub(crate) async fn receive(
 }
 
 /// The first part of every checkpoint.
-pub(crate) async fn take_head(parts: &mut Streaming<proto::CheckpointPart>) -> Result<proto::CheckpointHead, Status> {
-    match next_part(parts, CHECKPOINT_FRAME_MAX).await? {
+pub(crate) async fn take_head(
+    parts: &mut Streaming<proto::CheckpointPart>,
+    time_max: Duration,
+) -> Result<proto::CheckpointHead, Status> {
+    match next_part(parts, time_max).await? {
         Part::Head(head) => Ok(head),
         Part::Frame(_) | Part::End(_) => Err(Status::invalid_argument("a checkpoint begins with its head")),
     }

@@ -49,6 +49,8 @@ pub(crate) const STREAM_STALL_MAX: Duration = Duration::from_millis(1_000);
 const LINK_BYTES_PER_SECOND_MIN: usize = 1024 * 1024;
 /// One frame of a checkpoint travels and is written within this time; one of a very large checkpoint within a multiple.
 pub(crate) const CHECKPOINT_FRAME_MAX: Duration = Duration::from_secs(20);
+/// A peer that is asked for a checkpoint flushes first, behind its merges: the last time that it is asked it has this long to begin.
+pub(crate) const CHECKPOINT_FLUSH_MAX: Duration = Duration::from_secs(120);
 /// A follower has this long to switch to a checkpoint that it received whole.
 pub(crate) const CHECKPOINT_FINISH_MAX: Duration = Duration::from_secs(120);
 /// Frames of a checkpoint on their way at once.

@@ -31,9 +31,9 @@ use crate::group::{Group, put_members_error, take_change};
 use crate::groups::Groups;
 use crate::identity::Party;
 use crate::limits::{
-    BEAT_MESSAGES_QUEUED_MAX, BEATS_IN_FLIGHT_MAX, BEATS_PER_MESSAGE_MAX, PEER_CONNECTION_WINDOW_BYTES, PEER_FRAME_BYTES,
-    PEER_HEADERS_BYTES_MAX, PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT, PEER_MESSAGE_BYTES_MAX, PEER_STREAM_WINDOW_BYTES,
-    PEER_STREAMS_MAX, STREAM_OPEN_MAX, STREAM_STALL_MAX, TERM_LEAP_MAX, shared_travel_time,
+    BEAT_MESSAGES_QUEUED_MAX, BEATS_IN_FLIGHT_MAX, BEATS_PER_MESSAGE_MAX, CHECKPOINT_FRAME_MAX, PEER_CONNECTION_WINDOW_BYTES,
+    PEER_FRAME_BYTES, PEER_HEADERS_BYTES_MAX, PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT, PEER_MESSAGE_BYTES_MAX,
+    PEER_STREAM_WINDOW_BYTES, PEER_STREAMS_MAX, STREAM_OPEN_MAX, STREAM_STALL_MAX, TERM_LEAP_MAX, shared_travel_time,
 };
 use crate::peers::{Behind, CLUSTER_KEY, FROM_KEY, NOT_NOW, TO_KEY, put_hello};
 use crate::proto;
@@ -246,7 +246,7 @@ impl Peer for PeerService {
     ) -> Result<Response<proto::CheckpointReply>, Status> {
         let from = self.admit(request.metadata())?;
         let mut parts = request.into_inner();
-        let head = checkpoint::take_head(&mut parts).await?;
+        let head = checkpoint::take_head(&mut parts, CHECKPOINT_FRAME_MAX).await?;
         let group = self.group(head.shard)?;
         let ballot = crate::wire::take_ballot(head.ballot.as_ref())?;
         check_ballot(&group, &ballot, from)?;

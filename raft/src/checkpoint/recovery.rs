@@ -21,7 +21,7 @@ use super::{meta_of, take_frames, take_head};
 use crate::entry::{decode_ballot, encode_ballot};
 use crate::error::StartError;
 use crate::identity::Party;
-use crate::limits::FIRST_QUESTION_MAX;
+use crate::limits::{CHECKPOINT_FLUSH_MAX, CHECKPOINT_FRAME_MAX, FIRST_QUESTION_MAX};
 use crate::log_store::entry_id;
 use crate::network::{NO_ROOM_PAUSE, check_answered};
 use crate::peers::{Peers, TransferLine};
@@ -71,11 +71,14 @@ async fn fetch_from_any(
     let broken = |reason| StartError::Broken { shard, reason };
     let (mut end, mut transfers) = (Instant::now() + settings.recovery_deadline, 0);
     loop {
+        let (is_last, transfers_before) = (Instant::now() >= end, transfers);
+        // Until then one whose disk hangs is not to keep the others from being asked.
+        let head_max = if is_last { CHECKPOINT_FLUSH_MAX } else { CHECKPOINT_FRAME_MAX };
         // Stands before whatever the others say in this round: it is for the operator to mend, here.
         let mut no_room = None;
         let mut reasons = Vec::new();
         for address in &settings.recovery_peers {
-            let fetched = match ask(settings, peers, address, purged).await {
+            let fetched = match ask(settings, peers, address, purged, head_max).await {
                 Ok(offer) => {
                     raise_vote(log, offer.ballot).await.map_err(|error| broken(format!("raise the vote: {error}")))?;
                     let begun = Instant::now();
@@ -105,7 +108,9 @@ async fn fetch_from_any(
                 }
             }
         }
-        if settings.recovery_peers.is_empty() || Instant::now() >= end {
+        // Who has begun to send is asked again: a busy peer does so only in a last round.
+        let broke_off = no_room.is_none() && (transfers_before + 1..=TRANSFERS_UNTIMED).contains(&transfers);
+        if settings.recovery_peers.is_empty() || is_last && !broke_off {
             let said = if reasons.is_empty() { "there is no peer to ask".to_owned() } else { reasons.join("; ") };
             let reason = no_room.unwrap_or(said);
             return Err(StartError::TablesLost {
@@ -131,7 +136,13 @@ struct Offer {
     _line: Arc<TransferLine>,
 }
 
-async fn ask(settings: &GroupSettings, peers: &Peers, address: &str, purged: EntryId) -> Result<Offer, Status> {
+async fn ask(
+    settings: &GroupSettings,
+    peers: &Peers,
+    address: &str,
+    purged: EntryId,
+    head_max: Duration,
+) -> Result<Offer, Status> {
     let hello = peers.hello(address, &[]).await?;
     let to = Party::from(&hello.node);
     if to.node_id == peers.identity().node_id {
@@ -143,7 +154,7 @@ async fn ask(settings: &GroupSettings, peers: &Peers, address: &str, purged: Ent
     let mut client = line.client();
     let response = tokio::time::timeout(FIRST_QUESTION_MAX, client.fetch_checkpoint(request));
     let mut parts = response.await.map_err(|_| Status::deadline_exceeded("it did not answer in time"))??.into_inner();
-    let head = take_head(&mut parts).await?;
+    let head = take_head(&mut parts, head_max).await?;
     let applied = head.applied.as_ref().map(take_log_id).ok_or_else(|| Status::invalid_argument("applied is missing"))?;
     if applied.index < purged.index {
         return Err(Status::failed_precondition(format!("its checkpoint ends at {}", applied.index)));

@@ -15,6 +15,7 @@ use crate::GroupSettings;
 use crate::acknowledged::missing;
 use crate::checkpoint::make_good;
 use crate::entry::encode_ballot;
+use crate::limits::CHECKPOINT_FRAME_MAX;
 use crate::type_config::{Ballot, log_id};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -76,13 +77,30 @@ async fn a_fetch_that_breaks_off_after_longer_than_peers_are_waited_for_is_tried
     let trouble = async {
         sleep(2 * SECOND).await;
         world.network.hang_up(&asking.info.peer_address);
+        slow.held_tables.hold(false);
+        // A last round at once would be in vain.
         sleep(SECOND / 10).await;
         world.network.heal();
-        slow.held_tables.hold(false);
     };
     let (fetched, ()) = tokio::join!(make_good(&settings, &log, slow.group().tables(), asking.peers()), trouble);
     fetched.expect("it has asked again");
     assert_eq!(slow.events("a").await.len(), 24);
+}
+
+#[tokio::test(start_paused = true)]
+async fn tables_are_fetched_from_a_peer_whose_flush_takes_longer_than_a_frame_may() {
+    let (world, log) = with_tables_to_fetch().await;
+    let (asking, busy, empty) = (&world.nodes[0], &world.nodes[1], with_held_tables(&world, 3).await);
+    empty.held_tables.hold(false);
+    busy.held_tables.hold(true);
+    let settings = GroupSettings { recovery_deadline: SECOND, ..asking.settings.clone() };
+    let flush = async {
+        sleep(2 * CHECKPOINT_FRAME_MAX + 5 * SECOND).await;
+        busy.held_tables.hold(false);
+    };
+    let (fetched, ()) = tokio::join!(make_good(&settings, &log, empty.group().tables(), asking.peers()), flush);
+    fetched.expect("it has waited");
+    assert_eq!(empty.events("a").await.len(), 24);
 }
 
 #[tokio::test(start_paused = true)]
