@@ -17,7 +17,9 @@ pub const READY_DEADLINE: Duration = Duration::from_secs(60);
 /// How long a server may take to stop before it is killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(15);
 /// How often something that is waited for is looked at.
-pub const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// The same where the length of the wait is a figure.
+const TIMED_LOOK_INTERVAL: Duration = Duration::from_millis(1);
 /// How many of a server's last log lines are shown when it fails.
 const LOG_LINES_SHOWN: usize = 15;
 
@@ -84,6 +86,15 @@ impl Server {
         if let Some(status) = running.try_wait().context("look at a server")? {
             *child = None;
             bail!("{} ended ({status}); it said last:\n{}", self.name, last_lines(&self.log));
+        }
+        Ok(())
+    }
+
+    /// Asks until there is an answer, so often that the wait can be timed; fails when it ends. The deadline is the caller's.
+    pub async fn until_it_answers<T, E, Asked: Future<Output = Result<T, E>>>(&self, ask: impl Fn() -> Asked) -> Result<()> {
+        while ask().await.is_err() {
+            self.still_runs()?;
+            tokio::time::sleep(TIMED_LOOK_INTERVAL).await;
         }
         Ok(())
     }
@@ -224,6 +235,16 @@ mod tests {
         let asked = until_ready("x serves", &[&server], async || -> Result<()> { bail!("not yet") }).await;
         let error = asked.expect_err("it ended").to_string();
         assert!(error.contains("x ended (exit status: 3)") && error.contains("no such disk"), "{error}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_that_is_timed_ends_within_two_milliseconds_of_the_first_answer() {
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        let server = Server::start("x", shell("exec sleep 1000"), dir.path().join("log")).expect("a shell");
+        let ready = Instant::now() + Duration::from_millis(121);
+        let ask = || std::future::ready(Instant::now().checked_duration_since(ready).ok_or("not yet"));
+        server.until_it_answers(ask).await.expect("it runs");
+        assert!((ready..=ready + Duration::from_millis(2)).contains(&Instant::now()), "{:?} late", ready.elapsed());
     }
 
     #[tokio::test]

@@ -16,12 +16,13 @@ use bytes::Bytes;
 use cairn_bench::free_ports;
 use cairn_client::v1::StatusResponse;
 use cairn_client::{JournalWriter, NewEvent, NodeId};
+use tokio::net::TcpStream;
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::contender::{Contender, Skipped, System, Writer};
 use crate::plan::Point;
-use crate::process::{LOOK_INTERVAL, READY_DEADLINE, Server, stop_all, until_ready, version_of};
+use crate::process::{READY_DEADLINE, Server, stop_all, until_ready, version_of};
 
 /// Variables that would change every node.
 const VARIABLE_PREFIX: &str = "CAIRN_";
@@ -159,13 +160,11 @@ impl Cluster {
 
     /// Waits for the server at this place.
     async fn until_it_serves_again(&self, place: usize) -> Result<()> {
-        let client = self.client()?;
+        let (client, server, address) = (self.client()?, &self.servers[place], self.addresses[place].as_str());
         let served = async {
-            while ready_status(client, &self.addresses[place]).await.is_err() {
-                self.servers[place].still_runs()?;
-                tokio::time::sleep(LOOK_INTERVAL).await;
-            }
-            Ok(())
+            // At a closed port the client would try again by itself, with ever longer pauses.
+            server.until_it_answers(move || TcpStream::connect(address.to_owned())).await?;
+            server.until_it_answers(move || ready_status(client, address)).await
         };
         tokio::time::timeout(READY_DEADLINE, served).await.context("the node does not serve again")?
     }
