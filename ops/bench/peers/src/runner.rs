@@ -212,7 +212,6 @@ impl Turn<'_> {
             (Point::Highest, _) => {
                 let clients = self.plan.sizes.highest_clients;
                 work::fill_highest(system, &point.name(), clients).await?;
-                system.tidy().await.context("tidy")?;
                 let meter = Meter::start(warm_up, duration);
                 measured(system, None, Some(&meter), work::ask_highest(system, &point.name(), clients, &meter)).await
             }

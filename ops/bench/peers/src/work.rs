@@ -289,9 +289,10 @@ async fn replay(system: &Arc<dyn System>, journal: &str, events: usize, meter: &
     Ok(())
 }
 
-/// Journals of one event, whose highest number is asked for.
+/// Journals of one event, whose highest number is asked for; tidied, as those that are replayed.
 pub(crate) async fn fill_highest(system: &Arc<dyn System>, prefix: &str, clients: usize) -> Result<()> {
-    fill(system, (0..clients).map(|client| (journal_name(prefix, client), 1)).collect()).await
+    fill(system, (0..clients).map(|client| (journal_name(prefix, client), 1)).collect()).await?;
+    system.tidy().await.context("tidy")
 }
 
 /// Asks for highest numbers, each client of a journal of its own, until the meter is over.
