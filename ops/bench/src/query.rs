@@ -8,8 +8,9 @@ use bytes::{Buf, Bytes};
 use cairn_actor::query::{Envelopes, Offset, ReadJournal};
 use cairn_client::{Error, JournalWriter, NewEvent};
 use futures::TryStreamExt;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::Run;
 use crate::append::{claim, payload};
@@ -18,6 +19,8 @@ use crate::plan::Readers;
 
 /// Journals that are written to at the same time while they are filled.
 const JOURNALS_IN_FLIGHT: usize = 1024;
+/// How long after the measured time followers may take to have all that was written.
+const LATE_MAX: Duration = Duration::from_secs(60);
 
 /// The journals of a point, and how they are asked for.
 #[derive(Clone)]
@@ -125,20 +128,21 @@ pub(crate) async fn measure_follow(
     let (source, writers) = Source::begin(run, prefix, writers, readers).await?;
     let streams = source.open(true).await?;
     let (origin, meter) = (Instant::now(), Meter::start(run.warm_up, run.duration));
+    let unread_journals = watch::Sender::new(writers.len());
     let load = async {
         let mut tasks = JoinSet::new();
         for writer in writers {
             tasks.spawn(write_times(writer, source.clone(), payload_bytes, origin, meter.clone()));
         }
         for events in streams {
-            tasks.spawn(read_times(events, origin, meter.clone()));
+            tasks.spawn(read_times(events, origin, meter.clone(), unread_journals.clone()));
         }
         finish(tasks).await
     };
     measure(run, &meter, load).await
 }
 
-/// Appends events that begin with the seconds since `origin`.
+/// Appends events that begin with the seconds since `origin`, and an empty one as the last.
 async fn write_times(
     mut writer: JournalWriter,
     source: Source,
@@ -151,16 +155,67 @@ async fn write_times(
         let payload = [&origin.elapsed().as_secs_f64().to_be_bytes(), &rest[..]].concat();
         writer.append(source.event(payload.into())).await?;
     }
-    Ok(())
+    writer.append(source.event(Bytes::new())).await.map(drop)
 }
 
-async fn read_times(mut events: Envelopes, origin: Instant, meter: Meter) -> Result<(), Error> {
+/// Reads until all readers together have every journal to its last event: else a stall that outlasts the measured time would show nowhere.
+async fn read_times(
+    mut events: Envelopes,
+    origin: Instant,
+    meter: Meter,
+    unread_journals: watch::Sender<usize>,
+) -> Result<(), Error> {
     let reading = async {
-        while let Some(mut envelope) = events.try_next().await? {
-            let seconds = envelope.event.event.payload.bytes.get_f64();
-            meter.done(origin + Duration::from_secs_f64(seconds), 1);
+        while let Some(envelope) = events.try_next().await? {
+            let mut payload = envelope.event.event.payload.bytes;
+            if payload.is_empty() {
+                unread_journals.send_modify(|journals| *journals -= 1);
+            } else {
+                meter.done(origin + Duration::from_secs_f64(payload.get_f64()), 1);
+            }
         }
-        Ok(())
+        Ok::<_, Error>(())
     };
-    timeout_at(meter.end(), reading).await.unwrap_or(Ok(()))
+    let mut unread = unread_journals.subscribe();
+    tokio::select! {
+        biased;
+        read = reading => read,
+        _ = unread.wait_for(|journals| *journals == 0) => Ok(()),
+        () = tokio::time::sleep_until(meter.end() + LATE_MAX) => {
+            Err(Error::Unavailable { message: format!("followers lack events {} s after the measured time", LATE_MAX.as_secs()) })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_client::memory::{Fault, MemoryCairn};
+
+    use super::*;
+    use crate::tests::run_on;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn an_event_that_reaches_its_follower_after_the_measured_time_shows_in_the_latencies() {
+        for readers in [Readers::Tag, Readers::Slices(4)] {
+            let (cluster, mut commands) = (MemoryCairn::new(), 0);
+            // One of the timed appends, which is tried again after 5 s.
+            cluster.inject(move |_| {
+                commands += 1;
+                if commands == 10 { Fault::Silence } else { Fault::None }
+            });
+            let cairn = cluster.client();
+            let counts = measure_follow(&run_on(&cairn), "run", 1, 16, readers).await.expect("is measured").counts;
+            assert_eq!(counts.latency_micros.len(), counts.events + 1);
+            assert!(Duration::from_micros(counts.latency_micros.max()) > 4 * SECOND);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_event_that_never_reaches_its_follower_fails_the_point() {
+        let meter = Meter::start(Duration::ZERO, SECOND);
+        let read = read_times(Box::pin(futures::stream::pending()), Instant::now(), meter, watch::Sender::new(1)).await;
+        assert!(matches!(read, Err(Error::Unavailable { .. })), "{read:?}");
+    }
 }
