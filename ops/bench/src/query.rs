@@ -88,23 +88,26 @@ pub(crate) async fn measure_catch_up(
         append_to_each(&mut writers, &event).await?;
     }
     let meter = Meter::start(run.warm_up, run.duration);
-    let load = async {
-        while !meter.is_over() {
-            let reading = source.open(false).await?.into_iter().map(|events| read_through(events, &meter));
-            let count: usize = futures::future::try_join_all(reading).await?.into_iter().sum();
-            assert!(count == journals * events_each || meter.is_over(), "the readers are given every event, and not {count}");
-        }
-        Ok(())
-    };
-    measure(run, &meter, load).await
+    measure(run, &meter, catch_up(&source, journals * events_each, &meter)).await
 }
 
-/// Counts events to their end, or to that of the measured time.
-async fn read_through(mut events: Envelopes, meter: &Meter) -> Result<usize, Error> {
+/// Reads all that is stored, so many events, until the meter is over.
+async fn catch_up(source: &Source, stored: usize, meter: &Meter) -> Result<(), Error> {
+    while !meter.is_over() {
+        let begun = Instant::now();
+        let reading = source.open(false).await?.into_iter().map(|events| read_through(events, begun, meter));
+        let count: usize = futures::future::try_join_all(reading).await?.into_iter().sum();
+        assert!(count == stored || meter.is_over(), "the readers are given every event, and not {count}");
+    }
+    Ok(())
+}
+
+/// Counts events to their end, or to that of the measured time. The first operation has `begun` when the stream was asked for.
+async fn read_through(mut events: Envelopes, mut begun: Instant, meter: &Meter) -> Result<usize, Error> {
     const OPERATION_EVENTS: usize = 1_000;
     let mut count = 0;
-    while !meter.is_over() {
-        let (begun, mut taken) = (Instant::now(), 0);
+    while begun < meter.end() {
+        let mut taken = 0;
         while taken < OPERATION_EVENTS && events.try_next().await?.is_some() {
             taken += 1;
         }
@@ -113,6 +116,7 @@ async fn read_through(mut events: Envelopes, meter: &Meter) -> Result<usize, Err
         if taken < OPERATION_EVENTS {
             break;
         }
+        begun = Instant::now();
     }
     Ok(count)
 }
@@ -195,6 +199,22 @@ mod tests {
     use crate::tests::run_on;
 
     const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_of_a_reader_for_its_stream_shows_in_the_latencies() {
+        let cluster = MemoryCairn::new();
+        let cairn = cluster.client();
+        let (source, _writers) = Source::begin(&run_on(&cairn), "run", 1, Readers::Tag).await.expect("begins");
+        let meter = Meter::start(Duration::ZERO, SECOND);
+        cluster.depose();
+        let elected = async {
+            tokio::time::sleep(3 * SECOND).await;
+            cluster.lead(0);
+        };
+        let (read, ()) = tokio::join!(catch_up(&source, 0, &meter), elected);
+        read.expect("is read");
+        assert!(Duration::from_micros(meter.counts().latency_micros.max()) > 2 * SECOND);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn an_event_that_reaches_its_follower_after_the_measured_time_shows_in_the_latencies() {
