@@ -106,7 +106,7 @@ pub trait System: Send + Sync {
     }
 
     /// Kills the node that leads least with SIGKILL, starts one with a new identity and an empty disk, and waits until that votes in its
-    /// place; how long that took from its start on. The new node is killed then: nothing more is measured on this cluster.
+    /// place; how long that took from its start on. No other point is measured on this cluster.
     async fn replace_node(&self) -> Result<Duration> {
         bail!(NOT_MEASURED)
     }

@@ -97,7 +97,7 @@ impl Appenders {
     }
 
     /// Appends as long as some work takes, and gives what was counted by its end; an error if the meter is over first. The last writes are
-    /// waited for: a client goes on with one that is dropped, also when its servers are gone.
+    /// waited for: a client goes on with one that is dropped, also when its servers are gone. Of those the latency alone counts.
     pub async fn append_beside<T>(
         self,
         append: Append,
@@ -106,7 +106,7 @@ impl Appenders {
     ) -> Result<(T, Counts)> {
         let is_done = Arc::new(AtomicBool::new(false));
         let mut load = std::pin::pin!(self.append_until(Arc::clone(&is_done), append, meter));
-        let done = tokio::select! {
+        let (done, counts) = tokio::select! {
             biased;
             done = work => (done?, meter.counts()),
             ended = &mut load => {
@@ -115,7 +115,8 @@ impl Appenders {
             }
         };
         is_done.store(true, Ordering::Relaxed);
-        load.await.map(|()| done)
+        load.await?;
+        Ok((done, Counts { latency_micros: meter.counts().latency_micros, ..counts }))
     }
 
     async fn append_until(self, is_done: Arc<AtomicBool>, append: Append, meter: &Meter) -> Result<()> {
@@ -384,7 +385,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_write_that_is_under_way_at_the_end_of_the_work_is_waited_for_and_not_counted() {
+    async fn a_write_that_is_under_way_at_the_end_of_the_work_is_waited_for_and_shows_in_the_latencies_alone() {
         let appenders = Appenders(vec![Persistent { writer: Box::new(TakesTwoSeconds), highest: 0 }]);
         let meter = Meter::start(Duration::ZERO, 60 * SECOND);
         let work = async {
@@ -393,5 +394,6 @@ mod tests {
         };
         let ((), counts) = appenders.append_beside(Point::background(), &meter, work).await.expect("it is done in time");
         assert_eq!((counts.operations, meter.begin().elapsed().as_secs()), (1, 4));
+        assert_eq!(counts.latency_micros.len(), 2);
     }
 }

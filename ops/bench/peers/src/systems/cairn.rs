@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -74,6 +74,7 @@ impl Contender for Cairn {
             data_dirs: nodes.iter().map(|node| launcher.data_dir(node)).collect(),
             addresses: nodes.into_iter().map(|node| node.client).collect(),
             launcher,
+            newcomer: OnceLock::new(),
             client: None,
         };
         let servers: Vec<_> = cluster.servers.iter().collect();
@@ -148,6 +149,8 @@ impl Addresses {
 struct Cluster {
     launcher: Launcher,
     servers: Vec<Server>,
+    /// The node that has replaced one of them.
+    newcomer: OnceLock<Server>,
     data_dirs: Vec<PathBuf>,
     addresses: Vec<String>,
     client: Option<cairn_client::Cairn>,
@@ -239,11 +242,16 @@ impl System for Cluster {
         let server = self.launcher.start(&node, &[])?;
         self.client()?.cluster().replace(NodeId(lost as u64 + 1), node.peer).await.context("replace the node")?;
         let took = started.elapsed();
-        server.still_runs()?;
+        // It stays: its end would count for the writes that are under way.
+        self.newcomer.get_or_init(|| server).still_runs()?;
         Ok(took)
     }
 
     async fn stop(&self) {
+        if let Some(newcomer) = self.newcomer.get() {
+            // It may have ended by itself, which is what is wanted.
+            let _ = newcomer.kill().await;
+        }
         stop_all(&self.servers).await;
     }
 }
