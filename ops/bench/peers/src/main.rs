@@ -2,6 +2,7 @@
 
 mod arguments;
 
+use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,9 @@ use cairn_bench_peers::{
     Measure, Observer, Plan, Point, RealDisk, Report, Sample, figures_markdown, figures_text, number, replace_figures,
 };
 use clap::Parser;
+
+/// How the variables begin in which cargo tells a program that it runs of its package.
+const PACKAGE_VARIABLES: [&str; 3] = ["CARGO_MANIFEST_", "CARGO_PKG_", "OUT_DIR"];
 
 fn main() -> ExitCode {
     match start(&Arguments::parse()) {
@@ -106,13 +110,23 @@ fn tell(arguments: &Arguments, report: &Report) -> Result<()> {
 /// Under cargo, Cairn's binary of the same profile is brought up to date: figures of yesterday's code would mislead.
 fn build_cairn() -> Result<Option<PathBuf>> {
     let Some(cargo) = std::env::var_os("CARGO") else { return Ok(None) };
-    let mut command = Command::new(cargo);
+    let mut command = as_from_a_shell(cargo, std::env::vars_os().map(|(name, _)| name));
     command.args(["build", "--quiet", "--package", "cairn", "--bin", "cairn"]);
     if !cfg!(debug_assertions) {
         command.arg("--release");
     }
     ensure!(command.status().context("run cargo")?.success(), "Cairn's binary could not be built");
     Ok(None)
+}
+
+/// Cargo without those of these variables that are of this package. The build script of `ring` watches them: it would run again after each
+/// build from a shell, and the other way round, and the node would be compiled and linked anew.
+fn as_from_a_shell(cargo: OsString, variables: impl Iterator<Item = OsString>) -> Command {
+    let mut command = Command::new(cargo);
+    for name in variables.filter(|name| PACKAGE_VARIABLES.iter().any(|prefix| name.to_string_lossy().starts_with(*prefix))) {
+        command.env_remove(name);
+    }
+    command
 }
 
 /// Tells on standard error how it goes: a run takes minutes.
@@ -137,5 +151,19 @@ impl Observer for Telling {
     fn failed(&self, point: Option<Point>, error: &anyhow::Error) {
         let what = if point.is_some() { "failed" } else { "failed as a whole" };
         eprintln!("      {what}: {error:#}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cairn_is_built_with_the_variables_of_the_user_and_without_those_of_this_package() {
+        let variables = ["CARGO_HOME", "CARGO_MANIFEST_DIR", "CARGO_PKG_NAME", "CARGO_TARGET_DIR", "OUT_DIR"];
+        let command = as_from_a_shell("cargo".into(), variables.into_iter().map(OsString::from));
+        let removed: Vec<_> =
+            command.get_envs().filter(|(_, value)| value.is_none()).filter_map(|(name, _)| name.to_str()).collect();
+        assert_eq!(removed, ["CARGO_MANIFEST_DIR", "CARGO_PKG_NAME", "OUT_DIR"]);
     }
 }
