@@ -149,7 +149,7 @@ pub trait JournalStore: Send + Sync + 'static {
         Box::pin(async move { self.write(&write).await.map_err(|error| ReturnedWrite::boxed(write, error)) })
     }
 
-    /// The events with these numbers, in order, at most `max` of them; the deleted ones are left out.
+    /// The events with these numbers, in order, at most `max` of them, which is [`SequenceNumber::MAX`] for all; the deleted ones are left out.
     ///
     /// Akka: `asyncReplayMessages`, `ReplayMessagesAsync` from `fromSequenceNr` to `toSequenceNr`, at most `max`, and what
     /// `recoveryCallback` or `replayCallback` is given: `PersistentRepr`, `Persistent`, `IPersistentRepresentation` with `sequenceNr`,

@@ -46,3 +46,12 @@ async fn a_first_update_that_takes_long_and_fails_is_not_taken_for_a_stable_view
     let stopped = timeout(seconds(100), world.view(AutoUpdate::Off).stopped()).await;
     assert!(matches!(stopped, Ok(StopReason::Failed(_))), "{stopped:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_store_is_asked_for_all_events_with_a_count_that_a_signed_number_holds() {
+    let world = World::new(&["a"]).await;
+    let view = world.view(AutoUpdate::Off);
+    assert_eq!(update(&view, Update::AWAITED).await, Ok(1));
+    let SequenceNumber(no_bound) = SequenceNumber::MAX;
+    assert_eq!(world.store.replays(), [(1..=no_bound, no_bound), (2..=no_bound, no_bound)]);
+}

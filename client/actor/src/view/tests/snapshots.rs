@@ -32,7 +32,7 @@ async fn a_view_takes_up_from_its_own_snapshot() {
     world.store.replays();
     let view = world.view(None);
     world.expect(&["c-3 at start"]).await;
-    assert_eq!(world.store.replays(), [(3..=SequenceNumber::MAX.0, u64::MAX)]);
+    assert_eq!(world.store.replays(), [(3..=SequenceNumber::MAX.0, SequenceNumber::MAX.0)]);
     assert_eq!(state(&view).await, ["a", "b", "c"]);
 
     world.panics.lock().unwrap().push("d");
@@ -172,7 +172,7 @@ async fn a_snapshot_that_does_not_read_gives_way_to_an_older_one_and_the_events_
     let mut world = with_an_older_snapshot().await;
     let view = world.view(None);
     world.expect(&["b-2 at start", "c-3 at start"]).await;
-    assert_eq!(world.store.replays(), [(2..=SequenceNumber::MAX.0, u64::MAX)]);
+    assert_eq!(world.store.replays(), [(2..=SequenceNumber::MAX.0, SequenceNumber::MAX.0)]);
     assert_eq!(state(&view).await, ["a", "b", "c"]);
 }
 
