@@ -43,6 +43,7 @@ use cairn_client::{Event, PersistenceId, Position, SequenceNumber, StoredEvent, 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
 use crate::actor_ref::ReplyTo;
@@ -535,7 +536,8 @@ fn ready<C>(futures: Vec<BoxFuture<'static, C>>) -> Vec<C> {
     let runtime = Handle::try_current().is_err().then(|| Builder::new_current_thread().enable_all().build());
     let runtime = runtime.transpose().expect("a runtime can be made");
     let _entered = runtime.as_ref().map(Runtime::enter);
-    futures.into_iter().filter_map(FutureExt::now_or_never).collect()
+    // A scenario never yields: in a test with a runtime its budget would run out, and tokio's locks and channels would seem to wait.
+    futures.into_iter().map(unconstrained).filter_map(FutureExt::now_or_never).collect()
 }
 
 /// An event as a journal would give it back.

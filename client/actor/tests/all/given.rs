@@ -265,6 +265,21 @@ async fn what_is_piped_comes_also_in_a_test_with_a_runtime() {
     assert_eq!(notes.all()[1..], ["piped on [] at 0"]);
 }
 
+#[tokio::test]
+async fn what_is_piped_comes_however_often_the_test_has_used_the_locks_of_its_runtime() {
+    let mut piping = scenario(&Notes::default());
+    for _ in 0..1_000 {
+        let pipes = run(|_, context| {
+            context.pipe_to_self(async {
+                drop(tokio::sync::Semaphore::new(1).acquire().await);
+                run(|_, _| Effect::persist(event("piped")))
+            });
+            Effect::none()
+        });
+        piping = piping.when(pipes).when_piped().then_events(&[event("piped")]);
+    }
+}
+
 #[test]
 fn a_timer_comes_when_the_test_says_so() {
     let notes = Notes::default();
