@@ -125,6 +125,9 @@ impl<C> ActorRef<C> {
     ///
     /// # Errors
     /// See [`AskError`].
+    ///
+    /// # Panics
+    /// Outside of a runtime with timers, which keeps the deadline. There, [tell](Self::try_tell) a command with a [new place](ReplyTo::new) for its answer.
     pub async fn ask<R>(&self, deadline: Duration, command: impl FnOnce(ReplyTo<R>) -> C) -> Result<R, AskError> {
         let (reply_to, answer) = ReplyTo::new();
         let asked = async {

@@ -23,7 +23,8 @@ const RECOVERIES_MAX_DEFAULT: usize = 50;
 /// What all actors of a process share. Cheap to clone.
 ///
 /// All actors run on the runtime in which the system was made; if that was outside of one, on the first that starts an actor. From then on references
-/// can be used from anywhere. When that runtime ends they stop, as [failed](crate::StopReason::Failed); one that rests does so at its next command, which is lost.
+/// can be used from anywhere; only [who asks](ActorRef::ask) needs a runtime, which may be any.
+/// When the system's runtime ends its actors stop, as [failed](crate::StopReason::Failed); one that rests does so at its next command, which is lost.
 ///
 /// Akka: `ActorSystem`, `Persistence` extension
 ///

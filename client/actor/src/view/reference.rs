@@ -80,6 +80,9 @@ impl<M> ViewRef<M> {
     ///
     /// # Errors
     /// See [`AskError`].
+    ///
+    /// # Panics
+    /// As [`ActorRef::ask`].
     pub async fn ask<R>(&self, deadline: Duration, message: impl FnOnce(ReplyTo<R>) -> M) -> Result<R, AskError> {
         self.actor().ask(deadline, |reply_to| Letter::Message(message(reply_to))).await
     }
@@ -92,6 +95,9 @@ impl<M> ViewRef<M> {
     /// # Errors
     /// See [`UpdateError`]. An update that has got into the mailbox is done also where nobody waits for it any more, unless
     /// an awaited one of all events has begun since it was asked for.
+    ///
+    /// # Panics
+    /// As [`ActorRef::ask`].
     pub async fn update(&self, deadline: Duration, update: Update) -> Result<SequenceNumber, UpdateError> {
         Ok(self.actor().ask(deadline, |reply_to| Letter::Update { update, asked: Instant::now(), reply_to }).await??)
     }
