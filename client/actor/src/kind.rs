@@ -271,7 +271,7 @@ impl<B: Behavior> ActorKind<B> {
         self.with(|shared| shared.recovery_idle = recovery_idle)
     }
 
-    /// How many commands may wait for an actor, also while it recovers or persists; 4096 by default. Who sends one more waits, or
+    /// How many commands may wait for an actor, also while it recovers or persists; 4096 by default, 1 at least. Who sends one more waits, or
     /// is refused with [`try_tell`](crate::actor_ref::ActorRef::try_tell).
     ///
     /// Akka: `stash-capacity`, `withStashCapacity`, `stashCapacity`, `mailbox-capacity`

@@ -176,7 +176,7 @@ impl Builder {
     }
 
     /// How many actors may recover at the same time; 50 by default, 1 at least. Views count too, until their first update is over, and
-    /// take half of these places at most.
+    /// take half of these places at most, rounded up: an only one too.
     ///
     /// Akka: `max-concurrent-recoveries`
     #[must_use]

@@ -190,7 +190,7 @@ impl<V: View> ViewKind<V> {
         self.with(|shared| shared.update_idle = update_idle)
     }
 
-    /// How many messages may wait for a view; 4096 by default.
+    /// How many messages may wait for a view; 4096 by default, 1 at least.
     ///
     /// Akka: `mailbox-capacity`
     #[must_use]
