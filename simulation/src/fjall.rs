@@ -131,6 +131,12 @@ impl Table for MeasuredTable {
         Ok(())
     }
 
+    fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        // Which removed rows are left is for the merges to say.
+        let Some(start) = self.real.seek(from, to)? else { return Ok(None) };
+        Ok(self.real.scan_keys(Scan::ascending(&start, to, 1, usize::MAX))?.pop())
+    }
+
     fn view(&self) -> Box<dyn TableView> {
         self.real.view()
     }

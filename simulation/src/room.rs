@@ -91,6 +91,7 @@ impl Table for TableOnDisk {
     delegate! {
         to self.real {
             fn view(&self) -> Box<dyn TableView>;
+            fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError>;
             fn compacted_bytes(&self) -> u64;
             fn rows_removed_estimate(&self) -> Result<u64, EngineError>;
             fn check(&self) -> Result<(), EngineError>;

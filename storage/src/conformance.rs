@@ -18,6 +18,7 @@ pub trait Reopen {
 /// If the engine fails.
 pub fn run<R: Reopen>(place: &dyn Fn() -> R) {
     rows_are_read_in_both_orders_within_limits(&place());
+    a_seek_finds_the_lowest_key_of_all_runs(&place());
     a_later_run_replaces_and_removes(&place());
     a_run_that_is_not_ascending_is_refused_whole(&place());
     views_do_not_see_later_runs(&place());
@@ -72,6 +73,20 @@ fn rows_are_read_in_both_orders_within_limits(place: &impl Reopen) {
     assert_eq!(keys(&*table, Scan::ascending(b"a", b"z", 9, 3)), ["a", "b"]);
     assert!(keys(&*table, up("z", "a", 9)).is_empty());
     assert!(keys(&*table, up("a", "a", 9)).is_empty());
+}
+
+fn a_seek_finds_the_lowest_key_of_all_runs(place: &impl Reopen) {
+    let engine = place.open();
+    let table = engine.open("t").expect("opens");
+    ingest(&*table, vec![row("b", "1"), row("g", "3")]);
+    ingest(&*table, vec![row("d", "2"), row("i", "4")]);
+    let seek = |from: &str, to: &str| table.seek(from.as_bytes(), to.as_bytes()).expect("seeks");
+    for (from, lowest) in [("a", "b"), ("b", "b"), ("c", "d"), ("e", "g"), ("h", "i")] {
+        assert_eq!(seek(from, "z"), Some(Bytes::from_static(lowest.as_bytes())));
+    }
+    for (from, to) in [("e", "g"), ("j", "z"), ("b", "b"), ("z", "a")] {
+        assert_eq!(seek(from, to), None, "from {from} to {to}");
+    }
 }
 
 fn a_later_run_replaces_and_removes(place: &impl Reopen) {

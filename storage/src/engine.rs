@@ -175,6 +175,13 @@ pub trait Table: TableView {
         self.ingest_in(Manner::Eager, run)
     }
 
+    /// The lowest key of a range that a scan would come by: that of a row, or of a removed one that is not given back yet. Unlike a scan it passes
+    /// by nothing.
+    ///
+    /// # Errors
+    /// The node stops.
+    fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError>;
+
     /// The table as it is now; later ingestions are not seen. Holding it keeps files: read it and let it go.
     fn view(&self) -> Box<dyn TableView>;
 

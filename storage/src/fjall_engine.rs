@@ -38,6 +38,7 @@ mod moving;
 mod room;
 mod runs;
 mod scrubbing;
+mod seeking;
 mod small_files;
 mod strays;
 mod suspicion;
@@ -440,6 +441,10 @@ impl Table for FjallTable {
         self.first_pass.note_ingestion();
         self.merger.look_at(&self.keyspace);
         Ok(())
+    }
+
+    fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        seeking::lowest_key(&self.keyspace, from, to).map_err(self.shared.failed("seek"))
     }
 
     fn view(&self) -> Box<dyn TableView> {

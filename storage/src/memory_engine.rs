@@ -216,6 +216,10 @@ impl Table for MemoryTable {
         Ok(())
     }
 
+    fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        Ok(self.scan_keys(Scan::ascending(from, to, 1, usize::MAX))?.pop())
+    }
+
     fn view(&self) -> Box<dyn TableView> {
         Box::new(MemoryView(self.rows()))
     }

@@ -90,6 +90,18 @@ fn a_small_value_keeps_nothing_of_its_block() {
 }
 
 #[test]
+fn a_seek_ends_at_a_removed_row_until_that_is_given_back() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let table = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens").open("t").expect("opens");
+    let [removed, kept] = ["b", "c"].map(|key| Bytes::from_static(key.as_bytes()));
+    table.ingest(&mut [&removed, &kept].map(|key| (key.clone(), Some(Bytes::new()))).into_iter()).expect("ingests");
+    table.ingest(&mut std::iter::once((removed.clone(), None))).expect("ingests");
+    assert_eq!(table.seek(b"a", b"z"), Ok(Some(removed)));
+    assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(table.seek(b"a", b"z"), Ok(Some(kept)));
+}
+
+#[test]
 fn a_directory_is_opened_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let _first = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");

@@ -84,11 +84,17 @@ pub fn decode(key: &[u8], value: &[u8]) -> Result<TagRow, DecodeError> {
 
 /// As [`decode`], for who knows the tag: that stays as it is in the key.
 pub(crate) fn decode_escaped<'a>(key: &'a [u8], value: &[u8]) -> Result<(&'a [u8], Tagged), DecodeError> {
+    let (tag, position) = decode_key(key)?;
+    let (journal, sequence_number) = decode_value(value)?;
+    Ok((tag, Tagged { position, journal, sequence_number }))
+}
+
+/// The tag as it is in a key, and the position.
+pub(crate) fn decode_key(key: &[u8]) -> Result<(&[u8], Position), DecodeError> {
     const WHAT: &str = "tag row";
     let rest = KeyReader::new(key, Family::Tag, WHAT)?.rest();
     let (tag, position) = rest.split_last_chunk::<8>().ok_or(malformed(WHAT))?;
-    let (journal, sequence_number) = decode_value(value)?;
-    Ok((tag, Tagged { position: Position(u64::from_be_bytes(*position)), journal, sequence_number }))
+    Ok((tag, Position(u64::from_be_bytes(*position))))
 }
 
 fn unescaped(bytes: &[u8]) -> Result<String, DecodeError> {

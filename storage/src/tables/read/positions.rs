@@ -19,10 +19,11 @@ use cairn_machine::{PersistenceId, Position, StoredEvent};
 use super::queue::Size;
 use crate::tables::{Inner, Tables, TablesError};
 use finding::{Finder, bytes_in_memory, find_in_memory, keep_slices, name_in_memory};
-use index::{Index, STEP_ROWS};
+use index::{Index, STEP_POSITIONS, STEP_ROWS};
 use page::Page;
 
-/// Writes or tags after which a page looks no further: where everything was deleted it comes back empty and moves on.
+/// Writes or tags after which a page looks no further: where everything was deleted it comes back empty and moves on. So it does after
+/// [`STEP_POSITIONS`].
 const LOOKED_AT_MAX: usize = 4096;
 /// Writes that are gone through on the caller's runtime, in bytes: it carries consensus too.
 const NEWEST_BYTES_MAX: usize = 128 * 1024;
@@ -176,8 +177,8 @@ impl Inner {
         };
         let mut page = Page::new(index, read, end);
         let mut finder = Finder::new(self, &*table, &caches, index, read.include_deleted);
-        let mut looked_at = 0;
-        while !page.is_done() && looked_at < LOOKED_AT_MAX {
+        let (from, mut looked_at) = (page.next(), 0);
+        while !page.is_done() && looked_at < LOOKED_AT_MAX && page.next().0 - from.0 < STEP_POSITIONS {
             let mut step = index.step(self, &*table, page.next())?;
             looked_at += step.wanted.len();
             step.wanted.retain(|wanted| !wanted.is_removed());
@@ -274,6 +275,31 @@ mod tests {
             assert_eq!(read(Some("odd"), tagged).await, (tagged, None), "what is left of the write has no tag");
             world.flush().await;
         }
+    }
+
+    #[tokio::test]
+    async fn a_page_by_tag_passes_a_bounded_number_of_positions_behind_a_row_and_any_number_before_one() {
+        const WRITE_EVENTS: u64 = 8 * 1024;
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        // Behind the first two each of them might be a removed row of the tag.
+        for journal in 0..STEP_POSITIONS / WRITE_EVENTS {
+            let passed =
+                (1..=WRITE_EVENTS).map(|number| event(number, if journal == 0 && number <= 2 { &["rare"] } else { &[] }));
+            world.write(&journal.to_string(), &Vec::from_iter(passed)).await;
+        }
+        world.apply(vec![delete("0", 2, false)]).await;
+        world.write("a", &[event(1, &["late", "rare"]), event(2, &["rare"])]).await;
+        world.flush().await;
+        let read = async |tag, from| {
+            let read = PositionsRead { from: Position(from), ..PositionsRead::ALL };
+            let page = world.tables().read_tag(tag, read).await.expect("reads");
+            (page.events.len(), page.next.0, page.is_at_end)
+        };
+        assert_eq!(read("rare", 1).await, (0, STEP_POSITIONS + 1, false));
+        assert_eq!(read("rare", STEP_POSITIONS + 1).await, (2, STEP_POSITIONS + 3, true));
+        assert_eq!(read("rare", 2).await, (2, STEP_POSITIONS + 3, true), "its step ends within the write, which is not cut");
+        assert_eq!(read("late", 1).await, (1, STEP_POSITIONS + 3, true));
+        assert_eq!(read("never", 1).await, (0, STEP_POSITIONS + 3, true));
     }
 
     #[tokio::test]

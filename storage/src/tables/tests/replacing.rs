@@ -49,6 +49,10 @@ impl Table for Interrupted {
         self.real.ingest_in(manner, run)
     }
 
+    fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.real()?.seek(from, to)
+    }
+
     fn view(&self) -> Box<dyn TableView> {
         if self.is_readable {
             self.real.view()

@@ -11,6 +11,9 @@ use crate::tables::{Inner, TablesError};
 
 /// Writes or tags of one step, at most: what its page has no room for is read again by the next one.
 pub(super) const STEP_ROWS: usize = 2 * position::WRITES_MAX;
+/// Positions of one scan of a tag, at most. It passes by each row that was removed since the last compaction, and does not count it: after a
+/// mass deletion those are millions.
+pub(super) const STEP_POSITIONS: u64 = 256 * 1024;
 
 /// What says which events are read.
 #[derive(Clone, Copy, Debug)]
@@ -94,7 +97,11 @@ fn read_records(table: &dyn Table, from: Position) -> Result<Step, TablesError> 
 }
 
 fn read_tags(table: &dyn Table, name: &str, from: Position, end: Position) -> Result<Step, TablesError> {
-    let rows = table.scan(Scan::ascending(&tag::key(name, from), &tag::key(name, end), STEP_ROWS, usize::MAX))?;
+    // Positions without a row, kept or removed, cost nothing: an old shard has billions.
+    let Some(start) = table.seek(&tag::key(name, from), &tag::key(name, end))? else { return Ok(Step::new(Vec::new(), end)) };
+    let (_, first) = tag::decode_key(&start)?;
+    let end = end.min(Position(first.0 + STEP_POSITIONS));
+    let rows = table.scan(Scan::ascending(&start, &tag::key(name, end), STEP_ROWS, usize::MAX))?;
     let wanted = rows.iter().map(|(key, value)| tag::decode_escaped(key, value).map(|(_, tagged)| event(&tagged)));
     Ok(Step::new(wanted.collect::<Result<_, _>>()?, end))
 }
