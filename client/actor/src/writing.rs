@@ -123,7 +123,7 @@ async fn write_again(
         };
         tracing::debug!(persistence_id = ?write.persistence_id, %error, "a write is handed in again");
         sleep_until(next).await;
-        tries += 1;
+        tries = tries.saturating_add(1);
         error = match system.store().write(&write).await {
             Ok(reply) => return Ok(reply),
             Err(error) => error,

@@ -105,7 +105,7 @@ impl<B: Behavior> Cell<B> {
             });
         }
         waiting.took = began.elapsed();
-        waiting.ticks += 1;
+        waiting.ticks = waiting.ticks.saturating_add(1);
         if waiting.ticks >= TICKS_PER_QUESTION && self.write.is_none() {
             waiting.ticks = 0;
             waiting.taken.get_or_insert_with(|| taken(self.stores.clone(), self.numbered).boxed());
