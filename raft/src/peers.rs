@@ -197,7 +197,7 @@ impl Peers {
         if advertised == answered_at {
             return Ok(());
         }
-        let status = match self.hello(advertised, &[]).await {
+        let status = match self.hello_anew(advertised).await {
             Ok(hello) if Party::from(&hello.node) == Party::from(node) => return Ok(()),
             Ok(hello) => Status::permission_denied(format!("there is node {}", hello.node.node_id)),
             Err(status) => status,

@@ -105,10 +105,17 @@ async fn who_is_at_an_address_is_not_asked_of_whoever_a_kept_link_leads_to() {
     let world = World::born_here(3, 1).await;
     let [now, before, asking] = [0, 1, 2].map(|index| &world.nodes[index]);
     let connector = Connector { network: world.network.clone(), from: asking.info.peer_address.clone() };
-    let peers = Peers::new(asking.identity(), Arc::new(Misled(connector, Mutex::new(Some(before.info.peer_address.clone())))));
-    peers.link(&now.info.peer_address).expect("it is an address");
+    let misled = Arc::new(Misled(connector, Mutex::default()));
+    let with_a_kept_link = || {
+        *misled.1.lock().unwrap() = Some(before.info.peer_address.clone());
+        let peers = Peers::new(asking.identity(), misled.clone());
+        peers.link(&now.info.peer_address).expect("it is an address");
+        peers
+    };
+    let peers = with_a_kept_link();
     assert_eq!(peers.hello_anew(&now.info.peer_address).await.expect("it answers").node, now.info);
     assert_eq!(peers.greet(vec![now.info.clone()]).await.len(), 1, "and so from then on");
+    with_a_kept_link().check_advertised(&now.info, "10.0.0.4:1").await.expect("it is where it advertises");
 }
 
 #[tokio::test]
