@@ -1,10 +1,21 @@
 //! Changes of the members that break off, are given up, or meet another one.
 
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_api::v1::{self, Failure, Reason};
+use cairn_machine::NodeId;
+use cairn_node::{DuplexNetwork, Io, Listener, Network, Node, Parts};
+use cairn_storage::fs::MemoryFs;
 use tokio::task::JoinHandle;
 use tonic::{Response, Status};
 
-use crate::common::{self, Cluster, Disk, eventually, joining_settings, peer_address, reason};
+use crate::common::{
+    self, Cluster, Disk, channel, client_address, eventually, founder_settings, joining_settings, peer_address, reason,
+};
 use crate::membership::{add, at_last, start_with_held_syncs, voters, wait_for_learner};
 
 /// Kills the node that makes a change, which does not lead the first shard, once that shard has its next step; and starts it again.
@@ -184,4 +195,39 @@ async fn a_new_node_that_dies_while_it_catches_up_is_not_waited_for() {
     let added = tokio::time::timeout(common::WAIT_MAX, adding).await.expect("it ends").expect("no panic");
     assert!(added.as_ref().is_err_and(|status| status.message().contains("node-2:2 does not answer")), "{added:?}");
     assert_eq!(reason(added), Reason::Unknown, "it follows, without a vote");
+}
+
+/// A network that counts the connections which are made over it.
+struct Counting(DuplexNetwork, AtomicU32);
+
+#[async_trait::async_trait]
+impl Network for Counting {
+    async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
+        self.0.listen(address).await
+    }
+
+    async fn connect(&self, address: &str) -> io::Result<Io> {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        self.0.connect(address).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_is_asked_whether_it_is_still_there_without_being_hung_up_on() {
+    let (network, fs) = (DuplexNetwork::new(), Arc::new(MemoryFs::new()));
+    let counting = Arc::new(Counting(network.clone(), AtomicU32::new(0)));
+    let memory = || Parts::memory().expect("randomness");
+    let one = Node::start(founder_settings(1, 1, 1), Parts { network: counting.clone(), ..memory() }).await.expect("starts");
+    one.ready().await;
+    let of_two = Parts { network: Arc::new(network.clone()), fs: fs.clone(), log_fs: fs.clone(), ..memory() };
+    let _two = Node::start(joining_settings(2, 1), of_two).await.expect("starts");
+    fs.hold_syncs(true);
+    let mut admin = ClusterClient::new(channel(&network, &client_address(1)));
+    let adding = tokio::spawn(async move { admin.add(add(2)).await });
+    eventually("it follows", async || one.status()[0].members.get(NodeId(2)).map(drop)).await;
+    counting.1.store(0, Ordering::Relaxed);
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    assert!(!adding.is_finished(), "it is waited for");
+    let made = counting.1.load(Ordering::Relaxed);
+    assert!(made < 5, "{made} connections for ten questions");
 }

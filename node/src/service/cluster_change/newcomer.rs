@@ -44,10 +44,11 @@ async fn gone(core: &Core, node: &NodeInfo) -> String {
     let mut heard_at = Instant::now();
     loop {
         tokio::time::sleep(HELLO_INTERVAL).await;
-        match hello_at(core, &node.peer_address).await {
+        // Not anew: the stream of its heartbeats would end with the link that is left.
+        match answer(|| core.peers.hello(&node.peer_address, &[])).await {
             Ok(hello) if hello.node.birth_id == node.birth_id => heard_at = Instant::now(),
             Ok(_) => return format!("another node than {node} answers there, or one that has lost its data"),
-            Err(failure) if heard_at.elapsed() >= SILENT_MAX => return failure.message,
+            Err(status) if heard_at.elapsed() >= SILENT_MAX => return no_hello(&node.peer_address, &status).message,
             Err(_) => {}
         }
     }
@@ -58,7 +59,12 @@ pub(super) async fn hello_at(core: &Core, peer_address: &str) -> Result<Hello, F
     if !cairn_api::is_address(peer_address) {
         return Err(Failure::new(Reason::Invalid, format!("peer_address: {peer_address:?} is not host:port")));
     }
-    answer(|| core.peers.hello_anew(peer_address)).await.map_err(|status| match status.code() {
+    answer(|| core.peers.hello_anew(peer_address)).await.map_err(|status| no_hello(peer_address, &status))
+}
+
+/// Why the node at an address has said nothing of itself.
+fn no_hello(peer_address: &str, status: &Status) -> Failure {
+    match status.code() {
         tonic::Code::PermissionDenied => unsafe_change(format!("the node at {peer_address}: {}", status.message())),
         tonic::Code::Unimplemented => {
             let message = format!("peer_address: {peer_address} does not speak to peers; is it a node's client port?");
@@ -66,7 +72,7 @@ pub(super) async fn hello_at(core: &Core, peer_address: &str) -> Result<Hello, F
         }
         tonic::Code::InvalidArgument => Failure::new(Reason::Invalid, format!("peer_address: {}", status.message())),
         _ => Failure::new(Reason::Unavailable, format!("the node at {peer_address} does not answer: {}", status.message())),
-    })
+    }
 }
 
 /// The node at an address, if it may be taken into these shards, or is being taken in already; perhaps in the place of another.
