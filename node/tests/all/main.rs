@@ -6,6 +6,7 @@ mod common;
 #[path = "../common/stranger.rs"]
 mod stranger;
 
+mod addresses;
 mod bad_input;
 mod embedding;
 mod ending;

@@ -1,0 +1,170 @@
+//! Nodes that are not where others would look for them: who is taken in, and where clients are sent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_api::v1;
+use cairn_machine::NodeId;
+use cairn_node::{AdvertiseSettings, FounderSettings, Network, Node, Parts, TcpNetwork};
+
+use crate::common::{
+    self, Cluster, Disk, client_address, client_of, eventually, founder_settings, joining_settings, payloads, peer_address,
+};
+
+/// The members would know it by that address for good.
+#[tokio::test]
+async fn a_node_that_is_not_where_it_advertises_is_not_taken_in() {
+    let mut cluster = Cluster::of_founders(1, 1).await;
+    let mut settings = joining_settings(2, 1);
+    settings.advertise.peer = Some("nobody:2".to_owned());
+    cluster.enlist(settings, Disk::memory());
+    cluster.start(2).await;
+    let mut admin = cluster.admin(1);
+    let added = tokio::time::timeout(common::WAIT_MAX, admin.add(v1::AddRequest { peer_address: peer_address(2) })).await;
+    let refused = added.expect("in time").expect_err("it is nowhere");
+    assert!(refused.message().contains("nobody:2"), "{refused}");
+    assert_eq!(cluster.status(1).await.nodes.len(), 1);
+}
+
+/// It would look for the member on its own machine.
+#[tokio::test]
+async fn a_node_elsewhere_does_not_join_a_member_on_loopback_and_may_take_its_place() {
+    let mut cluster = Cluster::of_nobody();
+    let mut settings = founder_settings(1, 1, 1);
+    settings.listen.peer = "127.0.0.1:7201".to_owned();
+    settings.cluster.founders[0].peer_address.clone_from(&settings.listen.peer);
+    cluster.enlist(settings, Disk::memory());
+    cluster.enlist(joining_settings(2, 1), Disk::memory());
+    cluster.start(1).await;
+    cluster.all_ready().await;
+    cluster.start(2).await;
+    let mut admin = cluster.admin(1);
+    let refused = admin.add(v1::AddRequest { peer_address: peer_address(2) }).await.expect_err("it does not reach node 1");
+    assert!(refused.message().contains("127.0.0.1:7201"), "{refused}");
+    // Who is replaced may not hear how it ended.
+    tokio::spawn(async move { admin.replace(v1::ReplaceRequest { node_id: 1, peer_address: peer_address(2) }).await });
+    eventually("node 2 leads", async || (cluster.node(2).leads().len() == 1).then_some(())).await;
+}
+
+/// They would look for it on their own machines.
+#[tokio::test]
+async fn a_node_on_loopback_does_not_join_members_elsewhere() {
+    let mut cluster = Cluster::of_founders(1, 1).await;
+    let mut settings = joining_settings(2, 1);
+    let peer_address = "127.0.0.1:7202".to_owned();
+    settings.listen.peer.clone_from(&peer_address);
+    cluster.enlist(settings, Disk::memory());
+    cluster.start(2).await;
+    let refused = cluster.admin(1).add(v1::AddRequest { peer_address }).await.expect_err("it is on loopback");
+    assert!(refused.message().contains("is on loopback"), "{refused}");
+}
+
+#[tokio::test]
+async fn the_replacement_of_an_only_member_that_broke_off_between_two_shards_goes_on() {
+    const MANY: u16 = 16;
+    let mut cluster = Cluster::of_founders(1, MANY).await;
+    cluster.enlist(joining_settings(2, MANY), Disk::memory());
+    cluster.start(2).await;
+    let request = || v1::ReplaceRequest { node_id: 1, peer_address: peer_address(2) };
+    let mut admin = cluster.admin(1);
+    tokio::spawn(async move { admin.replace(request()).await });
+    let has_left_one = async {
+        while cluster.node(1).status()[1].members.get(NodeId(1)).is_some() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(common::WAIT_MAX, has_left_one).await.expect("it begins");
+    cluster.kill(1);
+    cluster.start(1).await;
+    eventually("it is through", async || cluster.admin(1).replace(request()).await.ok()).await;
+    eventually("node 2 leads all", async || (cluster.node(2).leads().len() == usize::from(MANY)).then_some(())).await;
+}
+
+/// A cluster of one that advertises another address since its second start, and node 2, which waits to join it.
+async fn moved(advertise: impl FnOnce(&mut AdvertiseSettings)) -> Cluster {
+    let mut cluster = Cluster::of_founders(1, 1).await;
+    cluster.stop(1).await;
+    advertise(&mut cluster.members.get_mut(&1).expect("is enlisted").settings.advertise);
+    cluster.start(1).await;
+    cluster.all_ready().await;
+    cluster.enlist(joining_settings(2, 1), Disk::memory());
+    cluster.start(2).await;
+    cluster
+}
+
+/// It would look for the member where it was.
+#[tokio::test]
+async fn nobody_joins_an_only_member_that_has_moved() {
+    let cluster = moved(|advertise| advertise.peer = Some("elsewhere:1".to_owned())).await;
+    let refused =
+        cluster.admin(1).add(v1::AddRequest { peer_address: peer_address(2) }).await.expect_err("it does not reach node 1");
+    assert!(refused.message().contains(&peer_address(1)), "{refused}");
+}
+
+#[tokio::test]
+async fn an_only_member_that_has_moved_sends_clients_to_where_it_is_while_its_successor_fills() {
+    let cluster = moved(|advertise| advertise.client = Some("elsewhere:1".to_owned())).await;
+    cluster.hold_syncs(&[2]);
+    let mut admin = cluster.admin(1);
+    tokio::spawn(async move { admin.replace(v1::ReplaceRequest { node_id: 1, peer_address: peer_address(2) }).await });
+    let nodes = eventually("it follows", async || Some(cluster.status(1).await.nodes).filter(|nodes| nodes.len() == 2)).await;
+    assert_eq!(nodes[0].client_address, "elsewhere:1");
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(!cluster.node(1).not_ready().iter().any(|reason| reason.contains("elsewhere:1")), "probes keep it, too");
+    cluster.hold_syncs(&[]);
+}
+
+/// Whoever asks the others for it is sent there. As long as it is alone there is nobody to ask.
+#[tokio::test]
+async fn a_member_that_others_know_by_another_address_than_its_settings_name_says_so() {
+    let cluster = moved(|advertise| advertise.client = Some("elsewhere:1".to_owned())).await;
+    cluster.admin(1).add(v1::AddRequest { peer_address: peer_address(2) }).await.expect("is added");
+    let names_both = |reason: &String| reason.contains("elsewhere:1") && reason.contains(&client_address(1));
+    eventually("it says so", async || cluster.node(1).not_ready().iter().any(names_both).then_some(())).await;
+}
+
+/// As a backup that is tried out on another machine: who means it must not end up at the cluster that it was made of.
+#[tokio::test]
+async fn a_copy_of_a_member_that_runs_elsewhere_sends_no_client_to_the_original() {
+    let mut cluster = Cluster::of_founders(3, 1).await;
+    cluster.write("account-1", 1, b"one").await;
+    cluster.kill(3);
+    let settings = &mut cluster.members.get_mut(&3).expect("is enlisted").settings;
+    (settings.listen.client, settings.advertise.client) = (client_address(9), Some(client_address(9)));
+    (settings.listen.peer, settings.advertise.peer) = (peer_address(9), Some(peer_address(9)));
+    cluster.start(3).await;
+    let status = async || cluster.admin(9).status(v1::StatusRequest::default()).await.ok().map(tonic::Response::into_inner);
+    eventually("it tells", async || status().await.filter(|status| status.may_be_a_copy)).await;
+    let network = cluster.network.clone();
+    let connector = move |address: String| {
+        let network = network.clone();
+        async move { network.connect(&address).await }
+    };
+    let client = cairn_client::Cairn::builder().endpoints([client_address(9)]).connector(connector);
+    let refused = client.deadline(Duration::from_secs(1)).connect().await.expect_err("it is not believed");
+    assert!(refused.to_string().contains("may be a copy"), "{refused}");
+
+    cluster.admin(1).remove(v1::RemoveRequest { node_id: 3 }).await.expect("the others are a quorum");
+    let is_removed = |status: &v1::StatusResponse| status.not_ready.iter().any(|reason| reason == "removed");
+    let removed = eventually("it finds out", async || status().await.filter(is_removed)).await;
+    assert!(removed.may_be_a_copy, "nor when the original was removed since: {:?}", removed.not_ready);
+}
+
+/// The only member is known by the ports of its first life.
+#[tokio::test]
+async fn a_cluster_of_one_is_served_at_whatever_ports_it_gets_at_each_start() {
+    let mut settings = founder_settings(1, 1, 1);
+    let any_port = || "127.0.0.1:0".to_owned();
+    (settings.listen.client, settings.listen.peer, settings.listen.http) = (any_port(), any_port(), String::new());
+    settings.cluster.founders = vec![FounderSettings { node_id: 1, peer_address: any_port(), client_address: any_port() }];
+    let parts = Parts { network: Arc::new(TcpNetwork), ..Parts::memory().expect("randomness") };
+    for number in 1..=2 {
+        let node = Node::start(settings.clone(), parts.clone()).await.expect("starts");
+        tokio::time::timeout(common::WAIT_MAX, node.ready()).await.expect("nobody looks for it elsewhere");
+        let cairn = client_of(&node).await;
+        let mut writer = cairn.journal("account-1").expect("a name").claim().await.expect("is claimed");
+        writer.append("opened again").await.expect("is stored");
+        assert_eq!(payloads(&cairn, "account-1").await.len(), number);
+        node.shutdown().await;
+    }
+}
