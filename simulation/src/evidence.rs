@@ -242,7 +242,10 @@ impl<'a> Evidence<'a> {
         for (id, operation) in operations.iter().enumerate() {
             evidence.take(id, operation);
         }
-        evidence.journals.values_mut().for_each(Journal::bound_deletions);
+        for journal in evidence.journals.values_mut() {
+            journal.bound_deletions();
+            journal.snapshots.note_found();
+        }
         evidence
     }
 

@@ -1,5 +1,6 @@
 //! Everything about the snapshots of one persistence id.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::history::{Answer, Bounds, Call, Operation, Outcome, ReadSnapshot};
@@ -26,17 +27,25 @@ pub(crate) struct Save {
     pub stamp: Stamp,
     /// The epoch that it carries.
     pub epoch: Option<u64>,
+    /// When the first load ended that found it, and the timestamp that this showed.
+    pub found: Option<(Duration, i64)>,
 }
 
 impl Save {
-    /// Whether it was acknowledged before a moment.
+    /// When it was first acknowledged or found; none if nobody can know that it was done.
+    pub(crate) fn known(&self) -> Option<Duration> {
+        let acknowledged = self.ended.filter(|_| self.told.is_some());
+        acknowledged.into_iter().chain(self.found.map(|(ended, _)| ended)).min()
+    }
+
+    /// Whether it was acknowledged or found before a moment.
     pub(crate) fn is_done_by(&self, moment: Duration) -> bool {
-        self.told.is_some() && self.ended.is_some_and(|ended| ended < moment)
+        self.known().is_some_and(|known| known < moment)
     }
 
     /// Its timestamp, if anybody can know it.
     pub(crate) fn timestamp(&self) -> Option<i64> {
-        self.given.or(self.told)
+        self.given.or(self.told).or(self.found.map(|(_, timestamp)| timestamp))
     }
 }
 
@@ -83,7 +92,18 @@ impl<'a> Snapshots<'a> {
                     _ => (None, None),
                 };
                 let (number, given, stamp, epoch) = (*number, *timestamp, *stamp, *epoch);
-                self.saves.push(Save { operation: id, began, ended, number, given, told, save_number, stamp, epoch });
+                self.saves.push(Save {
+                    operation: id,
+                    began,
+                    ended,
+                    number,
+                    given,
+                    told,
+                    save_number,
+                    stamp,
+                    epoch,
+                    found: None,
+                });
             }
             Call::DeleteSnapshot { number, timestamp } => {
                 let timestamps = if *timestamp == 0 { (i64::MIN, i64::MAX) } else { (*timestamp, *timestamp) };
@@ -101,6 +121,20 @@ impl<'a> Snapshots<'a> {
     fn take_removal(&mut self, id: usize, operation: &Operation, bounds: Bounds) {
         let is_done = matches!(operation.outcome, Outcome::Ok(_));
         self.removals.push(Removal { operation: id, began: operation.began, ended: operation.ended, bounds, is_done });
+    }
+
+    /// Once all is taken: each save learns of the first load that found it.
+    pub(super) fn note_found(&mut self) {
+        let mut firsts: BTreeMap<Stamp, (Duration, i64)> = BTreeMap::new();
+        for load in &self.loads {
+            let Some(found) = load.found else { continue };
+            let shown = (load.ended, found.timestamp);
+            let first = firsts.entry(found.stamp).or_insert(shown);
+            *first = shown.min(*first);
+        }
+        for save in &mut self.saves {
+            save.found = firsts.get(&save.stamp).copied();
+        }
     }
 
     /// Whether a load may miss a save that was done before it and is within its bounds: it may have been taken away, or replaced by one

@@ -1,6 +1,7 @@
 //! S1: a load returns the snapshot with the greatest sequence number within all four bounds, else none.
 //!
-//! Contract 2.3, cases S1 to S6. Deletions of events excuse nothing here (S5).
+//! Contract 2.3, cases S1 to S6. Deletions of events excuse nothing here (S5). A save that somebody has found counts as one that was
+//! acknowledged.
 
 use crate::evidence::Evidence;
 
@@ -16,7 +17,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
             }
             let least = load.found.map_or(0, |found| found.number + 1);
             let missed = snapshots.saves.iter().find(|save| {
-                let fits = save.told.is_some_and(|timestamp| load.bounds.admit(save.number, timestamp));
+                let fits = save.timestamp().is_some_and(|timestamp| load.bounds.admit(save.number, timestamp));
                 save.number >= least && fits && save.is_done_by(load.began) && !snapshots.may_miss(load, save)
             });
             if let Some(save) = missed {

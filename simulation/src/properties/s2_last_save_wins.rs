@@ -54,19 +54,17 @@ struct Stay {
 
 /// By number; saves that nobody can know to have been done are left out.
 fn stays(snapshots: &Snapshots<'_>) -> BTreeMap<u64, Vec<Stay>> {
-    let mut found: BTreeMap<Stamp, (Duration, Duration)> = BTreeMap::new();
+    let mut asked_last: BTreeMap<Stamp, Duration> = BTreeMap::new();
     for load in &snapshots.loads {
         let Some(snapshot) = load.found else { continue };
-        let (known, there) = found.entry(snapshot.stamp).or_insert((load.ended, load.began));
-        (*known, *there) = (load.ended.min(*known), load.began.max(*there));
+        let there = asked_last.entry(snapshot.stamp).or_default();
+        *there = load.began.max(*there);
     }
     let mut stays = BTreeMap::<_, Vec<Stay>>::new();
     for save in &snapshots.saves {
-        let (known, there) = found.get(&save.stamp).copied().unwrap_or((Duration::MAX, save.began));
-        let known = save.ended.filter(|_| save.told.is_some()).map_or(known, |ended| ended.min(known));
-        if known < Duration::MAX {
-            stays.entry(save.number).or_default().push(Stay { stamp: save.stamp, known, there: there.max(save.began) });
-        }
+        let Some(known) = save.known() else { continue };
+        let there = asked_last.get(&save.stamp).map_or(save.began, |asked| save.began.max(*asked));
+        stays.entry(save.number).or_default().push(Stay { stamp: save.stamp, known, there });
     }
     stays
 }

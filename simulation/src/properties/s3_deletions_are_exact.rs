@@ -1,6 +1,6 @@
 //! S3: what an acknowledged deletion of snapshots covers is never found again; timestamp 0 stands for any.
 //!
-//! Contract 2.3, cases S7 to S9. That nothing else is deleted is part of S1.
+//! Contract 2.3, cases S7 to S9. It covers what was acknowledged or found before it began. That nothing else is deleted is part of S1.
 
 use crate::evidence::Evidence;
 
@@ -9,13 +9,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
         let snapshots = &journal.snapshots;
         for load in &snapshots.loads {
             let Some(found) = load.found else { continue };
-            let Some(save) = snapshots.saves.iter().find(|save| save.stamp == found.stamp && save.told.is_some()) else {
+            let Some(save) = snapshots.saves.iter().find(|save| save.stamp == found.stamp) else {
                 continue;
             };
             let over = snapshots.removals.iter().find(|removal| {
-                let is_between = save.ended.is_some_and(|ended| ended < removal.began)
-                    && removal.is_done
-                    && removal.ended.is_some_and(|ended| ended < load.began);
+                let is_between =
+                    save.is_done_by(removal.began) && removal.is_done && removal.ended.is_some_and(|ended| ended < load.began);
                 is_between && removal.bounds.admit(found.number, found.timestamp)
             });
             if let Some(removal) = over {

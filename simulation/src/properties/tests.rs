@@ -6,8 +6,8 @@ use cairn_machine::ShardId;
 
 use super::{
     j01_durability, j02_atomicity, j03_order, j05_highest_never_decreases, j07_one_state, j10_applied_once,
-    j12_unknown_is_superseded, j14_edges, positions, s1_greatest_within_bounds, s4_whole_or_not, s5_deletions_keep_apart,
-    s6_timestamps,
+    j12_unknown_is_superseded, j14_edges, positions, s1_greatest_within_bounds, s3_deletions_are_exact, s4_whole_or_not,
+    s5_deletions_keep_apart, s6_timestamps,
 };
 use crate::audit::{self, AUDITOR};
 use crate::evidence::Evidence;
@@ -205,6 +205,28 @@ fn a_snapshot_that_was_replaced_by_one_that_would_be_found_breaks_s1_if_neither_
     assert!(finds(ALL, Some((3, 10, 1))) && finds(ALL, Some((3, 20, 2))));
     assert!(!finds(ALL, None));
     assert!(finds(Bounds { timestamps: (0, 10), ..ALL }, None), "the second has a later time");
+}
+
+#[test]
+fn a_snapshot_of_unknown_outcome_that_was_found_and_is_gone_breaks_s1() {
+    let (in_doubt, found) = (save((0, 1), 3, 1, None), load((2, 3), ALL, Some((3, 10, 1))));
+    let then = |later: &[Operation]| {
+        holds(s1_greatest_within_bounds::check, &[[in_doubt.clone(), found.clone()].as_slice(), later].concat())
+    };
+    assert!(!then(&[load((6, 7), ALL, None)]));
+    assert!(then(&[load((2, 7), ALL, None)]), "it may have looked first");
+    assert!(then(&[load((6, 7), Bounds { timestamps: (0, 9), ..ALL }, None)]), "it was found with a later time");
+    assert!(then(&[snapshots_deleted((4, 5)), load((6, 7), ALL, None)]));
+}
+
+#[test]
+fn a_snapshot_of_unknown_outcome_that_was_found_and_deleted_and_is_back_breaks_s3() {
+    let found_first = |times| {
+        let found = |times| load(times, ALL, Some((3, 10, 1)));
+        holds(s3_deletions_are_exact::check, &[save((0, 1), 3, 1, None), found(times), snapshots_deleted((4, 5)), found((6, 7))])
+    };
+    assert!(!found_first((2, 3)));
+    assert!(found_first((2, 6)), "it may have come behind the deletion");
 }
 
 #[test]

@@ -106,8 +106,6 @@ fn applied(step: Step, state: &State) -> Option<State> {
 }
 
 pub(super) fn operations(snapshots: &Snapshots<'_>) -> Vec<Done<Step>> {
-    let found_timestamps: BTreeMap<Stamp, i64> =
-        snapshots.loads.iter().filter_map(|load| load.found).map(|found| (found.stamp, found.timestamp)).collect();
     let mut done = Vec::new();
     for save in &snapshots.saves {
         let (began, number, stamp) = (save.began.as_nanos(), save.number, save.stamp);
@@ -116,9 +114,8 @@ pub(super) fn operations(snapshots: &Snapshots<'_>) -> Vec<Done<Step>> {
                 Done { began, ended: Some(ended.as_nanos()), step: Step::Saved { number, timestamp, stamp } }
             }
             _ => {
-                let found = found_timestamps.get(&stamp).copied();
-                let timestamp = found.or(save.given).unwrap_or(UNTOLD);
-                Done { began, ended: None, step: Step::MaySave { number, timestamp, stamp, is_found: found.is_some() } }
+                let timestamp = save.timestamp().unwrap_or(UNTOLD);
+                Done { began, ended: None, step: Step::MaySave { number, timestamp, stamp, is_found: save.found.is_some() } }
             }
         });
     }
