@@ -11,6 +11,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairn_client::Error;
+
 use super::j13_independent_entries::CONFLICT;
 use crate::evidence::{Attempt, Evidence, FORGOTTEN, Fate, Journal, Seen};
 use crate::history::{Call, Operation, Outcome};
@@ -27,12 +29,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, known) in &known {
         for attempt in &known.journal.attempts {
             let Some(ended) = attempt.ended else { continue };
-            let is_answered = matches!(evidence.operations[attempt.operation].outcome, Outcome::Ok(_));
+            let outcome = &evidence.operations[attempt.operation].outcome;
             match attempt.fate {
                 Fate::Not(why) if !known.may_refuse_write(attempt, why, ended) => {
                     return wrong(persistence_id, attempt.operation, why);
                 }
-                Fate::Unknown if is_answered && !known.journal.may_be_deleted(attempt.first(), ended, true) => {
+                Fate::Unknown if !known.may_leave_in_doubt(attempt, outcome, ended) => {
                     return wrong(persistence_id, attempt.operation, FORGOTTEN);
                 }
                 Fate::Not(_) | Fate::Unknown | Fate::Stored { .. } => {}
@@ -100,6 +102,21 @@ impl<'a> Known<'a> {
         }
     }
 
+    /// Whether a write may be left in doubt by what it was told: it is forgotten only behind a permanent deletion.
+    fn may_leave_in_doubt(&self, write: &Attempt<'_>, outcome: &Outcome, ended: Duration) -> bool {
+        let forgotten = match outcome {
+            Outcome::Ok(_) => write.first(),
+            // A writer ends with what its first write in flight is told, and tells that to those behind it, too.
+            Outcome::Unknown(why) if *why == Error::Forgotten.to_string() => {
+                let of_writer =
+                    self.journal.attempts.iter().filter(|other| (other.writer, other.epoch) == (write.writer, write.epoch));
+                of_writer.filter(|other| other.fate == Fate::Unknown).map(Attempt::first).fold(write.first(), u64::min)
+            }
+            _ => return true,
+        };
+        self.journal.may_be_deleted(forgotten, ended, true)
+    }
+
     /// Whether any other command may be refused: none is for a number, and none that says no epoch is for its writer.
     fn may_refuse(&self, operation: &Operation, why: &str, ended: Duration) -> bool {
         let epoch = match &operation.call {
@@ -133,7 +150,6 @@ fn reached_by(seen: &[Seen], moment: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use cairn_client::Error;
     use cairn_machine::{SequenceNumber, WriterEpoch, WriterId};
 
     use super::*;
@@ -227,6 +243,25 @@ mod tests {
         };
         assert!(after(true));
         assert!(!after(false));
+    }
+
+    #[test]
+    fn an_owner_hears_that_its_writes_are_forgotten_only_behind_a_permanent_deletion_of_the_first_one() {
+        let after = |permanent, writer_of_second| {
+            let deletion = Call::DeleteTo { to: 1, permanent, epoch: None };
+            let mut second = write(writer_of_second, Some(1));
+            if let Call::Write { atomic_writes, .. } = &mut second {
+                atomic_writes[0][0].0 = 2;
+            }
+            holds(&[
+                Operation::of_test((0, 1), deletion, Some(Answer::Deleted { to: 1 })),
+                refused(2, write("owner", Some(1)), Error::Forgotten),
+                refused(2, second, Error::Forgotten),
+            ])
+        };
+        assert!(after(true, "owner"));
+        assert!(!after(false, "owner"));
+        assert!(!after(true, "another"), "its own first one is not deleted");
     }
 
     #[test]
