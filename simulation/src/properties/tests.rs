@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_machine::ShardId;
 
 use super::{
-    j01_durability, j02_atomicity, j03_order, j05_highest_never_decreases, j07_one_state, j10_applied_once,
+    j01_durability, j02_atomicity, j03_order, j04_chain, j05_highest_never_decreases, j07_one_state, j10_applied_once,
     j12_unknown_is_superseded, j14_edges, positions, s1_greatest_within_bounds, s3_deletions_are_exact, s4_whole_or_not,
     s5_deletions_keep_apart, s6_timestamps,
 };
@@ -103,6 +103,16 @@ fn another_event_at_a_number_and_numbers_that_fall_break_j3() {
     assert!(then(&[(1, 1), (2, 2)]));
     assert!(!then(&[(1, 1), (2, 3)]));
     assert!(!then(&[(2, 2), (1, 1)]));
+}
+
+#[test]
+fn a_write_behind_a_gap_that_is_told_of_another_number_than_the_highest_before_it_breaks_j4() {
+    let told = |previous| {
+        holds(j04_chain::check, &[write((0, 1), &[(1, 1), (2, 2)], stored(0)), write((2, 3), &[(4, 3)], stored(previous))])
+    };
+    assert!(told(2));
+    assert!(!told(0) && !told(1));
+    assert!(!told(3), "it is in the gap");
 }
 
 #[test]
