@@ -25,6 +25,8 @@ use crate::reads::Reads;
 const SNAPSHOT_ROWS: usize = 1024;
 /// Bytes of one read of snapshots.
 const SNAPSHOT_BYTES: usize = 4 * 1024 * 1024;
+/// Of a journal with so many snapshots at most, all are read for a deletion that begins at 0: then their count tells which one is the oldest.
+const FEW_SNAPSHOTS_MAX: u32 = 64;
 
 /// Something that a batch may look up and that memory cannot answer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,8 +35,8 @@ pub(crate) enum Wanted {
     /// The write at a number, to be compared with one whose body has so many bytes.
     Write(JournalId, SequenceNumber, usize),
     Snapshot(JournalId, SequenceNumber),
-    /// Those from one number to another, inclusive: all that any deletion of the batch is about.
-    Snapshots(JournalId, SequenceNumber, SequenceNumber),
+    /// Those from one number to another, inclusive: all that any deletion of the batch is about. And how many the journal has.
+    Snapshots(JournalId, SequenceNumber, SequenceNumber, u32),
     /// Whether a save has chunks.
     Chunks(JournalId, SaveId),
 }
@@ -99,11 +101,9 @@ impl Loaded {
                 Wanted::Snapshot(journal, number) => {
                     self.snapshot_at.insert((journal, number), read_snapshot(table, journal, number)?);
                 }
-                Wanted::Snapshots(journal, from, to) => {
-                    let mut found = read_snapshots(table, journal, from, to)?;
-                    for (number, record) in plan.overlays.remove(&journal).unwrap_or_default() {
-                        lay_over(&mut found, number, record);
-                    }
+                Wanted::Snapshots(journal, from, to, count) => {
+                    let overlay = plan.overlays.remove(&journal).unwrap_or_default();
+                    let found = read_snapshots(table, journal, from, to, overlay, count as usize)?;
                     self.snapshots.insert(journal, (from..=to, found));
                 }
                 Wanted::Chunks(journal, save_id) => {
@@ -129,7 +129,7 @@ impl Loaded {
             Wanted::Head(persistence_id) => self.heads.contains_key(persistence_id),
             Wanted::Write(journal, first, body_bytes) => self.writes.contains_key(&(*journal, *first, *body_bytes)),
             Wanted::Snapshot(journal, number) => self.snapshot_at.contains_key(&(*journal, *number)),
-            Wanted::Snapshots(journal, from, to) => self.snapshots_covering(*journal, *from, *to).is_some(),
+            Wanted::Snapshots(journal, from, to, _) => self.snapshots_covering(*journal, *from, *to).is_some(),
             Wanted::Chunks(journal, save_id) => self.chunks.contains_key(&(*journal, *save_id)),
         }
     }
@@ -180,30 +180,41 @@ fn read_has_chunks(table: &dyn TableView, journal: JournalId, save_id: SaveId) -
     Ok(table.get(&snapshot_chunk::key(journal, save_id, 0))?.is_some())
 }
 
-/// A journal's snapshots in the engine within bounds, inclusive. Blocks.
+/// A journal's snapshots within bounds, inclusive: memory's over the engine's. Blocks.
+///
+/// From the newest down, and no further once there are `count_max`: below the oldest one a scan would pass by all that retention has deleted since
+/// the last compaction, which is the more the larger the table is.
 fn read_snapshots(
     table: &dyn TableView,
     journal: JournalId,
     from: SequenceNumber,
     to: SequenceNumber,
+    overlay: Overlay,
+    count_max: usize,
 ) -> Result<Snapshots, TablesError> {
-    let mut found = BTreeMap::new();
-    let mut next = from;
-    let end = snapshot::end(journal, to);
-    loop {
-        let start = snapshot::key(journal, next);
-        let scan = Scan::ascending(&start, &end, SNAPSHOT_ROWS, SNAPSHOT_BYTES);
+    let in_memory: BTreeSet<SequenceNumber> = overlay.iter().map(|(number, _)| *number).collect();
+    let mut found = Snapshots::new();
+    for (number, record) in overlay {
+        lay_over(&mut found, number, record);
+    }
+    let (start, mut end) = (snapshot::key(journal, from), snapshot::end(journal, to));
+    let mut scans = 0;
+    while found.len() < count_max {
+        // No more than are missing, unless memory hides so many that each would cost a scan.
+        let rows_max = if scans < FEW_SNAPSHOTS_MAX { SNAPSHOT_ROWS.min(count_max - found.len()) } else { SNAPSHOT_ROWS };
+        let scan = Scan::descending(&start, &end, rows_max, SNAPSHOT_BYTES);
         let rows = table.scan(scan)?;
-        let Some((last, _)) = rows.last() else { return Ok(found) };
-        next = SequenceNumber(snapshot::decode_key(last)?.1.0 + 1);
         for (_, value) in &rows {
             let record = bare(&snapshot::decode(value)?);
-            found.insert(record.sequence_number, record);
+            if !in_memory.contains(&record.sequence_number) {
+                found.insert(record.sequence_number, record);
+            }
         }
-        if !scan.is_full(&rows) {
-            return Ok(found);
-        }
+        let Some((last, _)) = rows.last().filter(|_| scan.is_full(&rows)) else { break };
+        end = last.clone();
+        scans += 1;
     }
+    Ok(found)
 }
 
 impl Plan {
@@ -218,7 +229,7 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch) -> Plan {
     let mut plan = Plan::default();
     let mut want = |wanted: Wanted| {
         if !loaded.has(&wanted) {
-            if let Wanted::Snapshots(journal, from, to) = wanted {
+            if let Wanted::Snapshots(journal, from, to, _) = wanted {
                 plan.overlays.insert(journal, overlay(state, journal, from, to));
             }
             plan.missing.insert(wanted);
@@ -263,24 +274,26 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch) -> Plan {
                     want(Wanted::Snapshot(head.journal, save.sequence_number));
                 }
             }
-            Command::DeleteSnapshot(delete) => deleted.add(head.journal, delete.sequence_number, delete.sequence_number),
+            Command::DeleteSnapshot(delete) => deleted.add(head, delete.sequence_number, delete.sequence_number),
             Command::DeleteSnapshots(delete) => {
-                deleted.add(head.journal, delete.criteria.sequence_number_min, delete.criteria.sequence_number_max);
+                deleted.add(head, delete.criteria.sequence_number_min, delete.criteria.sequence_number_max);
             }
         }
     }
-    deleted.0.into_iter().for_each(|(journal, (from, to))| want(Wanted::Snapshots(journal, from, to)));
+    deleted.0.into_iter().for_each(|(journal, (from, to, count))| want(Wanted::Snapshots(journal, from, to, count)));
     plan
 }
 
-/// For each journal the least and the greatest number at which a batch may delete snapshots.
+/// For each journal the least and the greatest number at which a batch may delete snapshots, and how many it has.
 #[derive(Default)]
-struct Deleted(BTreeMap<JournalId, (SequenceNumber, SequenceNumber)>);
+struct Deleted(BTreeMap<JournalId, (SequenceNumber, SequenceNumber, u32)>);
 
 impl Deleted {
-    fn add(&mut self, journal: JournalId, from: SequenceNumber, to: SequenceNumber) {
+    fn add(&mut self, head: &Head, from: SequenceNumber, to: SequenceNumber) {
         if from <= to {
-            let (least, greatest) = self.0.entry(journal).or_insert((from, to));
+            let reads_all = from.0 == 0 && from < to && head.snapshots <= FEW_SNAPSHOTS_MAX;
+            let to = if reads_all { to.max(SequenceNumber::MAX) } else { to };
+            let (least, greatest, _) = self.0.entry(head.journal).or_insert((from, to, head.snapshots));
             (*least, *greatest) = (from.min(*least), to.max(*greatest));
         }
     }
@@ -424,7 +437,7 @@ impl View for Applying<'_> {
         let mut found = match self.loaded.snapshots_covering(journal, from, to) {
             Some(known) => known.range(from..=to).map(|(number, record)| (*number, record.clone())).collect(),
             None if self.had_no_snapshots(journal) => BTreeMap::new(),
-            None => read_snapshots(self.unplanned_read(), journal, from, to)?,
+            None => read_snapshots(self.unplanned_read(), journal, from, to, Overlay::new(), usize::MAX)?,
         };
         for (number, record) in overlay(self.state, journal, from, to) {
             lay_over(&mut found, number, record);

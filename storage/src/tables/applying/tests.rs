@@ -29,6 +29,12 @@ fn delete_all() -> Command {
     })
 }
 
+fn delete(from: u64, to: u64) -> Command {
+    let Command::DeleteSnapshots(mut delete) = delete_all() else { unreachable!("it is a deletion") };
+    (delete.criteria.sequence_number_min, delete.criteria.sequence_number_max) = (SequenceNumber(from), SequenceNumber(to));
+    Command::DeleteSnapshots(delete)
+}
+
 #[tokio::test]
 async fn what_senders_put_into_snapshots_is_not_loaded_and_decisions_stay_what_they_are() {
     let mut world = World::new(Place::memory(), small(64 << 20)).await;
@@ -140,17 +146,12 @@ async fn a_save_looks_at_no_other_snapshots_however_many_there_are() {
 }
 
 #[tokio::test]
-async fn deletions_look_at_no_snapshots_beyond_their_numbers() {
+async fn deletions_that_begin_above_0_look_at_no_snapshots_beyond_their_numbers() {
     let mut world = World::new(Place::memory(), small(64 << 20)).await;
     for number in 1..=20 {
         world.apply(vec![large_save(number)]).await;
     }
     world.flush().await;
-    let delete = |from, to| {
-        let Command::DeleteSnapshots(mut delete) = delete_all() else { unreachable!("it is a deletion") };
-        (delete.criteria.sequence_number_min, delete.criteria.sequence_number_max) = (SequenceNumber(from), SequenceNumber(to));
-        Command::DeleteSnapshots(delete)
-    };
     let again = |number| save("a", number, 100 + u128::from(number), 20, SnapshotData::Inline(Bytes::from_static(b"new")));
     let batch = Batch { moment: Timestamp(1), commands: vec![delete(8, 9), again(7), again(15), delete(19, 2), delete(5, 5)] };
     let inner = world.tables().inner.clone();
@@ -159,6 +160,29 @@ async fn deletions_look_at_no_snapshots_beyond_their_numbers() {
     assert!(loaded.snapshots[&JournalId(1)].1.keys().map(|number| number.0).eq(5..=9));
     world.apply(batch.commands).await;
     world.check().await;
+}
+
+#[tokio::test]
+async fn a_deletion_of_all_older_snapshots_looks_at_nothing_below_the_oldest_one() {
+    for kept in [1, 3] {
+        let mut world = World::new(Place::memory(), small(64 << 20)).await;
+        world.apply((1..=3).map(large_save).collect()).await;
+        world.flush().await;
+        // In the place of those that were deleted before: who comes by it fails.
+        let unreadable = (snapshot::key(JournalId(1), SequenceNumber(0)), Some(Bytes::new()));
+        world.tables().inner.table().ingest(&mut std::iter::once(unreadable)).expect("ingests");
+        for number in 4..=9 {
+            world.apply(vec![large_save(number)]).await;
+            if [6, 9].contains(&number) {
+                world.flush().await;
+            }
+            if number == 6 {
+                // Memory hides the first row that is read.
+                world.apply(vec![save("a", 6, 106, 6, SnapshotData::Inline(Bytes::from_static(b"new")))]).await;
+            }
+            world.apply(vec![delete(0, number - kept)]).await;
+        }
+    }
 }
 
 #[tokio::test]
