@@ -139,11 +139,12 @@ impl DiskWatch {
     async fn lead_nothing_while_full(&self, mut full: watch::Receiver<Option<Successors>>) {
         while full.wait_for(Option::is_some).await.is_ok() {
             let mut failures = FailedHandOvers::default();
-            while let Some(successors) = { full.borrow().clone() } {
+            while let Some(successors) = { full.borrow_and_update().clone() } {
                 for successor in self.hand_over(&successors, &failures).await {
                     failures.note(successor, self.interval(), Instant::now());
                 }
-                tokio::time::sleep(self.interval()).await;
+                // Not by a timer of its own: one who has stopped since the last look would be handed the shard in vain.
+                full.changed().await.expect("the looks go on as long as this does");
             }
         }
     }
