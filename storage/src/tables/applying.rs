@@ -27,6 +27,8 @@ const SNAPSHOT_ROWS: usize = 1024;
 const SNAPSHOT_BYTES: usize = 4 * 1024 * 1024;
 /// Of a journal with so many snapshots at most, all are read for a deletion that begins at 0: then their count tells which one is the oldest.
 const FEW_SNAPSHOTS_MAX: u32 = 64;
+/// So many scans of a journal's snapshots ask for no more than are missing. After that memory hides so many that each would cost a scan.
+const SHORT_SCANS_MAX: u32 = 64;
 
 /// Something that a batch may look up and that memory cannot answer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,10 +37,19 @@ pub(crate) enum Wanted {
     /// The write at a number, to be compared with one whose body has so many bytes.
     Write(JournalId, SequenceNumber, usize),
     Snapshot(JournalId, SequenceNumber),
-    /// Those from one number to another, inclusive: all that any deletion of the batch is about. And how many the journal has.
-    Snapshots(JournalId, SequenceNumber, SequenceNumber, u32),
+    /// All that any deletion of the batch is about.
+    Snapshots(JournalId, SnapshotsRead),
     /// Whether a save has chunks.
     Chunks(JournalId, SaveId),
+}
+
+/// Which snapshots of a journal are read: those from one number to another, inclusive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SnapshotsRead {
+    from: SequenceNumber,
+    to: SequenceNumber,
+    /// How many there can be: no more than the journal has.
+    count_max: usize,
 }
 
 type Snapshots = BTreeMap<SequenceNumber, SnapshotRecord>;
@@ -101,10 +112,10 @@ impl Loaded {
                 Wanted::Snapshot(journal, number) => {
                     self.snapshot_at.insert((journal, number), read_snapshot(table, journal, number)?);
                 }
-                Wanted::Snapshots(journal, from, to, count) => {
+                Wanted::Snapshots(journal, read) => {
                     let overlay = plan.overlays.remove(&journal).unwrap_or_default();
-                    let found = read_snapshots(table, journal, from, to, overlay, count as usize)?;
-                    self.snapshots.insert(journal, (from..=to, found));
+                    let found = read_snapshots(table, journal, read, overlay)?;
+                    self.snapshots.insert(journal, (read.from..=read.to, found));
                 }
                 Wanted::Chunks(journal, save_id) => {
                     self.chunks.insert((journal, save_id), read_has_chunks(table, journal, save_id)?);
@@ -129,7 +140,7 @@ impl Loaded {
             Wanted::Head(persistence_id) => self.heads.contains_key(persistence_id),
             Wanted::Write(journal, first, body_bytes) => self.writes.contains_key(&(*journal, *first, *body_bytes)),
             Wanted::Snapshot(journal, number) => self.snapshot_at.contains_key(&(*journal, *number)),
-            Wanted::Snapshots(journal, from, to, _) => self.snapshots_covering(*journal, *from, *to).is_some(),
+            Wanted::Snapshots(journal, read) => self.snapshots_covering(*journal, read.from, read.to).is_some(),
             Wanted::Chunks(journal, save_id) => self.chunks.contains_key(&(*journal, *save_id)),
         }
     }
@@ -187,10 +198,8 @@ fn read_has_chunks(table: &dyn TableView, journal: JournalId, save_id: SaveId) -
 fn read_snapshots(
     table: &dyn TableView,
     journal: JournalId,
-    from: SequenceNumber,
-    to: SequenceNumber,
+    SnapshotsRead { from, to, count_max }: SnapshotsRead,
     overlay: Overlay,
-    count_max: usize,
 ) -> Result<Snapshots, TablesError> {
     let in_memory: BTreeSet<SequenceNumber> = overlay.iter().map(|(number, _)| *number).collect();
     let mut found = Snapshots::new();
@@ -200,8 +209,7 @@ fn read_snapshots(
     let (start, mut end) = (snapshot::key(journal, from), snapshot::end(journal, to));
     let mut scans = 0;
     while found.len() < count_max {
-        // No more than are missing, unless memory hides so many that each would cost a scan.
-        let rows_max = if scans < FEW_SNAPSHOTS_MAX { SNAPSHOT_ROWS.min(count_max - found.len()) } else { SNAPSHOT_ROWS };
+        let rows_max = if scans < SHORT_SCANS_MAX { SNAPSHOT_ROWS.min(count_max - found.len()) } else { SNAPSHOT_ROWS };
         let scan = Scan::descending(&start, &end, rows_max, SNAPSHOT_BYTES);
         let rows = table.scan(scan)?;
         for (_, value) in &rows {
@@ -229,8 +237,8 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch) -> Plan {
     let mut plan = Plan::default();
     let mut want = |wanted: Wanted| {
         if !loaded.has(&wanted) {
-            if let Wanted::Snapshots(journal, from, to, _) = wanted {
-                plan.overlays.insert(journal, overlay(state, journal, from, to));
+            if let Wanted::Snapshots(journal, read) = wanted {
+                plan.overlays.insert(journal, overlay(state, journal, read.from, read.to));
             }
             plan.missing.insert(wanted);
         }
@@ -280,21 +288,21 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch) -> Plan {
             }
         }
     }
-    deleted.0.into_iter().for_each(|(journal, (from, to, count))| want(Wanted::Snapshots(journal, from, to, count)));
+    deleted.0.into_iter().for_each(|(journal, read)| want(Wanted::Snapshots(journal, read)));
     plan
 }
 
-/// For each journal the least and the greatest number at which a batch may delete snapshots, and how many it has.
+/// For each journal what is read of its snapshots, so that all are known which a batch may delete.
 #[derive(Default)]
-struct Deleted(BTreeMap<JournalId, (SequenceNumber, SequenceNumber, u32)>);
+struct Deleted(BTreeMap<JournalId, SnapshotsRead>);
 
 impl Deleted {
     fn add(&mut self, head: &Head, from: SequenceNumber, to: SequenceNumber) {
         if from <= to {
             let reads_all = from.0 == 0 && from < to && head.snapshots <= FEW_SNAPSHOTS_MAX;
             let to = if reads_all { to.max(SequenceNumber::MAX) } else { to };
-            let (least, greatest, _) = self.0.entry(head.journal).or_insert((from, to, head.snapshots));
-            (*least, *greatest) = (from.min(*least), to.max(*greatest));
+            let read = self.0.entry(head.journal).or_insert(SnapshotsRead { from, to, count_max: head.snapshots as usize });
+            (read.from, read.to) = (from.min(read.from), to.max(read.to));
         }
     }
 }
@@ -437,7 +445,10 @@ impl View for Applying<'_> {
         let mut found = match self.loaded.snapshots_covering(journal, from, to) {
             Some(known) => known.range(from..=to).map(|(number, record)| (*number, record.clone())).collect(),
             None if self.had_no_snapshots(journal) => BTreeMap::new(),
-            None => read_snapshots(self.unplanned_read(), journal, from, to, Overlay::new(), usize::MAX)?,
+            None => {
+                let read = SnapshotsRead { from, to, count_max: usize::MAX };
+                read_snapshots(self.unplanned_read(), journal, read, Overlay::new())?
+            }
         };
         for (number, record) in overlay(self.state, journal, from, to) {
             lay_over(&mut found, number, record);
