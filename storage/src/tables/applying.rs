@@ -212,10 +212,11 @@ fn read_snapshots(
         let rows_max = if scans < SHORT_SCANS_MAX { SNAPSHOT_ROWS.min(count_max - found.len()) } else { SNAPSHOT_ROWS };
         let scan = Scan::descending(&start, &end, rows_max, SNAPSHOT_BYTES);
         let rows = table.scan(scan)?;
-        for (_, value) in &rows {
+        for (key, value) in &rows {
+            let (_, number) = snapshot::decode_key(key)?;
             let record = bare(&snapshot::decode(value)?);
-            if !in_memory.contains(&record.sequence_number) {
-                found.insert(record.sequence_number, record);
+            if !in_memory.contains(&number) {
+                found.insert(number, record);
             }
         }
         let Some((last, _)) = rows.last().filter(|_| scan.is_full(&rows)) else { break };

@@ -35,6 +35,13 @@ fn delete(from: u64, to: u64) -> Command {
     Command::DeleteSnapshots(delete)
 }
 
+/// What one round reads for a batch.
+fn load(world: &World, batch: &Batch) -> Result<Loaded, TablesError> {
+    let inner = &world.tables().inner;
+    let plan = plan(&inner.state(), &Loaded::default(), batch);
+    Loaded::default().load(&*inner.table(), plan, &inner.look_ups)
+}
+
 #[tokio::test]
 async fn what_senders_put_into_snapshots_is_not_loaded_and_decisions_stay_what_they_are() {
     let mut world = World::new(Place::memory(), small(64 << 20)).await;
@@ -51,9 +58,7 @@ async fn what_senders_put_into_snapshots_is_not_loaded_and_decisions_stay_what_t
         world.apply(vec![Command::SaveSnapshot(again)]).await;
     }
     let batch = Batch { moment: Timestamp(1), commands: vec![delete_all()] };
-    let inner = world.tables().inner.clone();
-    let plan = plan(&inner.state(), &Loaded::default(), &batch);
-    let loaded = Loaded::default().load(&*inner.table(), plan, &inner.look_ups).expect("loads");
+    let loaded = load(&world, &batch).expect("loads");
     let snapshots: Vec<_> = loaded.snapshots.values().flat_map(|(_, snapshots)| snapshots.values()).collect();
     assert_eq!(snapshots.len(), 20);
     for record in snapshots {
@@ -80,9 +85,7 @@ async fn of_stored_writes_no_more_is_loaded_than_is_sent_in_their_place() {
     // The third one comes in both lengths, and is known again.
     let commands: Vec<Command> = small_ones.chain([large(3)]).collect();
     let batch = Batch { moment: Timestamp(1), commands };
-    let inner = world.tables().inner.clone();
-    let plan = plan(&inner.state(), &Loaded::default(), &batch);
-    let loaded = Loaded::default().load(&*inner.table(), plan, &inner.look_ups).expect("loads");
+    let loaded = load(&world, &batch).expect("loads");
     let bodies: Vec<usize> = loaded.writes.values().flatten().map(|write| write.body.len()).collect();
     assert_eq!((bodies.len(), bodies.iter().filter(|bytes| **bytes > 0).count()), (10, 1), "{bodies:?}");
     let replies = world.apply(batch.commands).await;
@@ -154,9 +157,7 @@ async fn deletions_that_begin_above_0_look_at_no_snapshots_beyond_their_numbers(
     world.flush().await;
     let again = |number| save("a", number, 100 + u128::from(number), 20, SnapshotData::Inline(Bytes::from_static(b"new")));
     let batch = Batch { moment: Timestamp(1), commands: vec![delete(8, 9), again(7), again(15), delete(19, 2), delete(5, 5)] };
-    let inner = world.tables().inner.clone();
-    let plan = plan(&inner.state(), &Loaded::default(), &batch);
-    let loaded = Loaded::default().load(&*inner.table(), plan, &inner.look_ups).expect("loads");
+    let loaded = load(&world, &batch).expect("loads");
     assert!(loaded.snapshots[&JournalId(1)].1.keys().map(|number| number.0).eq(5..=9));
     world.apply(batch.commands).await;
     world.check().await;
@@ -183,6 +184,18 @@ async fn a_deletion_of_all_older_snapshots_looks_at_nothing_below_the_oldest_one
             world.apply(vec![delete(0, number - kept)]).await;
         }
     }
+}
+
+#[tokio::test]
+async fn a_deletion_that_comes_by_a_malformed_key_of_a_snapshot_finds_damage() {
+    let mut world = World::new(Place::memory(), small(64 << 20)).await;
+    world.apply((1..=3).map(large_save).collect()).await;
+    world.flush().await;
+    let (table, key) = (world.tables().inner.table(), snapshot::key(JournalId(1), SequenceNumber(2)));
+    let malformed = (crate::keys::after(&key), Some(table.get(&key).expect("reads").expect("was flushed")));
+    table.ingest(&mut std::iter::once(malformed)).expect("ingests");
+    let loaded = load(&world, &Batch { moment: Timestamp(1), commands: vec![delete_all()] });
+    assert!(matches!(loaded, Err(TablesError::Damaged { .. })), "{loaded:?}");
 }
 
 #[tokio::test]
