@@ -28,7 +28,7 @@ use crate::mailbox::Mailbox;
 use crate::newest_snapshot::{Found, Newest, Search, SearchFailure, TimeLimit, Unusable, Unusables};
 use crate::outbox::Redelivery;
 use crate::signal::SnapshotError;
-use crate::store::{Claim, Events, RecoverRequest, Recovered, Store, is_outage, is_superseded};
+use crate::store::{Claim, Events, RecoverRequest, Recovered, Store, count_for_store, is_outage, is_superseded};
 use crate::system::ActorSystem;
 
 /// Gaps of one journal that are warned of: a foreign writer may leave any number of them.
@@ -228,7 +228,7 @@ pub(crate) async fn recover<B: Behavior>(
     let settings = kind.shared();
     let recovery = if settings.history.is_kept() { recovery } else { Recovery::without_snapshot() };
     let idle = settings.recovery_idle;
-    let max = recovery.max.min(SequenceNumber::MAX.0);
+    let max = count_for_store(recovery.max);
     let persistence_id = context.persistence_id().clone();
     let within = |bounds: Criteria| Criteria { sequence_number_max: bounds.sequence_number_max.min(recovery.to), ..bounds };
     let asked = recovery.criteria.map(within);

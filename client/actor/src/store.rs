@@ -81,8 +81,14 @@ pub struct RecoverRequest {
     pub criteria: Option<Criteria>,
     /// The last event to replay, inclusive.
     pub to: SequenceNumber,
-    /// How many stored events at most.
+    /// How many stored events at most; [`SequenceNumber::MAX`] for all.
     pub max: u64,
+}
+
+/// The count that a store is asked for, where so many events at most are wanted. Users may set any, and `u64::MAX` is the default; a store is asked
+/// for no more than a signed number holds (contract 1.5).
+pub(crate) fn count_for_store(max: u64) -> u64 {
+    max.min(SequenceNumber::MAX.0)
 }
 
 /// What an actor needs at start.

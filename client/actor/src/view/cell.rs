@@ -29,7 +29,7 @@ use crate::newest_snapshot::{Found, Search, TimeLimit, Unusables, source_of_snap
 use crate::restarts::{Failure, Restarts};
 use crate::signal::{Signal, SnapshotError};
 use crate::stash::Stash;
-use crate::store::Store;
+use crate::store::{Store, count_for_store};
 use crate::system::ActorSystem;
 
 /// How an incarnation ended.
@@ -437,7 +437,7 @@ impl<V: View> Cell<V> {
         let (store, persistence_id) = (&self.stores.store, self.context.persistence_id());
         let numbers = self.next_number()..=to.0;
         if !self.kind.filtering.is_set() {
-            return each_alone(store.replay(persistence_id, numbers, max.min(SequenceNumber::MAX.0)));
+            return each_alone(store.replay(persistence_id, numbers, count_for_store(max)));
         }
         // The store would count what the filter leaves out, and might end between two events of one number.
         let events = store.replay(persistence_id, numbers, SequenceNumber::MAX.0);
