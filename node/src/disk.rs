@@ -99,14 +99,8 @@ pub(crate) fn is_believed_full(hello: &Hello, before: &BTreeSet<NodeId>) -> bool
     hello.disk_nearly_full || !hello.serves && before.contains(&hello.node.node_id)
 }
 
-/// How the other members would do in the place of a leader whose disk is nearly full.
-#[derive(Clone)]
-struct Successors {
-    /// They would lead no better: their disks are nearly full too, or they serve no clients.
-    no_better: BTreeSet<NodeId>,
-    /// Of those that have answered.
-    fitness: BTreeMap<NodeId, Fitness>,
-}
+/// How the other members that have answered would do in the place of a leader whose disk is nearly full.
+type Successors = BTreeMap<NodeId, Fitness>;
 
 /// Watches the disks for as long as the node runs.
 pub(crate) struct DiskWatch {
@@ -234,7 +228,7 @@ impl DiskWatch {
         }
         // Side by side: the writes to all of them wait from the same moment on, and not for long.
         let handed_over = self.groups.all().into_iter().filter(Group::is_leader).map(async |group| {
-            let successor = roomy_successor(&group, self.own, successors)?;
+            let successor = roomy_successor(&group, self.own, &known.others_nearly_full, successors)?;
             let roomy = roomy_voters(&group, self.own, &known.others_nearly_full, Duration::MAX).len();
             let is_due =
                 is_majority(roomy, group.status().members.voters.len()) || !failures.is_left_alone(successor, Instant::now());
@@ -287,9 +281,10 @@ fn has_roomy_quorum(group: &Group, own: NodeId, nearly_full: &BTreeSet<NodeId>, 
 
 /// Who has enough of the log to be handed the shard comes first: one that waits for a checkpoint is fit, for all that it knows.
 /// One that has moved is worth it only where it could take writes: clients may never find it, and reads and deletions are served here.
-fn roomy_successor(group: &Group, own: NodeId, successors: &Successors) -> Option<NodeId> {
-    let voters = roomy_voters(group, own, &successors.no_better, Duration::MAX);
-    let fitness = |id: &NodeId| successors.fitness.get(id).copied();
+fn roomy_successor(group: &Group, own: NodeId, nearly_full: &BTreeSet<NodeId>, successors: &Successors) -> Option<NodeId> {
+    let fitness = |id: &NodeId| successors.get(id).copied();
+    let mut voters = roomy_voters(group, own, nearly_full, Duration::MAX);
+    voters.retain(|id, _| fitness(id) != Some(Fitness::NotServing));
     let (best, _) = voters.iter().max_by_key(|(id, matched)| (group.check_caught_up(**id).is_ok(), fitness(id), **matched))?;
     let takes_writes = is_majority(voters.keys().filter_map(fitness).count(), group.status().members.voters.len());
     (takes_writes || fitness(best) != Some(Fitness::Moved)).then_some(*best)
@@ -340,11 +335,7 @@ impl Members {
     }
 
     fn successors(&self) -> Successors {
-        let not_serving = self.greeted.iter().filter(|(_, hello)| !hello.serves).map(|(id, _)| *id);
-        Successors {
-            no_better: self.nearly_full.iter().copied().chain(not_serving).collect(),
-            fitness: self.greeted.iter().map(|(id, hello)| (*id, hello.fitness())).collect(),
-        }
+        self.greeted.iter().map(|(id, hello)| (*id, hello.fitness())).collect()
     }
 }
 
