@@ -29,7 +29,8 @@ pub(super) struct Steps {
     is_past_return: bool,
     caller_left: CancellationToken,
     end: Instant,
-    greeted: Option<BTreeMap<NodeId, Hello>>,
+    /// Of the voters that have answered, once they were greeted.
+    fitness: Option<BTreeMap<NodeId, Fitness>>,
     /// How many shards each voter was asked to take over in vain.
     not_taken: BTreeMap<NodeId, u32>,
 }
@@ -42,21 +43,25 @@ impl Steps {
             is_past_return: false,
             caller_left,
             end: Instant::now() + CHANGE_MAX,
-            greeted: None,
+            fitness: None,
             not_taken: BTreeMap::new(),
         }
     }
 
-    /// Puts first who is best asked to lead. Last are those that do not answer, and before them those that would serve no client. Within
-    /// each of these, who has not taken other shards over comes last: one that is behind is waited for each time. Else the fittest first.
-    ///
-    /// They are greeted once in a change: one that is silent would cost a second for each shard.
+    /// Puts first who is best asked to lead. They are greeted once in a change: one that is silent would cost a second for each shard.
     pub(super) async fn rank_successors(&mut self, core: &Core, voters: &mut [NodeId]) {
-        if self.greeted.is_none() {
-            self.greeted = Some(greet_voters(core).await);
+        if self.fitness.is_none() {
+            let greeted = greet_voters(core).await;
+            self.fitness = Some(greeted.iter().map(|(id, hello)| (*id, hello.fitness())).collect());
         }
+        self.rank(voters);
+    }
+
+    /// Last are those that do not answer, and before them those that would serve no client. Within each of these, who has not taken other
+    /// shards over comes last: one that is behind is waited for each time. Else the fittest first.
+    fn rank(&self, voters: &mut [NodeId]) {
         voters.sort_by_key(|voter| {
-            let fitness = self.greeted.as_ref().and_then(|greeted| greeted.get(voter)).map(Hello::fitness);
+            let fitness = self.fitness.as_ref().and_then(|fitness| fitness.get(voter)).copied();
             (fitness.is_none(), fitness <= Some(Fitness::Moved), self.not_taken.get(voter), Reverse(fitness))
         });
     }
@@ -173,5 +178,27 @@ where
             return Err(given_up(error, maybe_made));
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_voter_that_has_not_taken_a_shard_over_is_asked_before_one_that_has_moved() {
+        let [silent, not_serving, moved, lost, burdened, fit] = [1, 2, 3, 4, 5, 6].map(NodeId);
+        let fitness = BTreeMap::from([
+            (not_serving, Fitness::NotServing),
+            (moved, Fitness::Moved),
+            (lost, Fitness::Fit),
+            (burdened, Fitness::Burdened),
+            (fit, Fitness::Fit),
+        ]);
+        let mut steps = Steps { fitness: Some(fitness), ..Steps::begin(CancellationToken::new()) };
+        steps.note_not_taken(lost);
+        let mut voters = [silent, not_serving, moved, lost, burdened, fit];
+        steps.rank(&mut voters);
+        assert_eq!(voters, [fit, burdened, lost, moved, not_serving, silent]);
     }
 }
