@@ -47,7 +47,8 @@ pub(crate) async fn make_good(
         && applied < Some(purged.index)
     {
         tracing::warn!(shard = %settings.shard, ?applied, purged = purged.index, "the tables are lost");
-        fetch_from_any(settings, log, tables, peers, purged).await?;
+        let end = Instant::now() + settings.recovery_deadline;
+        Fetch { settings, log, tables, peers, purged, end, transfers: 0 }.run().await?;
     }
     // Also after a crash between the switch to a checkpoint and the cut.
     let Some(applied) = tables.applied() else { return Ok(()) };
@@ -59,70 +60,109 @@ pub(crate) async fn make_good(
     follow_tables(log, applied).await.map_err(|error| broken("cut the log", error))
 }
 
-/// Asks peers in turn until one gives a checkpoint that reaches to where the log is purged.
-async fn fetch_from_any(
-    settings: &GroupSettings,
-    log: &ShardLog,
-    tables: &Tables,
-    peers: &Peers,
+/// The search for a checkpoint that reaches to where the log is purged.
+struct Fetch<'a> {
+    settings: &'a GroupSettings,
+    log: &'a ShardLog,
+    tables: &'a Tables,
+    peers: &'a Peers,
     purged: EntryId,
-) -> Result<(), StartError> {
-    let shard = settings.shard;
-    let broken = |reason| StartError::Broken { shard, reason };
-    let (mut end, mut transfers) = (Instant::now() + settings.recovery_deadline, 0);
-    loop {
-        let (is_last, transfers_before) = (Instant::now() >= end, transfers);
+    /// From then on a round is the last one.
+    end: Instant,
+    /// How many were begun.
+    transfers: u32,
+}
+
+/// What has come of asking each peer once; where it was in vain, with the reason for the operator.
+enum Round {
+    Fetched,
+    /// Stands before whatever the others say: it is for the operator to mend, here.
+    NoRoom(String),
+    /// A peer had begun to send.
+    BrokeOff(String),
+    NoOffer(String),
+}
+
+impl Fetch<'_> {
+    /// Asks the peers round after round, until one gives it.
+    async fn run(mut self) -> Result<(), StartError> {
+        if self.settings.recovery_peers.is_empty() {
+            return Err(self.lost("there is no peer to ask".to_owned()));
+        }
         // Until then one whose disk hangs is not to keep the others from being asked.
-        let head_max = if is_last { CHECKPOINT_FLUSH_MAX } else { CHECKPOINT_FRAME_MAX };
-        // Stands before whatever the others say in this round: it is for the operator to mend, here.
-        let mut no_room = None;
-        let mut reasons = Vec::new();
-        for address in &settings.recovery_peers {
-            let fetched = match ask(settings, peers, address, purged, head_max).await {
-                Ok(offer) => {
-                    raise_vote(log, offer.ballot).await.map_err(|error| broken(format!("raise the vote: {error}")))?;
-                    let begun = Instant::now();
-                    let taken = offer.take(tables).await;
-                    transfers += 1;
-                    if transfers <= TRANSFERS_UNTIMED {
-                        end += begun.elapsed();
-                    }
-                    taken
-                }
-                Err(status) => Err(status),
+        while Instant::now() < self.end {
+            let pause = match self.round(CHECKPOINT_FRAME_MAX).await? {
+                Round::Fetched => return Ok(()),
+                // Each offer costs a peer a flush.
+                Round::NoRoom(_) => NO_ROOM_PAUSE,
+                Round::BrokeOff(_) | Round::NoOffer(_) => ROUND_PAUSE,
             };
-            match (fetched, &*tables.failed().borrow()) {
-                (Ok(fetched), _) => {
-                    tracing::warn!(%shard, %address, %fetched, "fetched the tables from a peer");
-                    return Ok(());
-                }
-                // No other peer can help that.
-                (Err(_), Some(failure)) => return Err(broken(failure.to_string())),
-                (Err(status), None) if status.code() == Code::ResourceExhausted => {
-                    tracing::warn!(%shard, %address, %status, "a peer has the tables, and this disk has no room for them");
-                    no_room = Some(format!("{address} has them, but room must be made on this disk: {}", status.message()));
-                }
-                (Err(status), None) => {
-                    reasons.push(format!("{address}: {}", status.message()));
-                    tracing::info!(%shard, %address, %status, "a peer gave no checkpoint");
-                }
+            tokio::time::sleep_until(self.end.min(Instant::now() + pause)).await;
+        }
+        loop {
+            match self.round(CHECKPOINT_FLUSH_MAX).await? {
+                Round::Fetched => return Ok(()),
+                // Who has begun to send is asked again: a busy peer does so only in a last round.
+                Round::BrokeOff(_) if self.transfers <= TRANSFERS_UNTIMED => {}
+                Round::NoRoom(reason) | Round::BrokeOff(reason) | Round::NoOffer(reason) => return Err(self.lost(reason)),
             }
         }
-        // Who has begun to send is asked again: a busy peer does so only in a last round.
-        let broke_off = no_room.is_none() && (transfers_before + 1..=TRANSFERS_UNTIMED).contains(&transfers);
-        if settings.recovery_peers.is_empty() || is_last && !broke_off {
-            let said = if reasons.is_empty() { "there is no peer to ask".to_owned() } else { reasons.join("; ") };
-            let reason = no_room.unwrap_or(said);
-            return Err(StartError::TablesLost {
-                shard,
-                applied: tables.applied().map(|id| id.index),
-                purged: purged.index,
-                reason,
-            });
+    }
+
+    /// Asks the peers in turn; each has so long to begin.
+    async fn round(&mut self, head_max: Duration) -> Result<Round, StartError> {
+        let (settings, transfers_before) = (self.settings, self.transfers);
+        let (shard, mut no_room, mut reasons) = (settings.shard, None, Vec::new());
+        for address in &settings.recovery_peers {
+            let status = match self.fetch(address, head_max).await? {
+                Ok(fetched) => {
+                    tracing::warn!(%shard, %address, %fetched, "fetched the tables from a peer");
+                    return Ok(Round::Fetched);
+                }
+                Err(status) => status,
+            };
+            // No other peer can help that.
+            if let Some(failure) = &*self.tables.failed().borrow() {
+                return Err(self.broken(failure.to_string()));
+            }
+            if status.code() == Code::ResourceExhausted {
+                tracing::warn!(%shard, %address, %status, "a peer has the tables, and this disk has no room for them");
+                no_room = Some(format!("{address} has them, but room must be made on this disk: {}", status.message()));
+            } else {
+                tracing::info!(%shard, %address, %status, "a peer gave no checkpoint");
+                reasons.push(format!("{address}: {}", status.message()));
+            }
         }
-        // Each offer costs a peer a flush.
-        let pause = if no_room.is_some() { NO_ROOM_PAUSE } else { ROUND_PAUSE };
-        tokio::time::sleep_until(end.min(Instant::now() + pause)).await;
+        Ok(match no_room {
+            Some(reason) => Round::NoRoom(reason),
+            None if self.transfers > transfers_before => Round::BrokeOff(reasons.join("; ")),
+            None => Round::NoOffer(reasons.join("; ")),
+        })
+    }
+
+    /// Takes one peer's checkpoint, or says why not. The outer error is of the own log.
+    async fn fetch(&mut self, address: &str, head_max: Duration) -> Result<Result<EntryId, Status>, StartError> {
+        let offer = match ask(self.settings, self.peers, address, self.purged, head_max).await {
+            Ok(offer) => offer,
+            Err(status) => return Ok(Err(status)),
+        };
+        raise_vote(self.log, offer.ballot).await.map_err(|error| self.broken(format!("raise the vote: {error}")))?;
+        let begun = Instant::now();
+        let taken = offer.take(self.tables).await;
+        self.transfers += 1;
+        if self.transfers <= TRANSFERS_UNTIMED {
+            self.end += begun.elapsed();
+        }
+        Ok(taken)
+    }
+
+    fn broken(&self, reason: String) -> StartError {
+        StartError::Broken { shard: self.settings.shard, reason }
+    }
+
+    fn lost(&self, reason: String) -> StartError {
+        let applied = self.tables.applied().map(|id| id.index);
+        StartError::TablesLost { shard: self.settings.shard, applied, purged: self.purged.index, reason }
     }
 }
 
