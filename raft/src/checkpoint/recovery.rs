@@ -103,7 +103,7 @@ impl Fetch<'_> {
             match self.round(CHECKPOINT_FLUSH_MAX).await? {
                 Round::Fetched => return Ok(()),
                 // Who has begun to send is asked again: a busy peer does so only in a last round.
-                Round::BrokeOff(_) if self.transfers <= TRANSFERS_UNTIMED => {}
+                Round::BrokeOff(_) if self.transfers <= TRANSFERS_UNTIMED => tokio::time::sleep(ROUND_PAUSE).await,
                 Round::NoRoom(reason) | Round::BrokeOff(reason) | Round::NoOffer(reason) => return Err(self.lost(reason)),
             }
         }

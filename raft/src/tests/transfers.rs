@@ -69,11 +69,11 @@ async fn checkpoints_that_nobody_reads_hold_up_nothing_else_that_comes_from_thei
     asking.peers().hello(&asked.info.peer_address, &[]).await.expect("it answers");
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_fetch_that_breaks_off_after_longer_than_peers_are_waited_for_is_tried_again() {
+/// The first transfer breaks off after two seconds, by an outage of a tenth of one.
+async fn fetches_again(recovery_deadline: Duration) {
     let (world, log) = with_tables_to_fetch().await;
     let (asking, slow) = (&world.nodes[0], with_held_tables(&world, 3).await);
-    let settings = GroupSettings { recovery_deadline: SECOND, ..asking.settings.clone() };
+    let settings = GroupSettings { recovery_deadline, ..asking.settings.clone() };
     let trouble = async {
         sleep(2 * SECOND).await;
         world.network.hang_up(&asking.info.peer_address);
@@ -85,6 +85,16 @@ async fn a_fetch_that_breaks_off_after_longer_than_peers_are_waited_for_is_tried
     let (fetched, ()) = tokio::join!(make_good(&settings, &log, slow.group().tables(), asking.peers()), trouble);
     fetched.expect("it has asked again");
     assert_eq!(slow.events("a").await.len(), 24);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fetch_that_breaks_off_after_longer_than_peers_are_waited_for_is_tried_again() {
+    fetches_again(SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fetch_that_breaks_off_in_the_last_round_is_tried_again() {
+    fetches_again(Duration::ZERO).await;
 }
 
 #[tokio::test(start_paused = true)]
