@@ -206,20 +206,20 @@ async fn a_leader_whose_disk_fills_does_not_hand_over_to_a_node_that_opens_a_sha
     assert!(!starting.is_finished(), "a shard waits");
 }
 
-/// Settings with which the members do not know the node where clients find it.
-fn elsewhere(id: u64) -> Settings {
-    let mut settings = founder_settings(id, 3, SHARDS);
+/// Stops a node, and starts it again so that the members do not know where clients find it.
+async fn move_elsewhere(node: Node, parts: Parts) -> Node {
+    let mut settings = founder_settings(node.identity().node_id.0, 3, SHARDS);
     settings.advertise.client = Some("elsewhere:1".to_owned());
-    settings
+    node.shutdown().await;
+    drop(node);
+    Node::start(settings, parts).await.expect("starts")
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_clients_would_not_find_is_not_given_its_shard_back() {
     let network = DuplexNetwork::new();
     let ([one, _two, _three], parts) = three_nodes(&network, &Arc::new(Semaphore::new(Semaphore::MAX_PERMITS))).await;
-    one.shutdown().await;
-    drop(one);
-    let one = Node::start(elsewhere(1), parts).await.expect("starts");
+    let one = move_elsewhere(one, parts).await;
     for number in 1..=20 {
         tokio::time::sleep(Duration::from_secs(1)).await;
         write(&network, number).await;
@@ -245,9 +245,7 @@ async fn a_leader_whose_disk_fills_hands_over_to_a_node_that_is_fit_to_lead() {
     let (two, three) = (start(2, parts(2, network.clone())).await, start(3, of_three.clone()).await);
     three.ready().await;
     eventually("node 1 leads", async || one.leads().contains(&SHARD).then_some(())).await;
-    three.shutdown().await;
-    drop(three);
-    let _three = Node::start(elsewhere(3), of_three).await.expect("starts");
+    let _three = move_elsewhere(three, of_three).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     disk.limit_growth(Some(100 << 20));
     eventually("node 2 leads", async || two.leads().contains(&SHARD).then_some(())).await;
@@ -260,9 +258,7 @@ async fn beside_a_moved_node_and_a_full_disk() -> [Node; 3] {
     let (one, two) = (start(1, parts(1, network.clone())).await, start(2, of_two.clone()).await);
     let (three, disk) = start_on_a_disk(3, network.clone()).await;
     two.ready().await;
-    two.shutdown().await;
-    drop(two);
-    let two = Node::start(elsewhere(2), of_two).await.expect("starts");
+    let two = move_elsewhere(two, of_two).await;
     disk.limit_growth(Some(100 << 20));
     tokio::time::sleep(Duration::from_secs(5)).await;
     eventually("node 1 leads", async || one.leads().contains(&SHARD).then_some(())).await;
