@@ -9,6 +9,10 @@ use crate::number::{epoch, sequence_number, signed};
 use crate::pipeline::PipelinedWrite;
 use crate::v1;
 
+/// As our client sends it an atomic write is at most so many times as long as it has come. An event of two bytes or more gains two for a
+/// payload that was left out, and a negative serializer id that has come in six gains five.
+const GROWTH_MAX: usize = 2;
+
 impl TryFrom<v1::WriteRequest> for Write {
     type Error = Invalid;
 
@@ -31,9 +35,12 @@ impl TryFrom<PipelinedWrite> for Write {
         let mut atomic_writes = Vec::with_capacity(wire.atomic_writes.len());
         let mut last = SequenceNumber(0);
         for wire in &wire.atomic_writes {
+            check_bytes(wire.len())?;
             let events = take_events(wire)?;
-            // As it has come, and as our client would send it, which is more than is stored: what was taken once can be sent again, by an import.
-            check_size("bytes of an atomic write", wire.len().max(atomic_write_len(&events)), ATOMIC_WRITE_BYTES_MAX)?;
+            // Also as our client would send it, which is more than is stored: what was taken once can be sent again, by an import.
+            if wire.len() > ATOMIC_WRITE_BYTES_MAX / GROWTH_MAX {
+                check_bytes(atomic_write_len(&events))?;
+            }
             let atomic_write = AtomicWrite::new(&events)?;
             if atomic_write.first() <= last {
                 let found = atomic_write.first().to_wire();
@@ -48,6 +55,10 @@ impl TryFrom<PipelinedWrite> for Write {
 
 fn check_count(atomic_writes: usize) -> Result<(), Invalid> {
     check_size("atomic writes of a write", atomic_writes, WRITE_ATOMIC_WRITES_MAX)
+}
+
+fn check_bytes(bytes: usize) -> Result<(), Invalid> {
+    check_size("bytes of an atomic write", bytes, ATOMIC_WRITE_BYTES_MAX)
 }
 
 impl TryFrom<v1::ClaimRequest> for Claim {
@@ -98,6 +109,23 @@ impl From<DeleteTo> for v1::DeleteToRequest {
             permanent: delete.permanent,
             writer_id: delete.writer.as_str().to_owned(),
             epoch: delete.epoch.map(|epoch| signed(epoch.0)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn the_events_that_gain_most_as_our_client_sends_them_stay_within_the_bound() {
+        let empty: &[u8] = b"\x0a\x00";
+        let with_a_short_negative_id: &[u8] = b"\x0a\x08\x22\x06\x08\xff\xff\xff\xff\x0f";
+        for wire in [empty, with_a_short_negative_id] {
+            let sent = atomic_write_len(&take_events(&Bytes::from_static(wire)).expect("an event"));
+            assert!(sent > wire.len() && sent <= wire.len() * GROWTH_MAX, "{wire:?}: {sent}");
         }
     }
 }
