@@ -13,11 +13,11 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::time::Instant;
 
 /// How long a cluster may take to serve.
-pub const READY_DEADLINE: Duration = Duration::from_secs(60);
+const READY_DEADLINE: Duration = Duration::from_secs(60);
 /// How long a server may take to stop before it is killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(15);
 /// How often something that is waited for is looked at.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+pub const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// The same where the length of the wait is a figure.
 const TIMED_LOOK_INTERVAL: Duration = Duration::from_millis(1);
 /// How many of a server's last log lines are shown when it fails.
@@ -90,12 +90,12 @@ impl Server {
         Ok(())
     }
 
-    /// Asks until there is an answer, so often that the wait can be timed; fails when it ends. The deadline is the caller's.
-    pub async fn until_it_answers<T, E, Asked: Future<Output = Result<T, E>>>(&self, ask: impl Fn() -> Asked) -> Result<()> {
-        while ask().await.is_err() {
-            self.still_runs()?;
-            tokio::time::sleep(TIMED_LOOK_INTERVAL).await;
-        }
+    /// As [`until_ready`], so often that the wait can be timed.
+    pub async fn until_it_answers<T, E: Into<anyhow::Error>, Asked: Future<Output = Result<T, E>>>(
+        &self,
+        ask: impl Fn() -> Asked,
+    ) -> Result<()> {
+        until_within(READY_DEADLINE, TIMED_LOOK_INTERVAL, &format!("{} answers", self.name), &[self], ask).await?;
         Ok(())
     }
 
@@ -156,28 +156,29 @@ pub async fn stop_all(servers: &[Server]) {
 }
 
 /// Asks again and again until there is an answer; fails when a server ends, or at the deadline with the last reason.
-pub async fn until_ready<T>(what: &str, servers: &[&Server], ask: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    until_within(READY_DEADLINE, what, servers, ask).await
+pub async fn until_ready<T>(what: &str, servers: &[&Server], ask: impl AsyncFn() -> Result<T>) -> Result<T> {
+    until_within(READY_DEADLINE, LOOK_INTERVAL, what, servers, || ask()).await
 }
 
-/// As [`until_ready`], with another deadline.
-pub async fn until_within<T>(
+/// As [`until_ready`], with another deadline and interval. Takes a plain closure: the future of an asynchronous one is not known to be `Send`.
+pub async fn until_within<T, E: Into<anyhow::Error>, Asked: Future<Output = Result<T, E>>>(
     deadline: Duration,
+    interval: Duration,
     what: &str,
     servers: &[&Server],
-    mut ask: impl AsyncFnMut() -> Result<T>,
+    ask: impl Fn() -> Asked,
 ) -> Result<T> {
     let end = Instant::now() + deadline;
     loop {
         servers.iter().try_for_each(|server| server.still_runs())?;
-        let waiting = match ask().await {
+        let waiting: anyhow::Error = match ask().await {
             Ok(answer) => return Ok(answer),
-            Err(waiting) => waiting,
+            Err(waiting) => waiting.into(),
         };
         if Instant::now() >= end {
             return Err(waiting.context(format!("{what} within {} s", deadline.as_secs())));
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(interval).await;
     }
 }
 
@@ -242,7 +243,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let server = Server::start("x", shell("exec sleep 1000"), dir.path().join("log")).expect("a shell");
         let ready = Instant::now() + Duration::from_millis(121);
-        let ask = || std::future::ready(Instant::now().checked_duration_since(ready).ok_or("not yet"));
+        let ask = || std::future::ready(Instant::now().checked_duration_since(ready).context("not yet"));
         server.until_it_answers(ask).await.expect("it runs");
         assert!((ready..=ready + Duration::from_millis(2)).contains(&Instant::now()), "{:?} late", ready.elapsed());
     }

@@ -17,7 +17,7 @@ use crate::cost::{beside_others, disk_bytes_per_event, measured};
 use crate::failover::Record;
 use crate::machine::{Machine, ProcessorTime};
 use crate::plan::{Append, Plan, Point};
-use crate::process::until_within;
+use crate::process::{LOOK_INTERVAL, until_within};
 use crate::report::{ContenderReport, ContenderSamples, Flow, PointReport, Report, Sample};
 use crate::work::{self, Appenders, Library};
 use crate::{endurance, statistics};
@@ -106,9 +106,9 @@ fn tasks() -> usize {
 
 /// Waits until there are no more tasks than there were: a client that goes on calling servers which are gone slows everybody after it.
 async fn until_tasks_end(before: usize) -> Result<()> {
-    until_within(TASKS_END_MAX, "its tasks end", &[], async || {
+    until_within(TASKS_END_MAX, LOOK_INTERVAL, "its tasks end", &[], move || async move {
         ensure!(tasks() <= before, "{} tasks of its client outlive it, and take from what is measured next", tasks() - before);
-        Ok(())
+        anyhow::Ok(())
     })
     .await
 }

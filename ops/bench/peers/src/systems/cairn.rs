@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 use crate::contender::{Contender, Skipped, System, Writer};
 use crate::plan::Point;
-use crate::process::{READY_DEADLINE, Server, stop_all, until_ready, version_of};
+use crate::process::{Server, stop_all, until_ready, version_of};
 
 /// Variables that would change every node.
 const VARIABLE_PREFIX: &str = "CAIRN_";
@@ -164,12 +164,9 @@ impl Cluster {
     /// Waits for the server at this place.
     async fn until_it_serves_again(&self, place: usize) -> Result<()> {
         let (client, server, address) = (self.client()?, &self.servers[place], self.addresses[place].as_str());
-        let served = async {
-            // At a closed port the client would try again by itself, with ever longer pauses.
-            server.until_it_answers(move || TcpStream::connect(address.to_owned())).await?;
-            server.until_it_answers(move || ready_status(client, address)).await
-        };
-        tokio::time::timeout(READY_DEADLINE, served).await.context("the node does not serve again")?
+        // At a closed port the client would try again by itself, with ever longer pauses.
+        server.until_it_answers(move || TcpStream::connect(address.to_owned())).await?;
+        server.until_it_answers(move || ready_status(client, address)).await
     }
 
     /// The places of the servers, from the one that leads the fewest shards to the one that leads the most.
