@@ -27,15 +27,26 @@ pub(crate) struct Save {
     pub stamp: Stamp,
     /// The epoch that it carries.
     pub epoch: Option<u64>,
-    /// When the first load ended that found it, and the timestamp that this showed.
-    pub found: Option<(Duration, i64)>,
+    /// None if no load found it.
+    pub found: Option<Found>,
+}
+
+/// What the loads say that found a save.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Found {
+    /// When the first one ended.
+    pub first_ended: Duration,
+    /// As that one showed it.
+    pub timestamp: i64,
+    /// When the last one began.
+    pub last_began: Duration,
 }
 
 impl Save {
     /// When it was first acknowledged or found; none if nobody can know that it was done.
     pub(crate) fn known(&self) -> Option<Duration> {
         let acknowledged = self.ended.filter(|_| self.told.is_some());
-        acknowledged.into_iter().chain(self.found.map(|(ended, _)| ended)).min()
+        acknowledged.into_iter().chain(self.found.map(|found| found.first_ended)).min()
     }
 
     /// Whether it was acknowledged or found before a moment.
@@ -45,7 +56,7 @@ impl Save {
 
     /// Its timestamp, if anybody can know it.
     pub(crate) fn timestamp(&self) -> Option<i64> {
-        self.given.or(self.told).or(self.found.map(|(_, timestamp)| timestamp))
+        self.given.or(self.told).or(self.found.map(|found| found.timestamp))
     }
 }
 
@@ -123,17 +134,17 @@ impl<'a> Snapshots<'a> {
         self.removals.push(Removal { operation: id, began: operation.began, ended: operation.ended, bounds, is_done });
     }
 
-    /// Once all is taken: each save learns of the first load that found it.
+    /// Once all is taken: each save learns of the loads that found it.
     pub(super) fn note_found(&mut self) {
-        let mut firsts: BTreeMap<Stamp, (Duration, i64)> = BTreeMap::new();
+        let mut by_stamp: BTreeMap<Stamp, Found> = BTreeMap::new();
         for load in &self.loads {
-            let Some(found) = load.found else { continue };
-            let shown = (load.ended, found.timestamp);
-            let first = firsts.entry(found.stamp).or_insert(shown);
-            *first = shown.min(*first);
+            let Some(&ReadSnapshot { stamp, timestamp, .. }) = load.found else { continue };
+            let found = by_stamp.entry(stamp).or_insert(Found { first_ended: load.ended, timestamp, last_began: load.began });
+            (found.first_ended, found.timestamp) = (load.ended, timestamp).min((found.first_ended, found.timestamp));
+            found.last_began = load.began.max(found.last_began);
         }
         for save in &mut self.saves {
-            save.found = firsts.get(&save.stamp).copied();
+            save.found = by_stamp.get(&save.stamp).copied();
         }
     }
 

@@ -54,16 +54,10 @@ struct Stay {
 
 /// By number; saves that nobody can know to have been done are left out.
 fn stays(snapshots: &Snapshots<'_>) -> BTreeMap<u64, Vec<Stay>> {
-    let mut asked_last: BTreeMap<Stamp, Duration> = BTreeMap::new();
-    for load in &snapshots.loads {
-        let Some(snapshot) = load.found else { continue };
-        let there = asked_last.entry(snapshot.stamp).or_default();
-        *there = load.began.max(*there);
-    }
     let mut stays = BTreeMap::<_, Vec<Stay>>::new();
     for save in &snapshots.saves {
         let Some(known) = save.known() else { continue };
-        let there = asked_last.get(&save.stamp).map_or(save.began, |asked| save.began.max(*asked));
+        let there = save.found.map_or(save.began, |found| save.began.max(found.last_began));
         stays.entry(save.number).or_default().push(Stay { stamp: save.stamp, known, there });
     }
     stays
