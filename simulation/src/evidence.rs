@@ -16,9 +16,6 @@ mod snapshots;
 
 pub(crate) use snapshots::{Save, Snapshots, UNTOLD};
 
-/// What an atomic write is told of which nobody knows any more whether it was stored.
-pub(crate) const FORGOTTEN: &str = "Forgotten";
-
 /// One atomic write as one operation tried it.
 #[derive(Clone, Debug)]
 pub(crate) struct Attempt<'a> {
@@ -376,7 +373,7 @@ impl<'a> Evidence<'a> {
                         Fate::Stored { previous: *previous, position: *position, timestamp: *timestamp }
                     }
                     // What can no longer be known is no refusal.
-                    Written::Refused(why) if why.contains(FORGOTTEN) => Fate::Unknown,
+                    Written::Forgotten => Fate::Unknown,
                     Written::Refused(why) => Fate::Not(why),
                 },
                 Outcome::NotApplied(why) => Fate::Not(why),

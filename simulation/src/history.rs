@@ -284,6 +284,8 @@ pub enum Written {
     },
     /// It is refused: why, in words.
     Refused(String),
+    /// Nobody knows any more whether an earlier try has stored it.
+    Forgotten,
 }
 
 /// An event that was read back.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use cairn_client::Error;
 
 use super::j13_independent_entries::CONFLICT;
-use crate::evidence::{Attempt, Evidence, FORGOTTEN, Fate, Journal, Seen};
+use crate::evidence::{Attempt, Evidence, Fate, Journal, Seen};
 use crate::history::{Call, Operation, Outcome};
 
 /// How refusals begin that are about writers.
@@ -35,7 +35,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
                     return wrong(persistence_id, attempt.operation, why);
                 }
                 Fate::Unknown if !known.may_leave_in_doubt(attempt, outcome, ended) => {
-                    return wrong(persistence_id, attempt.operation, FORGOTTEN);
+                    return wrong(persistence_id, attempt.operation, "Forgotten");
                 }
                 Fate::Not(_) | Fate::Unknown | Fate::Stored { .. } => {}
             }
@@ -150,12 +150,12 @@ fn reached_by(seen: &[Seen], moment: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use cairn_machine::{SequenceNumber, WriterEpoch, WriterId};
+    use cairn_machine::{Refusal, SequenceNumber, WriteOutcome, WriterEpoch, WriterId};
 
     use super::*;
-    use crate::history::{Answer, Fresh, Written};
+    use crate::history::{Answer, Fresh};
     use crate::stamp::Stamp;
-    use crate::workload::recorder::outcome_of;
+    use crate::workload::recorder::{outcome_of, written};
 
     const NUMBER: SequenceNumber = SequenceNumber(0);
 
@@ -235,7 +235,7 @@ mod tests {
     fn a_write_is_forgotten_only_behind_a_permanent_deletion() {
         let after = |permanent| {
             let deletion = Call::DeleteTo { to: 1, permanent, epoch: None };
-            let forgotten = Answer::Written(vec![Written::Refused(FORGOTTEN.to_owned())]);
+            let forgotten = Answer::Written(vec![written(WriteOutcome::Refused(Refusal::Forgotten))]);
             holds(&[
                 Operation::of_test((0, 1), deletion, Some(Answer::Deleted { to: 1 })),
                 Operation::of_test((2, 3), write("writer", None), Some(forgotten)),

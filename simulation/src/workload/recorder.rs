@@ -6,7 +6,7 @@ use cairn_client::{
     Appended, Beginning, Criteria, Error, HighestReply, Journal, JournalWriter, Replay, SaveReply, Snapshot, StoredEvent,
     WriteOutcome,
 };
-use cairn_machine::PersistenceId;
+use cairn_machine::{PersistenceId, Refusal};
 use tokio::time::Instant;
 
 use crate::broken::{self, Bug};
@@ -199,6 +199,7 @@ pub(crate) fn written(outcome: WriteOutcome) -> Written {
         WriteOutcome::Stored { previous, position, timestamp } => {
             Written::Stored { previous: previous.0, position: position.0, timestamp: timestamp.0 }
         }
+        WriteOutcome::Refused(Refusal::Forgotten) => Written::Forgotten,
         WriteOutcome::Refused(refusal) => Written::Refused(format!("{refusal:?}")),
     }
 }
