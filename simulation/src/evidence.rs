@@ -86,6 +86,8 @@ pub(crate) struct Replayed<'a> {
     pub events: &'a [ReadEvent],
     /// Highest number and delete watermark; none if the stream broke.
     pub end: Option<(u64, u64)>,
+    /// Whether it broke as its next events were said to be deleted.
+    pub is_gone: bool,
 }
 
 impl Replayed<'_> {
@@ -321,7 +323,10 @@ impl<'a> Evidence<'a> {
                 let journal = self.journals.entry(persistence_id).or_default();
                 journal.snapshots.saves_seen.push(seen(*save_number, true));
             }
-            (Call::Replay { from, to, max, include_deleted, fresh, after, .. }, Answer::Replayed { events, end, .. }) => {
+            (
+                Call::Replay { from, to, max, include_deleted, fresh, after, .. },
+                Answer::Replayed { events, end, is_gone, .. },
+            ) => {
                 let is_strong = *fresh == Fresh::Strong;
                 let journal = self.journals.entry(persistence_id).or_default();
                 for event in events {
@@ -344,6 +349,7 @@ impl<'a> Evidence<'a> {
                     after: after.as_ref(),
                     events,
                     end,
+                    is_gone: *is_gone,
                 });
             }
             (Call::FollowShard { shard, after, filter }, Answer::Followed { events, to, is_complete }) => {

@@ -231,6 +231,8 @@ pub enum Answer {
         events: Vec<ReadEvent>,
         /// The highest number and the delete watermark; none if the stream broke.
         end: Option<(u64, u64)>,
+        /// Whether it broke as its next events were said to be deleted.
+        is_gone: bool,
         /// How long the reader waited for what came next, at most.
         waited: Duration,
     },

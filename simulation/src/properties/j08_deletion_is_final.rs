@@ -88,7 +88,7 @@ mod tests {
             let event = ReadEvent { number, stamp, position: 1, write_first: number, writer, timestamp, deleted };
             let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, true, Fresh::Strong);
             let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None };
-            let answer = Answer::Replayed { events: vec![event], end: Some((9, 9)), waited: Duration::ZERO };
+            let answer = Answer::Replayed { events: vec![event], end: Some((9, 9)), is_gone: false, waited: Duration::ZERO };
             let replay = Operation::of_test((4, 5), call, Some(answer));
             check(&Evidence::new(&[read.clone(), delete(true), delete(false), replay], 1)).is_ok()
         };

@@ -4,7 +4,8 @@
 //! Epochs and highest numbers only rise: what a later reading has not come to was not reached before it either, whatever became of all that
 //! was sent meanwhile, once, twice or late. A claim is such a reading, too: it found the epoch before its own.
 //!
-//! And nobody is told that its write is forgotten unless a permanent deletion may have taken it.
+//! And nobody is told that its write is forgotten unless a permanent deletion may have taken it. Nor does a replay end as gone unless a
+//! deletion may have taken what was to come next: a logical one will do, unless deleted events were asked for.
 //!
 //! Conflicts of those who expect no number are judged by J13.
 
@@ -38,6 +39,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
                     return wrong(persistence_id, attempt.operation, "Forgotten");
                 }
                 Fate::Not(_) | Fate::Unknown | Fate::Stored { .. } => {}
+            }
+        }
+        for replay in known.journal.replays.iter().filter(|replay| replay.is_gone) {
+            let next = replay.events.last().map_or(replay.from.max(1), |last| last.number + 1);
+            if !known.journal.may_be_deleted(next, replay.ended, replay.include_deleted) {
+                return wrong(persistence_id, replay.operation, &format!("events from {next} on are said to be gone"));
             }
         }
     }

@@ -78,6 +78,7 @@ mod tests {
             outcome: Outcome::Ok(Answer::Replayed {
                 events: numbers.iter().map(event).collect(),
                 end: Some((4, 0)),
+                is_gone: false,
                 waited: Duration::ZERO,
             }),
         }

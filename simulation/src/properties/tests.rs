@@ -6,8 +6,8 @@ use cairn_machine::ShardId;
 
 use super::{
     j01_durability, j02_atomicity, j03_order, j04_chain, j05_highest_never_decreases, j07_one_state, j10_applied_once,
-    j12_unknown_is_superseded, j14_edges, positions, s1_greatest_within_bounds, s3_deletions_are_exact, s4_whole_or_not,
-    s5_deletions_keep_apart, s6_timestamps,
+    j12_unknown_is_superseded, j14_edges, positions, refusals, s1_greatest_within_bounds, s3_deletions_are_exact,
+    s4_whole_or_not, s5_deletions_keep_apart, s6_timestamps,
 };
 use crate::audit::{self, AUDITOR};
 use crate::evidence::Evidence;
@@ -52,7 +52,7 @@ fn replay(times: (u64, u64), from: u64, events: &[(u64, u32)], end: Option<(u64,
         deleted: false,
     };
     let events = events.iter().map(read).collect();
-    Operation::of_test(times, call, Some(Answer::Replayed { events, end, waited: Duration::ZERO }))
+    Operation::of_test(times, call, Some(Answer::Replayed { events, end, is_gone: false, waited: Duration::ZERO }))
 }
 
 fn save(times: (u64, u64), number: u64, operation: u32, told: Option<i64>) -> Operation {
@@ -143,6 +143,29 @@ fn a_deletion_in_doubt_excuses_nothing_above_the_watermark_that_a_replay_of_dele
     };
     assert!(lacks_its_event(1));
     assert!(!lacks_its_event(0));
+}
+
+#[test]
+fn a_replay_that_ends_as_gone_breaks_refusals_unless_a_deletion_may_have_taken_its_next_event() {
+    let is_excused = |with_deleted, deletions: &[Operation]| {
+        let mut replay = replay((4, 5), 1, &[(1, 1)], None);
+        if let Call::Replay { include_deleted, .. } = &mut replay.call
+            && let Outcome::Ok(Answer::Replayed { is_gone, .. }) = &mut replay.outcome
+        {
+            (*include_deleted, *is_gone) = (with_deleted, true);
+        }
+        holds(refusals::check, &[[write((0, 1), &[(1, 1), (2, 2)], stored(0)), replay].as_slice(), deletions].concat())
+    };
+    let in_doubt = |times, to, permanent| Operation::of_test(times, Call::DeleteTo { to, permanent, epoch: None }, None);
+    for with_deleted in [false, true] {
+        assert!(!is_excused(with_deleted, &[]));
+        assert!(is_excused(with_deleted, &[events_deleted((4, 9))]), "it was under way");
+        assert!(is_excused(with_deleted, &[in_doubt((2, 3), 2, true)]), "it may have come late");
+        assert!(!is_excused(with_deleted, &[in_doubt((2, 3), 1, true)]), "it takes only what was shown");
+        assert!(!is_excused(with_deleted, &[events_deleted((6, 7))]), "nobody had asked for it yet");
+        assert_eq!(is_excused(with_deleted, &[in_doubt((2, 3), 2, false)]), !with_deleted);
+    }
+    assert!(holds(refusals::check, &[replay((4, 5), 1, &[(1, 1)], None)]), "it broke for another reason");
 }
 
 #[test]

@@ -172,7 +172,8 @@ pub(crate) async fn drain(
 /// What a replay showed, in whole or in part.
 pub(crate) fn replayed(drained: Drained, replay: &Replay) -> Answer {
     let end = replay.end().map(|end| (end.highest.0, end.deleted_to.0));
-    Answer::Replayed { events: drained.events, end, waited: drained.waited }
+    let is_gone = matches!(drained.failed, Some(Error::Gone { .. }));
+    Answer::Replayed { events: drained.events, end, is_gone, waited: drained.waited }
 }
 
 /// What an answer or an error of the client library says.
