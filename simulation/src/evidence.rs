@@ -1,8 +1,8 @@
 //! The history, put in order for the properties: journal by journal, who tried to write what and what became of it, and everything that
 //! was ever read.
 //!
-//! Invariant: nothing is concluded here; an event is *known* because somebody read it, an atomic write *acknowledged* because somebody
-//! was told so.
+//! Invariant: an event is *known* because somebody read it, an atomic write *acknowledged* because somebody was told so. Nothing is
+//! concluded here but how far a deletion can have reached, and that a number which only rises had not passed what was read later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,8 +12,10 @@ use cairn_machine::{PersistenceId, Slice};
 use crate::history::{Answer, Call, Filter, Fresh, Numbered, Operation, Outcome, ReadEvent, ReadSnapshot, Written};
 use crate::stamp::Stamp;
 
+mod ceilings;
 mod snapshots;
 
+pub(crate) use ceilings::Ceilings;
 pub(crate) use snapshots::{Save, Snapshots, UNTOLD};
 
 /// One atomic write as one operation tried it.
@@ -170,6 +172,7 @@ pub(crate) struct Journal<'a> {
     pub replays: Vec<Replayed<'a>>,
     pub highest_seen: Vec<Seen>,
     pub watermark_seen: Vec<Seen>,
+    watermark_ceilings: Ceilings,
     pub deletions: Vec<Deleted>,
     pub claims: Vec<Claim<'a>>,
     pub epochs_seen: Vec<Seen>,
@@ -180,10 +183,14 @@ pub(crate) struct Journal<'a> {
 
 impl Journal<'_> {
     /// Whether a number may have been deleted by the time `by`; only for ever, if deleted ones were asked for.
+    ///
+    /// A deletion in doubt may come at any time, but had not come if the watermark was read later and was still below the number. A
+    /// watermark that is read below an acknowledged one is for J5.
     pub(crate) fn may_be_deleted(&self, number: u64, by: Duration, permanently: bool) -> bool {
-        self.deletions
-            .iter()
-            .any(|deletion| deletion.began <= by && (deletion.permanent || !permanently) && deletion.reach >= number)
+        self.deletions.iter().any(|deletion| {
+            let covers = deletion.began <= by && (deletion.permanent || !permanently) && deletion.reach >= number;
+            covers && (deletion.told.is_some() || self.watermark_ceilings.greatest_until(by) >= number)
+        })
     }
 
     /// A deletion of everything means what is there when it is asked for: whatever became of it, it removes nothing that nobody had tried to
@@ -243,6 +250,7 @@ impl<'a> Evidence<'a> {
         }
         for journal in evidence.journals.values_mut() {
             journal.bound_deletions();
+            journal.watermark_ceilings = Ceilings::new(&journal.watermark_seen, []);
             journal.snapshots.note_found();
         }
         evidence

@@ -15,7 +15,7 @@ use std::time::Duration;
 use cairn_client::Error;
 
 use super::j13_independent_entries::CONFLICT;
-use crate::evidence::{Attempt, Evidence, Fate, Journal, Seen};
+use crate::evidence::{Attempt, Ceilings, Evidence, Fate, Journal, Seen};
 use crate::history::{Call, Operation, Outcome};
 
 /// How refusals begin that are about writers.
@@ -58,14 +58,11 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// A time, and what a number that only rises was at most until then.
-type Ceiling = (Duration, u64);
-
 /// A journal, with what is known of its epochs and its highest number.
 struct Known<'a> {
     journal: &'a Journal<'a>,
-    epochs: Vec<Ceiling>,
-    highest: Vec<Ceiling>,
+    epochs: Ceilings,
+    highest: Ceilings,
     /// When the first claim under each name began.
     claimed_from: BTreeMap<&'a str, Duration>,
 }
@@ -79,13 +76,13 @@ impl<'a> Known<'a> {
                 *from = claim.began.min(*from);
             }
         }
-        let mut epochs = ceilings(&journal.epochs_seen);
-        epochs.extend(journal.claims.iter().filter_map(|claim| {
+        let found_by_claims = journal.claims.iter().filter_map(|claim| {
             // Whoever asks again under its name may be told of what was granted before.
             let from = claim.writer.map_or(claim.began, |writer| claimed_from[writer]);
             Some((from, claim.epoch?.saturating_sub(1)))
-        }));
-        Self { journal, epochs, highest: ceilings(&journal.highest_seen), claimed_from }
+        });
+        let epochs = Ceilings::new(&journal.epochs_seen, found_by_claims);
+        Self { journal, epochs, highest: Ceilings::new(&journal.highest_seen, []), claimed_from }
     }
 
     fn may_refuse_write(&self, write: &Attempt<'_>, why: &str, ended: Duration) -> bool {
@@ -96,14 +93,14 @@ impl<'a> Known<'a> {
                 let was_claimed = claims.any(|claim| (claim.writer, claim.epoch) == (Some(write.writer), write.epoch));
                 let has_stored = |other: &Attempt<'_>| other.epoch == write.epoch && matches!(other.fate, Fate::Stored { .. });
                 let was_owner = was_claimed || of_writer.any(has_stored);
-                !was_owner || greatest_until(&self.epochs, ended) > epoch
+                !was_owner || self.epochs.greatest_until(ended) > epoch
             }
             // It is known by its name alone, and must have had the journal to lose it.
             None if why.starts_with(FENCED) => of_writer.any(Attempt::may_be_stored),
             epoch if why.starts_with(EPOCH_MOVED) => epoch > Some(reached_by(&self.journal.epochs_seen, write.began)),
             _ if why.starts_with(CONFLICT) => write.after.filter(|after| write.first() > *after).is_none_or(|after| {
                 let was_reached = reached_by(&self.journal.highest_seen, write.began) >= after;
-                !was_reached || greatest_until(&self.highest, ended) > after
+                !was_reached || self.highest.greatest_until(ended) > after
             }),
             _ => true,
         }
@@ -137,17 +134,8 @@ impl<'a> Known<'a> {
             _ => return true,
         };
         let is_of_writer = why.starts_with(FENCED) || why.starts_with(EPOCH_MOVED);
-        !why.starts_with(CONFLICT) && (!is_of_writer || epoch.is_some_and(|epoch| greatest_until(&self.epochs, ended) > epoch))
+        !why.starts_with(CONFLICT) && (!is_of_writer || epoch.is_some_and(|epoch| self.epochs.greatest_until(ended) > epoch))
     }
-}
-
-fn ceilings(seen: &[Seen]) -> Vec<Ceiling> {
-    seen.iter().filter(|seen| seen.is_exact).map(|seen| (seen.began, seen.at_least)).collect()
-}
-
-/// The greatest that a number can have been until a moment, by what was read from then on.
-fn greatest_until(ceilings: &[Ceiling], moment: Duration) -> u64 {
-    ceilings.iter().filter(|(until, _)| *until >= moment).map(|(_, number)| *number).min().unwrap_or(u64::MAX)
 }
 
 /// What a number had reached by a moment at least: a client may begin a call in the very moment in which it has heard the one before.

@@ -146,6 +146,24 @@ fn a_deletion_in_doubt_excuses_nothing_above_the_watermark_that_a_replay_of_dele
 }
 
 #[test]
+fn a_deletion_in_doubt_excuses_nothing_above_a_watermark_that_is_read_later() {
+    let lacks_its_first_event = |times, fresh, deleted_to| {
+        let answer = Answer::Highest { highest: 2, deleted_to, epoch: 1, saves: 0 };
+        let history = [
+            write((0, 1), &[(1, 1), (2, 2)], stored(0)),
+            Operation::of_test((2, 3), Call::DeleteTo { to: 1, permanent: false, epoch: None }, None),
+            replay((4, 6), 1, &[(2, 2)], None),
+            Operation::of_test(times, Call::Highest { fresh, node: None }, Some(answer)),
+        ];
+        holds(j01_durability::check, &history)
+    };
+    assert!(lacks_its_first_event((7, 8), Fresh::Strong, 1));
+    assert!(!lacks_its_first_event((7, 8), Fresh::Strong, 0));
+    assert!(lacks_its_first_event((5, 8), Fresh::Strong, 0), "it may have looked first");
+    assert!(lacks_its_first_event((7, 8), Fresh::Local, 0), "its node may be behind");
+}
+
+#[test]
 fn a_replay_that_ends_as_gone_breaks_refusals_unless_a_deletion_may_have_taken_its_next_event() {
     let is_excused = |with_deleted, deletions: &[Operation]| {
         let mut replay = replay((4, 5), 1, &[(1, 1)], None);
