@@ -1,11 +1,11 @@
 //! What a world came to, held against every property of what clients saw.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::dice::Dice;
 use crate::evidence::Evidence;
-use crate::history::Operation;
+use crate::history::{Call, Operation};
 use crate::properties::{self, linearizable};
 
 use super::void::Happened;
@@ -30,10 +30,7 @@ impl World {
     }
 
     fn ask_about_sample(&self, evidence: &Evidence<'_>) -> Result<(), Violation> {
-        let mut dice = Dice::new(self.plan.seed).stream("linearizability");
-        let mut journals: Vec<&str> = evidence.journals.keys().copied().filter(|name| !name.is_empty()).collect();
-        for _ in 0..CHECKED_JOURNALS.min(journals.len()) {
-            let persistence_id = journals.swap_remove(dice.count(0, journals.len() - 1));
+        for persistence_id in sample(evidence, &mut Dice::new(self.plan.seed).stream("linearizability")) {
             match linearizable::check(evidence, persistence_id, linearizable::Effort::SAMPLE) {
                 linearizable::Verdict::Linearizable => self.note(format!("linearizable: {persistence_id:?}")),
                 linearizable::Verdict::BeginsLinearizable => self.note(format!("begins linearizably: {persistence_id:?}")),
@@ -58,6 +55,37 @@ impl World {
     }
 }
 
+/// The journals that the independent checker is asked about. Those in which clients met come first: the others have little to put in order.
+fn sample<'a>(evidence: &Evidence<'a>, dice: &mut Dice) -> Vec<&'a str> {
+    let contended = contended(evidence.operations);
+    let journals = evidence.journals.keys().copied().filter(|name| !name.is_empty());
+    let (mut first, mut others): (Vec<&str>, Vec<&str>) = journals.partition(|name| contended.contains(name));
+    let draw = || {
+        let from = if first.is_empty() { &mut others } else { &mut first };
+        let last = from.len().checked_sub(1)?;
+        Some(from.swap_remove(dice.count(0, last)))
+    };
+    std::iter::from_fn(draw).take(CHECKED_JOURNALS).collect()
+}
+
+/// The journals in which a client began a call while another one's was under way; the checker is not told of follows.
+fn contended(operations: &[Operation]) -> BTreeSet<&str> {
+    let mut calls: Vec<&Operation> =
+        operations.iter().filter(|operation| !matches!(operation.call, Call::Follow { .. })).collect();
+    calls.sort_by_key(|call| call.began);
+    let mut busy_until: BTreeMap<&str, BTreeMap<u16, Duration>> = BTreeMap::new();
+    let mut contended = BTreeSet::new();
+    for call in calls {
+        let clients = busy_until.entry(call.persistence_id.as_str()).or_default();
+        if clients.iter().any(|(client, until)| *client != call.client && *until > call.began) {
+            contended.insert(call.persistence_id.as_str());
+        }
+        let until = clients.entry(call.client).or_default();
+        *until = call.ended.unwrap_or(Duration::MAX).max(*until);
+    }
+    contended
+}
+
 impl Report {
     /// What the independent checker says of all journals: whatever broke, it tells whether clients saw anything of it.
     ///
@@ -75,5 +103,27 @@ impl Report {
         (!evidence.journals.is_empty()).then(|| {
             format!("an independent checker finds {linearizable} journals linearizable, not {not:?}, undecided {undecided:?}")
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_journal_in_which_clients_met_is_in_every_sample_and_others_fill_it_up() {
+        let call = |journal: &str, client, times| {
+            let deletion = Operation::of_test(times, Call::DeleteTo { to: 1, permanent: false, epoch: None }, None);
+            Operation { client, persistence_id: journal.to_owned(), ..deletion }
+        };
+        let mut operations = vec![call("met", 1, (0, 9)), call("met", 1, (1, 2)), call("met", 2, (3, 4))];
+        for journal in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+            operations.extend([call(journal, 1, (0, 2)), call(journal, 1, (1, 3)), call(journal, 2, (4, 5))]);
+        }
+        let evidence = Evidence::new(&operations, 1);
+        for seed in 1..=20 {
+            let drawn: BTreeSet<&str> = sample(&evidence, &mut Dice::new(seed)).into_iter().collect();
+            assert!(drawn.contains("met") && drawn.len() == CHECKED_JOURNALS, "{drawn:?}");
+        }
     }
 }
