@@ -1,16 +1,19 @@
-//! After everything is healed: journals are read from every node and written to once more, and every shard is followed to its end.
+//! After everything is healed: journals are read from every node and written to once more, every shard is followed to its end, and
+//! followers that wait there are woken.
 //!
 //! What it sees goes into the history like everything else; the properties judge it.
 
 use std::time::Duration;
 
-use cairn_client::{Cairn, Criteria, Position, ShardId};
+use cairn_api::FOLLOW_PROGRESS_INTERVAL;
+use cairn_client::{Appended, Cairn, Criteria, Error, Position, ShardEvent, ShardId};
 use cairn_machine::{PersistenceId, SequenceNumber, Slice};
-use futures::TryStreamExt;
 use futures::future::join_all;
+use futures::{Stream, TryStreamExt};
+use tokio::time::{Instant, timeout_at};
 
 use crate::dice::Dice;
-use crate::history::{Answer, Call, Filter, Fresh, History, Operation};
+use crate::history::{Answer, Call, Filter, Fresh, History, Operation, OperationId};
 use crate::plan::Plan;
 use crate::site::Site;
 use crate::stamp::Stamp;
@@ -27,6 +30,8 @@ const READ_MAX: usize = 24;
 const SERVED: usize = 10;
 /// How the names of the journals begin in which it does.
 const WITNESSED: &str = "(auditor) ";
+/// The journal that is written to while it is followed; nobody else does either.
+const FOLLOWED: &str = "(followed)";
 
 /// Writes to a journal of each shard, and reads it, some times.
 pub(crate) async fn serve(plan: &Plan, site: &Site, history: History) {
@@ -69,30 +74,36 @@ pub(crate) async fn run(plan: &Plan, site: &Site, members: &[u64], history: Hist
     }
     for shard in 0..plan.shards {
         follow(&cairn, &recorder, shard).await;
+    }
+    // Not last: nodes hear that its followers have left only while this client still runs.
+    follow_live(&cairn, &recorder, plan.shards, wakes_max(site)).await;
+    for shard in 0..plan.shards {
         follow_beginnings(&cairn, &recorder, shard).await;
     }
 }
 
-/// More events by a new owner, one after the other: the cluster serves.
-async fn write(cairn: &Cairn, recorder: &Recorder, persistence_id: &PersistenceId, count: usize) {
+/// More events by a new owner, one after the other: the cluster serves. Where the last one is, if all are stored.
+async fn write(cairn: &Cairn, recorder: &Recorder, persistence_id: &PersistenceId, count: usize) -> Option<Appended> {
     let journal = cairn.journal_of(persistence_id.clone());
     let id = recorder.begin(persistence_id.as_str(), Call::Claim { writer: None, recovers: false, former: None });
     let claimed = journal.claim().await;
     recorder.end(id, claimed.as_ref().map(recorder::claimed).map_err(Clone::clone));
-    let Ok(mut writer) = claimed else { return };
+    let mut writer = claimed.ok()?;
     let operation = u32::try_from(id.0).expect("fewer operations than that");
+    let mut last = None;
     for index in 0..count {
         let number = writer.next_sequence_number().0;
         let index = u16::try_from(index).expect("few in an operation");
         let stamp = Stamp { client: AUDITOR, operation, index, padding: 0, fold: None };
         let id = recorder.begin_write(&writer, vec![vec![(number, stamp)]]);
         let outcome = writer.append(stamp.new_event(persistence_id, SequenceNumber(number))).await;
-        let is_stored = outcome.is_ok();
+        last = outcome.as_ref().ok().copied();
         recorder.end(id, outcome.map(|appended| Answer::Written(vec![recorder::stored(appended)])));
-        if !is_stored {
-            return;
+        if last.is_none() {
+            break;
         }
     }
+    last
 }
 
 async fn read(cairn: &Cairn, recorder: &Recorder, persistence_id: &PersistenceId, site: &Site, node: u64) {
@@ -122,19 +133,72 @@ async fn read(cairn: &Cairn, recorder: &Recorder, persistence_id: &PersistenceId
 async fn follow(cairn: &Cairn, recorder: &Recorder, shard: u16) {
     let id = recorder.begin("", Call::FollowShard { shard, after: 0, filter: Filter::default() });
     let mut stream = cairn.follow_shard(ShardId(shard), Position(0)).current().start();
-    let mut events = Vec::new();
-    loop {
-        match stream.next().await {
-            Ok(Some(event)) => match read_event(&event.persistence_id, &event.stored) {
-                Ok(read) => events.push((event.persistence_id.as_str().to_owned(), read)),
-                Err(wrong) => return recorder.end_wrong(id, wrong),
-            },
-            Ok(None) => break,
-            Err(error) => return recorder.end(id, Err(error)),
+    let shown: Result<Vec<_>, _> = (&mut stream).try_collect().await;
+    end_follow(recorder, id, shown, stream.followed_to().0, true);
+}
+
+/// A follower is shown an event within this once it is acknowledged.
+fn wakes_max(site: &Site) -> Duration {
+    match site {
+        // Sooner than its node tells its progress: then that looks again, woken or not.
+        Site::World => FOLLOW_PROGRESS_INTERVAL / 2,
+        // Real machines stall. Still sooner than a client gives up a silent stream and opens another.
+        Site::Outside(_) => FOLLOW_PROGRESS_INTERVAL * 2,
+    }
+}
+
+/// A journal, and then its shard, while an event is written there. One after the other: a node may have one place for followers.
+async fn follow_live(cairn: &Cairn, recorder: &Recorder, shards: u16, wakes_max: Duration) {
+    let followed = PersistenceId::new(FOLLOWED).expect("is legal");
+    if let Some(Appended { first, .. }) = write(cairn, recorder, &followed, 1).await {
+        let id = recorder.begin(FOLLOWED, Call::Follow { from: first.0 });
+        let mut stream = cairn.journal_of(followed.clone()).follow(first.0);
+        let events = (&mut stream).map_ok(|stored| ShardEvent { persistence_id: followed.clone(), stored });
+        let shown = wake(cairn, recorder, &followed, events, wakes_max).await;
+        end_follow(recorder, id, shown, stream.followed_to().0, false);
+    }
+    if let Some(Appended { position, .. }) = write(cairn, recorder, &followed, 1).await {
+        let (shard, after) = (Slice::of(&followed).shard(shards), position.0.saturating_sub(1));
+        let id = recorder.begin("", Call::FollowShard { shard: shard.0, after, filter: Filter::default() });
+        let mut stream = cairn.follow_shard(shard, Position(after)).start();
+        let shown = wake(cairn, recorder, &followed, &mut stream, wakes_max).await;
+        end_follow(recorder, id, shown, stream.followed_to().0, false);
+    }
+}
+
+/// What a follower is shown in time. The one event of the journal that is there shows that its stream is open; then another is written.
+async fn wake(
+    cairn: &Cairn,
+    recorder: &Recorder,
+    followed: &PersistenceId,
+    mut events: impl Stream<Item = Result<ShardEvent, Error>> + Unpin,
+    wakes_max: Duration,
+) -> Result<Vec<ShardEvent>, Error> {
+    // Where the stream does not open the client gives up first, and says why.
+    let (mut shown, mut is_written, mut until) = (Vec::new(), false, Instant::now() + DEADLINE + wakes_max);
+    while let Ok(next) = timeout_at(until, events.try_next()).await {
+        let Some(event) = next? else { break };
+        let is_awaited = event.persistence_id == *followed;
+        shown.push(event);
+        if is_awaited {
+            if is_written || write(cairn, recorder, followed, 1).await.is_none() {
+                break;
+            }
+            (is_written, until) = (true, Instant::now() + wakes_max);
         }
     }
-    let to = stream.followed_to().0;
-    recorder.end(id, Ok(Answer::Followed { events, to, is_complete: true }));
+    Ok(shown)
+}
+
+fn end_follow(recorder: &Recorder, id: OperationId, shown: Result<Vec<ShardEvent>, Error>, to: u64, is_complete: bool) {
+    let named = |event: ShardEvent| {
+        read_event(&event.persistence_id, &event.stored).map(|read| (event.persistence_id.as_str().to_owned(), read))
+    };
+    match shown.map(|shown| shown.into_iter().map(named).collect::<Result<Vec<_>, String>>()) {
+        Ok(Ok(events)) => recorder.end(id, Ok(Answer::Followed { events, to, is_complete })),
+        Ok(Err(wrong)) => recorder.end_wrong(id, wrong),
+        Err(error) => recorder.end(id, Err(error)),
+    }
 }
 
 /// Every journal of a shard, in the order in which they began.

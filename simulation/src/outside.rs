@@ -80,8 +80,8 @@ impl Outside {
         }
     }
 
-    /// Reads everything from every node, writes to every journal once more, and holds all that was ever told against every property
-    /// that can be judged from it.
+    /// Reads everything from every node, writes to every journal once more, follows one of its own, `(followed)`, while it writes to it,
+    /// and holds all that was ever told against every property that can be judged from it.
     ///
     /// # Errors
     /// The property that does not hold, and what breaks it.

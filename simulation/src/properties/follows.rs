@@ -3,10 +3,13 @@
 //! Contract 4.2, the live queries of one journal, and of a shard by its positions: all of it, or the events with a tag, or those of some
 //! slices; and of persistence ids, each once. None shows what was deleted before it began, and one that asks for what is there now
 //! ends behind all that was acknowledged by then. Whatever is deleted meanwhile, none sees the beginning of an atomic write without its end.
+//!
+//! And in a healed cluster a follower that waits is woken: those of the auditor end behind all that was acknowledged while they were open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::audit::AUDITOR;
 use crate::evidence::{Attempt, Evidence, Fate, Followable, Followed, Journal, by_stamp, reached_before, slice_of};
 use crate::history::{Answer, Call, Filter, Outcome, ReadEvent};
 use crate::stamp::Stamp;
@@ -21,6 +24,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
                 .map_err(|what| format!("{persistence_id:?}: follow {} from {from} {what}", followed.operation))?,
             Followable::Shard(shard, after, filter) => check_shard(evidence, followed, (shard, after, filter), known.get(&shard))
                 .map_err(|what| format!("follow {} of shard {shard} after {after}, {filter:?}, {what}", followed.operation))?,
+        }
+        if evidence.operations[followed.operation].client == AUDITOR && !followed.is_complete {
+            check_woken(evidence, followed)
+                .map_err(|what| format!("follow {} of a healed cluster was not woken: it {what}", followed.operation))?;
         }
     }
     for (id, operation) in evidence.operations.iter().enumerate() {
@@ -77,11 +84,23 @@ fn least_position(journal: &Journal<'_>) -> Option<u64> {
     acknowledged.chain(journal.known.values().map(|(_, event)| event.position)).min()
 }
 
-/// Of a follower of what was there when it began.
-fn check_end(evidence: &Evidence<'_>, shard: u16, began: Duration, to: u64) -> Result<(), String> {
+/// Of a follower that has waited for what was written meanwhile.
+fn check_woken(evidence: &Evidence<'_>, followed: &Followed<'_>) -> Result<(), String> {
+    let Followed { ended, to, .. } = *followed;
+    match followed.what {
+        Followable::Shard(shard, ..) => check_end(evidence, shard, ended, to),
+        Followable::Journal(persistence_id, _) => {
+            let highest = evidence.journals.get(persistence_id).map_or(0, |journal| reached_before(&journal.highest_seen, ended));
+            if to < highest { Err(format!("ends at {to}, before event {highest} of {persistence_id:?}")) } else { Ok(()) }
+        }
+    }
+}
+
+/// Of a follower that is to end behind all that was acknowledged before a moment.
+fn check_end(evidence: &Evidence<'_>, shard: u16, moment: Duration, to: u64) -> Result<(), String> {
     let journals = evidence.journals.iter().filter(|(id, _)| evidence.shard_of(id) == shard);
     let mut before =
-        journals.flat_map(|(_, journal)| &journal.attempts).filter(|attempt| attempt.ended.is_some_and(|ended| ended < began));
+        journals.flat_map(|(_, journal)| &journal.attempts).filter(|attempt| attempt.ended.is_some_and(|ended| ended < moment));
     match before.find(|attempt| attempt.position().is_some_and(|first| first + attempt.events.len() as u64 > to + 1)) {
         Some(missed) => Err(format!("ends at {to}, before what operation {} was told: {:?}", missed.operation, missed.fate)),
         None => Ok(()),
@@ -242,6 +261,21 @@ mod tests {
         assert!(!sees(1, &[1, 2, 3], 3), "the first one is deleted");
         let early = Answer::Begun { journals: Vec::new(), to: 0, is_complete: true };
         assert!(!may_be_told(writes([STAMP; 3]), Call::FollowBeginnings { shard: 0, after: 0 }, early));
+    }
+
+    #[test]
+    fn a_follower_of_the_auditor_is_shown_what_is_acknowledged_while_it_waits() {
+        for call in [Call::Follow { from: 1 }, Call::FollowShard { shard: 0, after: 0, filter: Filter::default() }] {
+            let sees = |client, shown: &[u64], to| {
+                let answer = Answer::Followed { events: read([STAMP; 3], shown), to, is_complete: false };
+                let mut history = writes([STAMP; 3]);
+                history.push(Operation { client, ..Operation::of_test((3, 14), call.clone(), Some(answer)) });
+                check(&Evidence::new(&history, 1)).is_ok()
+            };
+            assert!(sees(AUDITOR, &[1, 2, 3], 3));
+            assert!(!sees(AUDITOR, &[1, 2], 2), "{call:?}");
+            assert!(sees(1, &[1, 2], 2), "others leave when they like, and follow under faults");
+        }
     }
 
     #[test]
