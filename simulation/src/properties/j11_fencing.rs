@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::j10_applied_once::AGAIN_AFTER;
-use crate::evidence::{Evidence, Fate, Journal};
+use crate::evidence::{Ceilings, Evidence, Fate, Journal};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
@@ -54,8 +54,7 @@ struct Told<'a> {
     owners: Owners<'a>,
     /// By the time at which they were told: the greatest until then.
     until: Vec<(Duration, u64)>,
-    /// By the time at which a fresh answer was asked for: the least from then on.
-    since: Vec<(Duration, u64)>,
+    since: Ceilings,
 }
 
 impl<'a> Told<'a> {
@@ -68,14 +67,7 @@ impl<'a> Told<'a> {
             greatest = greatest.max(*epoch);
             *epoch = greatest;
         }
-        let mut since: Vec<_> = seen.iter().filter(|seen| seen.is_exact).map(|seen| (seen.began, seen.at_least)).collect();
-        since.sort_unstable();
-        let mut least = u64::MAX;
-        for (_, epoch) in since.iter_mut().rev() {
-            least = least.min(*epoch);
-            *epoch = least;
-        }
-        Self { owners, until, since }
+        Self { owners, until, since: Ceilings::new(seen, []) }
     }
 
     /// The least epoch that a write can be of, by what it said and by what was told before it.
@@ -88,9 +80,8 @@ impl<'a> Told<'a> {
 
     /// The greatest epoch that a write can be of, by what it said and by what was told after it.
     fn greatest_of(&self, write: &Stored<'_>) -> u64 {
-        let told = self.since.get(self.since.partition_point(|(began, _)| *began <= write.known));
-        let told = told.map_or(u64::MAX, |(_, epoch)| epoch.saturating_sub(self.owners.apart(*epoch, write)));
-        told.min(write.epoch.unwrap_or(u64::MAX))
+        let told = self.since.greatest_until(write.known.saturating_add(Duration::from_nanos(1)));
+        told.saturating_sub(self.owners.apart(told, write)).min(write.epoch.unwrap_or(u64::MAX))
     }
 }
 
