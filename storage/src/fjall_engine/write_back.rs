@@ -24,14 +24,12 @@ const PAGE_BYTES_MAX: u64 = 64 * 1024;
 /// fjall ends a file of a merge behind so many bytes at the earliest.
 const RUN_FILE_FULL_BYTES: u64 = 64_000_000;
 
-/// So much is started at a time, in bytes. Of a gentle writer one piece is on its way, or one value that is larger, and what has arrived leaves
-/// the page cache.
-fn piece_bytes(manner: Manner) -> usize {
-    match manner {
-        Manner::Eager => 1024 * 1024,
-        Manner::Gentle => 256 * 1024,
-    }
-}
+/// So much of values is started at a time, in bytes: a sync of the log waits for the piece before it, 2.6 ms were seen for a megabyte. Of a
+/// gentle writer one piece is on its way, or one value that is larger, and what has arrived leaves the page cache.
+const PIECE_BYTES: usize = 256 * 1024;
+
+/// Of sorted runs so many rows are: a megabyte at most, as larger values are not in them, and mostly far less.
+const PIECE_ROWS: usize = 1024 * 1024 / SEPARATION_BYTES as usize;
 
 /// Watches the values of one ingestion or merge.
 pub(super) struct WriteBack {
@@ -51,7 +49,7 @@ impl WriteBack {
     /// A value of so many bytes is written. May block.
     pub(super) fn wrote(&mut self, bytes: usize) {
         self.pending_bytes += bytes;
-        if self.pending_bytes < piece_bytes(self.manner) {
+        if self.pending_bytes < PIECE_BYTES {
             return;
         }
         self.pending_bytes = 0;
@@ -96,8 +94,7 @@ impl RunsWriteBack {
     /// A row is written. May block.
     pub(super) fn wrote(&mut self) {
         self.rows += 1;
-        // Larger values are not in the runs.
-        if self.rows.is_multiple_of(piece_bytes(Manner::Eager) / SEPARATION_BYTES as usize) {
+        if self.rows.is_multiple_of(PIECE_ROWS) {
             self.start();
         }
     }
@@ -187,7 +184,7 @@ mod tests {
             for name in made {
                 File::create(dir.path().join(name)).expect("is made");
             }
-            write_back.wrote(piece_bytes(Manner::Eager));
+            write_back.wrote(PIECE_BYTES);
             write_back.newest
         };
         assert_eq!(newest_beside(&[]), None);
