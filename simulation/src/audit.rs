@@ -9,7 +9,7 @@ use cairn_api::FOLLOW_PROGRESS_INTERVAL;
 use cairn_client::{Appended, Cairn, Criteria, Error, Position, ShardEvent, ShardId};
 use cairn_machine::{PersistenceId, SequenceNumber, Slice};
 use futures::future::join_all;
-use futures::{Stream, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use tokio::time::{Instant, timeout_at};
 
 use crate::dice::Dice;
@@ -17,7 +17,7 @@ use crate::history::{Answer, Call, Filter, Fresh, History, Operation, OperationI
 use crate::plan::Plan;
 use crate::site::Site;
 use crate::stamp::Stamp;
-use crate::workload::recorder::{self, Drained, read_event};
+use crate::workload::recorder::{self, Drained, read_followed};
 use crate::workload::{self, Recorder};
 
 /// The auditor's number among clients.
@@ -133,7 +133,7 @@ async fn read(cairn: &Cairn, recorder: &Recorder, persistence_id: &PersistenceId
 async fn follow(cairn: &Cairn, recorder: &Recorder, shard: u16) {
     let id = recorder.begin("", Call::FollowShard { shard, after: 0, filter: Filter::default() });
     let mut stream = cairn.follow_shard(ShardId(shard), Position(0)).current().start();
-    let shown: Result<Vec<_>, _> = (&mut stream).try_collect().await;
+    let shown = (&mut stream).collect().await;
     end_follow(recorder, id, shown, stream.followed_to().0, true);
 }
 
@@ -173,13 +173,12 @@ async fn wake(
     followed: &PersistenceId,
     mut events: impl Stream<Item = Result<ShardEvent, Error>> + Unpin,
     wakes_max: Duration,
-) -> Result<Vec<ShardEvent>, Error> {
+) -> Vec<Result<ShardEvent, Error>> {
     // Where the stream does not open the client gives up first, and says why.
     let (mut shown, mut is_written, mut until) = (Vec::new(), false, Instant::now() + DEADLINE + wakes_max);
-    while let Ok(next) = timeout_at(until, events.try_next()).await {
-        let Some(event) = next? else { break };
-        let is_awaited = event.persistence_id == *followed;
-        shown.push(event);
+    while let Ok(Some(next)) = timeout_at(until, events.next()).await {
+        let is_awaited = next.as_ref().is_ok_and(|event| event.persistence_id == *followed);
+        shown.push(next);
         if is_awaited {
             if is_written || write(cairn, recorder, followed, 1).await.is_none() {
                 break;
@@ -187,18 +186,20 @@ async fn wake(
             (is_written, until) = (true, Instant::now() + wakes_max);
         }
     }
-    Ok(shown)
+    shown
 }
 
-fn end_follow(recorder: &Recorder, id: OperationId, shown: Result<Vec<ShardEvent>, Error>, to: u64, is_complete: bool) {
-    let named = |event: ShardEvent| {
-        read_event(&event.persistence_id, &event.stored).map(|read| (event.persistence_id.as_str().to_owned(), read))
-    };
-    match shown.map(|shown| shown.into_iter().map(named).collect::<Result<Vec<_>, String>>()) {
-        Ok(Ok(events)) => recorder.end(id, Ok(Answer::Followed { events, to, is_complete })),
-        Ok(Err(wrong)) => recorder.end_wrong(id, wrong),
-        Err(error) => recorder.end(id, Err(error)),
+/// In the order in which it came: an event that is wrong is so though its stream breaks behind it.
+fn end_follow(recorder: &Recorder, id: OperationId, shown: Vec<Result<ShardEvent, Error>>, to: u64, is_complete: bool) {
+    let mut events = Vec::new();
+    for next in shown {
+        match next.map(|event| read_followed(&event)) {
+            Ok(Ok(event)) => events.push(event),
+            Ok(Err(wrong)) => return recorder.end_wrong(id, wrong),
+            Err(error) => return recorder.end(id, Err(error)),
+        }
     }
+    recorder.end(id, Ok(Answer::Followed { events, to, is_complete }));
 }
 
 /// Every journal of a shard, in the order in which they began.
@@ -208,4 +209,25 @@ async fn follow_beginnings(cairn: &Cairn, recorder: &Recorder, shard: u16) {
     let journals: Result<Vec<_>, _> = (&mut stream).map_ok(recorder::begun).try_collect().await;
     let to = stream.followed_to().0;
     recorder.end(id, journals.map(|journals| Answer::Begun { journals, to, is_complete: true }));
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_client::StoredEvent;
+
+    use super::*;
+    use crate::history::Outcome;
+
+    #[test]
+    fn an_event_that_nobody_wrote_is_wrong_though_its_stream_breaks_behind_it() {
+        let history = History::in_real_time();
+        let recorder = Recorder::new(AUDITOR, history.clone(), None);
+        let invented = ShardEvent { persistence_id: PersistenceId::new(FOLLOWED).unwrap(), stored: StoredEvent::default() };
+        let broken = || Err(Error::Unavailable { message: "nobody answers".to_owned() });
+        for shown in [vec![Ok(invented), broken()], vec![broken()]] {
+            end_follow(&recorder, recorder.begin(FOLLOWED, Call::Follow { from: 1 }), shown, 0, false);
+        }
+        let outcomes: Vec<_> = history.operations().into_iter().map(|operation| operation.outcome).collect();
+        assert!(matches!(outcomes[..], [Outcome::Wrong(_), Outcome::NotApplied(_)]), "{outcomes:?}");
+    }
 }

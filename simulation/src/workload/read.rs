@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use cairn_client::{Error, Freshness, Journal, Position, Replay, ReplayEnd, ShardId, StoredEvent};
+use cairn_client::{Error, Freshness, Journal, Position, Replay, ReplayEnd, ShardEvent, ShardId};
 use cairn_machine::{PersistenceId, SLICES, SequenceNumber};
 
 use super::Session;
-use super::recorder::{self, outcome_of, read_event};
+use super::recorder::{self, outcome_of, read_followed};
 use crate::broken::{self, Bug};
 use crate::history::{Answer, Call, Filter, Fresh, OperationId, Outcome, ReadEvent};
 use crate::stamp::any_tag;
@@ -103,7 +103,7 @@ pub(super) async fn follow(session: &mut Session) {
         let from = if session.dice.chance(0.5) { 1 } else { session.dice.number(1, 60) };
         let id = session.recorder.begin(persistence_id.as_str(), Call::Follow { from });
         let mut stream = journal(session, &persistence_id, Fresh::Strong, node).follow(from);
-        let next = async || Ok(stream.next().await?.map(|stored| (persistence_id.clone(), stored)));
+        let next = async || Ok(stream.next().await?.map(|stored| ShardEvent { persistence_id: persistence_id.clone(), stored }));
         let seen = look_on(session, next, shown(bug)).await;
         let to = stream.followed_to().0;
         end_follow(session, id, seen.map(|(events, is_complete)| Answer::Followed { events, to, is_complete }));
@@ -137,9 +137,7 @@ pub(super) async fn follow(session: &mut Session) {
         request = request.slices(first, last);
     }
     let mut stream = if is_current { request.current() } else { request }.start();
-    let next = async || {
-        Ok(none_if_beyond(stream.next().await, after, stream.followed_to())?.map(|event| (event.persistence_id, event.stored)))
-    };
+    let next = async || none_if_beyond(stream.next().await, after, stream.followed_to());
     let seen = look_on(session, next, shown(bug)).await;
     let to = stream.followed_to().0;
     end_follow(session, id, seen.map(|(events, is_complete)| Answer::Followed { events, to, is_complete }));
@@ -175,13 +173,8 @@ fn end_follow(session: &Session, id: OperationId, seen: Result<Answer, String>) 
 }
 
 /// What a client shows of an event that it follows; none of one that it skips.
-fn shown(bug: Option<Bug>) -> impl Fn((PersistenceId, StoredEvent)) -> Result<Option<(String, ReadEvent)>, String> {
-    move |(persistence_id, stored)| {
-        if !broken::shows(bug, stored.position.0) {
-            return Ok(None);
-        }
-        Ok(Some((persistence_id.as_str().to_owned(), read_event(&persistence_id, &stored)?)))
-    }
+fn shown(bug: Option<Bug>) -> impl Fn(ShardEvent) -> Result<Option<(String, ReadEvent)>, String> {
+    move |event| broken::shows(bug, event.stored.position.0).then(|| read_followed(&event)).transpose()
 }
 
 /// Reads what a follower is shown, now and then slowly, until it has seen enough or nothing comes; and says whether the stream has ended.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use cairn_client::{
-    Appended, Beginning, Criteria, Error, HighestReply, Journal, JournalWriter, Replay, SaveReply, Snapshot, StoredEvent,
-    WriteOutcome,
+    Appended, Beginning, Criteria, Error, HighestReply, Journal, JournalWriter, Replay, SaveReply, ShardEvent, Snapshot,
+    StoredEvent, WriteOutcome,
 };
 use cairn_machine::{PersistenceId, Refusal};
 use tokio::time::Instant;
@@ -206,7 +206,7 @@ pub(crate) fn written(outcome: WriteOutcome) -> Written {
 }
 
 /// What was read back, if it is what was written.
-pub(crate) fn read_event(persistence_id: &PersistenceId, stored: &StoredEvent) -> Result<ReadEvent, String> {
+fn read_event(persistence_id: &PersistenceId, stored: &StoredEvent) -> Result<ReadEvent, String> {
     let stamp = Stamp::of_event(persistence_id, &stored.event)?;
     Ok(ReadEvent {
         number: stored.event.sequence_number.0,
@@ -217,4 +217,9 @@ pub(crate) fn read_event(persistence_id: &PersistenceId, stored: &StoredEvent) -
         timestamp: stored.timestamp.0,
         deleted: stored.deleted,
     })
+}
+
+/// The same of what a follower is shown, with the name of its journal.
+pub(crate) fn read_followed(ShardEvent { persistence_id, stored }: &ShardEvent) -> Result<(String, ReadEvent), String> {
+    Ok((persistence_id.as_str().to_owned(), read_event(persistence_id, stored)?))
 }
