@@ -195,6 +195,8 @@ async fn look_on<T, U>(
         }
         match tokio::time::timeout(FOLLOW_SILENCE_MAX, next()).await {
             Ok(Ok(Some(item))) => seen.extend(read(item)?),
+            // A deletion that overtakes a follower is passed over.
+            Ok(Err(gone @ Error::Gone { .. })) => return Err(format!("a follow ends for a deletion: {gone}")),
             Ok(Err(error)) => match outcome_of(Err(error)) {
                 Outcome::Wrong(wrong) => return Err(wrong),
                 _ => break,
