@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cairn_machine::{PersistenceId, Slice};
 
-use crate::history::{Answer, Call, Filter, Fresh, Numbered, Operation, Outcome, ReadEvent, ReadSnapshot, Written};
+use crate::history::{Answer, Call, Ending, Filter, Fresh, Numbered, Operation, Outcome, ReadEvent, ReadSnapshot, Written};
 use crate::stamp::Stamp;
 
 mod ceilings;
@@ -86,10 +86,7 @@ pub(crate) struct Replayed<'a> {
     /// The snapshot that it follows, in a recovery.
     pub after: Option<&'a ReadSnapshot>,
     pub events: &'a [ReadEvent],
-    /// Highest number and delete watermark; none if the stream broke.
-    pub end: Option<(u64, u64)>,
-    /// Whether it broke as its next events were said to be deleted.
-    pub is_gone: bool,
+    pub end: Ending,
 }
 
 impl Replayed<'_> {
@@ -100,7 +97,7 @@ impl Replayed<'_> {
     /// The greatest number about which it says whether it is there; none if it says nothing.
     pub(crate) fn covers_to(&self) -> Option<u64> {
         let last = self.events.last().map(|event| event.number);
-        if self.end.is_none() || self.events.len() as u64 >= self.max { last } else { Some(self.to) }
+        if self.end.watermarks().is_none() || self.events.len() as u64 >= self.max { last } else { Some(self.to) }
     }
 }
 
@@ -331,16 +328,13 @@ impl<'a> Evidence<'a> {
                 let journal = self.journals.entry(persistence_id).or_default();
                 journal.snapshots.saves_seen.push(seen(*save_number, true));
             }
-            (
-                Call::Replay { from, to, max, include_deleted, fresh, after, .. },
-                Answer::Replayed { events, end, is_gone, .. },
-            ) => {
+            (Call::Replay { from, to, max, include_deleted, fresh, after, .. }, Answer::Replayed { events, end, .. }) => {
                 let is_strong = *fresh == Fresh::Strong;
                 let journal = self.journals.entry(persistence_id).or_default();
                 for event in events {
                     journal.known.entry(event.number).or_insert((id, event));
                 }
-                if let Some((highest, deleted_to)) = end {
+                if let Ending::Whole { highest, deleted_to } = end {
                     journal.highest_seen.push(seen(*highest, is_strong));
                     journal.watermark_seen.push(seen(*deleted_to, is_strong));
                 }
@@ -357,7 +351,6 @@ impl<'a> Evidence<'a> {
                     after: after.as_ref(),
                     events,
                     end,
-                    is_gone: *is_gone,
                 });
             }
             (Call::FollowShard { shard, after, filter }, Answer::Followed { events, to, is_complete }) => {

@@ -229,10 +229,8 @@ pub enum Answer {
     Replayed {
         /// Them.
         events: Vec<ReadEvent>,
-        /// The highest number and the delete watermark; none if the stream broke.
-        end: Option<(u64, u64)>,
-        /// Whether it broke as its next events were said to be deleted.
-        is_gone: bool,
+        /// What came behind them.
+        end: Ending,
         /// How long the reader waited for what came next, at most.
         waited: Duration,
     },
@@ -270,6 +268,30 @@ pub enum Answer {
         /// Whether it ended by itself, as one does that is asked for what is there now.
         is_complete: bool,
     },
+}
+
+/// How a replay ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ending {
+    /// All of it came.
+    Whole {
+        /// The journal's highest number.
+        highest: u64,
+        /// Its delete watermark.
+        deleted_to: u64,
+    },
+    /// Its next events were said to be deleted.
+    Gone,
+    /// Its stream broke for another reason.
+    Broken,
+}
+
+impl Ending {
+    /// The highest number and the delete watermark, if they were told.
+    pub(crate) fn watermarks(self) -> Option<(u64, u64)> {
+        let Self::Whole { highest, deleted_to } = self else { return None };
+        Some((highest, deleted_to))
+    }
 }
 
 /// What became of an atomic write.

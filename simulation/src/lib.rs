@@ -60,7 +60,7 @@ pub use disk::{Access, DiskSpeed, Moment};
 pub use entropy::{NotDeterministic, check};
 pub use fault::{Cut, Fault, Loss, Scheduled, Who};
 pub use history::{
-    Answer, Bounds, Call, Filter, Fresh, Operation, OperationId, Outcome, ReadEvent, ReadSnapshot, Written, history_lines,
+    Answer, Bounds, Call, Ending, Filter, Fresh, Operation, OperationId, Outcome, ReadEvent, ReadSnapshot, Written, history_lines,
 };
 pub use outside::{Outside, Told};
 pub use plan::{Load, Plan};

@@ -3,7 +3,7 @@
 //! Contract 1.6: a reader that knows of a write finds it. What a linearizable read must show is J5 to J7.
 
 use crate::evidence::Evidence;
-use crate::history::{Answer, Call, Fresh, Outcome};
+use crate::history::{Answer, Call, Ending, Fresh, Outcome};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (id, operation) in evidence.operations.iter().enumerate() {
@@ -13,7 +13,9 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
             continue;
         };
         let told = match &operation.outcome {
-            Outcome::Ok(Answer::Highest { highest, .. } | Answer::Replayed { end: Some((highest, _)), .. }) => *highest,
+            Outcome::Ok(Answer::Highest { highest, .. } | Answer::Replayed { end: Ending::Whole { highest, .. }, .. }) => {
+                *highest
+            }
             _ => continue,
         };
         if told < number {

@@ -20,7 +20,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
 fn one_state(journal: &Journal<'_>, stored: &std::collections::BTreeSet<u64>, replay: &Replayed<'_>) -> Result<(), String> {
     let Some(covers_to) = replay.covers_to() else { return Ok(()) };
     // One that broke off shows a beginning of a state, and does not say how much of that was deleted.
-    let (highest, deleted_to) = replay.end.unwrap_or((covers_to, 0));
+    let (highest, deleted_to) = replay.end.watermarks().unwrap_or((covers_to, 0));
     let outside = |number: u64| number > highest || !replay.include_deleted && number <= deleted_to;
     if let Some(event) = replay.events.iter().find(|event| outside(event.number)) {
         return Err(format!("shows event {}, but ends at {highest}, deleted to {deleted_to}", event.number));
@@ -32,7 +32,7 @@ fn one_state(journal: &Journal<'_>, stored: &std::collections::BTreeSet<u64>, re
     }
     for number in stored.range(from..=to) {
         let is_there = replay.events.binary_search_by_key(number, |event| event.number).is_ok();
-        let is_above_watermark = replay.end.is_some() && *number > deleted_to;
+        let is_above_watermark = replay.end.watermarks().is_some() && *number > deleted_to;
         let may_be_gone = !is_above_watermark && journal.may_be_deleted(*number, replay.ended, replay.include_deleted);
         if !is_there && !may_be_gone {
             return Err(format!("ends at {highest}, deleted to {deleted_to}, and does not show event {number}, which is stored"));

@@ -4,12 +4,12 @@
 //! Contract 1.8, rules 1, 2, 4 and 8. That the watermark itself never goes back is part of J5.
 
 use crate::evidence::{Evidence, reached_before};
-use crate::history::{Answer, Outcome};
+use crate::history::{Answer, Ending, Outcome};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (id, operation) in evidence.operations.iter().enumerate() {
         let (Outcome::Ok(Answer::Highest { highest, deleted_to, .. })
-        | Outcome::Ok(Answer::Replayed { end: Some((highest, deleted_to)), .. })) = &operation.outcome
+        | Outcome::Ok(Answer::Replayed { end: Ending::Whole { highest, deleted_to }, .. })) = &operation.outcome
         else {
             continue;
         };
@@ -88,7 +88,11 @@ mod tests {
             let event = ReadEvent { number, stamp, position: 1, write_first: number, writer, timestamp, deleted };
             let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, true, Fresh::Strong);
             let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None };
-            let answer = Answer::Replayed { events: vec![event], end: Some((9, 9)), is_gone: false, waited: Duration::ZERO };
+            let answer = Answer::Replayed {
+                events: vec![event],
+                end: Ending::Whole { highest: 9, deleted_to: 9 },
+                waited: Duration::ZERO,
+            };
             let replay = Operation::of_test((4, 5), call, Some(answer));
             check(&Evidence::new(&[read.clone(), delete(true), delete(false), replay], 1)).is_ok()
         };

@@ -41,7 +41,7 @@ fn taken(operation: &Operation, deadline: Duration) -> Option<(Duration, Duratio
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Fresh;
+    use crate::history::{Ending, Fresh};
 
     const DEADLINE: Duration = Duration::from_secs(4);
 
@@ -66,8 +66,11 @@ mod tests {
         let replay = |waited| {
             let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, false, Fresh::Strong);
             let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None };
-            let answer =
-                Answer::Replayed { events: Vec::new(), end: Some((0, 0)), is_gone: false, waited: Duration::from_secs(waited) };
+            let answer = Answer::Replayed {
+                events: Vec::new(),
+                end: Ending::Whole { highest: 0, deleted_to: 0 },
+                waited: Duration::from_secs(waited),
+            };
             Operation::of_test((0, 100), call, Some(answer))
         };
         assert!(holds(replay(8)));

@@ -16,7 +16,7 @@ use cairn_client::Error;
 
 use super::j13_independent_entries::CONFLICT;
 use crate::evidence::{Attempt, Ceilings, Evidence, Fate, Journal, Seen};
-use crate::history::{Call, Operation, Outcome};
+use crate::history::{Call, Ending, Operation, Outcome};
 
 /// How refusals begin that are about writers.
 const FENCED: &str = "Fenced";
@@ -41,7 +41,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
                 Fate::Not(_) | Fate::Unknown | Fate::Stored { .. } => {}
             }
         }
-        for replay in known.journal.replays.iter().filter(|replay| replay.is_gone) {
+        for replay in known.journal.replays.iter().filter(|replay| replay.end == Ending::Gone) {
             let next = replay.events.last().map_or(replay.from.max(1), |last| last.number + 1);
             if !known.journal.may_be_deleted(next, replay.ended, replay.include_deleted) {
                 return wrong(persistence_id, replay.operation, &format!("events from {next} on are said to be gone"));

@@ -31,7 +31,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
 /// snapshot had been deleted.
 fn recovered(replay: &Replayed<'_>) -> Option<(Fold, u64)> {
     let snapshot = replay.after?;
-    let (highest, deleted_to) = replay.end?;
+    let (highest, deleted_to) = replay.end.watermarks()?;
     let mut fold = snapshot.stamp.fold?;
     for event in replay.events {
         fold.take(event.number, event.stamp);
@@ -51,7 +51,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::history::{Answer, Call, Fresh, Operation, Outcome, ReadEvent, ReadSnapshot};
+    use crate::history::{Answer, Call, Ending, Fresh, Operation, Outcome, ReadEvent, ReadSnapshot};
 
     fn stamp(operation: u32, fold: Option<Fold>) -> Stamp {
         Stamp { client: 1, operation, index: 0, padding: 0, fold }
@@ -77,8 +77,7 @@ mod tests {
             call: Call::Replay { from, to, max, include_deleted, fresh, node, after },
             outcome: Outcome::Ok(Answer::Replayed {
                 events: numbers.iter().map(event).collect(),
-                end: Some((4, 0)),
-                is_gone: false,
+                end: Ending::Whole { highest: 4, deleted_to: 0 },
                 waited: Duration::ZERO,
             }),
         }

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::audit::{self, AUDITOR};
 use crate::evidence::Evidence;
-use crate::history::{Answer, Bounds, Call, Fresh, Operation, Outcome, ReadEvent, ReadSnapshot, Written};
+use crate::history::{Answer, Bounds, Call, Ending, Fresh, Operation, Outcome, ReadEvent, ReadSnapshot, Written};
 use crate::stamp::Stamp;
 
 const ALL: Bounds = Bounds { numbers: (0, u64::MAX), timestamps: (i64::MIN, i64::MAX) };
@@ -52,7 +52,8 @@ fn replay(times: (u64, u64), from: u64, events: &[(u64, u32)], end: Option<(u64,
         deleted: false,
     };
     let events = events.iter().map(read).collect();
-    Operation::of_test(times, call, Some(Answer::Replayed { events, end, is_gone: false, waited: Duration::ZERO }))
+    let end = end.map_or(Ending::Broken, |(highest, deleted_to)| Ending::Whole { highest, deleted_to });
+    Operation::of_test(times, call, Some(Answer::Replayed { events, end, waited: Duration::ZERO }))
 }
 
 fn save(times: (u64, u64), number: u64, operation: u32, told: Option<i64>) -> Operation {
@@ -168,9 +169,9 @@ fn a_replay_that_ends_as_gone_breaks_refusals_unless_a_deletion_may_have_taken_i
     let is_excused = |with_deleted, deletions: &[Operation]| {
         let mut replay = replay((4, 5), 1, &[(1, 1)], None);
         if let Call::Replay { include_deleted, .. } = &mut replay.call
-            && let Outcome::Ok(Answer::Replayed { is_gone, .. }) = &mut replay.outcome
+            && let Outcome::Ok(Answer::Replayed { end, .. }) = &mut replay.outcome
         {
-            (*include_deleted, *is_gone) = (with_deleted, true);
+            (*include_deleted, *end) = (with_deleted, Ending::Gone);
         }
         holds(refusals::check, &[[write((0, 1), &[(1, 1), (2, 2)], stored(0)), replay].as_slice(), deletions].concat())
     };

@@ -10,7 +10,9 @@ use cairn_machine::{PersistenceId, Refusal};
 use tokio::time::Instant;
 
 use crate::broken::{self, Bug};
-use crate::history::{Answer, Bounds, Call, Fresh, History, Numbered, OperationId, Outcome, ReadEvent, ReadSnapshot, Written};
+use crate::history::{
+    Answer, Bounds, Call, Ending, Fresh, History, Numbered, OperationId, Outcome, ReadEvent, ReadSnapshot, Written,
+};
 use crate::stamp::Stamp;
 
 /// The record as one client writes it.
@@ -171,9 +173,12 @@ pub(crate) async fn drain(
 
 /// What a replay showed, in whole or in part.
 pub(crate) fn replayed(drained: Drained, replay: &Replay) -> Answer {
-    let end = replay.end().map(|end| (end.highest.0, end.deleted_to.0));
-    let is_gone = matches!(drained.failed, Some(Error::Gone { .. }));
-    Answer::Replayed { events: drained.events, end, is_gone, waited: drained.waited }
+    let end = match (replay.end(), &drained.failed) {
+        (_, Some(Error::Gone { .. })) => Ending::Gone,
+        (Some(end), _) => Ending::Whole { highest: end.highest.0, deleted_to: end.deleted_to.0 },
+        (None, _) => Ending::Broken,
+    };
+    Answer::Replayed { events: drained.events, end, waited: drained.waited }
 }
 
 /// What an answer or an error of the client library says.
