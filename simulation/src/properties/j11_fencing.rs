@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::j10_applied_once::AGAIN_AFTER;
-use crate::evidence::{Ceilings, Evidence, Fate, Journal};
+use crate::evidence::{Ceilings, Evidence, Fate, Journal, Seen, reached_before};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
@@ -52,30 +52,20 @@ impl<'a> Owners<'a> {
 /// The epochs that anybody was told.
 struct Told<'a> {
     owners: Owners<'a>,
-    /// By the time at which they were told: the greatest until then.
-    until: Vec<(Duration, u64)>,
+    seen: &'a [Seen],
     since: Ceilings,
 }
 
 impl<'a> Told<'a> {
-    fn new(journal: &Journal<'a>, owners: Owners<'a>) -> Self {
+    fn new(journal: &'a Journal<'a>, owners: Owners<'a>) -> Self {
         let seen = &journal.epochs_seen;
-        let mut until: Vec<_> = seen.iter().map(|seen| (seen.ended, seen.at_least)).collect();
-        until.sort_unstable();
-        let mut greatest = 0;
-        for (_, epoch) in &mut until {
-            greatest = greatest.max(*epoch);
-            *epoch = greatest;
-        }
-        Self { owners, until, since: Ceilings::new(seen, []) }
+        Self { owners, seen, since: Ceilings::new(seen, []) }
     }
 
     /// The least epoch that a write can be of, by what it said and by what was told before it.
     fn least_of(&self, write: &Stored<'_>) -> u64 {
-        let before = self.until.partition_point(|(ended, _)| *ended < write.began);
-        let told = before.checked_sub(1).map(|last| self.until[last].1);
-        let told = told.map_or(0, |epoch| epoch + self.owners.apart(epoch, write));
-        told.max(write.epoch.unwrap_or(0))
+        let told = reached_before(self.seen, write.began);
+        (told + self.owners.apart(told, write)).max(write.epoch.unwrap_or(0))
     }
 
     /// The greatest epoch that a write can be of, by what it said and by what was told after it.
