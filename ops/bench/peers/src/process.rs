@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::time::Instant;
 
@@ -168,18 +168,19 @@ pub async fn until_within<T, E: Into<anyhow::Error>, Asked: Future<Output = Resu
     servers: &[&Server],
     ask: impl Fn() -> Asked,
 ) -> Result<T> {
-    let end = Instant::now() + deadline;
-    loop {
-        servers.iter().try_for_each(|server| server.still_runs())?;
-        let waiting: anyhow::Error = match ask().await {
-            Ok(answer) => return Ok(answer),
-            Err(waiting) => waiting.into(),
-        };
-        if Instant::now() >= end {
-            return Err(waiting.context(format!("{what} within {} s", deadline.as_secs())));
+    let mut last_reason = anyhow!("none");
+    let asking = async {
+        loop {
+            servers.iter().try_for_each(|server| server.still_runs())?;
+            match ask().await {
+                Ok(answer) => return Ok(answer),
+                Err(reason) => last_reason = reason.into(),
+            }
+            tokio::time::sleep(interval).await;
         }
-        tokio::time::sleep(interval).await;
-    }
+    };
+    let answered = tokio::time::timeout(deadline, asking).await;
+    answered.unwrap_or_else(|_| Err(last_reason.context(format!("{what} within {} s; the last answer", deadline.as_secs()))))
 }
 
 /// Runs a program to its end; its output.
@@ -246,6 +247,14 @@ mod tests {
         let ask = || std::future::ready(Instant::now().checked_duration_since(ready).context("not yet"));
         server.until_it_answers(ask).await.expect("it runs");
         assert!((ready..=ready + Duration::from_millis(2)).contains(&Instant::now()), "{:?} late", ready.elapsed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_question_that_hangs_is_given_up_at_the_deadline() {
+        let begun = Instant::now();
+        let asked = until_ready("x serves", &[], std::future::pending::<Result<()>>).await;
+        assert_eq!(format!("{:#}", asked.expect_err("no answer")), "x serves within 60 s; the last answer: none");
+        assert_eq!(begun.elapsed(), READY_DEADLINE);
     }
 
     #[tokio::test]

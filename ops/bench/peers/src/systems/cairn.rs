@@ -164,9 +164,12 @@ impl Cluster {
     /// Waits for the server at this place.
     async fn until_it_serves_again(&self, place: usize) -> Result<()> {
         let (client, server, address) = (self.client()?, &self.servers[place], self.addresses[place].as_str());
-        // At a closed port the client would try again by itself, with ever longer pauses.
-        server.until_it_answers(move || TcpStream::connect(address.to_owned())).await?;
-        server.until_it_answers(move || ready_status(client, address)).await
+        let ask = move || async move {
+            // At a closed port the client would try again by itself, with ever longer pauses.
+            TcpStream::connect(address).await?;
+            ready_status(client, address).await
+        };
+        server.until_it_answers(ask).await
     }
 
     /// The places of the servers, from the one that leads the fewest shards to the one that leads the most.
