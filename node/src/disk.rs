@@ -199,7 +199,7 @@ impl DiskWatch {
         let before = self.known();
         let since = |shard| before.read_only.get(&shard).copied().unwrap_or_else(Instant::now);
         let read_only = read_only.map(|shard| (shard, since(shard))).collect();
-        let successors = nearly_full.then(|| members.successors());
+        let successors = nearly_full.then(|| Fitness::of_each(&members.greeted));
         self.tell(DiskState { read_only, others_nearly_full, ..before });
         full.send_replace(successors);
     }
@@ -332,10 +332,6 @@ impl Members {
             }
         }
         self.nearly_full.clone()
-    }
-
-    fn successors(&self) -> Successors {
-        self.greeted.iter().map(|(id, hello)| (*id, hello.fitness())).collect()
     }
 }
 

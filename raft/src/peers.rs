@@ -133,6 +133,14 @@ pub enum Fitness {
     Fit,
 }
 
+impl Fitness {
+    /// That of each node that has answered a [greeting](Peers::greet).
+    #[must_use]
+    pub fn of_each(greeted: &BTreeMap<NodeId, Hello>) -> BTreeMap<NodeId, Self> {
+        greeted.iter().map(|(id, hello)| (*id, hello.fitness())).collect()
+    }
+}
+
 /// Every peer of this node, by address.
 pub struct Peers {
     identity: Identity,

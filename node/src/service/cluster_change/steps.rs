@@ -51,8 +51,7 @@ impl Steps {
     /// Puts first who is best asked to lead. They are greeted once in a change: one that is silent would cost a second for each shard.
     pub(super) async fn rank_successors(&mut self, core: &Core, voters: &mut [NodeId]) {
         if self.fitness.is_none() {
-            let greeted = greet_voters(core).await;
-            self.fitness = Some(greeted.iter().map(|(id, hello)| (*id, hello.fitness())).collect());
+            self.fitness = Some(Fitness::of_each(&greet_voters(core).await));
         }
         self.rank(voters);
     }
