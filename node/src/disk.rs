@@ -228,10 +228,10 @@ impl DiskWatch {
         }
         // Side by side: the writes to all of them wait from the same moment on, and not for long.
         let handed_over = self.groups.all().into_iter().filter(Group::is_leader).map(async |group| {
-            let successor = roomy_successor(&group, self.own, &known.others_nearly_full, successors)?;
-            let roomy = roomy_voters(&group, self.own, &known.others_nearly_full, Duration::MAX).len();
-            let is_due =
-                is_majority(roomy, group.status().members.voters.len()) || !failures.is_left_alone(successor, Instant::now());
+            let roomy = roomy_voters(&group, self.own, &known.others_nearly_full, Duration::MAX);
+            let writes_wait = is_majority(roomy.len(), group.status().members.voters.len());
+            let successor = best_successor(&group, roomy, successors)?;
+            let is_due = writes_wait || !failures.is_left_alone(successor, Instant::now());
             (is_due && is_handed_over_in_vain(&group, successor).await).then_some(successor)
         });
         futures::future::join_all(handed_over).await.into_iter().flatten().collect()
@@ -279,11 +279,10 @@ fn has_roomy_quorum(group: &Group, own: NodeId, nearly_full: &BTreeSet<NodeId>, 
     nearly_full.is_empty() || is_majority(roomy(), group.status().members.voters.len())
 }
 
-/// Who has enough of the log to be handed the shard comes first: one that waits for a checkpoint is fit, for all that it knows.
+/// Of the [`roomy_voters`], who has enough of the log to be handed the shard comes first: one that waits for a checkpoint is fit, for all that it knows.
 /// One that has moved is worth it only where it could take writes: clients may never find it, and reads and deletions are served here.
-fn roomy_successor(group: &Group, own: NodeId, nearly_full: &BTreeSet<NodeId>, successors: &Successors) -> Option<NodeId> {
+fn best_successor(group: &Group, mut voters: BTreeMap<NodeId, Option<u64>>, successors: &Successors) -> Option<NodeId> {
     let fitness = |id: &NodeId| successors.get(id).copied();
-    let mut voters = roomy_voters(group, own, nearly_full, Duration::MAX);
     voters.retain(|id, _| fitness(id) != Some(Fitness::NotServing));
     let (best, _) = voters.iter().max_by_key(|(id, matched)| (group.check_caught_up(**id).is_ok(), fitness(id), **matched))?;
     let takes_writes = is_majority(voters.keys().filter_map(fitness).count(), group.status().members.voters.len());
