@@ -9,6 +9,7 @@
 //! - Afterwards the log holds the last entry applied, or begins behind it.
 //! - The vote is raised to the peer's before its checkpoint is taken.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,12 +53,15 @@ pub(crate) async fn make_good(
     }
     // Also after a crash between the switch to a checkpoint and the cut.
     let Some(applied) = tables.applied() else { return Ok(()) };
-    let broken = |what: &str, error: LogError| StartError::Broken { shard: settings.shard, reason: format!("{what}: {error}") };
     // Else it could be elected in an earlier term than that of its last entry: nothing would be committed, and the log not open again.
-    if raise_vote(log, Ballot::new(applied.term, applied.leader)).await.map_err(|error| broken("raise the vote", error))? {
+    if raise_vote(settings, log, Ballot::new(applied.term, applied.leader)).await? {
         tracing::error!(shard = %settings.shard, %applied, "the log is an older copy than the tables: what came behind them is lost here");
     }
-    follow_tables(log, applied).await.map_err(|error| broken("cut the log", error))
+    follow_tables(log, applied).await.map_err(|error| broken(settings, format_args!("cut the log: {error}")))
+}
+
+fn broken(settings: &GroupSettings, reason: impl Display) -> StartError {
+    StartError::Broken { shard: settings.shard, reason: reason.to_string() }
 }
 
 /// The search for a checkpoint that reaches to where the log is purged.
@@ -123,7 +127,7 @@ impl Fetch<'_> {
             };
             // No other peer can help that.
             if let Some(failure) = &*self.tables.failed().borrow() {
-                return Err(self.broken(failure.to_string()));
+                return Err(broken(settings, failure));
             }
             if status.code() == Code::ResourceExhausted {
                 tracing::warn!(%shard, %address, %status, "a peer has the tables, and this disk has no room for them");
@@ -146,7 +150,7 @@ impl Fetch<'_> {
             Ok(offer) => offer,
             Err(status) => return Ok(Err(status)),
         };
-        raise_vote(self.log, offer.ballot).await.map_err(|error| self.broken(format!("raise the vote: {error}")))?;
+        raise_vote(self.settings, self.log, offer.ballot).await?;
         let begun = Instant::now();
         let taken = offer.take(self.tables).await;
         self.transfers += 1;
@@ -154,10 +158,6 @@ impl Fetch<'_> {
             self.end += begun.elapsed();
         }
         Ok(taken)
-    }
-
-    fn broken(&self, reason: String) -> StartError {
-        StartError::Broken { shard: self.settings.shard, reason }
     }
 
     fn lost(&self, reason: String) -> StartError {
@@ -221,12 +221,12 @@ impl Offer {
 /// Nobody is granted anything by that: a candidate's log is looked at all the same. Nor is it a vote for one that has won, so that a leader
 /// still finds an older copy out.
 /// Says whether the vote was lower.
-async fn raise_vote(log: &ShardLog, Ballot { leader_id, .. }: Ballot) -> Result<bool, LogError> {
+async fn raise_vote(settings: &GroupSettings, log: &ShardLog, Ballot { leader_id, .. }: Ballot) -> Result<bool, StartError> {
     let ballot = Ballot::new(leader_id.term, leader_id.node_id);
     // One that cannot be read is for consensus to find.
     let is_behind = log.state().vote.is_none_or(|vote| decode_ballot(&vote).is_ok_and(|voted| voted < ballot));
     if is_behind {
-        log.save_vote(encode_ballot(&ballot)).await?;
+        log.save_vote(encode_ballot(&ballot)).await.map_err(|error| broken(settings, format_args!("raise the vote: {error}")))?;
     }
     Ok(is_behind)
 }
