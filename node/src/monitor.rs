@@ -28,9 +28,6 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// Between two questions whether a shard has a leader with a quorum and how far it is: while all is well, and while it is not.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL_NOT_READY: Duration = Duration::from_millis(100);
-/// The latter begins with this, and is a quarter of the time since the start until it has grown: a node that has just opened mostly lacks only
-/// a heartbeat, or a few entries.
-const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// How long the answer may take, unless consensus is timed more slowly.
 const PROBE_MAX: Duration = Duration::from_millis(1_000);
 /// A node whose disk hangs is ready for so long: behind a slow flush all may stand still for seconds, and none must be taken out of service.
@@ -122,7 +119,6 @@ impl Monitor {
 async fn probe(shard: Shard, heard: Arc<[Heard]>, index: usize, lag_max: u64, news: Arc<Notify>) {
     let (group, heard) = (&shard.group, &heard[index]);
     let (mut heartbeats, mut reached_at, mut level) = (0, None, Level::within(BEHIND_MIN + group.silent_max()));
-    let opened = Instant::now();
     loop {
         let asked = Instant::now();
         let lacks = group.lag(PROBE_MAX.max(group.silent_max())).await.ok();
@@ -139,8 +135,7 @@ async fn probe(shard: Shard, heard: Arc<[Heard]>, index: usize, lag_max: u64, ne
             news.notify_one();
         }
         let is_well = lacks.is_some_and(|lacks| lacks <= lag_max) && is_reached && is_level;
-        let interval_not_ready = (opened.elapsed() / 4).clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_NOT_READY);
-        tokio::time::sleep(if is_well { PROBE_INTERVAL } else { interval_not_ready }).await;
+        tokio::time::sleep(if is_well { PROBE_INTERVAL } else { PROBE_INTERVAL_NOT_READY }).await;
     }
 }
 

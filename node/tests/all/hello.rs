@@ -448,19 +448,3 @@ async fn a_node_that_reaches_its_leader_and_is_not_reached_is_not_ready() {
     eventually("it says so", async || is_said().then_some(())).await;
     assert_eq!(cluster.leader(0).await, leader);
 }
-
-/// Its leaders have just lost it, and leave it alone for 50 ms: no heartbeat has come when they first answer it.
-#[tokio::test(start_paused = true)]
-async fn a_follower_that_is_started_again_is_ready_soon_after_its_leaders_reach_it() {
-    let network = DuplexNetwork::new();
-    let (one, two) = (start(1, parts(1, network.clone())).await, start(2, parts(2, network.clone())).await);
-    let of_three = parts(3, network.clone());
-    let three = start(3, of_three.clone()).await;
-    eventually("each leads one", async || (one.leads() == [SHARD] && two.leads() == [ShardId(1)]).then_some(())).await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    three.shutdown().await;
-    drop(three);
-    let three = start(3, of_three).await;
-    let ready = tokio::time::timeout(Duration::from_millis(99), three.ready()).await;
-    assert!(ready.is_ok(), "{:?}", three.not_ready());
-}
