@@ -129,7 +129,7 @@ impl Fetch<'_> {
             if let Some(failure) = &*self.tables.failed().borrow() {
                 return Err(broken(settings, failure));
             }
-            if status.code() == Code::ResourceExhausted {
+            if is_no_room(&status) {
                 tracing::warn!(%shard, %address, %status, "a peer has the tables, and this disk has no room for them");
                 no_room = Some(format!("{address} has them, but room must be made on this disk: {}", status.message()));
             } else {
@@ -153,9 +153,12 @@ impl Fetch<'_> {
         raise_vote(self.settings, self.log, offer.ballot).await?;
         let begun = Instant::now();
         let taken = offer.take(self.tables).await;
-        self.transfers += 1;
-        if self.transfers <= TRANSFERS_UNTIMED {
-            self.end += begun.elapsed();
+        // What there is no room for does not begin to travel.
+        if !taken.as_ref().is_err_and(is_no_room) {
+            self.transfers += 1;
+            if self.transfers <= TRANSFERS_UNTIMED {
+                self.end += begun.elapsed();
+            }
         }
         Ok(taken)
     }
@@ -164,6 +167,10 @@ impl Fetch<'_> {
         let applied = self.tables.applied().map(|id| id.index);
         StartError::TablesLost { shard: self.settings.shard, applied, purged: self.purged.index, reason }
     }
+}
+
+fn is_no_room(status: &Status) -> bool {
+    status.code() == Code::ResourceExhausted
 }
 
 /// A checkpoint that a peer has begun to send.

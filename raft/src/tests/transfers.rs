@@ -69,32 +69,44 @@ async fn checkpoints_that_nobody_reads_hold_up_nothing_else_that_comes_from_thei
     asking.peers().hello(&asked.info.peer_address, &[]).await.expect("it answers");
 }
 
-/// The first transfer breaks off after two seconds, by an outage of a tenth of one.
-async fn fetches_again(recovery_deadline: Duration) {
+/// The disk has no room for so long. Twelve seconds later the first transfer breaks off, by an outage of a tenth of one.
+async fn fetches_again(recovery_deadline: Duration, full_for: Duration) {
     let (world, log) = with_tables_to_fetch().await;
     let (asking, slow) = (&world.nodes[0], with_held_tables(&world, 3).await);
     let settings = GroupSettings { recovery_deadline, ..asking.settings.clone() };
     let trouble = async {
-        sleep(2 * SECOND).await;
+        if !full_for.is_zero() {
+            slow.held_tables.hold(false);
+            slow.disk.fill_up_after(0);
+            sleep(full_for).await;
+            slow.disk.fill_up_after(u64::MAX);
+            slow.held_tables.hold(true);
+        }
+        sleep(12 * SECOND).await;
         world.network.hang_up(&asking.info.peer_address);
         slow.held_tables.hold(false);
         // A last round at once would be in vain.
         sleep(SECOND / 10).await;
         world.network.heal();
     };
-    let (fetched, ()) = tokio::join!(make_good(&settings, &log, slow.group().tables(), asking.peers()), trouble);
+    let ((), fetched) = tokio::join!(biased; trouble, make_good(&settings, &log, slow.group().tables(), asking.peers()));
     fetched.expect("it has asked again");
     assert_eq!(slow.events("a").await.len(), 24);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_fetch_that_breaks_off_after_longer_than_peers_are_waited_for_is_tried_again() {
-    fetches_again(SECOND).await;
+    fetches_again(SECOND, Duration::ZERO).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_fetch_that_breaks_off_in_the_last_round_is_tried_again() {
-    fetches_again(Duration::ZERO).await;
+    fetches_again(Duration::ZERO, Duration::ZERO).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn offers_that_there_was_no_room_for_do_not_count_among_the_transfers_that_may_take_their_time() {
+    fetches_again(55 * SECOND, 45 * SECOND).await;
 }
 
 #[tokio::test(start_paused = true)]
