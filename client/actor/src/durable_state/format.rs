@@ -99,7 +99,7 @@ impl<S: 'static> EventFormat<Change<S>> for StateFormat<S> {
 }
 
 /// The changes of durable states among the events of a [query](crate::query::ReadJournal), by tag or by slices, current or not. The
-/// sequence number of each is its revision; other events are left out. Ends after its first error.
+/// sequence number of each is its revision; other events are left out, with their offsets, as by [`typed`]. Ends after its first error.
 ///
 /// Of each state the newest change comes, and earlier ones may, in their order. A state that changes while a current query is read may be
 /// missing from it: it comes after the last offset.

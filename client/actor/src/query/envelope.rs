@@ -66,6 +66,9 @@ impl Envelope<StoredEvent> {
 
 /// The events of a query as an actor's format reads them. A stored event that stands for none is left out; the events of one that
 /// stands for several share its offset, and are given together.
+///
+/// What is left out takes its offset with it: who asks again after the last one that came is sent those behind it again. Where they are
+/// many, ask by tag or entity type, or note the offsets of `envelopes` too, and keep the last one once a current query has ended well.
 pub fn typed<E: Send + 'static>(
     envelopes: impl Stream<Item = Result<Envelope<StoredEvent>, Error>> + Send + 'static,
     format: Arc<dyn EventFormat<E>>,
