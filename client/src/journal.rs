@@ -251,7 +251,7 @@ impl Journal {
     /// held to the last 16 writers.
     ///
     /// Its writes go one at a time until one is stored as the journal's last: then the number that it goes on from has proved right, and many may
-    /// be in flight. Without a name they always do: another such writer may come between any two.
+    /// be in flight. Without a name they always do: another such writer may come between any two. The wait for its turn counts towards a write's deadline.
     #[must_use]
     pub fn writer(&self, writer: WriterId, epoch: Option<WriterEpoch>, highest: SequenceNumber) -> JournalWriter {
         let knowledge = if writer.is_empty() { Knowledge::Unfenced } else { Knowledge::Assumed };

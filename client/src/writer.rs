@@ -391,8 +391,11 @@ impl Core {
             let Some((failed, deadline)) = self.step() else { return };
             if let Some(failed) = failed {
                 let delay = self.retry_delay(&failed);
-                // Beyond the deadline only the outcome is left to be handed out.
                 tokio::time::sleep_until((Instant::now() + delay).min(deadline)).await;
+                if Instant::now() >= deadline {
+                    // Only the outcome is left to be handed out: another try would put in doubt what is certain.
+                    continue;
+                }
             }
             match self.journal.client().router().locate(&self.target, deadline).await {
                 Err(failed) => self.lock().window.not_tried(failed),

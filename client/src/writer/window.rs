@@ -108,6 +108,11 @@ impl Entry {
     fn is_certainly_not_applied(&self) -> bool {
         !self.is_sent && !self.may_be_applied && !self.is_stored
     }
+
+    /// Whether a try would come after its deadline, and put in doubt what is certain.
+    fn is_overdue(&self, now: Instant) -> bool {
+        now >= self.deadline && self.is_certainly_not_applied()
+    }
 }
 
 /// Why a try of a write brought no outcome.
@@ -276,7 +281,7 @@ impl Window {
                 self.refuse(&error, outcomes);
                 Step::Rest
             }
-            Some(Problem::Passing(failed)) if now >= deadline || (now >= front.deadline && front.is_certainly_not_applied()) => {
+            Some(Problem::Passing(failed)) if now >= deadline || front.is_overdue(now) => {
                 let message = failed.message().to_owned();
                 self.give_up_from(0, &message, outcomes);
                 Step::Rest
@@ -287,6 +292,10 @@ impl Window {
                     self.ended.get_or_insert_with(|| Error::Unknown { message: failed.message().to_owned() });
                 }
                 Step::Resend(Some(failed.clone()))
+            }
+            None if front.is_overdue(now) => {
+                self.give_up_from(0, "its turn has not come before the deadline", outcomes);
+                Step::Rest
             }
             None => Step::Resend(None),
         }
@@ -346,9 +355,9 @@ impl Window {
         SequenceNumber(self.next.0 - 1)
     }
 
-    /// The furthest deadline.
+    /// Until when it is worth sending again: the furthest deadline, but that of the first write while it is certainly not applied.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.entries.back().map(|entry| entry.deadline)
+        self.entries.front().filter(|front| front.is_certainly_not_applied()).or(self.entries.back()).map(|entry| entry.deadline)
     }
 
     /// The first write is refused for good, and with it all that expect it.

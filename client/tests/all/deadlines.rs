@@ -1,6 +1,8 @@
 //! Calls whose outcome is not known at their deadline, or that could not be made until then. Time stands still unless everybody waits.
 
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_api::v1::Failure;
@@ -11,7 +13,7 @@ use cairn_client::{
 };
 use tokio::io::AsyncWriteExt;
 
-use crate::common::{events, fault_writes, payloads};
+use crate::common::{events, fault_writes, payloads, slow_connector};
 
 #[tokio::test(start_paused = true)]
 async fn every_command_tells_unknown_from_unavailable_at_its_deadline() {
@@ -52,6 +54,41 @@ async fn every_command_tells_unknown_from_unavailable_at_its_deadline() {
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_was_refused_until_its_deadline_is_not_sent_once_more_then() {
+    let (cluster, deadline) = (MemoryCairn::new(), Duration::from_millis(500));
+    let mut writer = cluster.builder().deadline(deadline).build().unwrap().journal("account").unwrap().claim().await.unwrap();
+    let overloaded = Fault::Refuse(Box::new(Failure::overloaded("test", deadline * 3 / 5)));
+    let sent = fault_writes(&cluster, move |_| overloaded.clone());
+    let submitted = writer.submit("refused").await.unwrap();
+    tokio::time::sleep(deadline / 2).await;
+    let behind = writer.submit("with a later deadline").await.unwrap();
+    // Who waits for it would race with its next try.
+    tokio::time::sleep(2 * deadline).await;
+    assert_eq!(sent.load(Ordering::Relaxed), 3, "the first one alone, and both after one pause");
+    cluster.inject(|_| Fault::None);
+    assert!(matches!((submitted.await, behind.await), (Err(Error::Unavailable { .. }), Err(Error::Unavailable { .. }))));
+    assert_eq!(writer.append("next").await.unwrap().first, SequenceNumber(1));
+}
+
+/// Those of a writer without a name go one at a time.
+#[tokio::test(start_paused = true)]
+async fn a_write_whose_turn_comes_after_its_deadline_does_not_leave() {
+    let cluster = MemoryCairn::new();
+    // Two writes a second.
+    let builder = cluster.builder().connector(slow_connector(&cluster, 1_024, Arc::default()));
+    let journal = builder.deadline(Duration::from_secs(2)).connect().await.unwrap().journal("account").unwrap();
+    let mut writer = journal.writer(WriterId::default(), None, SequenceNumber(0));
+    let mut submitted = Vec::new();
+    for _ in 0..20 {
+        submitted.push(writer.submit(vec![7; 64 * 1024]).await.unwrap());
+    }
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    let stored = journal.highest().await.unwrap().highest.0;
+    assert!((1..=5).contains(&stored), "{stored} are stored");
+    assert!(matches!(submitted.pop().unwrap().await, Err(Error::Unavailable { .. })));
 }
 
 #[tokio::test(start_paused = true)]
