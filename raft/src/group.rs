@@ -473,7 +473,8 @@ impl Group {
     }
 
     /// The voter that has most of the log, among those heard of within a lease. Before that counts, in this order, whether it serves its
-    /// clients, has enough of the log to be handed the shard, and how fit it is to lead.
+    /// clients, has enough of the log to be handed the shard, and how fit it is to lead. While the disk here hangs the first does not count:
+    /// one that is far behind waits for this disk.
     async fn best_successor(&self) -> Option<Successor> {
         let (status, lease) = (self.status(), self.inner.settings.timing.election_max);
         let heard: Vec<_> = self.living_voters(&status).filter(|(node, _)| self.votes_on(node.node_id)).collect();
@@ -482,7 +483,8 @@ impl Group {
         let greeted: BTreeMap<_, _> = join_all(questions).await.into_iter().flatten().flatten().collect();
         let fitness = |node: &NodeInfo| greeted.get(&node.node_id).map_or(Fitness::NotServing, Hello::fitness);
         let serves = |node: &NodeInfo| fitness(node) != Fitness::NotServing;
-        let rank = |node: &NodeInfo| (serves(node), self.check_caught_up(node.node_id).is_ok(), fitness(node));
+        let is_hung = self.is_disk_hung();
+        let rank = |node: &NodeInfo| (is_hung || serves(node), self.check_caught_up(node.node_id).is_ok(), fitness(node));
         let (best, _) = heard.into_iter().max_by_key(|(node, follower)| (rank(node), follower.matched))?;
         Some(Successor { node_id: best.node_id, serves: serves(best) })
     }

@@ -11,6 +11,8 @@ pub const PEER_FRAME_BYTES: u32 = 64 * 1024;
 pub(crate) const APPEND_BYTES_TARGET: usize = 1024 * 1024;
 /// Most entries in one replication message.
 pub(crate) const APPEND_ENTRIES_MAX: u64 = 512;
+/// A member that lacks at most so many entries has caught up.
+pub(crate) const CAUGHT_UP_ENTRIES: u64 = 1_000;
 /// Most streams that a peer may open at once on one connection: an append stream for each shard, and some to spare.
 pub const PEER_STREAMS_MAX: u32 = 512;
 /// Largest header list of a peer's call, in bytes.

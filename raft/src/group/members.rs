@@ -22,7 +22,7 @@ use super::handed_over::step_down_unless_succeeded;
 use super::{Group, unless_own};
 use crate::error::MembersError;
 use crate::identity::NodeInfo;
-use crate::limits::MEMBERS_CHANGE_MAX;
+use crate::limits::{CAUGHT_UP_ENTRIES, MEMBERS_CHANGE_MAX};
 use crate::peers::NOT_NOW;
 use crate::proto;
 use crate::proto::change_members_request::Change as WireChange;
@@ -30,8 +30,6 @@ use crate::status::{self, GroupMembers, GroupStatus, Replication, Role, is_major
 use crate::type_config::{Ballot, RaftLogId, Types};
 use crate::wire::{put_node, take_node};
 
-/// A learner that lacks at most so many entries has caught up.
-const CAUGHT_UP_ENTRIES: u64 = 1_000;
 /// What a node answers that does not lead: a code that no transport makes up.
 const NOT_LEADER: Code = Code::NotFound;
 type WriteError = RaftError<Types, ClientWriteError<Types>>;

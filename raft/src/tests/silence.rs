@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use super::network::Network;
 use super::world::{Node, World, assert_stored, write};
+use crate::limits::CAUGHT_UP_ENTRIES;
 use crate::{Group, MembersError, Timing};
 
 /// A cluster of one on the test's own runtime, whose clock jumps when all wait.
@@ -140,14 +141,24 @@ async fn start_anew(world: &mut World, indexes: &[usize]) {
     }
 }
 
-/// As it does after a restart: then what a follower lacks is in no memory.
 #[tokio::test]
 async fn a_leader_whose_disk_hangs_hands_over_also_while_a_follower_lacks_what_is_on_it() {
+    hands_over_beside_a_follower_that_lacks(20, true).await;
+}
+
+/// The other one would be waited for, and waits for this disk.
+#[tokio::test]
+async fn a_leader_whose_disk_hangs_hands_over_to_one_that_serves_no_clients_if_the_other_is_far_behind() {
+    hands_over_beside_a_follower_that_lacks(CAUGHT_UP_ENTRIES + 100, false).await;
+}
+
+/// The leader's disk hangs after a restart: then what a follower lacks is in no memory. The third node has it all, and serves or not.
+async fn hands_over_beside_a_follower_that_lacks(entries: u64, third_serves: bool) {
     let mut world = World::born_calm(3).await;
     let behind = (world.leader().await + 1) % 3;
     world.nodes[behind].kill();
     let others = [(behind + 1) % 3, (behind + 2) % 3];
-    for number in 1..=20 {
+    for number in 1..=entries {
         world.write("a", number).await;
     }
     for index in others {
@@ -155,17 +166,18 @@ async fn a_leader_whose_disk_hangs_hands_over_also_while_a_follower_lacks_what_i
     }
     start_anew(&mut world, &others).await;
     let old = world.leader().await;
-    world.converge_on(&others, "a", &(1..=20).collect::<Vec<_>>()).await;
+    world.converge_on(&others, "a", &(1..=entries).collect::<Vec<_>>()).await;
+    world.nodes[3 - old - behind].groups().set_serves(third_serves);
     world.nodes[old].hold_reads(true);
     world.nodes[old].hold_syncs(true);
     world.nodes[behind].start_here(&world.network).await;
-    let _uncertain = world.nodes[old].group().propose_start(write("a", 21));
+    let _uncertain = world.nodes[old].group().propose_start(write("a", entries + 1));
     let rest: Vec<usize> = (0..3).filter(|index| *index != old).collect();
     super::world::until("another one leads", || rest.iter().find(|index| world.nodes[**index].group().is_leader())).await;
-    world.write_among(&rest, "a", 21, "a/21".into()).await;
+    world.write_among(&rest, "a", entries + 1, format!("a/{}", entries + 1).into()).await;
     world.nodes[old].hold_reads(false);
     world.nodes[old].hold_syncs(false);
-    world.converge("a", &(1..=21).collect::<Vec<_>>()).await;
+    world.converge("a", &(1..=entries + 1).collect::<Vec<_>>()).await;
 }
 
 #[tokio::test]
