@@ -1,5 +1,5 @@
-//! The disk watch: a node whose disk is nearly full hands leadership over, and takes no writes while a quorum of roomy nodes is
-//! missing. It clears by itself.
+//! The disk watch: a node whose disk is nearly full hands leadership over where most disks have room, and takes no writes while a quorum of
+//! roomy nodes is missing. It clears by itself.
 //!
 //! What is left below the mark is reserved: deletions, claims and checkpoints go on, so that there is a way out.
 //!
@@ -219,15 +219,19 @@ impl DiskWatch {
 
     /// Leads nothing here that somebody fit for it could lead; gives who has not taken over, and has cost a shard its leader for nothing.
     ///
-    /// Where writes wait for it, it is tried at each look. Where too few of those that answer have room anyway, who has failed is left alone for
-    /// longer and longer: deletions are the way out, and need a leader.
+    /// Where writes wait for it, it is tried at each look. Deletions are the way out else, and need a leader: where too few disks have room it
+    /// stays, and where too few of those answer here, which the successor may yet reach, who has failed is left alone for longer and longer.
     async fn hand_over(&self, successors: &Successors, failures: &FailedHandOvers) -> Vec<NodeId> {
         let known = self.known();
         if !known.nearly_full {
             return Vec::new();
         }
+        // One that is silent here may have room by now.
+        let mut certain = known.clone();
+        certain.others_nearly_full.retain(|id| successors.contains_key(id));
+        let led = self.groups.all().into_iter().filter(|group| group.is_leader() && certain.has_room_on_most(group, self.own));
         // Side by side: the writes to all of them wait from the same moment on, and not for long.
-        let handed_over = self.groups.all().into_iter().filter(Group::is_leader).map(async |group| {
+        let handed_over = led.map(async |group| {
             let roomy = roomy_voters(&group, self.own, &known.others_nearly_full, Duration::MAX);
             let writes_wait = is_majority(roomy.len(), group.status().members.voters.len());
             let successor = best_successor(&group, roomy, successors)?;

@@ -317,14 +317,38 @@ async fn a_leader_learns_of_full_disks_where_nodes_do_not_reach_each_other_as_cl
     wait_until_read_only(&network).await;
 }
 
-/// No leader could take writes. Deletions are the way out, and each try ends a term.
+/// No leader could take writes. Deletions are the way out, and another one may be worse at them, as behind slow links.
 #[tokio::test(start_paused = true)]
-async fn the_only_node_with_room_is_asked_more_and_more_seldom_while_it_does_not_take_over() {
+async fn a_full_disk_is_not_left_for_the_only_one_with_room_but_as_soon_as_there_are_two() {
     let network = DuplexNetwork::new();
     let ((one, of_one), (_two, of_two)) = (start_on_a_disk(1, network.clone()).await, start_on_a_disk(2, network.clone()).await);
+    let _three = start(3, parts(3, network.clone())).await;
+    eventually("node 1 leads", async || (one.leads() == [SHARD]).then_some(())).await;
+    of_two.limit_growth(Some(100 << 20));
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let term = || one.status()[0].term;
+    let at_first = term();
+    of_one.limit_growth(Some(100 << 20));
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!((one.leads(), term()), (vec![SHARD], at_first));
+    of_two.limit_growth(None);
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(one.leads(), []);
+}
+
+/// The silent one was full, and may have room by now. As far as the leader knows no other could take writes, and each try ends a term.
+#[tokio::test(start_paused = true)]
+async fn the_only_node_that_answers_is_asked_more_and_more_seldom_while_it_does_not_take_over() {
+    let network = DuplexNetwork::new();
+    let ((one, of_one), (two, of_two)) = (start_on_a_disk(1, network.clone()).await, start_on_a_disk(2, network.clone()).await);
     let _three = start(3, parts(3, Firewall { network: network.clone(), closed: vec![peer_address(1), peer_address(2)] })).await;
     eventually("node 1 leads", async || one.leads().contains(&SHARD).then_some(())).await;
-    [of_one, of_two].iter().for_each(|disk| disk.limit_growth(Some(100 << 20)));
+    of_two.limit_growth(Some(100 << 20));
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    two.shutdown().await;
+    drop(two);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    of_one.limit_growth(Some(100 << 20));
     let terms = || one.status().iter().map(|status| status.term).sum::<u64>();
     let at_first = terms();
     tokio::time::sleep(Duration::from_secs(30)).await;

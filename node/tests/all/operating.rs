@@ -413,13 +413,11 @@ async fn a_roomy_node_that_comes_to_lead_beside_two_full_ones_takes_no_write_bef
     }
     // Until each has heard of the others.
     tokio::time::sleep(interval * 2).await;
-    set_room(&cluster, cluster.follower(0).await, ROOMY);
-    let old = cluster.leader(0).await;
-    eventually("the roomy one leads", async || {
-        assert_eq!(write_until_read_only(&cluster, 0).await, 0);
-        (cluster.leader(0).await != old).then_some(())
-    })
-    .await;
+    let roomy = cluster.follower(0).await;
+    set_room(&cluster, roomy, ROOMY);
+    eventually("it has looked again", async || (!cluster.status(roomy).await.read_only).then_some(())).await;
+    let to_it = v1::TransferLeaderRequest { shard: Some(0), node_id: roomy };
+    eventually("it leads", async || cluster.admin(roomy).transfer_leader(to_it).await.ok()).await;
     assert_eq!(write_until_read_only(&cluster, 0).await, 0);
 }
 
