@@ -6,10 +6,12 @@
 use std::fs::{File, Metadata, Permissions};
 use std::io::{self, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
+use rustix::io::Errno;
 use tempfile::NamedTempFile;
 
 use crate::exit::Stop;
@@ -20,6 +22,15 @@ const PERMISSIONS: u32 = 0o666;
 const OWNER: u32 = 0o600;
 /// And that of those who are not in its group.
 const OTHERS: u32 = 0o006;
+/// The extended attribute in which Linux keeps a file's access control list (`acl(5)`).
+const ACCESS_LIST: &str = "system.posix_acl_access";
+/// Of any such attribute.
+const ACCESS_LIST_BYTES_MAX: usize = 64 * 1024;
+/// What is said of a file that has none.
+#[cfg(target_os = "linux")]
+const NO_ATTRIBUTE: Errno = Errno::NODATA;
+#[cfg(not(target_os = "linux"))]
+const NO_ATTRIBUTE: Errno = Errno::NOATTR;
 /// As many as Linux follows.
 const LINKS_MAX: usize = 40;
 
@@ -67,7 +78,7 @@ impl Destination {
             io::Error::other(format!("it is made beside its place, in a folder that must be writable: {error}"))
         })?;
         if let Some(found) = &found {
-            let_the_same_ones_read(beside.as_file(), found);
+            let_the_same_ones_read(beside.as_file(), &path, found);
         }
         Ok(Self { path, out: Out::Beside(beside) })
     }
@@ -96,11 +107,21 @@ impl Destination {
 
 /// Gives a file the group and the permissions of the one that it replaces. Another group gets no more than anybody; without permissions of our
 /// choice it stays its owner's alone.
-fn let_the_same_ones_read(file: &File, replaced: &Metadata) {
-    let mode = replaced.mode() & PERMISSIONS;
-    let is_same_group = std::os::unix::fs::fchown(file, None, Some(replaced.gid())).is_ok();
-    let allowed = if is_same_group { PERMISSIONS } else { OWNER | (mode & OTHERS) << 3 | OTHERS };
-    drop(file.set_permissions(Permissions::from_mode(mode & allowed)));
+fn let_the_same_ones_read(file: &File, path: &Path, replaced: &Metadata) {
+    let is_same_group = fchown(file, None, Some(replaced.gid())).is_ok();
+    let mut list = vec![0; ACCESS_LIST_BYTES_MAX];
+    match getxattr(path, ACCESS_LIST, &mut list[..]) {
+        // The group's part of the mode is then what those in the list get at most, and not what the group may.
+        Ok(bytes) if is_same_group => fsetxattr(file, ACCESS_LIST, &list[..bytes], XattrFlags::empty()).unwrap_or_default(),
+        Err(NO_ATTRIBUTE | Errno::NOTSUP) => {
+            // The folder may have given it one.
+            let _ = fremovexattr(file, ACCESS_LIST);
+            let mode = replaced.mode() & PERMISSIONS;
+            let allowed = if is_same_group { PERMISSIONS } else { OWNER | (mode & OTHERS) << 3 | OTHERS };
+            drop(file.set_permissions(Permissions::from_mode(mode & allowed)));
+        }
+        Ok(_) | Err(_) => {}
+    }
 }
 
 /// A mount point, as a file that is handed into a container is, cannot be replaced: it is written over.
@@ -194,6 +215,27 @@ mod tests {
         let before = readers();
         write_whole(file.path(), b"after");
         assert_eq!(readers(), before);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn it_has_the_access_list_of_the_one_before_and_none_of_its_folder() {
+        // Version 2; then tag, rights and id for the owner, one other user who reads, the group, the mask, and anybody.
+        let entries = [(0x01, 6, u32::MAX), (0x02, 4, 5_001), (0x04, 0, u32::MAX), (0x10, 4, u32::MAX), (0x20, 0, u32::MAX)];
+        let words = entries.into_iter().flat_map(|(tag, rights, id)| [rights << 16 | tag, id]);
+        let list: Vec<u8> = std::iter::once(2).chain(words).flat_map(u32::to_le_bytes).collect();
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let files = ["listed", "plain"].map(|name| dir.path().join(name));
+        files.iter().for_each(|file| write_whole(file, b"before"));
+        let set = |path: &Path, name| rustix::fs::setxattr(path, name, &list, XattrFlags::empty());
+        // Where the file system has no such lists there is none before, and none after.
+        let is_set = set(&files[0], ACCESS_LIST).and(set(dir.path(), "system.posix_acl_default")).is_ok();
+        let lists = files.map(|file| {
+            write_whole(&file, b"after");
+            let mut found = [0; 256];
+            getxattr(&file, ACCESS_LIST, &mut found[..]).ok().map(|bytes| found[..bytes].to_vec())
+        });
+        assert_eq!(lists, [is_set.then_some(list), None]);
     }
 
     fn write_whole(path: &Path, bytes: &[u8]) {
