@@ -65,6 +65,9 @@ impl Destination {
     }
 
     fn beside_or_direct(path: &Path) -> io::Result<Self> {
+        if [&b"/"[..], b"/."].iter().any(|end| path.as_os_str().as_encoded_bytes().ends_with(end)) {
+            return Err(io::Error::other("that is the name of a folder"));
+        }
         let found = std::fs::metadata(path).ok();
         let (dir, path) = end_of_links(path)?;
         if holds_descriptors(&dir) || found.as_ref().is_some_and(|found| !found.is_file()) {
@@ -253,6 +256,12 @@ mod tests {
         let opened = File::options().append(true).open(&file).expect("it is where the link leads");
         write_whole(Path::new(&format!("/dev/fd/{}", opened.as_raw_fd())), b", second");
         assert_eq!(std::fs::read(&link).expect("it is there"), b"first, second");
+    }
+
+    #[test]
+    fn the_name_of_a_folder_that_is_not_there_is_refused_before_anything_is_written() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        assert!(["missing/", "missing/."].iter().all(|name| Destination::open(&dir.path().join(name)).is_err()));
     }
 
     #[test]
