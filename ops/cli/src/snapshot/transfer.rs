@@ -18,7 +18,7 @@ use cairn_machine::{Criteria, Event, PersistenceId, SequenceNumber, WriteOutcome
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncBufRead;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use crate::connect::connect_to_send;
 use crate::destination::Destination;
@@ -43,7 +43,8 @@ pub(super) const FORMAT: &str = r#"A line is one snapshot, a JSON object:
   metadata          a second payload [default: none]
 
 A journal whose events are all deleted has a line with its highest number. The import stores one event under that number and deletes
-it for good, unless the journal has had events there:
+it for good, unless the journal has had events there. Where a signal or an outage ends the import in between, that
+empty event stays until it is run again:
 
 {"persistence_id":"b|1","deleted_to":100}"#;
 
@@ -171,7 +172,8 @@ async fn import(input: impl AsyncBufRead + Unpin, cairn: &Cairn) -> anyhow::Resu
         let permit = room.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX).min(SAVED_AT_ONCE_BYTES_MAX)).await;
         Ok(Some(((line, persistence_id, told, permit.expect("it is never closed")), lines)))
     });
-    let stored = admitted.map(|admitted| async move {
+    let failed = Notify::new();
+    let stored = admitted.take_until(failed.notified()).map(|admitted| async move {
         let (line, persistence_id, told, _permit) = admitted?;
         let is_snapshot = matches!(told, Told::Snapshot(_));
         let stored = match told {
@@ -184,7 +186,12 @@ async fn import(input: impl AsyncBufRead + Unpin, cairn: &Cairn) -> anyhow::Resu
         *if is_snapshot { &mut counts.snapshots } else { &mut counts.emptied_journals } += 1;
         std::future::ready(Ok(counts))
     };
-    stored.buffered(SAVES_IN_FLIGHT_MAX).try_fold(Counts::default(), count).await
+    let mut stored = std::pin::pin!(stored.buffered(SAVES_IN_FLIGHT_MAX).fuse());
+    let counts = stored.by_ref().try_fold(Counts::default(), count).await;
+    // What is under way behind a failure comes to its end: an emptied journal has an event in between.
+    failed.notify_one();
+    stored.count().await;
+    counts
 }
 
 /// Brings a journal that has never had an event to a highest number. Any other refuses the write, and stays as it is.
@@ -220,7 +227,8 @@ fn parse(line: &[u8]) -> Result<(PersistenceId, Told), LineError> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_client::memory::MemoryCairn;
+    use cairn_client::memory::{Fault, MemoryCairn};
+    use cairn_client::v1::{Failure, Reason};
     use cairn_machine::Payload;
 
     use super::*;
@@ -300,6 +308,25 @@ mod tests {
         assert_eq!(exit_of(&error), Exit::Input);
         assert!(error.to_string().starts_with("line 3: missing field `timestamp`"), "{error}");
         assert_eq!(exported(&cairn, "").await, format!("{}\n", example()).as_bytes());
+    }
+
+    #[tokio::test]
+    async fn an_import_that_fails_at_a_line_leaves_no_event_of_those_behind_it() {
+        let cluster = MemoryCairn::new();
+        // By the cluster: then the writes of those behind it are stored already.
+        let refusal = Fault::Refuse(Box::new(Failure::new(Reason::ReadOnly, "test")));
+        cluster.inject(move |command| if command.persistence_id().as_str() == "200" { refusal.clone() } else { Fault::None });
+        let line = |number| format!("{{\"persistence_id\":\"{number}\",\"deleted_to\":{number}}}\n");
+        let (cairn, lines) = (cluster.client(), [200].into_iter().chain(1..200).map(line).collect::<String>());
+        let error = import(lines.as_bytes(), &cairn).await.expect_err("the first one is refused");
+        assert!(error.to_string().starts_with("store line 1,"), "{error}");
+        let mut highest = Vec::new();
+        for number in 1..200 {
+            let known = cairn.journal(number.to_string()).expect("a good id").highest().await.expect("is read");
+            assert_eq!(known.removed_to, known.highest);
+            highest.push(known.highest.0);
+        }
+        assert_eq!((highest[0], highest[198]), (1, 0), "what was under way is done, and no more");
     }
 
     #[test]
