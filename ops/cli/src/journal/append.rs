@@ -46,7 +46,7 @@ pub struct AppendArguments {
     /// A tag. Can be repeated.
     #[arg(long = "tag", value_name = "TAG")]
     tags: Vec<String>,
-    /// Store all events or none.
+    /// Store all events or none. Without it another writer may come between two of them, and those behind it are not stored.
     #[arg(long)]
     atomic: bool,
     /// Store only if the journal's highest number is this.
