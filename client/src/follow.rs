@@ -178,8 +178,8 @@ impl InShard for Beginning {
     }
 }
 
-/// The events of a shard, or the journals that begin there, in commit order, without gap or duplicate; goes on by itself as [`Follow`]
-/// does, and as that hands out no beginning of an atomic write without its end.
+/// The events of a shard, or the journals that begin there, in commit order, each once; events that are deleted before they are read are passed
+/// over without an error. It goes on by itself as [`Follow`] does, and as that hands out no beginning of an atomic write without its end.
 #[derive(derive_more::Debug)]
 #[debug("FollowShard {{ .. }}")]
 pub struct FollowShard<T: InShard = ShardEvent> {

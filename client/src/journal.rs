@@ -140,7 +140,11 @@ impl Journal {
         self.read_highest(self.read_target(), request, self.deadline()).await
     }
 
-    /// Makes the caller the journal's writer, under a new random name: everybody before is fenced for ever.
+    /// Makes the caller the journal's writer, under a new random name: everybody who has claimed before is fenced for ever. One
+    /// [without an epoch](Self::writer) can still take it over.
+    ///
+    /// It goes on behind the highest number, and looks at no snapshot: where one may stand above that, [recover](Self::recover), or recoveries
+    /// from it leave the new events out.
     ///
     /// # Errors
     /// [`Error::EpochMoved`] if others claim it again and again at the same time; [`Error::Unknown`] or [`Error::Forgotten`], after
@@ -247,8 +251,8 @@ impl Journal {
         self.client.router().random_uuid().into()
     }
 
-    /// A writer without a claim: for those who keep writer, epoch and highest number themselves. Without an epoch the writer is
-    /// held to the last 16 writers.
+    /// A writer without a claim: for those who keep writer, epoch and highest number themselves. Without an epoch it is fenced
+    /// only if its name is among the last 16 that were superseded; else its first stored write takes the journal over, and fences whoever had it.
     ///
     /// Its writes go one at a time until one is stored as the journal's last: then the number that it goes on from has proved right, and many may
     /// be in flight. Without a name they always do: another such writer may come between any two. The wait for its turn counts towards a write's deadline.

@@ -20,8 +20,8 @@ use crate::router::Target;
 
 /// The events of a journal in order: a stream that goes on by itself after a broken connection.
 ///
-/// A gap between numbers is one that the writer left. Events that are deleted are left out, unless asked for; if the connection breaks
-/// and the next events are deleted meanwhile, the replay ends with [`Error::Gone`], as it is of no one state any more. What is written
+/// A gap between numbers is one that the writer left. Events that are deleted are left out, unless asked for; if the next events are
+/// deleted permanently, or in any way while the connection is broken, the replay ends with [`Error::Gone`], as it is of no one state any more. What is written
 /// after it began is not part of it.
 ///
 /// The payloads of events that came in one message share its memory, here as in follows: who keeps a few of many for long keeps them

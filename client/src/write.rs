@@ -89,7 +89,8 @@ pub struct Appended {
 pub struct Write {
     /// The journal.
     pub persistence_id: PersistenceId,
-    /// Who writes. The same writer sending the same events again gets the first answer.
+    /// Who writes. The same writer sending the same events again gets the first answer, or [`Refusal::Forgotten`] where they were
+    /// deleted permanently meanwhile.
     pub writer: WriterId,
     /// The epoch of the writer's claim, if it has one.
     pub epoch: Option<WriterEpoch>,

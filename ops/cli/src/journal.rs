@@ -58,7 +58,8 @@ pub enum JournalCommand {
     /// Store events from JSON lines, atomic writes kept whole. Running it again stores nothing twice.
     ///
     /// An event that is new takes its journal over, as any new writer's does: an actor that runs there is refused at its next write, and
-    /// finds what was imported when it starts again. If it has written an event at one of the numbers before, the import stops there.
+    /// finds what was imported when it starts again. If it has written an event at one of the numbers before, the import stops there;
+    /// behind events with lower numbers it goes on, and names the journal.
     ///
     /// No deletion is taken back: what was stored before counts as stored, also if it has been deleted since. Where that was permanent, and
     /// it cannot be told any more what was there, the journal is left as it is; the others are imported, and the exit code is 4.
@@ -71,6 +72,8 @@ pub enum JournalCommand {
         in_flight: u16,
     },
     /// Write events as JSON lines, which `import --help` explains. No backup by itself: snapshots, and journals whose events are all deleted, are for `snapshot export`.
+    ///
+    /// Neither has deleted events, also not those that `read --deleted` shows, nor the times, writers and positions of events.
     Export {
         /// The file; `-` is standard output.
         #[arg(default_value = "-")]
