@@ -76,6 +76,9 @@ pub(crate) type IsDeposed = Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sy
 pub(crate) trait Hears: Send + Sync {
     /// The answer to the request with this ticket. Must not block.
     fn hear(self: Arc<Self>, ticket: u64, answer: Answer);
+
+    /// Whether it has given up all of them.
+    fn is_gone(&self) -> bool;
 }
 
 /// Who waits for an answer.
@@ -89,7 +92,7 @@ impl Waiter {
     pub(crate) fn is_gone(&self) -> bool {
         match self {
             Self::Once(sender) => sender.is_closed(),
-            Self::Ticket(..) => false,
+            Self::Ticket(hears, _) => hears.is_gone(),
         }
     }
 
@@ -499,6 +502,10 @@ mod tests {
     impl Hears for Heard {
         fn hear(self: Arc<Self>, _: u64, _: Answer) {
             self.0.fetch_add(1, Ordering::Relaxed);
+        }
+
+        fn is_gone(&self) -> bool {
+            false
         }
     }
 

@@ -4,6 +4,7 @@ mod window;
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -58,6 +59,8 @@ struct Core {
     floor: SequenceNumber,
     target: Target,
     state: Mutex<State>,
+    /// Whether its window was given up. Beside the state, as the pipeline asks for each write that is to leave.
+    is_abandoned: AtomicBool,
 }
 
 struct State {
@@ -80,7 +83,7 @@ impl JournalWriter {
         let window = Window::new(SequenceNumber(floor.0 + 1), knowledge);
         let state = Mutex::new(State { window, route: None, recovering: None, runtime: None, retry: None });
         let resuming = journal.new_writer_id();
-        let core = Arc::new(Core { journal, highest, floor, target, state });
+        let core = Arc::new(Core { journal, highest, floor, target, state, is_abandoned: AtomicBool::new(false) });
         Self { core, resuming, timer: LazyTimer::default() }
     }
 
@@ -205,6 +208,7 @@ impl JournalWriter {
         }
         let mut outcomes = Vec::new();
         self.core.lock().window.abandon(&mut outcomes);
+        self.core.is_abandoned.store(true, Ordering::Relaxed);
         hand_out(outcomes);
         let Core { journal, highest, floor, .. } = &*self.core;
         // Only a snapshot keeps numbers from being used: the highest number that it was made with may have been assumed, and wrong.
@@ -491,6 +495,10 @@ impl Hears for Core {
             outcome
         };
         hand_out(outcome);
+    }
+
+    fn is_gone(&self) -> bool {
+        self.is_abandoned.load(Ordering::Relaxed)
     }
 }
 

@@ -47,6 +47,22 @@ async fn snapshots_that_together_take_longer_than_a_try_are_sent_once() {
     assert!(sent < 32 * BYTES + BYTES / 4, "{sent} bytes");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_writer_that_resumes_does_not_wait_behind_the_writes_that_it_has_given_up() {
+    let (cluster, sent) = (MemoryCairn::new(), Arc::default());
+    // It would carry them in sixteen seconds.
+    let builder = cluster.builder().connector(slow_connector(&cluster, 16 * 1024, Arc::clone(&sent)));
+    let mut writer = builder.deadline(Duration::from_secs(2)).build().unwrap().journal("a").unwrap().claim().await.unwrap();
+    let mut last = None;
+    for _ in 0..128 {
+        last = Some(writer.submit(vec![7; 256 * 1024]).await.unwrap());
+    }
+    assert!(matches!(last.unwrap().await, Err(Error::Unknown { .. })));
+    writer.resume().await.unwrap();
+    let sent = sent.load(Ordering::Relaxed);
+    assert!(sent < 8 << 20, "{sent} bytes");
+}
+
 /// What becomes of writes of 256 KiB at these milliseconds, of which a link carries eight a second, and 32 may be in flight.
 async fn outcomes_on_a_slow_link(moments: impl IntoIterator<Item = u64>) -> Vec<Result<WriteReply, Error>> {
     let cluster = MemoryCairn::new();
