@@ -41,8 +41,8 @@ use crate::proto::peer_server::{Peer, PeerServer};
 use crate::type_config::{Ballot, Types};
 use crate::unanswered;
 use crate::wire::{
-    append_result, put_append_result, put_ballot, put_log_id, put_vote_response, take_append, take_log_id, take_shard,
-    take_transfer, take_vote_request,
+    append_result, put_append_result, put_ballot, put_log_id, put_vote_response, take_append, take_ballot, take_log_id,
+    take_shard, take_transfer, take_vote_request,
 };
 
 type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -248,7 +248,7 @@ impl Peer for PeerService {
         let mut parts = request.into_inner();
         let head = checkpoint::take_head(&mut parts, CHECKPOINT_FRAME_MAX).await?;
         let group = self.group(head.shard)?;
-        let ballot = crate::wire::take_ballot(head.ballot.as_ref())?;
+        let ballot = take_ballot(head.ballot.as_ref())?;
         check_ballot(&group, &ballot, from)?;
         let answer = checkpoint::receive(&group, ballot, head, &mut parts).await?;
         Ok(Response::new(proto::CheckpointReply { ballot: Some(put_ballot(&answer)) }))
@@ -337,6 +337,7 @@ async fn answer_beat(service: &PeerService, from: Party, beat: proto::Beat) -> p
         let message = beat.append.ok_or_else(|| Status::invalid_argument("a heartbeat without an append"))?;
         let group = service.group(message.shard)?;
         if let Some(index) = beat.applied_beyond_index {
+            check_ballot(&group, &take_ballot(message.ballot.as_ref())?, from)?;
             group.divergence().hear_beyond(index);
         }
         let append = admit_append(&group, message, from)?;
@@ -377,12 +378,12 @@ async fn wait_for_core(group: &Group) -> Result<(), Status> {
 }
 
 fn admit_append(group: &Group, message: proto::AppendRequest, from: Party) -> Result<AppendEntriesRequest<Types>, Status> {
+    check_ballot(group, &take_ballot(message.ballot.as_ref())?, from)?;
     let acknowledged = message.acknowledged.as_ref().map(take_log_id);
     if let Some(unknown) = message.entries.iter().find_map(|entry| crate::entry::check_version(&entry.record).err()) {
         group.note_outdated(format!("an entry of node {}: {unknown}", from.node_id));
     }
     let append = take_append(message)?;
-    check_ballot(group, &append.vote, from)?;
     if let Some(acknowledged) = acknowledged {
         group.check_holds(&append.vote, &acknowledged)?;
     }

@@ -1,5 +1,6 @@
 //! Whole groups in one process. What one part does alone is tested beside it.
 
+mod beats;
 mod cluster;
 mod divergence;
 mod given_up;

@@ -16,7 +16,7 @@ use crate::peers::{Behind, NOT_NOW, PeerConnector, Peers};
 use crate::{Birth, BirthError, Groups, NodeCard, PeerService, Timing, form, proto};
 
 /// A caller with an identity of its choice.
-fn caller(world: &World, identity: Identity) -> Arc<Peers> {
+pub(super) fn caller(world: &World, identity: Identity) -> Arc<Peers> {
     let connector = Connector { network: world.network.clone(), from: "stranger".to_owned() };
     Peers::new(identity, Arc::new(connector))
 }

@@ -1,0 +1,36 @@
+//! Heartbeats that are not the leader's.
+
+use std::time::Duration;
+
+use super::strangers::caller;
+use super::world::{Node, World};
+use crate::identity::Party;
+use crate::proto;
+
+/// Sends one in the name of a node and of a term, and waits for what is said to it.
+async fn send(world: &World, from: &Node, to: &Node, term: u64, change: impl FnOnce(&mut proto::Beat)) {
+    let ballot = Some(proto::Ballot { term, node_id: from.info.node_id.0, committed: true });
+    let mut beat = proto::Beat { append: Some(proto::AppendRequest { ballot, ..Default::default() }), ..proto::Beat::default() };
+    change(&mut beat);
+    let beats =
+        futures::StreamExt::chain(futures::stream::iter([proto::Beats { beats: vec![beat] }]), futures::stream::pending());
+    let peers = caller(world, from.identity());
+    let mut client = peers.link(&to.info.peer_address).expect("it is an address").client();
+    let mut replies = client.beat(peers.request(beats, Some(Party::from(&to.info)))).await.expect("a stream").into_inner();
+    replies.message().await.expect("the stream goes on").expect("it is answered");
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_of_an_absurd_term_is_believed_in_nothing() {
+    let world = World::born_here(3, 1).await;
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    let leader = world.leader().await;
+    let (from, to) = (&world.nodes[leader], &world.nodes[(leader + 1) % 3]);
+    send(&world, from, to, u64::MAX, |beat| beat.applied_beyond_index = Some(0)).await;
+    let newer = proto::Entry { term: 1, leader: 1, index: 0, record: bytes::Bytes::from_static(&[2, 0]) };
+    send(&world, from, to, u64::MAX, |beat| beat.append.as_mut().expect("it has one").entries.push(newer)).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    to.group().check_sound().expect("it takes part as before");
+    assert!(to.group().failed().borrow().is_none());
+}
