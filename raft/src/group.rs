@@ -37,7 +37,7 @@ use tonic::Status;
 
 use crate::acknowledged;
 use crate::divergence::Divergence;
-use crate::entry::Record;
+use crate::entry::{Record, ballot_of};
 use crate::error::{Fatal, ProposeError};
 use crate::held_by_all::HeldByAll;
 use crate::identity::NodeInfo;
@@ -429,9 +429,12 @@ impl Group {
         self.inner.heartbeats_heard.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn hear_heartbeat(&self) {
+    pub(crate) fn hear_heartbeat(&self, ballot: &Ballot) {
         self.inner.heartbeats_heard.fetch_add(1, Ordering::Relaxed);
-        self.life().enter(crate::runtime::heartbeat_heard);
+        // That of a deposed leader puts no timer off: this node may have its own to send.
+        if !ballot_of(&self.inner.log.state()).is_some_and(|voted| voted > *ballot) {
+            self.life().enter(crate::runtime::heartbeat_heard);
+        }
     }
 
     /// This member's log.

@@ -345,7 +345,7 @@ async fn answer_beat(service: &PeerService, from: Party, beat: proto::Beat) -> p
         let applied = applied_state(group.tables());
         let previous = append.prev_log_id;
         let last = append.entries.last().map(|entry| entry.log_id).or(previous);
-        group.hear_heartbeat();
+        group.hear_heartbeat(&append.vote);
         let response = group.life().scope(group.raft().append_entries(append)).await.map_err(|error| stopped(&error))?;
         if response.is_success() {
             group.held_by_all().set_end(beat.held_by_all_end);

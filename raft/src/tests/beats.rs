@@ -34,3 +34,30 @@ async fn one_of_an_absurd_term_is_believed_in_nothing() {
     to.group().check_sound().expect("it takes part as before");
     assert!(to.group().failed().borrow().is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_of_a_deposed_leader_does_not_put_off_those_of_its_successor() {
+    let world = World::born_here(3, 1).await;
+    world.write("a", 1).await;
+    let at = world.leader().await;
+    let (leader, other) = (&world.nodes[at], &world.nodes[(at + 1) % 3]);
+    let interval = leader.settings.timing.heartbeat;
+    let next_heartbeat = async || {
+        let heard = other.group().heartbeats_heard();
+        while other.group().heartbeats_heard() == heard {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        tokio::time::Instant::now()
+    };
+    for tenth in 0..10 {
+        next_heartbeat().await;
+        tokio::time::sleep(interval * tenth / 10).await;
+        send(&world, other, leader, leader.group().term() - 1, |_| {}).await;
+        let mut last = next_heartbeat().await;
+        for _ in 0..3 {
+            let gap = next_heartbeat().await - last;
+            assert!(gap < interval * 3 / 2, "{gap:?} between two, of {interval:?}");
+            last += gap;
+        }
+    }
+}
