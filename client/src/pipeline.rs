@@ -124,7 +124,7 @@ impl Pipeline {
     /// Opens the stream in the background. A request that has no answer after `attempt_timeout` is given up. The stream ends if its node
     /// has said nothing for so long, or says nothing and leads nothing any more: then all its requests go elsewhere.
     pub(crate) fn open(calls: Calls, attempt_timeout: Duration, is_deposed: IsDeposed) -> Self {
-        // Writes and saves are bounded by the bytes in flight that the client admits. The other requests are small, and as many as
+        // Writes are bounded by the bytes in flight that the client admits, saves by their turns. The other requests are small, and as many as
         // there are callers that wait for one.
         let (queue, submissions) = mpsc::unbounded_channel();
         let waiting = Arc::new(Mutex::new(Waiting::default()));

@@ -1,7 +1,7 @@
 //! The assembly of a node from settings and parts: the only one, for production, embedding, tests and simulation.
 //!
 //! Order of a start: data directory, identity, ports, log, engine, then shard by shard tables and group, then services. Peers are
-//! answered as soon as the port is there, since a node that lost its tables needs them; a shard that is not open answers nobody.
+//! answered once log and engine are open, since a node that lost its tables needs them; a shard that is not open answers nobody.
 //!
 //! Order of a stop: not ready, hand leadership over, end streams, drain what is in flight, flush tables, close groups, close the
 //! log. Each step is bounded.

@@ -6,7 +6,7 @@
 //!
 //! Invariants
 //! - Commands for one journal are proposed in the order in which they were submitted, and a command is never split.
-//! - A batch has room for small commands and room for large ones, and the first of each goes: neither waits for all of the other.
+//! - A batch has room for small commands and room for large ones, so that small ones pass large ones; a large one waits only for what came before it.
 //! - Each command is answered exactly once, also if its caller is gone; the answer is awaited for a bounded time.
 //! - What waits too long for a batch is refused while its caller still listens, however slowly batches are answered.
 //! - A batch keeps its place in flight until the target answers, also when nobody waits for it any more: it is still in memory. While such batches

@@ -305,7 +305,7 @@ impl LogMeter {
         marks.marks.get(at.saturating_sub(1)).map_or(0, |(_, before)| marks.bytes_total - before)
     }
 
-    /// The index from which on the log holds at most `bytes_max`, or none if it holds less in all.
+    /// The index from which on the log holds `bytes_max`, and up to a mark more; none if it holds less in all.
     pub fn keep_from(&self, bytes_max: u64) -> Option<u64> {
         let marks = self.marks.lock().expect("no one panics while holding it");
         let floor = marks.bytes_total.checked_sub(bytes_max)?;

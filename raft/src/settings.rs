@@ -43,7 +43,7 @@ pub struct GroupSettings {
     pub trailing_max: Duration,
     /// So many flushed entries stay in the log for followers that are a little behind, unless all members hold them.
     pub log_keep_entries: u64,
-    /// At most so many bytes of flushed entries stay in the log, whatever `log_keep_entries` says.
+    /// About so many bytes of flushed entries stay at most in the log, whatever `log_keep_entries` says.
     pub log_keep_bytes: u64,
     /// For so many bytes of the tables the log keeps 20,000 entries and 64 MiB at least, whatever those two say, as far as the node can afford it.
     pub tables_step_bytes: u64,

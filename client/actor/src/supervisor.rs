@@ -5,7 +5,7 @@
 //! - What waits in the mailbox outlives an incarnation. A command during which it failed is gone: whoever asked is told so.
 //! - An actor that was superseded does not take the journal back by itself; nor does one that failed before it could be told so.
 //! - However an incarnation ends, a stop that its owner asked for is not forgotten.
-//! - An entity whose messages wait for confirmation is never left at rest by failures: nobody else would wake it to send them.
+//! - An entity whose messages wait for confirmation is never left at rest by failures, unless it is never to be restarted: nobody else would wake it to send them.
 //! - No outage of the store ends an actor that nobody could start again, unless it is never to be restarted.
 
 use std::future::poll_fn;
