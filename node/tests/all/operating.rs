@@ -415,9 +415,16 @@ async fn a_roomy_node_that_comes_to_lead_beside_two_full_ones_takes_no_write_bef
     tokio::time::sleep(interval * 2).await;
     let roomy = cluster.follower(0).await;
     set_room(&cluster, roomy, ROOMY);
-    eventually("it has looked again", async || (!cluster.status(roomy).await.read_only).then_some(())).await;
-    let to_it = v1::TransferLeaderRequest { shard: Some(0), node_id: roomy };
-    eventually("it leads", async || cluster.admin(roomy).transfer_leader(to_it).await.ok()).await;
+    let handed_over = async {
+        eventually("it has looked again", async || (!cluster.status(roomy).await.read_only).then_some(())).await;
+        let to_it = v1::TransferLeaderRequest { shard: Some(0), node_id: roomy };
+        eventually("it is handed the shard", async || cluster.admin(roomy).transfer_leader(to_it).await.ok()).await;
+    };
+    let refused_all_along = eventually("it leads", async || {
+        assert_eq!(write_until_read_only(&cluster, 0).await, 0);
+        (cluster.leader(0).await == roomy).then_some(())
+    });
+    tokio::join!(handed_over, refused_all_along);
     assert_eq!(write_until_read_only(&cluster, 0).await, 0);
 }
 
