@@ -226,27 +226,6 @@ mod tests {
         assert_eq!(readers(), before);
     }
 
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn it_has_the_access_list_of_the_one_before_and_none_of_its_folder() {
-        // Version 2; then tag, rights and id for the owner, one other user who reads, the group, the mask, and anybody.
-        let entries = [(0x01, 6, u32::MAX), (0x02, 4, 5_001), (0x04, 0, u32::MAX), (0x10, 4, u32::MAX), (0x20, 0, u32::MAX)];
-        let words = entries.into_iter().flat_map(|(tag, rights, id)| [rights << 16 | tag, id]);
-        let list: Vec<u8> = std::iter::once(2).chain(words).flat_map(u32::to_le_bytes).collect();
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let files = ["listed", "plain"].map(|name| dir.path().join(name));
-        files.iter().for_each(|file| write_whole(file, b"before"));
-        let set = |path: &Path, name| rustix::fs::setxattr(path, name, &list, XattrFlags::empty());
-        // Where the file system has no such lists there is none before, and none after.
-        let is_set = set(&files[0], ACCESS_LIST).and(set(dir.path(), "system.posix_acl_default")).is_ok();
-        let lists = files.map(|file| {
-            write_whole(&file, b"after");
-            let mut found = [0; 256];
-            getxattr(&file, ACCESS_LIST, &mut found[..]).ok().map(|bytes| found[..bytes].to_vec())
-        });
-        assert_eq!(lists, [is_set.then_some(list), None]);
-    }
-
     fn write_whole(path: &Path, bytes: &[u8]) {
         let mut to = Destination::open(path).expect("it can be written");
         to.write_all(bytes).expect("there is room");

@@ -190,6 +190,33 @@ fn an_export_warns_of_deleted_events_whatever_becomes_of_its_receipt_and_takes_a
     }
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn an_export_has_the_access_list_of_the_file_before_it_and_none_of_its_folder() {
+    use rustix::fs::{XattrFlags, getxattr, setxattr};
+    const ACCESS_LIST: &str = "system.posix_acl_access";
+    // Version 2; then tag, rights and id for the owner, one other user who reads, the group, the mask, and anybody.
+    let entries = [(0x01, 6, u32::MAX), (0x02, 4, 5_001), (0x04, 0, u32::MAX), (0x10, 4, u32::MAX), (0x20, 0, u32::MAX)];
+    let words = entries.into_iter().flat_map(|(tag, rights, id)| [rights << 16 | tag, id]);
+    let list: Vec<u8> = std::iter::once(2).chain(words).flat_map(u32::to_le_bytes).collect();
+    let [data, dir] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
+    let files = ["listed", "plain"].map(|name| dir.path().join(name));
+    files.iter().for_each(|file| std::fs::write(file, "before").expect("the directory is ours"));
+    match setxattr(&files[0], ACCESS_LIST, &list, XattrFlags::empty()) {
+        Err(rustix::io::Errno::NOTSUP) => return support::skip("the file system has no access control lists"),
+        set => set.expect("the file is ours"),
+    }
+    setxattr(dir.path(), "system.posix_acl_default", &list, XattrFlags::empty()).expect("the directory is ours");
+    let cluster = Cluster::dev(&data.path().join("cluster"), &["--nodes", "1"]);
+    let lists = files.map(|file| {
+        let ended = cluster.command(&["journal", "export"]).arg(&file).output().expect("the binary runs");
+        assert!(ended.status.success(), "{ended:?}");
+        let mut found = [0; 256];
+        getxattr(&file, ACCESS_LIST, &mut found[..]).ok().map(|bytes| found[..bytes].to_vec())
+    });
+    assert_eq!(lists, [Some(list), None]);
+}
+
 #[test]
 fn snapshots_are_saved_loaded_listed_and_deleted() {
     let cluster = Cluster::start();
