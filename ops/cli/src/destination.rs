@@ -68,14 +68,12 @@ impl Destination {
         if [&b"/"[..], b"/."].iter().any(|end| path.as_os_str().as_encoded_bytes().ends_with(end)) {
             return Err(io::Error::other("that is the name of a folder"));
         }
-        // A link that the system would not follow, as a stranger's in `/tmp`, is not followed by hand either.
-        if let Err(error) = std::fs::metadata(path)
-            && error.kind() == io::ErrorKind::PermissionDenied
-        {
-            return Err(error);
-        }
+        let found = match std::fs::metadata(path) {
+            // A link that the system would not follow, as a stranger's in `/tmp`, is not followed by hand either.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
+            found => found.ok(),
+        };
         let (dir, path) = end_of_links(path)?;
-        let found = std::fs::metadata(&path).ok();
         if holds_descriptors(&dir) || found.as_ref().is_some_and(|found| !found.is_file()) {
             let file = File::options().append(true).open(&path)?;
             return Ok(Self { path, out: Out::Direct(file) });
