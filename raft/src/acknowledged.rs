@@ -15,7 +15,7 @@ use std::sync::Mutex;
 use cairn_storage::log::ShardLog;
 use cairn_storage::{EntryId, Tables};
 
-use crate::entry::ballot_of;
+use crate::entry::{ballot_of, is_superseded};
 use crate::identity::Party;
 use crate::log_store::entry_id;
 use crate::type_config::{Ballot, RaftLogId};
@@ -50,7 +50,7 @@ impl Acknowledged {
 /// the one that the node follows.
 pub(crate) fn missing(log: &ShardLog, tables: &Tables, ballot: &Ballot, acknowledged: &RaftLogId) -> Option<String> {
     let voted = ballot_of(&log.state());
-    if voted.is_some_and(|voted| voted > *ballot) {
+    if is_superseded(ballot, voted) {
         return None;
     }
     let acknowledged = entry_id(acknowledged);

@@ -23,7 +23,7 @@ use cairn_storage::log::ShardLog;
 use openraft::raft::AppendEntriesRequest;
 use tonic::Status;
 
-use crate::entry::ballot_of;
+use crate::entry::{ballot_of, is_superseded};
 use crate::log_store::{entry_id, raft_log_id};
 use crate::proto::AppliedState;
 use crate::type_config::{Ballot, Types};
@@ -88,7 +88,7 @@ impl Divergence {
         let mut sent = append.prev_log_id.into_iter().chain(append.entries.iter().map(|entry| entry.log_id));
         let Some(other) = sent.find(|id| id.cmp(&raft_log_id(applied)) != id.index.cmp(&applied.index)) else { return };
         // A deposed leader may have such entries. The vote is read last: that for its successor is in the log before anything is applied under it.
-        if !ballot_of(&self.log.state()).is_some_and(|voted| voted > append.vote) {
+        if !is_superseded(&append.vote, ballot_of(&self.log.state())) {
             self.note_ahead(format_args!("entry {applied}, and its leader has entry {}", entry_id(&other)));
         }
     }

@@ -121,6 +121,11 @@ pub(crate) fn ballot_of(state: &ShardLogState) -> Option<Ballot> {
     decode_ballot(state.vote.as_ref()?).ok()
 }
 
+/// Whether a node that has `voted` so knows of a ballot after this one.
+pub(crate) fn is_superseded(ballot: &Ballot, voted: Option<Ballot>) -> bool {
+    voted.is_some_and(|voted| voted > *ballot)
+}
+
 /// Decodes a vote from the log.
 pub(crate) fn decode_ballot(bytes: &Bytes) -> Result<Ballot, RecordError> {
     let mut rest = bytes.clone();

@@ -37,7 +37,7 @@ use tonic::Status;
 
 use crate::acknowledged;
 use crate::divergence::Divergence;
-use crate::entry::{Record, ballot_of};
+use crate::entry::{Record, ballot_of, is_superseded};
 use crate::error::{Fatal, ProposeError};
 use crate::held_by_all::HeldByAll;
 use crate::identity::NodeInfo;
@@ -432,7 +432,7 @@ impl Group {
     pub(crate) fn hear_heartbeat(&self, ballot: &Ballot) {
         self.inner.heartbeats_heard.fetch_add(1, Ordering::Relaxed);
         // That of a deposed leader puts no timer off: this node may have its own to send.
-        if !ballot_of(&self.inner.log.state()).is_some_and(|voted| voted > *ballot) {
+        if !is_superseded(ballot, ballot_of(&self.inner.log.state())) {
             self.life().enter(crate::runtime::heartbeat_heard);
         }
     }
