@@ -160,7 +160,7 @@ impl Peer for PeerService {
         let first = first_append(&mut incoming, self.groups.card().shards).await?;
         let shard = first.shard;
         let group = self.group(shard)?;
-        let first = admit_append(&group, first, from)?;
+        let first = admit_append(&group, first, from, None)?;
         wait_for_core(&group).await?;
         // What openraft cannot be told, because its input holds requests only, ends the stream with this.
         let (refuse, mut refused) = mpsc::channel::<Status>(1);
@@ -174,7 +174,7 @@ impl Peer for PeerService {
                         Err(_) => return None,
                     };
                     let admitted = if message.shard == shard {
-                        admit_append(&group, message, from)
+                        admit_append(&group, message, from, None)
                     } else {
                         Err(Status::invalid_argument("an append stream belongs to one shard"))
                     };
@@ -336,11 +336,7 @@ async fn answer_beat(service: &PeerService, from: Party, beat: proto::Beat) -> p
     let answer = async {
         let message = beat.append.ok_or_else(|| Status::invalid_argument("a heartbeat without an append"))?;
         let group = service.group(message.shard)?;
-        if let Some(index) = beat.applied_beyond_index {
-            check_ballot(&group, &take_ballot(message.ballot.as_ref())?, from)?;
-            group.divergence().hear_beyond(index);
-        }
-        let append = admit_append(&group, message, from)?;
+        let append = admit_append(&group, message, from, beat.applied_beyond_index)?;
         // Before the core accepts the ballot: then its leader has all of that.
         let applied = applied_state(group.tables());
         let previous = append.prev_log_id;
@@ -377,8 +373,17 @@ async fn wait_for_core(group: &Group) -> Result<(), Status> {
     }
 }
 
-fn admit_append(group: &Group, message: proto::AppendRequest, from: Party) -> Result<AppendEntriesRequest<Types>, Status> {
+/// With a heartbeat the leader may name an index that this node had applied beyond its log.
+fn admit_append(
+    group: &Group,
+    message: proto::AppendRequest,
+    from: Party,
+    applied_beyond_index: Option<u64>,
+) -> Result<AppendEntriesRequest<Types>, Status> {
     check_ballot(group, &take_ballot(message.ballot.as_ref())?, from)?;
+    if let Some(index) = applied_beyond_index {
+        group.divergence().hear_beyond(index);
+    }
     let acknowledged = message.acknowledged.as_ref().map(take_log_id);
     if let Some(unknown) = message.entries.iter().find_map(|entry| crate::entry::check_version(&entry.record).err()) {
         group.note_outdated(format!("an entry of node {}: {unknown}", from.node_id));
