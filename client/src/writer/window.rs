@@ -273,15 +273,14 @@ impl Window {
     pub(crate) fn step(&mut self, now: Instant, outcomes: &mut Outcomes) -> Step {
         debug_assert_eq!(self.in_flight, 0, "waits for what is in flight");
         self.drop_stored();
-        let Some(front) = self.entries.front() else { return Step::Rest };
-        let deadline = self.entries.back().expect("not empty").deadline;
+        let Some((front, deadline)) = self.entries.front().zip(self.deadline()) else { return Step::Rest };
         match &front.failed {
             Some(Problem::Refused(error)) => {
                 let error = error.clone();
                 self.refuse(&error, outcomes);
                 Step::Rest
             }
-            Some(Problem::Passing(failed)) if now >= deadline || front.is_overdue(now) => {
+            Some(Problem::Passing(failed)) if now >= deadline => {
                 let message = failed.message().to_owned();
                 self.give_up_from(0, &message, outcomes);
                 Step::Rest
