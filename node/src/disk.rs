@@ -65,13 +65,6 @@ impl DiskState {
         self.nearly_full || !self.others_nearly_full.is_empty()
     }
 
-    /// Whether most voters of a shard have room, be they heard of or not.
-    fn has_room_on_most(&self, group: &Group, own: NodeId) -> bool {
-        let voters = group.watch().borrow().members.voters.clone();
-        let is_full = |id: &NodeId| if *id == own { self.nearly_full } else { self.others_nearly_full.contains(id) };
-        is_majority(voters.iter().filter(|voter| !is_full(&voter.node_id)).count(), voters.len())
-    }
-
     /// Why a shard that this node leads takes no writes, if it takes none. Where too few disks have room it is for the caller to do something.
     /// Otherwise it should try again for a while: another node is about to lead, or those with room do not all answer and may at any moment.
     pub(crate) fn refusal(&self, group: &Group, own: NodeId) -> Option<Failure> {
@@ -81,7 +74,8 @@ impl DiskState {
         // None also where it has come to lead since the last look.
         let since = self.read_only.get(&group.shard());
         let passing = if since.is_none_or(|since| since.elapsed() < HOPE_MAX) { Reason::Overloaded } else { Reason::ReadOnly };
-        let (reason, message) = if !self.has_room_on_most(group, own) {
+        let is_full = |id| if id == own { self.nearly_full } else { self.others_nearly_full.contains(&id) };
+        let (reason, message) = if !has_room_on_most(group, is_full) {
             (Reason::ReadOnly, "the disk is nearly full: deletions and reads still work")
         } else if self.nearly_full {
             (passing, ANOTHER_IS_TO_LEAD)
@@ -227,9 +221,8 @@ impl DiskWatch {
             return Vec::new();
         }
         // One that is silent here may have room by now.
-        let mut certain = known.clone();
-        certain.others_nearly_full.retain(|id| successors.contains_key(id));
-        let led = self.groups.all().into_iter().filter(|group| group.is_leader() && certain.has_room_on_most(group, self.own));
+        let is_full = |id| id == self.own || known.others_nearly_full.contains(&id) && successors.contains_key(&id);
+        let led = self.groups.all().into_iter().filter(|group| group.is_leader() && has_room_on_most(group, is_full));
         // Side by side: the writes to all of them wait from the same moment on, and not for long.
         let handed_over = led.map(async |group| {
             let roomy = roomy_voters(&group, self.own, &known.others_nearly_full, Duration::MAX);
@@ -256,6 +249,12 @@ async fn is_handed_over_in_vain(group: &Group, successor: NodeId) -> bool {
 fn is_nearly_full(settings: &DiskSettings, before: bool, space: DiskSpace) -> bool {
     let mark = if before { settings.writable_above_bytes } else { settings.read_only_below_bytes };
     space.available < mark
+}
+
+/// Whether most voters of a shard have room, be they heard of or not.
+fn has_room_on_most(group: &Group, is_full: impl Fn(NodeId) -> bool) -> bool {
+    let voters = group.watch().borrow().members.voters.clone();
+    is_majority(voters.iter().filter(|voter| !is_full(voter.node_id)).count(), voters.len())
 }
 
 /// Voters other than this node that have room and were silent for less than a while, which is so much if they never answered this
