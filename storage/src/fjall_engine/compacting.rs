@@ -60,6 +60,7 @@ pub(super) fn compact(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> Resul
 /// Goes over a table if no other one is being compacted or swept: each is judged by what is free when it begins.
 ///
 /// Damage postpones it, and is told by [`Table::check`] and the next ingestion: a node without a quorum is to be read for as long as that goes.
+/// A read that the disk fails is an error: fjall does not tell it from a failed sync.
 pub(super) fn in_turn(table: &FjallTable, passes: impl FnOnce() -> fjall::Result<Compaction>) -> Result<Compaction, EngineError> {
     if let Err(failure) = table.check_with_fjall() {
         return Ok(postponed(&failure.to_string()));
@@ -78,7 +79,7 @@ pub(super) fn in_turn(table: &FjallTable, passes: impl FnOnce() -> fjall::Result
             tracing::warn!(%error, "a compaction has met a full disk: what a merge has written stays until the next start");
             Ok(postponed(&format!("the disk is full: {error}")))
         }
-        Err(error @ Error::Storage(LsmError::ChecksumMismatch { .. })) => {
+        Err(error) if is_damage(&error) => {
             tracing::error!(%error, "a compaction has met damage");
             let damage = Failure::from(error);
             table.shared.first_failure.note("compact", damage.clone());
@@ -86,6 +87,17 @@ pub(super) fn in_turn(table: &FjallTable, passes: impl FnOnce() -> fjall::Result
             Ok(postponed(&table.shared.judge("compact", damage).to_string()))
         }
         outcome => outcome.map_err(table.shared.failed("compact")),
+    }
+}
+
+/// A header is looked at, and the lengths in it are believed, before its checksum is.
+fn is_damage(error: &Error) -> bool {
+    match error {
+        Error::Storage(LsmError::Io(error)) => error.kind() == std::io::ErrorKind::UnexpectedEof,
+        other => matches!(
+            other,
+            Error::Storage(LsmError::ChecksumMismatch { .. } | LsmError::InvalidHeader(_) | LsmError::InvalidTag(_))
+        ),
     }
 }
 

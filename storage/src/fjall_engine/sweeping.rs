@@ -191,21 +191,39 @@ mod tests {
         assert_eq!((&before - &files(&engine)).len(), 3);
     }
 
-    #[test]
-    fn a_damaged_value_is_found_and_not_moved_under_a_new_checksum() {
+    /// Damages a file of values that is worth a sweep; `finding` is a word of what the table says of that afterwards.
+    fn damage_postpones_a_sweep(damage: fn(&mut [u8]), finding: &str) {
         let dir = tempfile::tempdir().expect("a directory");
         let (engine, table) = open(dir.path());
         fill_and_remove(&*table, 40);
         let keyspace = engine.database.keyspace("t", || engine.options()).expect("opens");
         let path = keyspace.tree.current_version().blob_files.iter().next().expect("a file").path().to_owned();
         let mut bytes = std::fs::read(&path).expect("reads");
-        bytes[FILE_BYTES as usize / 2] ^= 1;
+        damage(&mut bytes);
         std::fs::write(&path, bytes).expect("writes");
         for _ in 0..2 {
             assert!(matches!(table.sweep(&|| true), Ok(Compaction::Postponed { .. })), "what can be read is still served");
-            assert!(matches!(table.check(), Err(EngineError::Failed { reason, .. }) if reason.contains("Checksum")));
+            assert!(matches!(table.check(), Err(EngineError::Failed { reason, .. }) if reason.contains(finding)));
         }
         assert!(table.ingest(&mut std::iter::empty()).is_err());
+    }
+
+    #[test]
+    fn a_damaged_value_is_found_and_not_moved_under_a_new_checksum() {
+        damage_postpones_a_sweep(|file| file[FILE_BYTES as usize / 2] ^= 1, "Checksum");
+    }
+
+    #[test]
+    fn a_wrong_header_of_a_value_is_damage_like_any_other() {
+        /// Where it has the upper byte of the length of its key.
+        const KEY_LENGTH_AT: usize = 29;
+        /// The last one of a file is of a row that stays.
+        fn last_header(file: &mut [u8]) -> &mut [u8] {
+            let at = file.windows(4).rposition(|magic| magic == b"BLOB").expect("it has values");
+            &mut file[at..=at + KEY_LENGTH_AT]
+        }
+        damage_postpones_a_sweep(|file| last_header(file)[KEY_LENGTH_AT] ^= 0x80, "UnexpectedEof");
+        damage_postpones_a_sweep(|file| last_header(file).fill(0), "InvalidHeader");
     }
 
     #[test]
