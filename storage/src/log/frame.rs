@@ -18,6 +18,8 @@ pub(super) const HEADER_BYTES: usize = 64;
 
 /// Persisted.
 const MAGIC: [u8; 4] = *b"CRNL";
+/// Where a header has its generation. Persisted: also in another version, if that adds frames to a segment of this one.
+const GENERATION_AT: usize = 16;
 
 /// What a frame is for. Persisted: never reuse a number, and raise the version with a new one, or an older program takes it for a torn tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +74,7 @@ impl FrameHeader {
         bytes[5] = self.kind as u8;
         bytes[8..12].copy_from_slice(&self.segment.to_le_bytes());
         bytes[12..16].copy_from_slice(&self.offset.to_le_bytes());
-        bytes[16..24].copy_from_slice(&self.generation.to_le_bytes());
+        bytes[GENERATION_AT..24].copy_from_slice(&self.generation.to_le_bytes());
         bytes[24..32].copy_from_slice(&self.batch.to_le_bytes());
         bytes[32..36].copy_from_slice(&self.body_bytes.to_le_bytes());
         bytes[36..40].copy_from_slice(&self.records.to_le_bytes());
@@ -102,7 +104,7 @@ impl FrameHeader {
             kind,
             segment: u32_at(bytes, 8),
             offset: u32_at(bytes, 12),
-            generation: u64_at(bytes, 16),
+            generation: u64_at(bytes, GENERATION_AT),
             batch: u64_at(bytes, 24),
             body_bytes: u32_at(bytes, 32),
             records: u32_at(bytes, 36),
@@ -128,8 +130,11 @@ pub(super) enum Found {
 
 /// What stands at `offset` of a segment; `generation` if it is known.
 pub(super) fn look(bytes: &Bytes, number: u32, generation: Option<u64>, offset: usize) -> Found {
-    let header = match FrameHeader::decode(&bytes[offset..(offset + HEADER_BYTES).min(bytes.len())]) {
+    let found = &bytes[offset..(offset + HEADER_BYTES).min(bytes.len())];
+    let header = match FrameHeader::decode(found) {
         Ok(header) => header,
+        // Anybody can put such a header into a payload, which an opening never is.
+        Err(NotAHeader::Version(_)) if offset > 0 && generation != Some(u64_at(found, GENERATION_AT)) => return Found::Stale,
         Err(not) => return Found::Nothing(not),
     };
     if !header.stands_at(number, offset) || generation.is_some_and(|generation| generation != header.generation) {

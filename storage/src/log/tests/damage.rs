@@ -272,6 +272,14 @@ async fn a_log_below_its_committed_index_is_named() {
     assert!(text.contains("below the committed") && !text.contains("; batch"), "{text}");
 }
 
+fn in_version_2(header: FrameHeader) -> [u8; HEADER_BYTES] {
+    let mut bytes = header.encode();
+    bytes[4] = 2;
+    let checksum = xxhash_rust::xxh3::xxh3_64(&bytes[..56]);
+    bytes[56..].copy_from_slice(&checksum.to_le_bytes());
+    bytes
+}
+
 #[tokio::test]
 async fn another_version_is_named_as_such() {
     let fs = MemoryFs::new();
@@ -279,12 +287,8 @@ async fn another_version_is_named_as_such() {
     append(&running.log.shard(A), entries(1, 0..3, 50)).await.expect("append");
     running.kill().await;
     let name = "0000000001.segment";
-    let mut header = file_bytes(&fs, name).await[..HEADER_BYTES].to_vec();
-    FrameHeader::decode(&header).expect("an opening");
-    header[4] = 2;
-    let checksum = xxhash_rust::xxh3::xxh3_64(&header[..56]);
-    header[56..].copy_from_slice(&checksum.to_le_bytes());
-    overwrite(&fs, name, 0, &header).await;
+    let opening = FrameHeader::decode(&file_bytes(&fs, name).await).expect("an opening");
+    overwrite(&fs, name, 0, &in_version_2(opening)).await;
     match open(&fs, small()).await {
         Err(LogError::UnsupportedVersion { found: 2, supported: 1, .. }) => {}
         other => panic!("{other:?}"),
@@ -390,7 +394,7 @@ async fn a_power_cut_while_a_torn_opening_is_cut_leaves_no_payload_that_is_taken
 }
 
 #[tokio::test]
-async fn a_frame_of_another_generation_is_not_the_next_batch() {
+async fn a_frame_of_another_generation_is_not_the_next_batch_whatever_its_version() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     append(&running.log.shard(A), entries(1, 0..1, 10)).await.expect("append");
@@ -410,11 +414,16 @@ async fn a_frame_of_another_generation_is_not_the_next_batch() {
         body_checksum: body_checksum(&[]),
         ..data
     };
-    overwrite(&fs, name, end, &next.encode()).await;
-    let (_, _writer, report) = open(&fs.duplicate(), small()).await.expect("open");
-    assert_eq!((report.last_batch, report.torn_tail.is_some()), (data.batch, true));
+    for foreign in [next.encode(), in_version_2(next)] {
+        overwrite(&fs, name, end, &foreign).await;
+        let (_, _writer, report) = open(&fs.duplicate(), small()).await.expect("open");
+        assert_eq!((report.last_batch, report.torn_tail.is_some()), (data.batch, true));
+    }
     // With the right generation it is.
-    overwrite(&fs, name, end, &FrameHeader { generation: data.generation, ..next }.encode()).await;
+    let own = FrameHeader { generation: data.generation, ..next };
+    overwrite(&fs, name, end, &in_version_2(own)).await;
+    assert!(matches!(open(&fs.duplicate(), small()).await, Err(LogError::UnsupportedVersion { found: 2, .. })));
+    overwrite(&fs, name, end, &own.encode()).await;
     let (_, _writer, report) = open(&fs, small()).await.expect("open");
     assert_eq!((report.last_batch, report.torn_tail), (data.batch + 1, None));
 }
