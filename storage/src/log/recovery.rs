@@ -68,7 +68,8 @@ pub(super) async fn create(fs: &dyn Fs, dir: &Path) -> Result<(), LogError> {
     let last_path = dir.join(LAST_NAME);
     match (exists(fs, &last_path).await?, numbers.is_empty()) {
         (false, true) => LastFile::create(fs, dir).await,
-        (true, true) => Ok(()),
+        // Who made it may have ended before its name was safe.
+        (true, true) => fs.sync_dir(dir).await.map_err(|error| LogError::io("sync folder", dir, error)),
         (false, false) => Err(damaged(last_path, 0, None, None, "the file is missing".to_owned())),
         (true, false) => Err(unusable(dir, "it is not new, it was written to".to_owned())),
     }

@@ -212,6 +212,20 @@ async fn a_missing_file_is_named() {
 }
 
 #[tokio::test]
+async fn a_log_that_is_made_at_the_second_try_survives_a_power_cut() {
+    for syncs in 0.. {
+        let fs = MemoryFs::new();
+        fs.fail_sync_after(syncs);
+        if Log::create(&fs, Path::new(DIR)).await.is_ok() {
+            return assert!(syncs >= 2, "its file and its folder are synced");
+        }
+        Log::create(&fs, Path::new(DIR)).await.expect("make");
+        fs.crash(|| false);
+        assert!(Log::open(Arc::new(fs), PathBuf::from(DIR), small()).await.is_ok(), "sync {syncs} has failed");
+    }
+}
+
+#[tokio::test]
 async fn a_log_is_made_where_none_was_written_to() {
     let fs = MemoryFs::new();
     for _ in 0..2 {
