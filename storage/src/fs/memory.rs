@@ -384,8 +384,10 @@ impl Content {
         self.pages.resize(self.len.max(self.synced_len).div_ceil(PAGE_BYTES as u64) as usize, None);
         let unsynced = std::mem::take(&mut self.unsynced).into_iter().chain(std::mem::take(&mut self.unwritten));
         for (number, before) in unsynced {
+            // It came and went between two syncs.
+            let Some(page) = self.pages.get_mut(number) else { continue };
             let before = before.unwrap_or_else(|| Box::new([0; PAGE_BYTES]));
-            let page = self.pages[number].get_or_insert_with(|| Box::new([0; PAGE_BYTES]));
+            let page = page.get_or_insert_with(|| Box::new([0; PAGE_BYTES]));
             for (sector, old) in page.chunks_mut(SECTOR_BYTES).zip(before.chunks(SECTOR_BYTES)) {
                 if sector != old && !keep() {
                     sector.copy_from_slice(old);

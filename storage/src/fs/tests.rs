@@ -225,3 +225,14 @@ async fn nothing_of_a_longer_file_that_a_crash_has_left_beside_it_gets_into_one_
         assert_eq!(read_file(&*fs, &dir.path().join("a"), 100).await.expect("read"), &b"new"[..]);
     }
 }
+
+#[tokio::test]
+async fn a_file_that_has_grown_and_was_cut_since_its_last_sync_is_empty_after_a_crash() {
+    let (fs, path) = (MemoryFs::new(), Path::new("/a"));
+    let file = fs.open(path, OpenMode::Create).await.expect("open");
+    fs.sync_dir(Path::new("/")).await.expect("sync");
+    file.write_at(0, Bytes::from_static(b"unsynced")).await.expect("write");
+    file.set_len(0).await.expect("cut");
+    fs.crash(|| true);
+    assert_eq!(read_file(&fs, path, 100).await.expect("read"), &b""[..]);
+}
