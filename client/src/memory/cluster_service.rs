@@ -43,7 +43,9 @@ impl Cluster for ClusterService {
             ..Shard::default()
         });
         let shard_states: Vec<Shard> = shard_states.collect();
+        let leaderless = shard_states.iter().filter(|state| state.leader == 0);
         Ok(Response::new(StatusResponse {
+            not_ready: leaderless.map(|state| format!("no_leader (shard {})", state.shard)).collect(),
             cluster_id: "memory".to_owned(),
             node_id: World::node_id(self.node).0,
             version: env!("CARGO_PKG_VERSION").to_owned(),

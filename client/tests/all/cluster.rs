@@ -237,6 +237,16 @@ async fn who_finds_no_quorum_is_told_how_many_are_missing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cluster_in_memory_is_not_ready_without_a_leader() {
+    let cluster = MemoryCairn::new();
+    let not_ready = async || cluster.client().cluster().status().await.unwrap().not_ready;
+    cluster.depose();
+    assert_eq!(not_ready().await[0], "no_leader (shard 0)");
+    cluster.lead(0);
+    assert_eq!(not_ready().await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_change_is_not_sent_to_a_node_that_says_nothing() {
     let error = client_of_a_silent_node(Duration::from_secs(20)).cluster().transfer_leader(None, None).await.unwrap_err();
     assert!(matches!(error, Error::Unavailable { .. }), "{error}");
