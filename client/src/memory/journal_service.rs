@@ -165,7 +165,10 @@ impl JournalService {
                         break;
                     }
                 };
-                let is_large = matches!(kind, response::Kind::Short(_));
+                let is_large = match &kind {
+                    response::Kind::Write(written) => written.outcomes.len() > 1,
+                    other => matches!(other, response::Kind::Short(_)),
+                };
                 responses.push(Answer { request_id: request.request_id, kind: Some(kind) });
                 // Many of those would be more than a message holds.
                 if is_large && answers.send(Ok(v1::PipelineResponse { responses: std::mem::take(&mut responses) })).await.is_err()

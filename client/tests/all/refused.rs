@@ -3,11 +3,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use cairn_api::MESSAGE_BYTES_MAX;
 use cairn_api::event_codec::{atomic_write_len, length_delimited_len};
 use cairn_api::v1::Failure;
 use cairn_client::memory::{Command, Fault, MemoryCairn};
-use cairn_client::{Appended, Error, NewEvent, NewSnapshot, Payload, Refusal, SequenceNumber, WriterEpoch, WriterId};
-use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_BYTES_MAX};
+use cairn_client::{Appended, Error, Event, NewEvent, NewSnapshot, Payload, Refusal, SequenceNumber, WriterEpoch, WriterId};
+use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_BYTES_MAX, WRITER_ID_BYTES_MAX};
+use futures::future::try_join_all;
 
 use crate::common::{fault_writes, first_write};
 
@@ -122,4 +124,22 @@ async fn a_claim_that_very_many_have_overtaken_is_made_anew_unless_a_try_of_it_w
     let forgotten = || Fault::Refuse(Box::new(Refusal::Forgotten.into()));
     assert_eq!(claim_behind(vec![forgotten()]).await, Ok(Some(WriterEpoch(1))));
     assert_eq!(claim_behind(vec![Fault::LoseRequest, forgotten()]).await, Err(Error::Forgotten));
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_refusals_than_a_message_holds_come_without_a_second_try() {
+    const ATOMIC_WRITES: usize = 1_000;
+    let cluster = MemoryCairn::new();
+    let (cairn, mut stale) = (cluster.client(), first_write(1, Payload::default()));
+    // Each refusal names it.
+    let owner = WriterId::new("o".repeat(WRITER_ID_BYTES_MAX)).unwrap();
+    cairn.journal(stale.persistence_id.as_str()).unwrap().recover().claim_as(owner).start().await.unwrap();
+    let event = |number| vec![Event { sequence_number: SequenceNumber(number), ..Event::default() }];
+    stale.atomic_writes = (1..).take(ATOMIC_WRITES).map(event).collect();
+    stale.epoch = Some(WriterEpoch(1));
+    let writes = MESSAGE_BYTES_MAX / (ATOMIC_WRITES * WRITER_ID_BYTES_MAX) + 1;
+    let tries = fault_writes(&cluster, |_| Fault::None);
+    let replies = try_join_all((0..writes).map(|_| cairn.write(&stale))).await.unwrap();
+    assert!(replies.into_iter().all(|reply| reply.all_stored().is_err()));
+    assert_eq!(tries.load(Ordering::Relaxed), writes);
 }
