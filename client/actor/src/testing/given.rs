@@ -138,10 +138,11 @@ impl<B: Behavior> Registered<B> {
 }
 
 impl<B: Behavior> Scenario<B> {
-    /// Has each event from here on, given or persisted, become bytes and come back by this format. Of those that are persisted
-    /// one that cannot, or that no journal takes, is rejected, and the others take
-    /// as many numbers as they are stored as events. One that comes back as another is applied as that one, as at a recovery; those that an
-    /// adapter makes none or several of are applied as they were persisted.
+    /// Has each event from here on, given or persisted, become bytes and come back by this format; it takes as many numbers as it is stored as events.
+    ///
+    /// Of one that is given all that comes back is applied, as at a recovery. One that is persisted and comes back as another is applied as that one;
+    /// as none or several, it is applied as it was persisted; it is rejected if it does not become bytes, or if no journal takes it. Bytes that do not
+    /// come back are a panic: an actor would store them, and never recover.
     ///
     /// Akka: `SerializationSettings`, `withVerifyEvents`
     pub fn formatted_by(mut self, format: impl EventFormat<B::Event>) -> Self {
@@ -177,20 +178,29 @@ impl<B: Behavior> Scenario<B> {
         recovered
     }
 
-    /// Events that were recovered, each from one that was stored.
+    /// Events that were recovered, each from one that was stored unless there is a [format](Self::formatted_by).
     ///
     /// Akka: `initialize(events)`, `persistForRecovery`
     ///
     /// # Panics
-    /// If the behavior refuses one, or the [format](Self::formatted_by) does.
+    /// If the behavior refuses one, or the format does.
     pub fn events(mut self, events: impl IntoIterator<Item = B::Event>) -> Self {
         self.context.is_recovering = true;
-        for mut event in events {
-            self.stored_counts(std::slice::from_mut(&mut event)).unwrap_or_else(|error| panic!("no journal holds it: {error}"));
-            self.context.last_sequence_number.0 += 1;
-            B::apply(&mut self.state, &event);
-            let applied = self.behavior.applied(&self.state, &event, &mut self.context);
-            applied.unwrap_or_else(|refusal| panic!("the recovery failed: {refusal}"));
+        for given in events {
+            let stored = match &self.format {
+                Some(format) => {
+                    read_back(&**format, &[given]).unwrap_or_else(|error| panic!("no journal holds it: {error}")).remove(0)
+                }
+                None => vec![vec![given]],
+            };
+            for read in stored {
+                self.context.last_sequence_number.0 += 1;
+                for event in read {
+                    B::apply(&mut self.state, &event);
+                    let applied = self.behavior.applied(&self.state, &event, &mut self.context);
+                    applied.unwrap_or_else(|refusal| panic!("the recovery failed: {refusal}"));
+                }
+            }
         }
         self
     }
@@ -441,21 +451,12 @@ impl<B: Behavior> Scenario<B> {
     /// For each event as how many it is stored, as one if there is no format; and puts what comes back in its place.
     fn stored_counts(&self, events: &mut [B::Event]) -> Result<Vec<u64>, RejectedError> {
         let Some(format) = &self.format else { return Ok(vec![1; events.len()]) };
-        let Encoded { stored, numbers, .. } = encode(&**format, events, SequenceNumber(0))?;
-        let mut rest = stored.into_iter().peekable();
-        let mut before = SequenceNumber(0);
         let mut counts = Vec::with_capacity(events.len());
-        for (event, last) in events.iter_mut().zip(numbers.iter()) {
-            let mut read = Vec::new();
-            while let Some(stored) = rest.next_if(|stored| stored.sequence_number <= last) {
-                let came_back = format.from_journal(&as_stored(stored));
-                read.extend(came_back.unwrap_or_else(|error| panic!("an event does not come back: {error}")));
+        for (stored, event) in read_back(&**format, events)?.into_iter().zip(events) {
+            counts.push(stored.len() as u64);
+            if let Ok([only]) = <[_; 1]>::try_from(Vec::from_iter(stored.into_iter().flatten())) {
+                *event = only;
             }
-            if read.len() == 1 {
-                *event = read.remove(0);
-            }
-            counts.push(last.0 - before.0);
-            before = last;
         }
         Ok(counts)
     }
@@ -538,6 +539,16 @@ fn ready<C>(futures: Vec<BoxFuture<'static, C>>) -> Vec<C> {
     let _entered = runtime.as_ref().map(Runtime::enter);
     // A scenario never yields: in a test with a runtime its budget would run out, and tokio's locks and channels would seem to wait.
     futures.into_iter().map(unconstrained).filter_map(FutureExt::now_or_never).collect()
+}
+
+/// For each event of an atomic write, and each one that it is stored as: what that is read as.
+fn read_back<E: 'static>(format: &dyn EventFormat<E>, events: &[E]) -> Result<Vec<Vec<Vec<E>>>, RejectedError> {
+    let Encoded { stored, numbers, .. } = encode(format, events, SequenceNumber(0))?;
+    let mut rest = stored.into_iter().peekable();
+    let read =
+        |stored| format.from_journal(&as_stored(stored)).unwrap_or_else(|error| panic!("an event does not come back: {error}"));
+    let up_to = |last| std::iter::from_fn(|| rest.next_if(|stored| stored.sequence_number <= last)).map(read).collect();
+    Ok(numbers.iter().map(up_to).collect())
 }
 
 /// An event as a journal would give it back.

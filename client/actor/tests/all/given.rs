@@ -175,6 +175,25 @@ async fn same_numbers_as_in_an_actor_whose_events_are_stored_as_several_or_none(
     assert_eq!(alone.all(), within.all());
 }
 
+#[tokio::test(start_paused = true)]
+async fn given_events_that_are_stored_as_several_or_none_are_applied_as_an_actor_recovers_them() {
+    let (alone, within, events) = (Notes::default(), Notes::default(), ["a+b", "-", "c"].map(event));
+    drop(scenario(&alone).formatted_by(Text).events(events.clone()).recovered());
+    assert_eq!(alone.all(), ["recovered a b c at 3"]);
+    let cluster = MemoryCairn::new();
+    let before = system(cluster.client(), 1).spawn(&scripted(&Notes::default()), "actor").unwrap();
+    make(&before, |_, _| Effect::persist_all(events)).await;
+    state(&before).await.unwrap();
+    state(&system(cluster.client(), 2).spawn(&scripted(&within), "actor").unwrap()).await.unwrap();
+    assert_eq!(alone.all(), within.all());
+}
+
+#[test]
+#[should_panic(expected = "does not come back")]
+fn an_event_that_is_stored_and_cannot_be_read_fails_the_test() {
+    drop(scenario(&Notes::default()).formatted_by(Text).when(run(|_, _| Effect::persist(event("garbage")))));
+}
+
 /// Sends each event as a message, but for a number: that confirms one.
 struct Sending {
     outbox: Outbox<&'static str, (), String>,
