@@ -155,8 +155,9 @@ impl<B: Behavior> Scenario<B> {
     /// Akka: `initialize(state)`
     ///
     /// # Panics
-    /// Behind events: no recovery goes so.
+    /// Behind events, or if the recovery is over: no actor does so.
     pub fn state(mut self, state: B::State) -> Self {
+        self.check_recovers();
         assert!(
             self.context.last_sequence_number.0 == 0,
             "the state of a snapshot comes before the events, which it would replace"
@@ -183,9 +184,9 @@ impl<B: Behavior> Scenario<B> {
     /// Akka: `initialize(events)`, `persistForRecovery`
     ///
     /// # Panics
-    /// If the behavior refuses one, or the format does.
+    /// If the behavior refuses one, or the format does; if the recovery is over.
     pub fn events(mut self, events: impl IntoIterator<Item = B::Event>) -> Self {
-        self.context.is_recovering = true;
+        self.check_recovers();
         for given in events {
             let stored = match &self.format {
                 Some(format) => {
@@ -355,6 +356,10 @@ impl<B: Behavior> Scenario<B> {
         self.rejected.clear();
         self.maintained.clear();
         self.expected = Expected::default();
+    }
+
+    fn check_recovers(&self) {
+        assert!(self.context.is_recovering, "the past is given before the recovery is over: an actor recovers once");
     }
 
     /// Ends the recovery if it is not over.

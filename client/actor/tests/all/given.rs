@@ -414,6 +414,18 @@ fn a_state_is_not_given_behind_events() {
 }
 
 #[test]
+#[should_panic(expected = "an actor recovers once")]
+fn events_are_not_given_behind_the_recovery() {
+    drop(scenario(&Notes::default()).recovered().events([event("a")]));
+}
+
+#[test]
+#[should_panic(expected = "an actor recovers once")]
+fn a_snapshot_is_not_given_behind_the_recovery() {
+    drop(scenario(&Notes::default()).recovered().snapshot(SequenceNumber(7), Vec::new()));
+}
+
+#[test]
 fn events_go_on_from_the_number_of_a_snapshot() {
     let notes = Notes::default();
     drop(scenario(&notes).snapshot(SequenceNumber(7), vec![event("a")]).events([event("b")]).recovered());
