@@ -20,6 +20,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -69,7 +70,7 @@ pub enum Fault {
     None,
     /// It is not carried out; this is answered. Akka: `StorageFailure`
     Fail(Error),
-    /// It is carried out, and [`Error::Unknown`] is answered.
+    /// It is carried out, and [`Error::Unknown`] is answered; a replay or a follow gives [`Error::Unavailable`] in place of its events.
     LoseAnswer,
     /// Neither carried out nor answered.
     Silence,
@@ -229,8 +230,13 @@ fn faulted_events(fault: Fault, events: impl FnOnce() -> Events + Send + 'static
             broken_after(events(), 0, Error::Unavailable { message: "the events were lost on purpose".to_owned() })
         }
         fault => {
-            let opened = faulted(fault, || std::future::ready(Ok(events())).boxed());
-            opened
+            // Nothing is read before the first one is asked for.
+            let begin = async || {
+                let mut events = events().peekable();
+                Pin::new(&mut events).peek().await;
+                Ok(events.boxed())
+            };
+            faulted(fault, || begin().boxed())
                 .map(|opened| opened.unwrap_or_else(|error| stream::once(std::future::ready(Err(error))).boxed()))
                 .flatten_stream()
                 .boxed()
@@ -285,7 +291,12 @@ impl<S: JournalStore> JournalStore for FaultyStore<S> {
 
     fn follow(&self, persistence_id: &PersistenceId, from: SequenceNumber) -> Events {
         let (inner, name) = (self.inner.clone(), persistence_id.clone());
-        faulted_events(self.fault(Call::Follow, persistence_id), move || inner.follow(&name, from))
+        let fault = match self.fault(Call::Follow, persistence_id) {
+            // It misses nothing by beginning late, and may have no first event for long.
+            Fault::DelayAnswer(time) => Fault::Delay(time),
+            other => other,
+        };
+        faulted_events(fault, move || inner.follow(&name, from))
     }
 
     fn highest(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber> {

@@ -108,6 +108,33 @@ async fn a_call_is_late_by_as_much_as_was_asked_for_and_silence_never_ends() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_replay_that_is_late_sees_what_came_meanwhile_and_one_whose_answer_is_late_does_not() {
+    let second = Duration::from_secs(1);
+    for (fault, expected) in [(Fault::Delay(2 * second), 2), (Fault::DelayAnswer(2 * second), 1)] {
+        let store = store();
+        store.write(&write(1)).await.expect("is answered").all_stored().expect("is stored");
+        store.next(Call::Replay, fault);
+        let meanwhile = async {
+            tokio::time::sleep(second).await;
+            store.write(&write(2)).await.expect("is answered").all_stored().expect("is stored");
+        };
+        assert_eq!(tokio::join!(store.replay(&account(), 1..=2, 2).count(), meanwhile).0, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follow_whose_answer_is_late_brings_a_later_event_at_once() {
+    let (store, second, begun) = (store(), Duration::from_secs(1), Instant::now());
+    store.next(Call::Follow, Fault::DelayAnswer(2 * second));
+    let later = async {
+        tokio::time::sleep(10 * second).await;
+        store.write(&write(1)).await.expect("is answered").all_stored().expect("is stored");
+    };
+    tokio::join!(store.follow(&account(), SequenceNumber(1)).take(1).count(), later);
+    assert_eq!(begun.elapsed().as_secs(), 10);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_late_write_is_stored_though_its_caller_has_given_up() {
     let (store, second) = (store(), Duration::from_secs(1));
     store.next(Call::Write, Fault::Delay(5 * second));
@@ -140,6 +167,9 @@ async fn events_break_off_where_it_was_asked_for() {
         let numbers: Vec<_> = events.into_iter().map(|stored| stored.map(|stored| stored.event.sequence_number.0)).collect();
         assert_eq!(numbers, [Ok(1), Ok(2), Err(unavailable())]);
     }
+    store.next(Call::Replay, Fault::LoseAnswer);
+    let events: Vec<_> = store.replay(&account(), 1..=5, 5).collect().await;
+    assert!(matches!(events[..], [Err(Error::Unavailable { .. })]), "{events:?}");
     store.next(Call::Replay, Fault::Fail(unavailable()));
     let events: Vec<_> = store.replay(&account(), 1..=5, 5).collect().await;
     assert_eq!(events.into_iter().map(|stored| stored.map(drop)).collect::<Vec<_>>(), [Err(unavailable())]);
