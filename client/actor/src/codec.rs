@@ -7,7 +7,7 @@
 //! Invariants
 //! - Bytes are read by the codec that wrote them: another serializer id, or a manifest that is not known, is an error and never a try.
 //! - What is left over after a value is an error: it is no such value.
-//! - What is stored can be read: each encoder reads what it wrote, and refuses a value where that fails. Whether the same value
+//! - What is stored can be read: each codec here reads what its encoding wrote, and refuses a value where that fails. Whether the same value
 //!   comes back it cannot tell: see [`Cbor`].
 
 mod versioned;
@@ -92,7 +92,7 @@ impl<T: Serialize + DeserializeOwned> Encoding<T> for Cbor {
     fn write(&self, value: &T) -> Result<Bytes, Refusal> {
         let mut bytes = SmallVec::<[u8; WRITTEN_BYTES]>::new();
         ciborium::into_writer(value, &mut bytes)?;
-        readable::<T>(self, if bytes.spilled() { bytes.into_vec() } else { bytes.to_vec() })
+        Ok(if bytes.spilled() { bytes.into_vec() } else { bytes.to_vec() }.into())
     }
 
     fn read(&self, mut bytes: &[u8]) -> Result<T, Refusal> {
@@ -112,7 +112,7 @@ impl<T: Serialize + DeserializeOwned> Encoding<T> for Json {
     }
 
     fn write(&self, value: &T) -> Result<Bytes, Refusal> {
-        readable::<T>(self, serde_json::to_vec(value)?)
+        Ok(serde_json::to_vec(value)?.into())
     }
 
     fn read(&self, bytes: &[u8]) -> Result<T, Refusal> {
@@ -126,19 +126,12 @@ impl<T: prost::Message + Default> Encoding<T> for Prost {
     }
 
     fn write(&self, value: &T) -> Result<Bytes, Refusal> {
-        readable::<T>(self, value.encode_to_vec())
+        Ok(value.encode_to_vec().into())
     }
 
     fn read(&self, bytes: &[u8]) -> Result<T, Refusal> {
         Ok(T::decode(bytes)?)
     }
-}
-
-/// What was written, if it can be read: decoders go less deep than encoders, serde_json writes a number that is none as `null`, and serde
-/// reads tagged and flattened types through a buffer that has no 128-bit integers.
-fn readable<T>(encoding: &impl Encoding<T>, bytes: Vec<u8>) -> Result<Bytes, Refusal> {
-    encoding.read(&bytes)?;
-    Ok(bytes.into())
 }
 
 impl Cbor {
@@ -171,10 +164,11 @@ macro_rules! bare_codec {
 
 bare_codec!(Cbor, Json, Prost);
 
-/// The value as a payload with this manifest.
+/// The value as a payload with this manifest, if that can be read: decoders go less deep than encoders, serde_json writes a number that is none
+/// as `null`, and serde reads tagged and flattened types through a buffer that has no 128-bit integers.
 fn encode_as<T>(encoding: &impl Encoding<T>, manifest: String, value: &T) -> Result<Payload, FormatError> {
     let serializer_id = encoding.serializer_id();
-    match encoding.write(value) {
+    match encoding.write(value).and_then(|bytes| encoding.read(&bytes).map(|_| bytes)) {
         Ok(bytes) => Ok(Payload { serializer_id, manifest, bytes }),
         Err(refusal) => Err(FormatError::under(serializer_id, manifest, &refusal.to_string())),
     }

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
 
 use super::{Cbor, Encoding, Json, Prost, Versioned, WRITTEN_BYTES};
-use crate::format::Codec;
+use crate::format::{Codec, Refusal};
 
 /// A bit of everything that serde has.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -292,4 +292,28 @@ fn an_error_quotes_little_of_what_is_stored_and_nothing_that_ends_a_line() {
     let told = Codec::<Known>::decode(&Json, &stored).unwrap_err().to_string();
     assert!(told.len() < 4_096 && !told.contains(char::is_control), "{told}");
     assert!(told.starts_with("unknown variant") && told.contains("expected `Only`"), "{told}");
+}
+
+#[test]
+fn what_an_encoding_of_the_user_cannot_read_is_not_stored() {
+    /// Reads smaller numbers than it writes.
+    #[derive(Clone)]
+    struct Lopsided;
+
+    impl Encoding<u16> for Lopsided {
+        fn serializer_id(&self) -> i32 {
+            5_000
+        }
+
+        fn write(&self, value: &u16) -> Result<Bytes, Refusal> {
+            Ok(value.to_string().into())
+        }
+
+        fn read(&self, bytes: &[u8]) -> Result<u16, Refusal> {
+            Ok(str::from_utf8(bytes)?.parse::<u8>()?.into())
+        }
+    }
+
+    let codec = Versioned::new("number", Lopsided);
+    assert_eq!([255, 256].map(|number| codec.encode(&number).is_ok()), [true, false]);
 }
