@@ -116,6 +116,8 @@ bugs! {
         "A deletion of everything hides what is written next too.",
     DeleteOneMore "delete-takes-one-more" ["J1" "J8" "J10"]
         "A deletion takes the event behind its bound too.",
+    DeleteOneLess "delete-takes-one-less" ["J8"]
+        "A deletion leaves the event at its bound, and says so.",
     DeleteNotDone "delete-not-done" ["J5" "J8"]
         "A deletion is acknowledged and not done.",
     WatermarkGoesBack "watermark-goes-back" ["J5" "J8"]

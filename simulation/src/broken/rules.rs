@@ -69,6 +69,10 @@ impl Rules for BrokenRules {
             (Bug::NamesCutAtNul, command) => self.real.decide(view, &cut_at_nul(command), moment),
             (Bug::DeleteSwallowsLater, Command::DeleteTo(delete)) => deletions::swallow_later(view, delete, decided),
             (Bug::DeleteOneMore, Command::DeleteTo(_)) => Ok(deletions::take_one_more(decided)),
+            (Bug::DeleteOneLess, Command::DeleteTo(delete)) => {
+                let less = DeleteTo { to: SequenceNumber(delete.to.0.saturating_sub(1)), ..delete.clone() };
+                self.real.decide(view, &Command::DeleteTo(less), moment)
+            }
             (Bug::DeleteNotDone, Command::DeleteTo(_)) => Ok(without_changes(decided)),
             (Bug::WatermarkGoesBack, Command::DeleteTo(delete)) => deletions::go_back(view, delete, decided),
             (Bug::DeleteTakesSnapshots, Command::DeleteTo(delete)) => deletions::take_snapshots(view, delete, decided),

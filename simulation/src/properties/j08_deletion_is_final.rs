@@ -1,9 +1,9 @@
-//! J8: delete-to is atomic and final: nothing at or below an acknowledged watermark comes back, and nothing above what was asked for
-//! is ever deleted.
+//! J8: delete-to is atomic and final: it takes all that it was asked for and that was there, nothing at or below an acknowledged watermark
+//! comes back, and nothing above what was asked for is ever deleted.
 //!
 //! Contract 1.8, rules 1, 2, 4 and 8. That the watermark itself never goes back is part of J5.
 
-use crate::evidence::{Evidence, reached_before};
+use crate::evidence::{Deleted, Evidence, reached_before};
 use crate::history::{Answer, Ending, Outcome};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
@@ -22,6 +22,17 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     }
     for (persistence_id, journal) in &evidence.journals {
         let wrong = |what: String| Err(format!("{persistence_id:?}: {what}"));
+        // What it was told may be the watermark of another deletion. What was there when it was asked for is its own for certain.
+        let meant = |deletion: &Deleted| deletion.to.min(reached_before(&journal.highest_seen, deletion.began));
+        for deletion in &journal.deletions {
+            if let Some(told) = deletion.told.filter(|told| *told < meant(deletion)) {
+                return wrong(format!(
+                    "operation {} was to delete up to {}, and was told {told}",
+                    deletion.operation,
+                    meant(deletion)
+                ));
+            }
+        }
         for replay in journal.replays.iter().filter(|replay| replay.is_strong) {
             let Some(first) = replay.events.iter().find(|event| !event.deleted) else { continue };
             let over = journal.deletions.iter().find(|deletion| {
@@ -39,10 +50,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
             let Some(first) = replay.events.first() else { continue };
             let over = journal.deletions.iter().find(|deletion| {
                 let is_before = deletion.ended.is_some_and(|ended| ended < replay.began);
-                // What it was told may be the watermark of another deletion. What was there when it was asked for is gone for certain.
-                let there = reached_before(&journal.highest_seen, deletion.began);
-                let removed = deletion.told.map(|told| told.min(deletion.to).min(there));
-                deletion.permanent && is_before && removed >= Some(first.number)
+                deletion.permanent && is_before && deletion.told.is_some() && meant(deletion) >= first.number
             });
             if let Some(deletion) = over {
                 return wrong(format!(
@@ -74,10 +82,24 @@ mod tests {
     use crate::history::{Call, Fresh, Operation, ReadEvent};
     use crate::stamp::Stamp;
 
+    /// A reading, which is over at 1, of a journal of five events.
+    fn five_are_there() -> Operation {
+        let highest = Answer::Highest { highest: 5, deleted_to: 0, epoch: 1, saves: 0 };
+        Operation::of_test((0, 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(highest))
+    }
+
+    #[test]
+    fn a_deletion_reaches_its_bound_or_the_last_event_that_was_there() {
+        let holds = |(to, told)| {
+            let call = Call::DeleteTo { to, permanent: false, epoch: None };
+            let delete = Operation::of_test((2, 3), call, Some(Answer::Deleted { to: told }));
+            check(&Evidence::new(&[five_are_there(), delete], 1)).is_ok()
+        };
+        assert_eq!([(3, 3), (3, 2), (9, 5), (9, 4)].map(holds), [true, false, true, false]);
+    }
+
     #[test]
     fn a_removal_of_everything_takes_what_was_there_when_it_was_asked_for_whatever_watermark_it_is_told() {
-        let highest = Answer::Highest { highest: 5, deleted_to: 0, epoch: 1, saves: 0 };
-        let read = Operation::of_test((0, 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(highest));
         let delete = |permanent| {
             let call = Call::DeleteTo { to: u64::MAX, permanent, epoch: None };
             Operation::of_test((2, 3), call, Some(Answer::Deleted { to: 9 }))
@@ -94,7 +116,7 @@ mod tests {
                 waited: Duration::ZERO,
             };
             let replay = Operation::of_test((4, 5), call, Some(answer));
-            check(&Evidence::new(&[read.clone(), delete(true), delete(false), replay], 1)).is_ok()
+            check(&Evidence::new(&[five_are_there(), delete(true), delete(false), replay], 1)).is_ok()
         };
         assert!(holds(6), "it came later, and the other deletion hides it");
         assert!(!holds(5));
