@@ -29,6 +29,11 @@ impl Links {
         }
     }
 
+    /// Whether messages between two hosts are lost, either way.
+    pub(crate) fn is_cut(&self, one: &str, other: &str) -> bool {
+        [(one, other), (other, one)].iter().any(|(from, to)| self.cut.contains(&((*from).to_owned(), (*to).to_owned())))
+    }
+
     /// Messages between two hosts are kept back.
     pub(crate) fn hold(&mut self, one: &str, other: &str) {
         if one != other {

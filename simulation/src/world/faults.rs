@@ -427,7 +427,20 @@ impl World {
 
     /// Whether a machine is down or stopping, or a fault has made it useless to the others.
     pub(super) fn is_out(&self, machine: &Machine) -> bool {
-        !machine.runs_on() || self.active.iter().any(|active| active.takes_out(machine.id()))
+        !machine.runs_on() || self.active.iter().any(|active| active.takes_out(machine.id())) || self.has_lost_most_links(machine)
+    }
+
+    /// Whether single links that are cut, or flap, leave a machine no quorum, where it is certain who has a vote. Those to one that is cut off as a
+    /// whole are that one's loss.
+    fn has_lost_most_links(&self, machine: &Machine) -> bool {
+        let (present, host, mut links) = (self.present(), machine.host(), Links::default());
+        for active in &self.active {
+            if let Fault::Partition { cut, .. } | Fault::Flap { cut, .. } = active.fault {
+                self.cut(&mut links, active, cut);
+            }
+        }
+        let is_lost = |id: u64| links.is_cut(&host, &host_name(id)) && !self.active.iter().any(|active| active.cuts_off(id));
+        self.roster.is_settled() && present.iter().filter(|id| !is_lost(**id)).count() <= present.len() / 2
     }
 
     /// Nodes and clients. The operator is none of them: it has a way of its own to each node.

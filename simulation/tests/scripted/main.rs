@@ -320,6 +320,18 @@ fn no_entry_is_told_to_be_applied_beyond_the_end_of_the_log_while_leaders_change
     }
 }
 
+#[test]
+fn a_leader_whose_links_are_cut_one_by_one_is_not_named_as_the_leader() {
+    Simulation::new(1).run(|cluster| async move {
+        let leader = cluster.leader(0).await;
+        for follower in (1..=3).filter(|node| *node != leader.0) {
+            cluster.partition(Who::Node(leader.0), Cut::Link(follower)).await;
+        }
+        assert_ne!(cluster.leader(0).await, leader);
+        Ok(())
+    });
+}
+
 /// Three of four can elect one of them, but hear a leader who can commit nothing: two links of it are cut, and those two followers reach
 /// the third.
 #[test]
