@@ -128,7 +128,7 @@ impl Cluster {
         self.begin(Fault::ClockJump { who, micros }).await
     }
 
-    /// Begins any fault now, and says which machine it hit.
+    /// Begins any fault now, and says which machine it hit or takes in: one of them, if they are several; the first that is there, if it is about none.
     ///
     /// # Panics
     /// If there is nothing that it could hit, as for a node that there is none of, one that is to be killed and is down, a link from a node

@@ -155,6 +155,7 @@ impl World {
         if has_struck && !fault.lies_in_wait() && !matches!(fault, Fault::HandOver | Fault::RollingRestart) {
             self.struck(fault.kind());
         }
+        let mut hit = machine.id();
         match fault {
             Fault::Crash { power_cut, .. } => self.take_down(&machine, power_cut, lasts),
             Fault::CrashAll { power_cut } => {
@@ -166,6 +167,7 @@ impl World {
                 let mut present = self.present();
                 let first = self.dice.count(0, present.len() - 1);
                 present.rotate_left(first);
+                hit = present[0];
                 for id in &present[..=present.len() / 2] {
                     self.take_down(&self.machine(*id), power_cut, lasts);
                 }
@@ -185,7 +187,8 @@ impl World {
                     tables.crash_after(flushes);
                 }
             }
-            Fault::Add | Fault::Remove { .. } | Fault::Replace { .. } | Fault::Loss { .. } => {}
+            Fault::Add => hit = self.machines.last()?.id(),
+            Fault::Remove { .. } | Fault::Replace { .. } | Fault::Loss { .. } => {}
             // These are states of the machine,
             Fault::SlowDisk { .. } | Fault::StuckDisk { .. } | Fault::Pause { .. } => {}
             Fault::ClockRate { .. } | Fault::LostAnswers { .. } => {}
@@ -198,7 +201,7 @@ impl World {
         self.active.push(Active { fault, node, side: self.side_of(node, fault), waits, began, ends: began + lasts });
         self.set_state(&machine);
         self.set_links();
-        Some(machine.id())
+        Some(hit)
     }
 
     /// The machines that a fault around this one takes with it. They are found once: who comes later is on the other side.

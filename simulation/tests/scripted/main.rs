@@ -332,6 +332,20 @@ fn a_leader_whose_links_are_cut_one_by_one_is_not_named_as_the_leader() {
     });
 }
 
+#[test]
+fn the_node_that_is_named_for_the_crash_of_a_quorum_brings_one_back_and_that_for_an_addition_is_the_new_one() {
+    for seed in 1..=4 {
+        Simulation::new(seed).spares(1).run(|cluster| async move {
+            let hit = cluster.begin(Fault::CrashQuorum { power_cut: false }).await;
+            cluster.restart(hit).await;
+            cluster.client().journal("account-1")?.claim().await?;
+            cluster.heal().await;
+            assert_eq!(cluster.begin(Fault::Add).await.0, 4);
+            Ok(())
+        });
+    }
+}
+
 /// Three of four can elect one of them, but hear a leader who can commit nothing: two links of it are cut, and those two followers reach
 /// the third.
 #[test]
