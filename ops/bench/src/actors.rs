@@ -147,7 +147,7 @@ pub(crate) async fn measure_recover(
 }
 
 /// Measures how much of this process's memory an actor takes that has nothing to do, right after its last write: it gives some back
-/// two minutes later. An operation is the start of one, with its first event.
+/// two minutes later. All start at once; an operation is the first event of one, with what is left of its recovery.
 pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> Result<Measured, Error> {
     let start = async |actors: &[ActorRef<Command>], meter: &Meter| {
         let each = futures::stream::iter(actors.iter().map(Ok::<_, Error>));
@@ -163,12 +163,11 @@ pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> 
     start(&first, &Meter::start(Duration::ZERO, Duration::ZERO)).await?;
     let before = run.gauge.own_memory_bytes();
     // Each is started once: those before were the warm-up, and the time ends with the last one.
-    let (meter, mut took) = (Meter::start(Duration::ZERO, run.duration), run.duration);
+    let meter = Meter::start(Duration::ZERO, run.duration);
     let idle = spawn_all(run, &counters(), prefix, actors)?;
-    let load = async { start(&idle, &meter).await.map(|()| took = took.min(meter.begin().elapsed())) };
-    let measured = measure(run, &meter, load).await?;
+    let measured = measure(run, &meter, start(&idle, &meter)).await?;
     let taken = run.gauge.own_memory_bytes().saturating_sub(before);
-    Ok(Measured { idle_actor_bytes: Some(taken / actors as u64), seconds: took.as_secs_f64(), ..measured })
+    Ok(Measured { idle_actor_bytes: Some(taken / actors as u64), ..measured })
 }
 
 fn counters() -> ActorKind<Counter> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -190,17 +191,19 @@ pub(crate) async fn finish_with<T: 'static, E: 'static>(
     Ok(())
 }
 
-/// Puts load on the cluster and measures it. `load` must end by itself once the meter is over.
+/// Puts load on the cluster and measures it. `load` must end by itself once the meter is over; one that ends before is measured up to its end.
 pub(crate) async fn measure<E>(run: &Run<'_>, meter: &Meter, load: impl Future<Output = Result<(), E>>) -> Result<Measured, E> {
+    let (ended, has_ended) = oneshot::channel();
+    let load = async { load.await.map(|()| ended.send(Instant::now()).unwrap_or_default()) };
     let gauges = async {
         tokio::time::sleep_until(meter.begin()).await;
         let before = run.gauge.read().await;
-        tokio::time::sleep_until(meter.end()).await;
-        Ok((before, run.gauge.read().await))
+        let end = tokio::time::timeout_at(meter.end(), has_ended).await.ok().and_then(Result::ok);
+        Ok((before, end.unwrap_or(meter.end()).min(meter.end()), run.gauge.read().await))
     };
-    let ((), (before, after)) = tokio::try_join!(load, gauges)?;
+    let ((), (before, end, after)) = tokio::try_join!(load, gauges)?;
     Ok(Measured {
-        seconds: (meter.end() - meter.begin()).as_secs_f64(),
+        seconds: (end - meter.begin()).as_secs_f64(),
         counts: meter.counts(),
         nodes_cpu_micros: cpu_micros(&before, &after),
         nodes_memory_bytes: after.iter().map(|usage| usage.memory_bytes).sum(),
@@ -222,6 +225,8 @@ fn cpu_micros(before: &[NodeUsage], after: &[NodeUsage]) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
 
     fn between(before: &[(u64, u64)], after: &[(u64, u64)]) -> Option<u64> {
@@ -272,6 +277,17 @@ mod tests {
             (Run { gauge: &TwoNodes, ..crate::tests::run_on(&cairn) }, Meter::start(Duration::ZERO, Duration::ZERO));
         let measured = measure(&run, &meter, async { Ok::<_, ()>(()) }).await.expect("nothing fails");
         assert_eq!(measured.nodes_memory_bytes, 14);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_load_is_measured_to_its_end_or_to_that_of_the_meter_and_not_waited_for_longer_than_it_takes() {
+        let cairn = cairn_client::memory::MemoryCairn::new().client();
+        for (lasts, seconds) in [(3, 3.0), (12, 10.0)] {
+            let (run, meter) = (crate::tests::run_on(&cairn), Meter::start(Duration::ZERO, Duration::from_secs(10)));
+            let load = tokio::time::sleep(Duration::from_secs(lasts)).map(Ok::<_, ()>);
+            let measured = measure(&run, &meter, load).await.expect("nothing fails");
+            assert_eq!((measured.seconds, meter.begin().elapsed().as_secs()), (seconds, lasts));
+        }
     }
 
     #[test]
