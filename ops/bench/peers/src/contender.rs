@@ -119,7 +119,7 @@ pub trait System: Send + Sync {
 #[async_trait]
 pub trait Writer: Send {
     /// Stores so many events of this payload behind the last one, and returns when they are stored as safely as the system stores
-    /// anything. Refused if anybody else has written to the journal.
+    /// anything. Refused if anybody else has written to the journal: of a batch at least the first event.
     ///
     /// # Errors
     /// If it is not known to be stored: see [`Writer::resume`].

@@ -47,19 +47,20 @@ impl Persistent {
         Ok(Self { writer, highest: 0 })
     }
 
-    /// Stores events, whatever happens meanwhile. Trying again is safe: every system refuses an event whose number is taken.
+    /// Stores events, whatever happens meanwhile. Trying again is safe: every system refuses an event whose number is taken. But JetStream
+    /// refuses only the first of a batch, so that a batch is sent again only once it was found to be missing.
     async fn store(&mut self, payload: &Bytes, events: usize) -> Result<()> {
         let wanted = self.highest + events as u64;
         let Err(mut error) = self.writer.append(payload, events).await else {
             self.highest = wanted;
             return Ok(());
         };
-        let end = Instant::now() + OUTCOME_DEADLINE;
+        let (end, mut is_missing) = (Instant::now() + OUTCOME_DEADLINE, false);
         while Instant::now() < end {
             tokio::time::sleep(RETRY_PAUSE).await;
             // The same once more, which is answered as soon as there is a leader; if it is refused, it may be its own first try that
             // is in its way.
-            if self.writer.append(payload, events).await.is_ok() {
+            if (events == 1 || std::mem::take(&mut is_missing)) && self.writer.append(payload, events).await.is_ok() {
                 self.highest = wanted;
                 return Ok(());
             }
@@ -68,7 +69,8 @@ impl Persistent {
                     self.highest = wanted;
                     return Ok(());
                 }
-                Ok(found) => ensure!(found == self.highest, "{found} events are stored, neither {} nor {wanted}", self.highest),
+                Ok(found) if found == self.highest => is_missing = true,
+                Ok(found) => bail!("{found} events are stored, neither {} nor {wanted}", self.highest),
                 Err(failed) => error = failed,
             }
         }
@@ -395,5 +397,34 @@ mod tests {
         let ((), counts) = appenders.append_beside(Point::background(), &meter, work).await.expect("it is done in time");
         assert_eq!((counts.operations, meter.begin().elapsed().as_secs()), (1, 4));
         assert_eq!(counts.latency_micros.len(), 2);
+    }
+
+    /// Refuses nothing. Its first try is not answered, and stores its events or not.
+    struct LosesFirstTry {
+        is_first_stored: Option<bool>,
+        stored: u64,
+    }
+
+    #[async_trait::async_trait]
+    impl Writer for LosesFirstTry {
+        async fn append(&mut self, _: &Bytes, events: usize) -> Result<()> {
+            let first = self.is_first_stored.take();
+            self.stored += if first == Some(false) { 0 } else { events as u64 };
+            first.map_or(Ok(()), |_| bail!("no answer"))
+        }
+
+        async fn resume(&mut self) -> Result<u64> {
+            Ok(self.stored)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_without_an_answer_is_stored_once_by_a_system_that_would_take_it_twice() {
+        for is_stored in [true, false] {
+            let mut persistent =
+                Persistent { writer: Box::new(LosesFirstTry { is_first_stored: Some(is_stored), stored: 0 }), highest: 0 };
+            persistent.store(&Bytes::new(), 100).await.expect("it comes to know");
+            assert_eq!(persistent.writer.resume().await.expect("it answers"), 100);
+        }
     }
 }
