@@ -80,6 +80,11 @@ pub trait System: Send + Sync {
         bail!(NOT_MEASURED)
     }
 
+    /// As [`System::replay`], for an actor that starts and is to write the journal: with a claim, where that is needed.
+    async fn recover(&self, journal: &str) -> Result<u64> {
+        self.replay(journal).await
+    }
+
     /// A journal's highest sequence number, linearizable.
     async fn highest(&self, _journal: &str) -> Result<u64> {
         bail!(NOT_MEASURED)

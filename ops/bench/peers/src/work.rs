@@ -271,13 +271,13 @@ impl Library {
         finish(tasks).await
     }
 
-    /// Reads the many all at once when the measured time begins; how long until all are there, in seconds.
+    /// Recovers the many all at once when the measured time begins; how long until all are there, in seconds.
     pub async fn storm(&self, system: &Arc<dyn System>, meter: &Meter) -> Result<f64> {
         tokio::time::sleep_until(meter.begin()).await;
         let mut tasks = JoinSet::new();
         for (journal, events) in self.many() {
             let (system, meter) = (system.clone(), meter.clone());
-            tasks.spawn(async move { replay(&system, &journal, events, &meter).await });
+            tasks.spawn(async move { time_reading(system.recover(&journal), &journal, events, &meter).await });
         }
         finish(tasks).await?;
         Ok((Instant::now() - meter.begin()).as_secs_f64())
@@ -285,8 +285,13 @@ impl Library {
 }
 
 async fn replay(system: &Arc<dyn System>, journal: &str, events: usize, meter: &Meter) -> Result<()> {
+    time_reading(system.replay(journal), journal, events, meter).await
+}
+
+/// Times the reading of a journal that has so many events.
+async fn time_reading(reading: impl Future<Output = Result<u64>>, journal: &str, events: usize, meter: &Meter) -> Result<()> {
     let begun = Instant::now();
-    let found = system.replay(journal).await.with_context(|| format!("replay {journal}"))?;
+    let found = reading.await.with_context(|| format!("replay {journal}"))?;
     ensure!(found == events as u64, "a replay of {journal} gives {found} of {events} events");
     meter.done(begun, found);
     Ok(())

@@ -181,6 +181,14 @@ impl Cluster {
     }
 }
 
+async fn count(mut events: cairn_client::Replay) -> Result<u64> {
+    let mut count = 0;
+    while events.next().await?.is_some() {
+        count += 1;
+    }
+    Ok(count)
+}
+
 #[async_trait]
 impl System for Cluster {
     fn servers(&self) -> Vec<u32> {
@@ -200,12 +208,12 @@ impl System for Cluster {
     }
 
     async fn replay(&self, journal: &str) -> Result<u64> {
-        let mut events = self.client()?.journal(journal)?.replay(..).start();
-        let mut count = 0;
-        while events.next().await?.is_some() {
-            count += 1;
-        }
-        Ok(count)
+        count(self.client()?.journal(journal)?.replay(..).start()).await
+    }
+
+    /// The others look for no snapshot either.
+    async fn recover(&self, journal: &str) -> Result<u64> {
+        count(self.client()?.journal(journal)?.recover().without_snapshot().start().await?.events).await
     }
 
     async fn highest(&self, journal: &str) -> Result<u64> {
