@@ -3,7 +3,7 @@
 //! Everything that a client can see is there, over in-process connections, so that the code under test is the code of
 //! production. What is not there is durability and consensus: all nodes share one state, no quorum is counted, and who leads changes by
 //! [`MemoryCairn::lead`] alone; changes of the members and hand-overs are refused. Failures can be injected. Its clock is tokio's, and begins at the first
-//! command with 2023-11-14 22:13:20 UTC: timestamps repeat from run to run, and are not those of today.
+//! command with 2023-11-14 22:13:20 UTC: timestamps are not those of today, and repeat from run to run where that clock is paused.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), cairn_client::Error> {
@@ -111,7 +111,7 @@ impl MemoryCairn {
         self.world.inject(Box::new(choose));
     }
 
-    /// Breaks every stream of events or of a snapshot after so many messages; none leaves them whole.
+    /// Breaks every stream of events or of a snapshot that is opened from now on after so many messages; none leaves those whole.
     pub fn break_streams_after(&self, messages: Option<usize>) {
         self.world.end_streams(messages.map(|whole| (whole, StreamEnd::Break)));
     }

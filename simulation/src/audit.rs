@@ -62,7 +62,7 @@ pub(crate) fn journal_in(shard: ShardId, shards: u16) -> PersistenceId {
     names.find(|name| Slice::of(name).shard(shards) == shard).expect("every shard has journals")
 }
 
-/// Reads everything from everywhere.
+/// Reads the first [`READ_MAX`] journals from every member, and all that the shards hold from one.
 pub(crate) async fn run(plan: &Plan, site: &Site, members: &[u64], history: History) {
     let mut dice = Dice::new(plan.seed).stream("audit");
     let cairn = site.connect(plan, &mut dice).with_deadline(DEADLINE);

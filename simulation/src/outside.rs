@@ -80,7 +80,7 @@ impl Outside {
         }
     }
 
-    /// Reads everything from every node, writes to every journal once more, follows one of its own, `(followed)`, while it writes to it,
+    /// Writes to the first journals once more and reads those from every node, follows every shard, and follows one of its own, `(followed)`, while it writes to it,
     /// and holds all that was ever told against every property that can be judged from it.
     ///
     /// # Errors

@@ -3,7 +3,7 @@
 //! Invariants
 //! - What [`File::sync_data`] confirmed survives a crash; what it did not may survive in any subset.
 //! - A name survives a crash once [`Fs::sync_dir`] of its folder confirmed it.
-//! - Every error carries the operation and the path in its text.
+//! - Every error of a real disk carries the operation and the path in its text.
 
 use std::io;
 use std::path::Path;

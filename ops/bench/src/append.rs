@@ -78,7 +78,7 @@ pub(crate) fn tagged(payload_bytes: usize, tags: usize) -> NewEvent {
     (0..tags).fold(payload(payload_bytes).into(), |event, tag| event.tagged(format!("bench-{tag:02}")))
 }
 
-/// Bytes that do not compress to nothing: a storage engine must not look better than it is.
+/// Bytes that do not compress by themselves. They are the same each time: what compresses several events together looks better than it is.
 #[must_use]
 pub fn payload(bytes: usize) -> Bytes {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;

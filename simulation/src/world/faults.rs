@@ -294,7 +294,7 @@ impl World {
     pub(super) fn roll_on(&mut self) {
         let is_back = |id: &u64| self.machine(*id).node().is_some_and(|node| node.not_ready().is_empty());
         let Some(next) = self.rolling.nodes.front().copied() else { return };
-        // A node that is down is not waited for: other faults see to it.
+        // A node that is kept down is not waited for: another fault sees to it.
         let is_quiet = self.up_at.is_empty() && self.present().iter().all(|id| is_back(id) || self.roster.kept_down.contains(id));
         if is_quiet {
             if !std::mem::replace(&mut self.rolling.has_struck, true) {

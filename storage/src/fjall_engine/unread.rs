@@ -86,7 +86,7 @@ pub(super) fn find_damage(dir: &Path, as_a_whole: bool) -> Result<(), Obstacle> 
         // fjall would begin anew among them, and list each name twice.
         return if has_tables { Err(wrong(&version, MISSING)) } else { Ok(()) };
     };
-    // fjall takes it for no marker at all. Releases are taken in turn, and any other number is more likely a bit that has flipped.
+    // fjall takes it for no marker at all. Releases are taken in turn, and a number beyond is more likely a bit that has flipped; its earlier ones fjall refuses.
     if marker.starts_with(&NEXT_MARKER) {
         return Err(io::Error::other(format!(
             "a newer version has written it: its format is {}, and {} is known",

@@ -42,7 +42,7 @@ impl Head {
         }
     }
 
-    /// Decodes a record; texts share the memory of `bytes`.
+    /// Decodes a record; nothing of `bytes` is kept.
     ///
     /// # Errors
     /// [`DecodeError::UnknownFormat`] or [`DecodeError::Malformed`].
@@ -87,7 +87,7 @@ impl StoredWrite {
         bytes_field(out, &self.body);
     }
 
-    /// Decodes a record that fills `bytes`; writer and body share their memory.
+    /// Decodes a record that fills `bytes`; the body shares their memory.
     ///
     /// # Errors
     /// [`DecodeError::UnknownFormat`] or [`DecodeError::Malformed`].

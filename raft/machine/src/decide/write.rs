@@ -1,7 +1,7 @@
 //! Writes: the order of checks is same write again, fencing, `after`, numbers.
 //!
 //! Sequence numbers are the idempotence keys: the same writer sending the same atomic write at the same numbers again gets the
-//! first answer, whatever else happened meanwhile.
+//! first answer, whatever else happened meanwhile; or `Forgotten`, where its first event was removed and it is not the journal's last write.
 
 use xxhash_rust::xxh3::xxh3_128;
 
