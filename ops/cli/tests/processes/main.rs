@@ -4,6 +4,8 @@
 //!
 //! A test that needs a privilege or a tool that is not there is skipped, and counted: see [`support::skip`].
 
+mod cut_flush;
+#[path = "../support/mod.rs"]
 mod support;
 
 use std::collections::BTreeSet;
