@@ -8,7 +8,7 @@ mod sample;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_machine::{Batch, SequenceNumber, ShardId};
+use cairn_machine::{Batch, ReplaySink, SequenceNumber, ShardId, StoredEvent, StoredWrite};
 use cairn_storage::blocking::{Blocking, InlineBlocking, ThreadBlocking};
 use cairn_storage::tables::Replay;
 use cairn_storage::{Engine, EntryId, FjallEngine, FjallSettings, MemoryDisk, MemoryEngine, Tables, TablesSettings};
@@ -24,15 +24,15 @@ use sample::{BATCH_WRITES, PAYLOAD_BYTES, assert_stored, batch_from_log, each, p
 const APPLIED_WRITES: u64 = 4_096;
 /// The memtable is flushed, off the clock, when it takes so many bytes.
 const MEMTABLE_BYTES_KEPT: usize = 12 << 20;
-/// Writes of one flush: some five of the sixteen MiB at which a node flushes.
+/// Writes of one flush: some five of the eight MiB at which a node flushes.
 const FLUSHED_WRITES: u64 = 8_192;
 /// Flushes into one engine, before a new one takes its place.
 const FLUSHES_MAX: u32 = 8;
 /// Events of each replay, over all its journals.
 const REPLAYED_EVENTS: u64 = 10_000;
 /// The pages of the node's replay service.
-const PAGE_EVENTS_MAX: usize = 2_048;
-const PAGE_BYTES_TARGET: usize = 512 * 1024;
+const PAGE_EVENTS_MAX: usize = 512;
+const PAGE_BYTES_TARGET: usize = 128 * 1024;
 /// Threads for calls of the engine, as a node has them.
 const BLOCKING_THREADS: usize = 2;
 
@@ -111,11 +111,35 @@ impl Shard {
         };
         let mut found = 0;
         loop {
-            let page = self.tables.read_events(&persistence_id, replay).await.expect("it is read");
-            found += page.events.len() as u64;
+            let page = self.tables.read_events_into(&persistence_id, replay, WholeWrites::expecting).await.expect("it is read");
+            found += page.events.count;
             let Some(next) = page.next else { return found };
             replay = Replay { from: next, captured: Some(page.watermarks), ..replay };
         }
+    }
+}
+
+/// A page as a node makes it for a client: writes are copied as they are stored, and not taken apart.
+struct WholeWrites {
+    bodies: Vec<u8>,
+    count: u64,
+}
+
+impl WholeWrites {
+    fn expecting(events: usize) -> Self {
+        Self { bodies: Vec::with_capacity(events * PAYLOAD_BYTES), count: 0 }
+    }
+}
+
+impl ReplaySink for WholeWrites {
+    fn put_event(&mut self, _: &StoredEvent) {
+        unreachable!("no write is cut or deleted");
+    }
+
+    fn put_whole_write(&mut self, write: &StoredWrite) -> bool {
+        self.bodies.extend_from_slice(&write.body);
+        self.count += u64::from(write.count);
+        true
     }
 }
 

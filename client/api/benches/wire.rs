@@ -14,7 +14,8 @@ use cairn_api::codec::CountingCodec;
 use cairn_api::reply::write_response;
 use cairn_api::v1::{self, pipeline_request, pipeline_response};
 use cairn_machine::{
-    AtomicWrite, Position, SequenceNumber, StoredEvent, Timestamp, Write, WriteOutcome, WriteReply, WriterEpoch,
+    AtomicWrite, JournalId, Position, ReplaySink, SequenceNumber, StoredEvent, StoredWrite, Timestamp, Write, WriteOutcome,
+    WriteReply, WriterEpoch,
 };
 use criterion::{BatchSize, BenchmarkId, Criterion, criterion_group, criterion_main};
 use futures::FutureExt;
@@ -122,7 +123,42 @@ fn answering(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// From the rules to the wire: a page of a replay.
+fn from_wire(wire: Bytes) -> Vec<StoredEvent> {
+    v1::ReplayResponse::decode(wire).expect("is whole").events.decode().expect("is legal")
+}
+
+/// A page of a replay as a client asks for it: 100 events, in writes of one or of all, which go as they are stored.
+fn replaying_whole_writes(criterion: &mut Criterion) {
+    const EVENTS: u64 = 100;
+    let mut group = criterion.benchmark_group("replay_page_of_whole_writes");
+    for count in [1, EVENTS] {
+        let stored = |first: u64| StoredWrite {
+            journal: JournalId(1),
+            previous: SequenceNumber(first - 1),
+            first: SequenceNumber(first),
+            last: SequenceNumber(first + count - 1),
+            count: count as u32,
+            position: Position(1_000_000 + first),
+            timestamp: Timestamp(1_767_225_600_000_000),
+            writer: writer(),
+            body: AtomicWrite::new(&events(first..first + count)).expect("within the limits").body().clone(),
+        };
+        let writes: Vec<StoredWrite> = (1..=EVENTS).step_by(count as usize).map(stored).collect();
+        let to_wire = || {
+            let mut events = v1::EncodedEvents::expecting_whole_writes(EVENTS as usize);
+            assert!(writes.iter().all(|write| events.put_whole_write(write)), "they are taken whole");
+            v1::ReplayResponse { events, ..Default::default() }
+        };
+        let wire = Bytes::from(to_wire().encode_to_vec());
+        assert!(from_wire(wire.clone()).into_iter().map(|stored| stored.event).eq(events(1..EVENTS + 1)), "they come back");
+        group.throughput(throughput(EVENTS, wire.len()));
+        group.bench_function(BenchmarkId::new("from_rules", count), |bencher| bencher.iter(to_wire));
+        group.bench_function(BenchmarkId::new("to_rules", count), |bencher| bencher.iter(|| from_wire(black_box(wire.clone()))));
+    }
+    group.finish();
+}
+
+/// From the rules to the wire: a page of a replay, event by event.
 fn replaying(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("replay_page");
     for count in [1, 100] {
@@ -137,7 +173,6 @@ fn replaying(criterion: &mut Criterion) {
         let stored: Vec<StoredEvent> = stored.collect();
         let to_wire =
             |events: Vec<StoredEvent>| v1::ReplayResponse { events: events.into_iter().collect(), ..Default::default() };
-        let from_wire = |wire: Bytes| v1::ReplayResponse::decode(wire).expect("is whole").events.decode().expect("is legal");
         let page = to_wire(stored.clone());
         let wire = Bytes::from(page.encode_to_vec());
         let back = from_wire(wire.clone());
@@ -152,5 +187,5 @@ fn replaying(criterion: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, decoding, converting, answering, replaying);
+criterion_group!(benches, decoding, converting, answering, replaying, replaying_whole_writes);
 criterion_main!(benches);
