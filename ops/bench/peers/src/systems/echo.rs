@@ -71,7 +71,7 @@ impl Contender for Echo {
     }
 
     fn lacks(&self, point: Point) -> Option<&'static str> {
-        super::floor_lacks(point)
+        point.append().is_none_or(|append| append.batch > 1).then_some(super::A_FLOOR)
     }
 
     async fn start(&self, _: &Path) -> Result<Arc<dyn System>> {

@@ -59,10 +59,8 @@ impl SystemName {
     }
 }
 
-/// What a floor does: small events of ever more writers.
-fn floor_lacks(point: crate::plan::Point) -> Option<&'static str> {
-    (!crate::plan::Point::GROWING.contains(&point)).then_some("a floor")
-}
+/// Why a floor does not do some work.
+const A_FLOOR: &str = "a floor";
 
 #[cfg(test)]
 mod tests {
@@ -82,9 +80,10 @@ mod tests {
     fn cairn_does_everything_and_floors_only_append() {
         for point in Point::value_variants() {
             assert_eq!(SystemName::Cairn.contender(None).lacks(*point), None);
-            let grows = Point::GROWING.contains(point);
-            assert_eq!(SystemName::EchoStream.contender(None).lacks(*point).is_none(), grows);
-            assert_eq!(SystemName::SyncFloor.contender(None).lacks(*point).is_none(), grows || *point == Point::Steady);
+            let is_single = Point::GROWING.contains(point) || *point == Point::AppendLarge;
+            assert_eq!(SystemName::EchoStream.contender(None).lacks(*point).is_none(), is_single);
+            let is_synced = is_single || matches!(point, Point::AppendBatch | Point::Steady);
+            assert_eq!(SystemName::SyncFloor.contender(None).lacks(*point).is_none(), is_synced);
         }
     }
 }

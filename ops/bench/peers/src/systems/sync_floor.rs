@@ -48,7 +48,7 @@ impl Contender for SyncFloor {
 
     fn lacks(&self, point: Point) -> Option<&'static str> {
         // How long the disk itself stalls is what the stalls of a system are held against.
-        super::floor_lacks(point).filter(|_| point != Point::Steady)
+        (point.append().is_none() && point != Point::Steady).then_some(super::A_FLOOR)
     }
 
     async fn start(&self, dir: &Path) -> Result<Arc<dyn System>> {
