@@ -113,8 +113,9 @@ impl Contender for Jetstream {
         match point {
             _ if point.is_ours_alone() => Some(NOT_MEASURED),
             _ if self.sync == Sync::NowAndThen || point.append().is_some() => None,
-            // To fill its journals would take minutes.
-            Point::Mixed | Point::Storm | Point::Failover | Point::Scattered => Some(NOT_MEASURED),
+            Point::Mixed | Point::Storm | Point::Failover => None,
+            // To reach each journal once would take minutes.
+            Point::Scattered => Some(NOT_MEASURED),
             _ => Some("as unsynced"),
         }
     }
