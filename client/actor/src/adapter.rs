@@ -58,7 +58,7 @@ pub trait Kind {
 
 /// An event as it goes to the journal, with tags that its adapter gives it.
 ///
-/// Akka: `Tagged`.
+/// Akka: `Tagged`, `Tagged.payload`, `Tagged.tags`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tagged<J> {
     /// What is stored.
@@ -108,7 +108,8 @@ pub trait WriteEventAdapter<E, J = E>: Send + Sync + 'static {
 pub trait ReadEventAdapter<E, J = E>: Send + Sync + 'static {
     /// None skips it; several have the same number.
     ///
-    /// Akka: `ReadEventAdapter.fromJournal`, `EventSeq` with `EventSeq.empty`, `EventSeq.single` and `EventSeq.many`.
+    /// Akka: `ReadEventAdapter.fromJournal`, `EventSeq` with `EventSeq.empty`, `EventSeq.single` and `EventSeq.many`, `SingleEventSeq`,
+    /// `EmptyEventSeq`, `EventsSeq`, `EventSeq.events`.
     ///
     /// # Errors
     /// The replay fails.

@@ -78,7 +78,7 @@ pub trait Behavior: Sized + Send + 'static {
 
     /// The state before the first event.
     ///
-    /// Akka: `emptyState`
+    /// Akka: `emptyState`, `withMutableState`, `withEnforcedRepliesMutableState`
     fn empty_state(&self) -> Self::State;
 
     /// Changes the state by an event, for a fresh one after it was stored and for each one at recovery: nothing but that. It must
@@ -91,7 +91,7 @@ pub trait Behavior: Sized + Send + 'static {
     /// Judges a command.
     ///
     /// Akka: `commandHandler`, `CommandHandler`, `CommandHandlerWithReply`, `receiveCommand`, `createReceive`, `ReceiveCommand`, `Receive`,
-    /// `Command`, `OnCommand`
+    /// `Command`, `OnCommand`, `CommandHandler.command`
     fn handle(&mut self, state: &Self::State, command: Self::Command, context: &mut Context<Self>) -> Effect<Self>;
 
     /// Told of each event after it was applied, at recovery ([`Context::is_recovering`]) and live: where messages are
@@ -108,7 +108,7 @@ pub trait Behavior: Sized + Send + 'static {
 
     /// The actor's deliveries: what is overdue is sent again in their name. None unless it is overridden.
     ///
-    /// Akka: `AtLeastOnceDelivery`, `AbstractPersistentActorWithAtLeastOnceDelivery`, `GuaranteedDeliveryActor`
+    /// Akka: `AtLeastOnceDelivery`, `AbstractPersistentActorWithAtLeastOnceDelivery`, `GuaranteedDeliveryActor`, `AtLeastOnceDeliveryLike`
     fn outbox(&mut self) -> Option<&mut dyn Redelivery<Self::Command>> {
         None
     }
@@ -123,7 +123,7 @@ pub trait Behavior: Sized + Send + 'static {
     /// Takes from a recovered snapshot what [`before_snapshot`](Self::before_snapshot) put there. Does nothing unless it is
     /// overridden.
     ///
-    /// Akka: `setDeliverySnapshot`
+    /// Akka: `setDeliverySnapshot`, `SnapshotRecovered`
     fn after_snapshot(&mut self, state: &mut Self::State) {
         let _ = state;
     }
@@ -155,7 +155,7 @@ pub trait Behavior: Sized + Send + 'static {
     /// Told, in its place among the handlers, that an atomic write was rejected: it is not stored, took no number, was not
     /// applied, and its handlers are skipped. The actor goes on. Logs unless it is overridden.
     ///
-    /// Akka: `onPersistRejected`, `JournalPersistRejected`, `OnPersistRejected`, `EventRejectedException`
+    /// Akka: `onPersistRejected`, `JournalPersistRejected`, `OnPersistRejected`, `EventRejectedException`, `PersistRejected`
     fn on_persist_rejected(
         &mut self,
         rejected: &PersistRejected<Self::Event>,
@@ -169,7 +169,7 @@ pub trait Behavior: Sized + Send + 'static {
 
     /// Told that a write ended without success; the incarnation ends then. Logs unless it is overridden.
     ///
-    /// Akka: `onPersistFailure`, `JournalPersistFailed`, `OnPersistFailure`, `JournalFailureException`, `WriteMessageFailure`
+    /// Akka: `onPersistFailure`, `JournalPersistFailed`, `OnPersistFailure`, `JournalFailureException`, `WriteMessageFailure`, `PersistFailed`
     fn on_persist_failure(&mut self, failure: &PersistFailure<'_, Self::Event>, context: &mut Context<Self>) {
         failure.log(context.persistence_id());
     }

@@ -40,7 +40,7 @@ pub struct CircuitBreakerSettings {
     pub reset_timeout: Duration,
     /// By how much longer it stays open each next time, until a call succeeds.
     ///
-    /// Akka: `circuit-breaker.exponential-backoff-factor`, `withExponentialBackoff`.
+    /// Akka: `circuit-breaker.exponential-backoff-factor`, `withExponentialBackoff`, `circuit-breaker.exponential-backoff`.
     pub backoff_factor: f64,
     /// Up to what part of itself that time is lengthened by chance, so that not all clients come back at the same moment.
     ///

@@ -59,7 +59,7 @@ impl<B: Behavior> Context<B> {
 
     /// Whose events these are.
     ///
-    /// Akka: `persistenceId`, `PersistenceId`, `PersistenceIdentity`
+    /// Akka: `persistenceId`, `PersistenceId`, `PersistenceIdentity`, `PersistenceId.id`
     #[must_use]
     pub fn persistence_id(&self) -> &PersistenceId {
         self.mailbox.persistence_id()

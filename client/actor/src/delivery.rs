@@ -69,6 +69,8 @@ pub enum BurstOrder {
 }
 
 /// How messages are delivered again.
+///
+/// Akka: `PersistenceSettings`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeliverySettings {
     /// How long a confirmation may take; 5 seconds by default.
@@ -124,7 +126,7 @@ pub struct TooManyUnconfirmed {
 
 /// A message that waits for confirmation.
 ///
-/// Akka: `AtLeastOnceDelivery.UnconfirmedDelivery`.
+/// Akka: `AtLeastOnceDelivery.UnconfirmedDelivery`, `UnconfirmedDelivery.destination`, `UnconfirmedDelivery.message`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnconfirmedDelivery<D, M> {
     /// Its id.

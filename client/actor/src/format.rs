@@ -61,10 +61,14 @@ fn for_a_log_line(message: &str) -> String {
 pub trait Codec<T>: Send + Sync + 'static {
     /// # Errors
     /// [`FormatError`] if the value cannot be expressed.
+    ///
+    /// Akka: `SnapshotAdapter.toJournal`
     fn encode(&self, value: &T) -> Result<Payload, FormatError>;
 
     /// # Errors
     /// [`FormatError`] if these are no bytes of such a value, or of a version that is not known.
+    ///
+    /// Akka: `SnapshotAdapter.fromJournal`
     fn decode(&self, payload: &Payload) -> Result<T, FormatError>;
 }
 
@@ -84,6 +88,8 @@ pub trait EventFormat<E>: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`FormatError`]: the event is rejected, and takes no number.
+    ///
+    /// Akka: `SerializedEvent`
     fn to_journal(&self, event: &E) -> Result<Vec<NewEvent>, FormatError>;
 
     /// The events that a stored one stands for, in order.

@@ -282,7 +282,8 @@ impl<B: Behavior> ActorKind<B> {
 
     /// What becomes of a command for which the mailbox has no room; by default whoever sends it waits.
     ///
-    /// Akka: `stash-overflow-strategy`, `internal-stash-overflow-strategy`, `internalStashOverflowStrategy`, `mailbox-push-timeout-time`
+    /// Akka: `stash-overflow-strategy`, `internal-stash-overflow-strategy`, `internalStashOverflowStrategy`, `mailbox-push-timeout-time`,
+    /// `defaultInternalStashOverflowStrategy`
     #[must_use]
     pub fn mailbox_overflow(self, overflow: MailboxOverflow) -> Self {
         self.with(|shared| shared.mailbox.overflow = overflow)

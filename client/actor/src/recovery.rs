@@ -41,7 +41,7 @@ const GAPS_TOLD_MAX: u32 = 8;
 pub struct Recovery {
     /// Which snapshot may be taken; none takes none. One that does not read gives way to an older one, and at last to all events.
     /// Akka: `fromSnapshot`, `SnapshotSelectionCriteria`, `SnapshotSelectionCriteria.latest`, `snapshot-is-optional`,
-    /// `withSnapshotSelectionCriteria`
+    /// `withSnapshotSelectionCriteria`, `SnapshotSelectionCriteria.Latest`
     pub criteria: Option<Criteria>,
     /// The last event to replay, inclusive. Akka: `toSequenceNr`
     pub to: SequenceNumber,
@@ -109,7 +109,7 @@ impl Recovery {
 
 /// Why an actor did not come back.
 ///
-/// Akka: `RecoveryFailure`, `RecoveryTimedOut`, the cause of `RecoveryFailed`
+/// Akka: `RecoveryFailure`, `RecoveryTimedOut`, the cause of `RecoveryFailed`, `AsyncReplayTimeoutException`
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryFailure {

@@ -112,7 +112,8 @@ pub struct Recovered {
 pub trait JournalStore: Send + Sync + 'static {
     /// Claims, and reads what an actor needs at start.
     ///
-    /// Akka: `ReplayMessages` and `LoadSnapshot` of an actor that starts; `ReplayedMessage`, `RecoverySuccess`, `ReplayMessagesFailure`
+    /// Akka: `ReplayMessages` and `LoadSnapshot` of an actor that starts; `ReplayedMessage`, `RecoverySuccess`, `ReplayMessagesFailure`,
+    /// `AsyncReplay`, `replayMessages`
     fn recover(&self, request: RecoverRequest) -> Answer<'_, Recovered>;
 
     /// Whether the journal can take the events of an atomic write, as far as that can be told from them alone. Persistent actors ask before
@@ -198,7 +199,8 @@ pub trait SnapshotStore: Send + Sync + 'static {
 
     /// Saves one, replacing one at the same number. Gives its timestamp: the caller's, or else the store's.
     ///
-    /// Akka: `saveAsync`, `SaveAsync`, `Saved`, `SnapshotMetadata`, `SnapshotMetadata.Timestamp`; `Snapshot.Data` is its payload
+    /// Akka: `saveAsync`, `SaveAsync`, `Saved`, `SnapshotMetadata`, `SnapshotMetadata.Timestamp`; `Snapshot.Data` is its payload;
+    /// `SnapshotMetadata.metadata`, `SnapshotMetadata.withMetadata`
     fn save(&self, persistence_id: &PersistenceId, snapshot: NewSnapshot, claim: Option<&Claim>) -> Answer<'_, i64>;
 
     /// Deletes the one at a number, if its timestamp is this; none = any. Nothing found is a success.

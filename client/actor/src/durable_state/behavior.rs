@@ -15,6 +15,8 @@ use crate::recovery::RecoveryFailure;
 /// Akka: `DurableStateBehavior`
 pub trait DurableBehavior: Sized + Send + 'static {
     /// What is stored. It is the default before the first revision, and after a deletion: an `Option` tells these from any value.
+    ///
+    /// Akka: `DurableStateBehavior.withMutableState`
     type State: Clone + Default + Send + 'static;
     /// What it is asked for.
     type Command: Send + 'static;

@@ -36,6 +36,8 @@ impl<S> Clone for StateFormat<S> {
 
 impl<S: 'static> StateFormat<S> {
     /// States as this codec writes them: a [`Versioned`](crate::codec::Versioned) one reads those of earlier days, too.
+    ///
+    /// Akka: `DurableStateBehavior.snapshotAdapter`
     #[must_use]
     pub fn new(codec: impl Codec<S>) -> Self {
         Self { codec: Arc::new(codec), tags: Vec::new() }
@@ -105,7 +107,7 @@ impl<S: 'static> EventFormat<Change<S>> for StateFormat<S> {
 /// missing from it: it comes after the last offset.
 ///
 /// Akka: `DurableStateStoreQuery` with `changes`, `currentChanges`; `DurableStateStoreBySliceQuery` with `changesBySlices`,
-/// `currentChangesBySlices`
+/// `currentChangesBySlices`, `UpdatedDurableState.value`, `UpdatedDurableState.revision`, `DurableStateChange.offset`
 pub fn changes<S: Send + 'static>(
     envelopes: impl Stream<Item = Result<Envelope<StoredEvent>, Error>> + Send + 'static,
     format: StateFormat<S>,

@@ -34,7 +34,7 @@ pub struct DurableStates<S> {
 
 /// A state as it is stored.
 ///
-/// Akka: `GetObjectResult`
+/// Akka: `GetObjectResult`, `GetObjectResult.value`, `GetObjectResult.revision`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revised<S> {
     /// None if it never had one, or was deleted.
@@ -77,7 +77,7 @@ impl<S> Clone for DurableStates<S> {
 impl<S: 'static> DurableStates<S> {
     /// Those in the store of a system.
     ///
-    /// Akka: `DurableStateStoreRegistry`, `DurableStateStoreProvider`
+    /// Akka: `DurableStateStoreRegistry`, `DurableStateStoreProvider`, `durableStateStoreFor`, `scaladslDurableStateStore`
     #[must_use]
     pub fn new(system: ActorSystem, format: StateFormat<S>) -> Self {
         Self { system, format, write_retry: WriteRetry::default() }

@@ -11,7 +11,8 @@ use crate::format::{EventFormat, FormatError};
 
 /// An event of a query.
 ///
-/// Akka: `EventEnvelope`.
+/// Akka: `EventEnvelope`, `EventEnvelope.offset`, `EventEnvelope.persistenceId`, `EventEnvelope.sequenceNr`, `EventEnvelope.event`,
+/// `EventEnvelope.timestamp`, `EventEnvelope.tags`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope<E> {
     /// Whose event.

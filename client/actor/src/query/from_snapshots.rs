@@ -52,7 +52,7 @@ impl ReadJournal {
     /// # Errors
     /// See [`Error`]. A snapshot that is damaged ends this and all other queries from snapshots: the events that it covers may be deleted.
     ///
-    /// Akka: `eventsByPersistenceIdStartingFromSnapshot`.
+    /// Akka: `eventsByPersistenceIdStartingFromSnapshot`, `EventsByPersistenceIdStartingFromSnapshotQuery`.
     pub async fn events_by_persistence_id_from_snapshot(
         &self,
         persistence_id: &PersistenceId,
@@ -66,7 +66,7 @@ impl ReadJournal {
     /// # Errors
     /// See [`Error`].
     ///
-    /// Akka: `currentEventsByPersistenceIdStartingFromSnapshot`.
+    /// Akka: `currentEventsByPersistenceIdStartingFromSnapshot`, `CurrentEventsByPersistenceIdStartingFromSnapshotQuery`.
     pub async fn current_events_by_persistence_id_from_snapshot(
         &self,
         persistence_id: &PersistenceId,
@@ -86,7 +86,7 @@ impl ReadJournal {
     /// # Errors
     /// As [`ReadJournal::events_by_slices`].
     ///
-    /// Akka: `eventsBySlicesStartingFromSnapshots`.
+    /// Akka: `eventsBySlicesStartingFromSnapshots`, `EventsBySliceStartingFromSnapshotsQuery`.
     pub async fn events_by_slices_from_snapshots(
         &self,
         entity_type: Option<&str>,
@@ -102,7 +102,7 @@ impl ReadJournal {
     /// # Errors
     /// As [`ReadJournal::events_by_slices`].
     ///
-    /// Akka: `currentEventsBySlicesStartingFromSnapshots`.
+    /// Akka: `currentEventsBySlicesStartingFromSnapshots`, `CurrentEventsBySliceStartingFromSnapshotsQuery`.
     pub async fn current_events_by_slices_from_snapshots(
         &self,
         entity_type: Option<&str>,

@@ -16,12 +16,12 @@ use serde::{Deserialize, Serialize};
 pub enum Offset {
     /// Before the first event.
     ///
-    /// Akka: `NoOffset`.
+    /// Akka: `NoOffset`, `Offset.noOffset`.
     #[default]
     Start,
     /// At an event of a single journal. Queries of single journals take the number to begin with, which is the next one.
     ///
-    /// Akka: `Sequence`.
+    /// Akka: `Sequence`, `Offset.sequence`.
     Sequence(SequenceNumber),
     /// At these positions of the shards of a cluster; a shard that is not named is at its start.
     Positions {

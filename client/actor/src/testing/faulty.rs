@@ -68,7 +68,7 @@ pub enum Fault {
     /// Nothing bad. Akka: `ProcessingSuccess`
     #[default]
     None,
-    /// It is not carried out; this is answered. Akka: `StorageFailure`
+    /// It is not carried out; this is answered. Akka: `StorageFailure`, `ProcessingFailure`, `ExpectedFailure`
     Fail(Error),
     /// It is carried out, and [`Error::Unknown`] is answered; a replay or a follow gives [`Error::Unavailable`] in place of its events.
     LoseAnswer,
@@ -128,7 +128,7 @@ impl<S> FaultyStore<S> {
     /// Does not [admit](JournalStore::admit) the next atomic write of an actor, for this reason: the actor hears of it, and goes on. Asked several
     /// times, the ones after it too. A change of [`DurableStates`](crate::durable_state::DurableStates) counts as one, and fails.
     ///
-    /// Akka: `PersistenceTestKit.rejectNextPersisted`, `rejectNextNPersisted`; `Reject`.
+    /// Akka: `PersistenceTestKit.rejectNextPersisted`, `rejectNextNPersisted`; `Reject`, `ExpectedRejection`.
     pub fn reject_next(&self, reason: impl Into<String>) {
         self.lock().rejections.push_back(reason.into());
     }
@@ -136,7 +136,7 @@ impl<S> FaultyStore<S> {
     /// Asks `choose` about each call that [`FaultyStore::next`] says nothing about.
     ///
     /// Akka: `PersistenceTestKit.withPolicy`, `ProcessingPolicy`; whatever the kind of call, `failNextNOps`, `failNextNOpsCond`,
-    /// `rejectNextNOps`, `rejectNextNOpsCond`.
+    /// `rejectNextNOps`, `rejectNextNOpsCond`, `tryProcess`, `JournalPolicies`, `SnapshotPolicies`.
     pub fn inject(&self, choose: impl FnMut(Call, &PersistenceId) -> Fault + Send + 'static) {
         self.lock().rule = Some(Arc::new(Mutex::new(choose)));
     }

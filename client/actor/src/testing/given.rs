@@ -144,7 +144,7 @@ impl<B: Behavior> Scenario<B> {
     /// as none or several, it is applied as it was persisted; it is rejected if it does not become bytes, or if no journal takes it. Bytes that do not
     /// come back are a panic: an actor would store them, and never recover.
     ///
-    /// Akka: `SerializationSettings`, `withVerifyEvents`
+    /// Akka: `SerializationSettings`, `withVerifyEvents`, `SerializationSettings.enabled`, `withEnabled`, `verifyEvents`
     pub fn formatted_by(mut self, format: impl EventFormat<B::Event>) -> Self {
         self.format = Some(Box::new(format));
         self
@@ -286,7 +286,8 @@ impl<B: Behavior> Scenario<B> {
 
     /// What was persisted, atomic write by atomic write.
     ///
-    /// Akka: `events`, `event`, `eventOfType`, `persistenceTestKit`, `persistedInStorage`, `receivePersisted`, `PersistenceProbe`
+    /// Akka: `events`, `event`, `eventOfType`, `persistenceTestKit`, `persistedInStorage`, `receivePersisted`, `PersistenceProbe`, `Effect.events`,
+    /// `EffectBuilder.events`, `eventProbe`, `stateProbe`, `PersistenceEffect`, `drain`, `extract`, `hasEffects`
     #[must_use]
     pub fn persisted(&self) -> &[Vec<B::Event>] {
         &self.persisted
@@ -300,7 +301,7 @@ impl<B: Behavior> Scenario<B> {
 
     /// What the stores were asked for beside the events.
     ///
-    /// Akka: `snapshotTestKit`
+    /// Akka: `snapshotTestKit`, `snapshotProbe`
     #[must_use]
     pub fn maintained(&self) -> &[Maintain] {
         &self.maintained

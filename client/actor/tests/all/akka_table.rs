@@ -35,28 +35,44 @@ const ABSENT: &[(&str, &str)] = &[
     ("IActorContext", "a store is no actor and needs no context"),
     ("IJournalRequest", "a store's methods are its requests"),
     (
-        "InmemJournal MemoryJournal PersistenceTestKitPlugin PersistenceTestKitSnapshotPlugin PersistenceTestKitReadJournal",
+        "InmemJournal MemoryJournal PersistenceTestKitPlugin PersistenceTestKitSnapshotPlugin PersistenceTestKitReadJournal \
+         PersistenceTestKitReadJournalProvider PersistenceTestKitDurableStateStore \
+         PersistenceTestKitDurableStateStorePlugin PersistenceTestKitDurableStateStoreProvider EventStorage \
+         SnapshotStorage SnapshotMeta",
         "[`MemoryCairn`](cairn_client::memory::MemoryCairn): journals and snapshots in memory, by the rules of a cluster",
     ),
     ("LocalSnapshotStore", "the cluster keeps snapshots; for tests [`MemoryCairn`](cairn_client::memory::MemoryCairn) does"),
     ("LoopMessageSuccess", "what `Effect::defer` registers waits within the actor, and never goes to the store"),
-    ("NoSnapshotStore", "a kind without `ActorKind::snapshots` saves none and reads none"),
+    ("NoSnapshotStore NoSnapshotStoreException", "a kind without `ActorKind::snapshots` saves none and reads none"),
     (
-        "PersistenceInit auto-start-journals auto-start-snapshot-stores",
+        "PersistenceInit auto-start-journals auto-start-snapshot-stores initializeDefaultPlugins initializePlugins",
         "nothing has to be started before the first use of a store",
     ),
-    ("PersistencePluginProxy", "each process has a client of the cluster"),
-    ("PersistentFSM AbstractPersistentFSM PersistentFSMMigration FSM", "an ordinary `Behavior` whose state is an enumeration"),
+    (
+        "PersistencePluginProxy \
+         PersistencePluginProxyExtension setTargetLocation",
+        "each process has a client of the cluster",
+    ),
+    (
+        "PersistentFSM AbstractPersistentFSM PersistentFSMMigration FSM StateChangeEvent PersistentFsmEvent",
+        "an ordinary `Behavior` whose state is an enumeration",
+    ),
     ("goto applying", "`Effect::persist`: `Behavior::apply` makes the next state of the event"),
     ("PostStop postStop PreRestart preRestart", "`Drop` of the behavior: each incarnation has one of its own"),
-    ("ReceivePluginInternal", "an own store answers further questions by methods of its own"),
+    ("ReceivePluginInternal receivePluginInternal", "an own store answers further questions by methods of its own"),
     (
-        "ReplicatedEventSourcing ReplicatedEventSourcedBehavior ReplicationContext ReplicationId ReplicaId ORSet LwwTime",
+        "ReplicatedEventSourcing ReplicatedEventSourcedBehavior ReplicationContext ReplicationId ReplicaId ORSet LwwTime \
+         Counter OpCrdt withReplicatedEventInterceptor ReplicationInterceptor commonJournalConfig \
+         perReplicaJournalConfig",
         "not built: one writer a journal, and a cluster that outlives its nodes",
     ),
     ("SignalHandlerBuilder newSignalHandlerBuilder onSignal", "`match` on the signal in `Behavior::on_signal`"),
-    ("TimeBasedUUID TimestampOffset", "an `Offset` counts what was stored, and knows no time"),
-    ("UnpersistentBehavior", "`given`, which needs no store"),
+    (
+        "TimeBasedUUID TimestampOffset \
+         TimestampOffsetBySlice toTimestampOffset Offset.timestamp Offset.timeBasedUUID",
+        "an `Offset` counts what was stored, and knows no time",
+    ),
+    ("UnpersistentBehavior fromEventSourced fromDurableState", "`given`, which needs no store"),
     ("actorInstanceId", "the writer's name and the epoch of its claim tell incarnations apart"),
     ("auto-migrate-manifest", "`Versioned::also_reads`, for what is stored under another name"),
     ("class", "a store is a value that is handed to `ActorSystem::new`, not a name in a file"),
@@ -66,27 +82,28 @@ const ABSENT: &[(&str, &str)] = &[
         "each test begins with a `given`, or a `MemoryCairn`, of its own",
     ),
     (
-        "EventsBySliceFirehoseQuery",
+        "EventsBySliceFirehoseQuery EventsBySliceFirehoseReadJournalProvider",
         "`ReadJournal::events_by_slices` gives the same events: they are pushed, so that there are no polls to share",
     ),
     (
-        "eventsByPersistenceIdTyped currentEventsByPersistenceIdTyped",
+        "eventsByPersistenceIdTyped currentEventsByPersistenceIdTyped \
+         EventsByPersistenceIdTypedQuery CurrentEventsByPersistenceIdTypedQuery",
         "`ReadJournal::events_by_persistence_id` and its `current_` one",
     ),
-    ("PersistenceId.concat", "a persistence id is a text, with a bar between the type and the id"),
+    ("PersistenceId.concat PersistenceId.apply", "a persistence id is a text, with a bar between the type and the id"),
     (
-        "journalPluginId withJournalPluginId snapshotPluginId withSnapshotPluginId",
+        "journalPluginId withJournalPluginId snapshotPluginId withSnapshotPluginId withDurableStateStorePluginId",
         "a system has one store: another store is another `ActorSystem`",
     ),
     ("max-load-attempts", "no setting: the three newest snapshots are tried, and then all events are replayed if they are there"),
     ("max-message-batch-size", "does nothing there; what accumulates goes into one write, within the limits of a journal"),
     ("persistentActor", "a call answers whoever made it"),
     ("plugin-dispatcher", "a store's calls are futures on the caller's runtime"),
-    ("PersistenceQuery ReadJournalProvider readJournalFor", "`ReadJournal::new`, with a client"),
+    ("PersistenceQuery ReadJournalProvider readJournalFor scaladslReadJournal", "`ReadJournal::new`, with a client"),
     ("PublishedEvent withEventPublishing", "a view, or a live query of `ReadJournal`, is told of what is stored"),
     ("publish-plugin-commands", "for tests there: here a deletion has happened when its call has returned"),
     ("replay-batch-size", "a replay is a stream, which is sent no further ahead than its reader has room for"),
-    ("restart", "a new `given`, with the events that were persisted"),
+    ("restart RestartResult", "a new `given`, with the events that were persisted"),
     (
         "runtimePluginConfig RuntimePluginConfig journalPluginConfig withJournalPluginConfig snapshotPluginConfig \
          withSnapshotPluginConfig",
@@ -100,18 +117,62 @@ const ABSENT: &[(&str, &str)] = &[
     ("startTimerAtFixedRate", "`Context::start_repeated_timer`, which makes up for no time that an actor was busy"),
     ("stream-dispatcher", "a store's calls are futures on the caller's runtime"),
     ("withEnforcedReplies", "replies are not enforced: who asks and is not answered is told so, by `AskError::NoAnswer`"),
-    ("withVerifyCommands", "commands stay in their process, and never become bytes"),
-    ("withVerifyEquality", "`then_state` behind `Scenario::formatted_by`: what is applied is the event as it came back"),
+    ("withVerifyCommands verifyCommands", "commands stay in their process, and never become bytes"),
     (
-        "withVerifyState",
+        "withVerifyEquality verifyEquality",
+        "`then_state` behind `Scenario::formatted_by`: what is applied is the event as it came back",
+    ),
+    (
+        "withVerifyState verifyState",
         "an actor on [`MemoryCairn`](cairn_client::memory::MemoryCairn) that saves a snapshot and comes back from it",
     ),
     (
         "DurableStateBehaviorTestKit",
-        "a durable state is a value that is read and written, on [`MemoryCairn`](cairn_client::memory::MemoryCairn) as on a cluster",
+        "`given(Durable(..))`; or the state is read and written, on [`MemoryCairn`](cairn_client::memory::MemoryCairn) as on a cluster",
     ),
     ("withTaggerForState", "tags are of an event alone: what they depend on belongs into it"),
     ("write-response-global-order", "always off: answers keep their order within a journal alone"),
+    ("Recovery.replayOnlyLast", "not built: where each event is the whole state, a `DurableBehavior`"),
+    (
+        "Effect.persistWithMetadata EventWithMetadata",
+        "it is part of the event, and an own `EventFormat` moves it into `NewEvent::metadata`",
+    ),
+    ("currentMetadata", "`EventFormat::from_journal` sees the stored metadata, and puts it into the event"),
+    (
+        "EventEnvelope.metadata eventMetadata EventEnvelope.withMetadata removeMetadata",
+        "a field of the `StoredEvent` in an `Envelope`",
+    ),
+    ("withPersistenceId withEvent withTags", "the fields of an `Envelope`, and of the `StoredEvent` in it, are public"),
+    (
+        "PersistentRepr.payload PersistentRepr.manifest PersistentRepr.deleted PersistentRepr.update withPayload withManifest \
+         withTimestamp PersistentRepr.withMetadata",
+        "the fields of a `StoredEvent` are public",
+    ),
+    ("EffectBuilder.state", "an effect is not looked into: `given` tells what comes of it"),
+    (
+        "withChangeEventHandler ChangeEventHandler updateHandler deleteHandler DurableStateUpdateWithChangeEventStore",
+        "not built: `changes` gives the new states; who needs events has a `Behavior`",
+    ),
+    (
+        "LatestEventTimestampQuery latestEventTimestamp",
+        "not built: the greatest timestamp that `current_events_by_slices` gives after a kept offset",
+    ),
+    (
+        "CurrentPersistenceIdsForEntityTypeQuery",
+        "`Cairn::journals`, with the type and a bar as prefix; it also lists those that were only claimed",
+    ),
+    ("deleteEventsOnSnapshot", "`Effect::delete_events`, as the answer to `Signal::SnapshotSaved`"),
+    ("QueryCorrelationId withCorrelationId", "not built"),
+    ("eventOption withEventOption", "an `Envelope` always has its event"),
+    ("adaptersFor EventAdapters.get", "adapters are values in a kind's `Format`, and are not looked up"),
+    ("MessageSerializer SnapshotSerializer", "a store is handed payloads that are bytes already"),
+    ("circuit-breaker.exception-allowlist", "no setting: only what says that the store is out of reach counts"),
+    (
+        "LeveldbReadJournal LeveldbReadJournalProvider SharedLeveldbJournal SharedLeveldbStore",
+        "a cluster, which may be one embedded node",
+    ),
+    ("CommandResult.command", "the test has the command that it gave"),
+    ("assertTimeout pollInterval", "a `Scenario` waits for nothing"),
 ];
 
 /// Each name by itself.

@@ -41,7 +41,7 @@ impl<B: Behavior> Scenario<B> {
 
     /// Checks what was persisted, whatever the atomic writes.
     ///
-    /// Akka: `expectNextPersisted`, `expectNextPersistedType`, `expectNextPersistedClass`, `expectPersisted`
+    /// Akka: `expectNextPersisted`, `expectNextPersistedType`, `expectNextPersistedClass`, `expectPersisted`, `expectPersistedType`
     ///
     /// # Panics
     /// If it was something else.
