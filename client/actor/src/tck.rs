@@ -2,6 +2,7 @@
 //!
 //! A [`Subject`] is a store with what it can do and hooks around each case; [`examine`] runs one [`Case`], [`run`] many, and
 //! [`store_tests!`](crate::store_tests) makes a test of each. A case is a claim: its name says what holds of a store that passes.
+//! Queries, slices, the replay filter and the circuit breaker are no store's work: this crate's own tests hold them (contract 7.17 to 7.20).
 //!
 //! ```
 //! use cairn_actor::store::Store;
