@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 
 use cairn_actor::query::{Envelope, Envelopes, Offset, ReadJournal};
+use cairn_actor::view::{View, ViewContext, ViewKind};
+use cairn_actor::{ActorSystem, ReplyTo};
 use cairn_client::{Cairn, JournalWriter, NewEvent, PersistenceId, SequenceNumber, StoredEvent};
 use cairn_machine::Slice;
 use futures::{StreamExt, TryStreamExt};
 use tokio::task::JoinHandle;
 
-use crate::nodes::{Cluster, client_address};
+use crate::common::{PATIENCE, Text};
+use crate::nodes::{Cluster, client_address, eventually};
 
 /// Shards of the cluster: each with a leader of its own.
 const SHARDS: u16 = 4;
@@ -83,13 +86,34 @@ async fn assert_resumes(seen: &[Envelope<StoredEvent>], step: usize, after: impl
     }
 }
 
+/// Keeps the numbers of the events that it is shown.
+struct Numbers;
+
+impl View for Numbers {
+    type State = Vec<u64>;
+    type Event = String;
+    type Message = ReplyTo<Vec<u64>>;
+
+    fn empty_state(&self) -> Vec<u64> {
+        Vec::new()
+    }
+
+    fn apply(&mut self, seen: &mut Vec<u64>, _: &String, context: &mut ViewContext<Self::Message>) {
+        seen.push(context.last_sequence_number().0);
+    }
+
+    fn handle(&mut self, seen: &mut Vec<u64>, reply_to: Self::Message, _: &mut ViewContext<Self::Message>) {
+        reply_to.send(seen.clone());
+    }
+}
+
 #[tokio::test]
-async fn live_streams_of_a_tag_of_slices_and_of_a_journal_outlive_killed_leaders_and_resume() {
+async fn views_and_live_streams_of_a_tag_of_slices_and_of_a_journal_outlive_killed_leaders_and_resume() {
     live_streams_outlive_kills_and_resume(3).await;
 }
 
 #[tokio::test]
-async fn live_streams_outlive_an_only_node_that_is_killed_and_comes_back() {
+async fn views_and_live_streams_outlive_an_only_node_that_is_killed_and_comes_back() {
     live_streams_outlive_kills_and_resume(1).await;
 }
 
@@ -105,6 +129,9 @@ async fn live_streams_outlive_kills_and_resume(nodes: u64) {
     // Each ends by itself with its last number.
     let journal = |index| reading(read.events_by_persistence_id(&name(index), 1..=ROUNDS as u64 * 2), usize::MAX);
     let journals: Vec<_> = (0..JOURNALS).map(journal).collect();
+    let (system, kind) = (ActorSystem::new(cairn.clone()), ViewKind::new(|_| Numbers, Text));
+    let view = |index| system.spawn_view(&kind, name(index).as_str(), format!("view-{index}")).expect("good names");
+    let views: Vec<_> = (0..JOURNALS).map(view).collect();
     for kill in 0..KILLS {
         write_round(&mut writers).await;
         let leader = cluster.leader(kill % SHARDS).await;
@@ -126,6 +153,12 @@ async fn live_streams_outlive_kills_and_resume(nodes: u64) {
     assert_in_order(&green, tagged, shard);
     assert_in_order(&sliced, written(), shard);
     assert_in_order(&of_journals, written(), |(name, _)| name.clone());
+    for view in views {
+        // Nobody tells it to update.
+        let all_seen =
+            async || Some(view.ask(PATIENCE, |to| to).await.expect("it answers")).filter(|seen| seen.len() >= ROUNDS * 2);
+        assert_eq!(eventually("it is pushed everything", all_seen).await, Vec::from_iter(1..=ROUNDS as u64 * 2));
+    }
     assert_resumes(&green, 1, async |offset| read.current_events_by_tag("green", offset).await.expect("begins")).await;
     let slices = async |offset: &Offset| read.current_events_by_slices(None, 0..=1023, offset).await.expect("begins");
     assert_resumes(&sliced, 5, slices).await;
