@@ -186,6 +186,7 @@ async fn settle(accounts: &Entities<account::Account>, count: u64) -> anyhow::Re
 /// Recovers every account as another process would, and shows it; what they have in all.
 async fn show(cairn: &Cairn, count: u64) -> anyhow::Result<u64> {
     let accounts = Branch::open(&ActorSystem::new(cairn.clone()), WriteRetry::default()).accounts;
+    println!("each account recovers from its last snapshot, and the few events after that");
     println!("{:>10} {:>9} {:>8} {:>12}", "account", "balance", "events", "recovered in");
     let mut total = 0;
     for number in 1..=count {
