@@ -188,7 +188,7 @@ fn spawn_all(run: &Run<'_>, kind: &ActorKind<Counter>, prefix: &str, actors: usi
     (0..actors).map(|ordinal| system.spawn(kind, journal_name(prefix, ordinal))).collect()
 }
 
-/// Lets an actor persist so many events at once; how many it has then.
+/// Lets an actor persist so many events, each as an atomic write of its own; how many it has then.
 async fn add(actor: &ActorRef<Command>, payload: Bytes, events: usize) -> Result<u64, Error> {
     let add = |reply_to| Command::Add { payload, events, reply_to };
     actor.ask(PATIENCE, add).await.map_err(|error: AskError| Error::Unknown { message: error.to_string() })
@@ -198,7 +198,7 @@ async fn add(actor: &ActorRef<Command>, payload: Bytes, events: usize) -> Result
 struct Counter;
 
 enum Command {
-    /// To persist so many events at once, and to answer how many there are then.
+    /// To persist so many events, each by itself, and to answer how many there are then.
     Add { payload: Bytes, events: usize, reply_to: ReplyTo<u64> },
     /// To persist one, which is timed from the command's turn until its handler runs.
     AddTimed { payload: Bytes, meter: Meter },
@@ -224,15 +224,33 @@ impl Behavior for Counter {
 
     fn handle(&mut self, count: &u64, command: Command, _: &mut Context<Self>) -> Effect<Self> {
         match command {
-            Command::Add { events: 0, reply_to, .. } => Effect::reply(reply_to, *count),
             Command::Add { payload, events, reply_to } => {
-                let added = (0..events).map(|_| Added { payload: payload.clone() });
-                Effect::persist_all(added).then_reply(reply_to, |count| *count)
+                match (0..events).map(|_| Effect::persist(Added { payload: payload.clone() })).reduce(Effect::and) {
+                    Some(persisting) => persisting.then_reply(reply_to, |count| *count),
+                    None => Effect::reply(reply_to, *count),
+                }
             }
             Command::AddTimed { payload, meter } => {
                 let begun = Instant::now();
                 Effect::persist(Added { payload }).then_run(move |_| meter.done(begun, 1))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_client::memory::MemoryCairn;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn actors_recover_from_events_that_were_persisted_one_by_one() {
+        let cairn = MemoryCairn::new().client();
+        let run = Run { duration: Duration::ZERO, ..crate::tests::run_on(&cairn) };
+        measure_recover(&run, "past", 1, 3, 1).await.expect("nothing fails");
+        let journal = cairn.journal(journal_name("past", 0)).expect("a name");
+        let events = journal.replay(..).start().collect_all().await.expect("they are read");
+        assert_eq!(Vec::from_iter(events.iter().map(|stored| stored.write_first.0)), [1, 2, 3]);
     }
 }
