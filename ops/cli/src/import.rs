@@ -269,7 +269,8 @@ async fn send<T: Target>(
             {
                 let is_of_import = writer.as_str().starts_with(WRITER);
                 let goes_on = reply.highest > after && (known.highest.is_none() || is_of_import);
-                if goes_on && !is_of_import {
+                // Who has only claimed the journal is named, too.
+                if goes_on && !is_of_import && known.last != Some(reply.highest) {
                     known.join(&rest[0].persistence_id, observer);
                 }
                 goes_on

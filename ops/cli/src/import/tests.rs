@@ -205,6 +205,18 @@ async fn an_import_goes_on_though_actors_have_started_since_and_knows_again_what
     }
 }
 
+#[tokio::test]
+async fn an_actor_that_has_only_started_is_not_said_to_have_events() {
+    let (rules, joined) = (Rules::new(usize::MAX), Joined::default());
+    // Behind another journal's request all that there is of this one goes together, stored or not.
+    let (other, pace) = (lines(1..=1).replace("one", "other"), Pace { requests_in_flight_max: 1, ..PACE });
+    run(&rules, &lines(1..=3)).await.expect("it is new");
+    rules.claim(&PersistenceId::new("one").expect("a good id"), "actor");
+    let whole = other + &lines(1..=6);
+    let imported = import(InputWrites::new(whole.as_bytes()), &rules, &joined, pace).await.expect("it goes on");
+    assert_eq!((imported.events, joined.0.take()), (7, Vec::new()));
+}
+
 /// The rules, where something else is written just before the second request of this run.
 struct Overtaken<'a> {
     rules: &'a Rules,
