@@ -187,7 +187,9 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
             open.push(event).map_err(|source| open.error(source))?;
             return Ok(None);
         }
-        if self.closed.get(&persistence_id).is_some_and(|closed| closed.write == write) {
+        // The first line of an earlier write is no late part of it: that is a number that does not rise.
+        let has_ended = |closed: &Closed| write == closed.write || write < closed.write.min(event.sequence_number);
+        if self.closed.get(&persistence_id).is_some_and(has_ended) {
             return Err(InputError::Apart { line, persistence_id, write });
         }
         // It may begin later: a deletion cuts an atomic write, and its first lines are not exported.
@@ -250,6 +252,9 @@ mod tests {
         let text = [line("a", 1, 1), line("b", 1, 1), line("a", 2, 1)].concat();
         let error = read(&text).await.expect_err("the lines are apart");
         assert!(matches!(error, InputError::Apart { line: 3, .. }), "{error}");
+        let text = [line("a", 1, 1), line("a", 3, 3), line("a", 4, 4), line("a", 2, 1)].concat();
+        let error = read(&text).await.expect_err("other writes of its journal are between them");
+        assert!(matches!(error, InputError::Apart { line: 4, .. }), "{error}");
     }
 
     #[tokio::test]
