@@ -15,12 +15,18 @@ const LINES_WAITING_MAX: usize = 8_192;
 /// # Errors
 /// What is wrong with `telemetry.filter`.
 pub fn filter(telemetry: &TelemetrySettings) -> anyhow::Result<EnvFilter> {
-    // It would be taken for the name of a module, and silence all others.
+    // A level behind a space, as any lone word, would be taken for the name of a module, and silence all others.
+    let parts: Vec<&str> = telemetry.filter.split(',').map(str::trim).collect();
     let is_lone_word = |part: &&str| !part.is_empty() && part.chars().all(char::is_alphabetic);
-    if let Some(word) = telemetry.filter.split(',').filter(is_lone_word).find(|word| word.parse::<LevelFilter>().is_err()) {
+    if let Some(word) = parts.iter().copied().filter(is_lone_word).find(|word| word.parse::<LevelFilter>().is_err()) {
         bail!("{word:?} is none of the levels error, warn, info and debug; a module is named with its level: {word}=debug");
     }
-    Ok(EnvFilter::try_new(&telemetry.filter)?)
+    if let Some(part) =
+        parts.iter().find(|part| part.split('[').next().is_some_and(|module| module.contains(char::is_whitespace)))
+    {
+        bail!("{part:?} has a space, which no module's name has; parts are separated by commas");
+    }
+    Ok(EnvFilter::try_new(parts.join(","))?)
 }
 
 /// Writes log lines to standard error from now on.
@@ -52,4 +58,18 @@ fn write_to(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, telemet
         LogFormat::Json => lines.json().try_init(),
     };
     set.map_err(|error| anyhow!("write log lines: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spaces_around_the_parts_of_a_filter_mean_nothing_and_one_for_a_comma_is_refused() {
+        let read = |text: &str| filter(&TelemetrySettings { filter: text.to_owned(), ..TelemetrySettings::default() });
+        let [spaced, tight] =
+            ["openraft=error, info ", "openraft=error,info"].map(|text| read(text).expect("it is one").to_string());
+        assert_eq!(spaced, tight);
+        assert!(read("info, warning").is_err() && read("info openraft=error").is_err());
+    }
 }
