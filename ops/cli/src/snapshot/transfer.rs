@@ -204,8 +204,8 @@ async fn empty_to(cairn: &Cairn, persistence_id: PersistenceId, sequence_number:
         cairn.journal_of(write.persistence_id).delete_to(sequence_number, Deletion::Permanent).await?;
     } else if reply.highest <= sequence_number {
         remark(format_args!(
-            "cairn: {:?} has had events here, which stay; where it was exported all are deleted",
-            write.persistence_id
+            "cairn: {:?} has had events here and stays as it is, with the highest number {}; where it was exported all up to {sequence_number} are deleted",
+            write.persistence_id, reply.highest
         ));
     }
     Ok(())
