@@ -125,11 +125,6 @@ impl Point {
     pub fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
-
-    /// Whether it reads the journals that are filled once for several points.
-    pub(crate) fn reads(self) -> bool {
-        matches!(self, Self::ReplayOne | Self::ReplayMany | Self::Mixed | Self::Storm)
-    }
 }
 
 impl fmt::Display for Point {

@@ -19,7 +19,7 @@ use crate::machine::{Machine, ProcessorTime};
 use crate::plan::{Append, Plan, Point};
 use crate::process::{LOOK_INTERVAL, until_within};
 use crate::report::{ContenderReport, ContenderSamples, Flow, PointReport, Report, Sample};
-use crate::work::{self, Appenders, Library};
+use crate::work::{self, Appenders, Libraries, Library};
 use crate::{endurance, statistics};
 
 /// How long a leader is under load before it is killed, beside the warm-up.
@@ -153,10 +153,10 @@ impl Turn<'_> {
             Ok(system) => system,
             Err(error) => return self.fail_all(places, &error),
         };
-        let mut library = None;
+        let libraries = Libraries::default();
         for place in places {
             let point = self.report.points[place].point;
-            match beside_others(self.measure(&system, &mut library, point)).await.with_context(|| point.to_string()) {
+            match beside_others(self.measure(&system, &libraries, point)).await.with_context(|| point.to_string()) {
                 Ok(sample) => {
                     self.observer.measured(point, &sample);
                     self.report.points[place].contenders[self.place].rounds[self.round] = Some(sample);
@@ -179,25 +179,19 @@ impl Turn<'_> {
         self.report.points[place].contenders[self.place].failed = Some(format!("{error:#}"));
     }
 
-    async fn measure(&self, system: &Arc<dyn System>, library: &mut Option<Library>, point: Point) -> Result<Sample> {
+    async fn measure(&self, system: &Arc<dyn System>, libraries: &Libraries, point: Point) -> Result<Sample> {
         let (warm_up, duration, disk_events) = (self.plan.warm_up, self.plan.duration, self.plan.sizes.disk_events);
         system.tidy().await.context("tidy")?;
         if let Some(append) = point.append() {
             return self.measure_append(system, point, append).await;
         }
-        if point.reads() && library.is_none() {
-            *library = Some(Library::fill(system, self.plan.sizes).await.context("fill journals")?);
-        }
+        let library = libraries.read_by(point, system, self.plan.sizes).await.context("fill journals")?;
         match (point, library) {
             (Point::ReplayOne, Some(library)) => {
                 let meter = Meter::start(warm_up, duration);
                 measured(system, None, Some(&meter), library.replay_one(system, &meter)).await
             }
-            (Point::ReplayMany, Some(library)) => self.measure_replays(system, library).await,
-            (Point::ReplaySingles, _) => {
-                let library = Library::fill_singly(system, self.plan.sizes).await.context("fill journals")?;
-                self.measure_replays(system, &library).await
-            }
+            (Point::ReplayMany | Point::ReplaySingles, Some(library)) => self.measure_replays(system, library).await,
             (Point::Mixed, Some(library)) => {
                 let appenders = Appenders::new(system, &point.name(), Point::background()).await?;
                 let writes = Meter::start(warm_up, duration);

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use cairn_bench::{Counts, Meter, finish, journal_name};
 use futures::{StreamExt, TryStreamExt};
+use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -204,11 +205,33 @@ pub(crate) async fn append_in_turns(system: &Arc<dyn System>, prefix: &str, even
     Ok((writers.len() * TURNS) as u64)
 }
 
-/// Writes so many events as actors leave them: many journals of `journal_events` each. Returns how many it has written.
+/// Writes so many events, in batches, to many journals of `journal_events` each. Returns how many it has written.
 pub(crate) async fn populate(system: &Arc<dyn System>, events: usize, journal_events: usize) -> Result<u64> {
     let journals = events.div_ceil(journal_events);
     fill(system, (0..journals).map(|ordinal| (journal_name("past", ordinal), journal_events)).collect()).await?;
     Ok((journals * journal_events) as u64)
+}
+
+/// What the points of one cluster read, each filled when the first of them needs it.
+#[derive(Default)]
+pub(crate) struct Libraries {
+    of_batches: OnceCell<Library>,
+    of_single_writes: OnceCell<Library>,
+}
+
+impl Libraries {
+    /// None for a point that replays nothing.
+    pub async fn read_by(&self, point: Point, system: &Arc<dyn System>, sizes: Sizes) -> Result<Option<&Library>> {
+        Ok(Some(match point {
+            Point::ReplayOne | Point::ReplayMany | Point::Mixed => {
+                self.of_batches.get_or_try_init(|| Library::fill(system, sizes)).await?
+            }
+            Point::ReplaySingles | Point::Storm => {
+                self.of_single_writes.get_or_try_init(|| Library::fill_singly(system, sizes)).await?
+            }
+            _ => return Ok(None),
+        }))
+    }
 }
 
 /// The journals that are read.
@@ -221,14 +244,14 @@ pub(crate) struct Library {
 
 impl Library {
     /// Writes them in batches.
-    pub async fn fill(system: &Arc<dyn System>, sizes: Sizes) -> Result<Self> {
+    async fn fill(system: &Arc<dyn System>, sizes: Sizes) -> Result<Self> {
         let library = Self { prefix: "many", sizes };
         fill(system, std::iter::once(("one".to_owned(), sizes.long_events)).chain(library.many()).collect()).await?;
         library.read_once(system).await
     }
 
     /// Writes the many alone, event by event and side by side.
-    pub async fn fill_singly(system: &Arc<dyn System>, sizes: Sizes) -> Result<Self> {
+    async fn fill_singly(system: &Arc<dyn System>, sizes: Sizes) -> Result<Self> {
         let library = Self { prefix: "singles", sizes };
         fill_as(system, library.many().collect(), Point::background()).await?;
         library.read_once(system).await
