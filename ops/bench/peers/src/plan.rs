@@ -49,10 +49,10 @@ pub enum Point {
     ReplayMany,
     /// Writers and replays at the same time.
     Mixed,
-    /// All journals are read at once while others write.
-    Storm,
     /// Many journals again and again, which were written event by event and side by side, as actors do.
     ReplaySingles,
+    /// All of those are recovered at once while others write.
+    Storm,
     /// The leader is killed under load. Last on its cluster: the killed node stays dead.
     Failover,
     /// A node of a million events is killed and started again, five times: how long until it serves, in the median.

@@ -261,10 +261,15 @@ impl Library {
         (0..self.sizes.journals).map(|ordinal| (journal_name(self.prefix, ordinal), self.sizes.journal_events))
     }
 
-    /// After that whatever a system opens for its readers is open.
+    /// Replays the many all at once, and claims none: after that whatever a system opens for its readers is open.
     async fn read_once(self, system: &Arc<dyn System>) -> Result<Self> {
         system.tidy().await.context("tidy")?;
-        self.storm(system, &Meter::start(Duration::ZERO, Duration::ZERO)).await?;
+        let meter = Meter::start(Duration::ZERO, Duration::ZERO);
+        let replays = self.many().map(|(journal, events)| {
+            let meter = &meter;
+            async move { replay(system, &journal, events, meter).await }
+        });
+        futures::future::try_join_all(replays).await?;
         Ok(self)
     }
 
@@ -314,8 +319,8 @@ async fn replay(system: &Arc<dyn System>, journal: &str, events: usize, meter: &
 /// Times the reading of a journal that has so many events.
 async fn time_reading(reading: impl Future<Output = Result<u64>>, journal: &str, events: usize, meter: &Meter) -> Result<()> {
     let begun = Instant::now();
-    let found = reading.await.with_context(|| format!("replay {journal}"))?;
-    ensure!(found == events as u64, "a replay of {journal} gives {found} of {events} events");
+    let found = reading.await.with_context(|| format!("read {journal}"))?;
+    ensure!(found == events as u64, "{journal} gives {found} of {events} events");
     meter.done(begun, found);
     Ok(())
 }
@@ -425,6 +430,51 @@ mod tests {
         let ((), counts) = appenders.append_beside(Point::background(), &meter, work).await.expect("it is done in time");
         assert_eq!((counts.operations, meter.begin().elapsed().as_secs()), (1, 4));
         assert_eq!(counts.latency_micros.len(), 2);
+    }
+
+    /// Has an event in each journal, and notes what it is asked.
+    #[derive(Default)]
+    struct Asked(std::sync::Mutex<Vec<&'static str>>);
+
+    impl Asked {
+        fn one_event(&self, call: &'static str) -> Result<u64> {
+            self.0.lock().expect("nobody panics").push(call);
+            Ok(1)
+        }
+    }
+
+    #[async_trait::async_trait]
+    impl System for Asked {
+        fn servers(&self) -> Vec<u32> {
+            Vec::new()
+        }
+
+        fn data_dirs(&self) -> Vec<std::path::PathBuf> {
+            Vec::new()
+        }
+
+        async fn writer(&self, _: &str, _: Duration) -> Result<Box<dyn Writer>> {
+            Ok(Box::new(TakesTwoSeconds))
+        }
+
+        async fn replay(&self, _: &str) -> Result<u64> {
+            self.one_event("replay")
+        }
+
+        async fn recover(&self, _: &str) -> Result<u64> {
+            self.one_event("recover")
+        }
+
+        async fn stop(&self) {}
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_storm_is_the_first_to_recover_its_journals() {
+        let asked = Arc::new(Asked::default());
+        let system: Arc<dyn System> = asked.clone();
+        let library = Library::fill_singly(&system, Sizes { journals: 2, journal_events: 1, ..Sizes::default() }).await;
+        library.expect("it is filled").storm(&system, &Meter::start(SECOND, SECOND)).await.expect("all are there");
+        assert_eq!(*asked.0.lock().expect("nobody panics"), ["replay", "replay", "recover", "recover"]);
     }
 
     /// Refuses nothing. Its first try is not answered, and stores its events or not.

@@ -188,6 +188,10 @@ async fn a_stale_writer_is_refused_everywhere() {
         assert!(stale.append(&payload, 1).await.is_err(), "{name:?}: the stale writer is refused");
         assert_eq!(system.highest("account").await.expect("it is answered"), 3, "{name:?}");
         assert_eq!(system.replay("account").await.expect("it is answered"), 3, "{name:?}");
+        assert_eq!(system.recover("account").await.expect("it is answered"), 3, "{name:?}");
+        if matches!(name, SystemName::Cairn) {
+            assert!(fresh.append(&payload, 1).await.is_err(), "a recovery claims");
+        }
         system.stop().await;
     }
 }
