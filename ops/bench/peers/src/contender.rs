@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
 
@@ -124,7 +124,7 @@ pub trait System: Send + Sync {
 #[async_trait]
 pub trait Writer: Send {
     /// Stores so many events of this payload behind the last one, and returns when they are stored as safely as the system stores
-    /// anything. Refused if anybody else has written to the journal: of a batch at least the first event.
+    /// anything. Refused if anybody else has written to the journal: of a batch at least the first event. What is sent again after an error is not stored twice.
     ///
     /// # Errors
     /// If it is not known to be stored: see [`Writer::resume`].
@@ -136,5 +136,33 @@ pub trait Writer: Send {
     /// If nobody answers yet.
     async fn resume(&mut self) -> Result<u64> {
         bail!(NOT_MEASURED)
+    }
+}
+
+/// Sends a batch again only once it was found to be missing, for a system that refuses only the first event of one that is there.
+pub(crate) struct BatchesOnce<W> {
+    writer: W,
+    /// Nobody knows what became of the last append.
+    is_in_doubt: bool,
+}
+
+impl<W> BatchesOnce<W> {
+    pub fn new(writer: W) -> Self {
+        Self { writer, is_in_doubt: false }
+    }
+}
+
+#[async_trait]
+impl<W: Writer> Writer for BatchesOnce<W> {
+    async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()> {
+        ensure!(events == 1 || !self.is_in_doubt, "the batch may be stored already");
+        self.is_in_doubt = true;
+        self.writer.append(payload, events).await?;
+        self.is_in_doubt = false;
+        Ok(())
+    }
+
+    async fn resume(&mut self) -> Result<u64> {
+        self.writer.resume().await.inspect(|_| self.is_in_doubt = false)
     }
 }

@@ -48,20 +48,19 @@ impl Persistent {
         Ok(Self { writer, highest: 0 })
     }
 
-    /// Stores events, whatever happens meanwhile. Trying again is safe: every system refuses an event whose number is taken. But JetStream
-    /// refuses only the first of a batch, so that a batch is sent again only once it was found to be missing.
+    /// Stores events, whatever happens meanwhile. Trying again is safe: every writer refuses an event whose number is taken.
     async fn store(&mut self, payload: &Bytes, events: usize) -> Result<()> {
         let wanted = self.highest + events as u64;
         let Err(mut error) = self.writer.append(payload, events).await else {
             self.highest = wanted;
             return Ok(());
         };
-        let (end, mut is_missing) = (Instant::now() + OUTCOME_DEADLINE, false);
+        let end = Instant::now() + OUTCOME_DEADLINE;
         while Instant::now() < end {
             tokio::time::sleep(RETRY_PAUSE).await;
             // The same once more, which is answered as soon as there is a leader; if it is refused, it may be its own first try that
             // is in its way.
-            if (events == 1 || std::mem::take(&mut is_missing)) && self.writer.append(payload, events).await.is_ok() {
+            if self.writer.append(payload, events).await.is_ok() {
                 self.highest = wanted;
                 return Ok(());
             }
@@ -70,7 +69,7 @@ impl Persistent {
                     self.highest = wanted;
                     return Ok(());
                 }
-                Ok(found) if found == self.highest => is_missing = true,
+                Ok(found) if found == self.highest => {}
                 Ok(found) => bail!("{found} events are stored, neither {} nor {wanted}", self.highest),
                 Err(failed) => error = failed,
             }
@@ -406,6 +405,7 @@ pub(crate) async fn lose_leader(system: &Arc<dyn System>, prefix: &str, before: 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::contender::BatchesOnce;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -499,8 +499,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_batch_without_an_answer_is_stored_once_by_a_system_that_would_take_it_twice() {
         for is_stored in [true, false] {
-            let mut persistent =
-                Persistent { writer: Box::new(LosesFirstTry { is_first_stored: Some(is_stored), stored: 0 }), highest: 0 };
+            let writer = LosesFirstTry { is_first_stored: Some(is_stored), stored: 0 };
+            let mut persistent = Persistent { writer: Box::new(BatchesOnce::new(writer)), highest: 0 };
             persistent.store(&Bytes::new(), 100).await.expect("it comes to know");
             assert_eq!(persistent.writer.resume().await.expect("it answers"), 100);
         }

@@ -25,7 +25,7 @@ use cairn_bench::free_ports;
 use futures::{StreamExt, TryStreamExt};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
-use crate::contender::{Contender, NOT_MEASURED, Skipped, System, Writer};
+use crate::contender::{BatchesOnce, Contender, NOT_MEASURED, Skipped, System, Writer};
 use crate::plan::Point;
 use crate::process::{Server, find_program, stop_all, until_ready, version_of};
 
@@ -258,7 +258,8 @@ impl System for Cluster {
     async fn writer(&self, journal: &str, patience: Duration) -> Result<Box<dyn Writer>> {
         let context = self.context();
         let stream = context.get_stream_no_info(STREAM).await?;
-        Ok(Box::new(Publisher { subject: subject(journal), context, stream, sequence: 0, highest: 0, patience }))
+        let writer = Publisher { subject: subject(journal), context, stream, sequence: 0, highest: 0, patience };
+        Ok(Box::new(BatchesOnce::new(writer)))
     }
 
     async fn replay(&self, journal: &str) -> Result<u64> {
