@@ -25,8 +25,8 @@ const SIZES: Sizes = Sizes {
     replaced_events: 320,
 };
 
-/// One cluster at a time: together they would only wait for each other.
-static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+/// Two clusters at a time: one mostly waits for its timers, and more would only wait for each other.
+static TURNS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
 
 struct Quiet;
 
@@ -66,7 +66,7 @@ fn processes_of(dir: &Path) -> Vec<i32> {
 }
 
 async fn check(name: SystemName) {
-    let _turn = TURN.lock().await;
+    let _turn = TURNS.acquire().await;
     let dir = dir();
     let points: Vec<_> = Point::value_variants().iter().copied().filter(|point| *point != Point::Append1024).collect();
     let report = measure(name, &points, dir.path()).await;
@@ -145,7 +145,7 @@ check! {
 
 #[tokio::test]
 async fn a_run_that_is_given_up_leaves_no_server_behind() {
-    let _turn = TURN.lock().await;
+    let _turn = TURNS.acquire().await;
     let dir = dir();
     let path: PathBuf = dir.path().to_owned();
     let name = [SystemName::Etcd, SystemName::Cairn].into_iter().find(|name| name.contender(None).version().is_ok());
@@ -168,7 +168,7 @@ async fn a_run_that_is_given_up_leaves_no_server_behind() {
 
 #[tokio::test]
 async fn a_stale_writer_is_refused_everywhere() {
-    let _turn = TURN.lock().await;
+    let _turn = TURNS.acquire().await;
     for name in
         [SystemName::Cairn, SystemName::Etcd, SystemName::Jetstream, SystemName::Postgresql, SystemName::PostgresqlGathered]
     {
