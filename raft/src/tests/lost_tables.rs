@@ -239,6 +239,8 @@ async fn with_a_slow_follower(log_behind_bytes_max: u64) -> (World, [usize; 3]) 
     for node in &mut world.nodes {
         node.settings.log_keep_entries = 10;
         node.settings.log_behind_bytes_max = log_behind_bytes_max;
+        // A follower may always lack twice this.
+        node.settings.log_keep_bytes = log_behind_bytes_max / 2;
         node.memtable_bytes_max = 256 * 1024;
     }
     world.start_all_here().await;
