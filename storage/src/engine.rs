@@ -209,7 +209,7 @@ pub trait Table: TableView {
     /// The node stops.
     fn rows_removed_estimate(&self) -> Result<u64, EngineError>;
 
-    /// Whether the merges that the engine makes by itself have gone well, and no compaction or sweep has met a bad checksum or header. Cheap.
+    /// Whether the merges that the engine makes by itself have gone well, and no compaction or sweep has met damage. Cheap.
     ///
     /// # Errors
     /// The node stops.

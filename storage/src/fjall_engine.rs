@@ -310,20 +310,25 @@ fn free_aside(dir: &Path) -> std::io::Result<PathBuf> {
     Err(std::io::Error::new(std::io::ErrorKind::AlreadyExists, text))
 }
 
-/// Tells files that are not what was written from a disk or a process that stands in the way.
 fn not_opened(dir: &Path, error: &fjall::Error) -> EngineError {
     let (place, reason) = (dir.display().to_string(), error.to_string());
-    let io = match error {
-        fjall::Error::Io(error) | fjall::Error::Storage(fjall::LsmError::Io(error)) => Some(error),
-        _ => None,
-    };
-    let is_damaged = match (error, io) {
-        (_, Some(error)) => tells_of_damage(error),
-        (fjall::Error::Locked | fjall::Error::InvalidVersion(Some(_)), None) => false,
-        (fjall::Error::Storage(fjall::LsmError::InvalidVersion(_)), None) => false,
-        (_, None) => true,
-    };
-    if is_damaged { EngineError::Damaged { place, reason } } else { EngineError::Unopenable { place, reason } }
+    if is_damage(error, tells_of_damage) {
+        EngineError::Damaged { place, reason }
+    } else {
+        EngineError::Unopenable { place, reason }
+    }
+}
+
+/// Tells files that are not what was written from a disk, a process or a version that stands in the way. What an error of the system says
+/// depends on the call: that is for `is_system_damage`.
+fn is_damage(error: &fjall::Error, is_system_damage: fn(&std::io::Error) -> bool) -> bool {
+    use fjall::{Error, LsmError};
+    match error {
+        Error::Io(error) | Error::Storage(LsmError::Io(error)) => is_system_damage(error),
+        Error::InvalidVersion(Some(_)) | Error::Storage(LsmError::InvalidVersion(_)) => false,
+        Error::Locked | Error::Poisoned | Error::KeyspaceDeleted => false,
+        _ => true,
+    }
 }
 
 /// A file is missing, cut, not given back by the disk, or left over from a creation that was interrupted.

@@ -26,7 +26,7 @@ use super::moving::{self, Files, Moves};
 use super::room::{Estimate, FREE_BYTES_MIN, StaleFile, small_files, stale_files};
 use super::small_files::small_file_bytes;
 use super::suspicion::Failure;
-use super::{FjallTable, NO_KEY};
+use super::{FjallTable, NO_KEY, is_damage};
 use crate::engine::{Compaction, EngineError, Table};
 use crate::fs;
 
@@ -79,7 +79,7 @@ pub(super) fn in_turn(table: &FjallTable, passes: impl FnOnce() -> fjall::Result
             tracing::warn!(%error, "a compaction has met a full disk: what a merge has written stays until the next start");
             Ok(postponed(&format!("the disk is full: {error}")))
         }
-        Err(error) if is_damage(&error) => {
+        Err(error) if is_damage(&error, is_beyond_the_end) => {
             tracing::error!(%error, "a compaction has met damage");
             let damage = Failure::from(error);
             table.shared.first_failure.note("compact", damage.clone());
@@ -90,15 +90,9 @@ pub(super) fn in_turn(table: &FjallTable, passes: impl FnOnce() -> fjall::Result
     }
 }
 
-/// A header is looked at, and the lengths in it are believed, before its checksum is.
-fn is_damage(error: &Error) -> bool {
-    match error {
-        Error::Storage(LsmError::Io(error)) => error.kind() == std::io::ErrorKind::UnexpectedEof,
-        other => matches!(
-            other,
-            Error::Storage(LsmError::ChecksumMismatch { .. } | LsmError::InvalidHeader(_) | LsmError::InvalidTag(_))
-        ),
-    }
+/// The lengths in a header are believed before its checksum is looked at.
+fn is_beyond_the_end(error: &std::io::Error) -> bool {
+    error.kind() == std::io::ErrorKind::UnexpectedEof
 }
 
 /// Whether the manifest in force is one that fjall takes for unwritten, as where a sync behind its pointer has failed. Its next change would write

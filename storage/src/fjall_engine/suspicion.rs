@@ -26,7 +26,7 @@ impl From<fjall::Error> for Failure {
     }
 }
 
-/// The first merge that has failed, or compaction that has met a bad checksum or header: from then on nothing is ingested or compacted.
+/// The first merge that has failed, or compaction that has met damage: from then on nothing is ingested or compacted.
 #[derive(Default)]
 pub(super) struct FirstFailure(OnceLock<(&'static str, Failure)>);
 

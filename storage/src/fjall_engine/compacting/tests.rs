@@ -388,3 +388,15 @@ fn a_full_disk_postpones_a_compaction_unless_its_manifest_is_in_force_already() 
     std::fs::write(table.keyspace.path().join(CURRENT_NAME), ahead.to_le_bytes()).expect("writes");
     assert!(matches!(meets_a_full_disk(), Err(EngineError::Failed { .. })));
 }
+
+#[test]
+fn what_cannot_be_decoded_is_damage_and_what_stands_in_the_way_is_none() {
+    let system = |kind: io::ErrorKind| Error::Storage(LsmError::Io(kind.into()));
+    let undecodable = [LsmError::InvalidTrailer, LsmError::Unrecoverable].map(Error::Storage);
+    for error in undecodable.into_iter().chain([system(io::ErrorKind::UnexpectedEof)]) {
+        assert!(is_damage(&error, is_beyond_the_end), "{error}");
+    }
+    for error in [Error::Poisoned, Error::KeyspaceDeleted, system(io::ErrorKind::NotFound), system(io::ErrorKind::StorageFull)] {
+        assert!(!is_damage(&error, is_beyond_the_end), "{error}");
+    }
+}
