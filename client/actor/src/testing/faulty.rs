@@ -222,26 +222,25 @@ fn faulted<'a, T: Send + 'a>(
     .boxed()
 }
 
-/// Events that end as a fault says.
-fn faulted_events(fault: Fault, events: impl FnOnce() -> Events + Send + 'static) -> Events {
-    match fault {
-        Fault::BreakEvents(count, error) => broken_after(events(), count, error),
-        Fault::LoseAnswer => {
-            broken_after(events(), 0, Error::Unavailable { message: "the events were lost on purpose".to_owned() })
-        }
+/// Events that end as a fault says. `open` is the call, which is carried out when it has given them.
+fn faulted_events(fault: Fault, open: impl FnOnce() -> BoxFuture<'static, Events> + Send + 'static) -> Events {
+    let (count, error) = match fault {
+        Fault::BreakEvents(count, error) => (count, error),
+        Fault::LoseAnswer => (0, Error::Unavailable { message: "the events were lost on purpose".to_owned() }),
         fault => {
-            // Nothing is read before the first one is asked for.
-            let begin = async || {
-                let mut events = events().peekable();
-                Pin::new(&mut events).peek().await;
-                Ok(events.boxed())
-            };
-            faulted(fault, || begin().boxed())
-                .map(|opened| opened.unwrap_or_else(|error| stream::once(std::future::ready(Err(error))).boxed()))
-                .flatten_stream()
-                .boxed()
+            let opened = faulted(fault, || open().map(Ok).boxed());
+            let failed = |error| stream::once(std::future::ready(Err(error))).boxed();
+            return opened.map(move |opened| opened.unwrap_or_else(failed)).flatten_stream().boxed();
         }
-    }
+    };
+    broken_after(open().flatten_stream().boxed(), count, error)
+}
+
+/// Asks for the first event: a store may read nothing before that.
+async fn begun(events: Events) -> Events {
+    let mut events = events.peekable();
+    Pin::new(&mut events).peek().await;
+    events.boxed()
 }
 
 fn broken_after(events: Events, count: usize, error: Error) -> Events {
@@ -286,17 +285,12 @@ impl<S: JournalStore> JournalStore for FaultyStore<S> {
 
     fn replay(&self, persistence_id: &PersistenceId, numbers: RangeInclusive<u64>, max: u64) -> Events {
         let (inner, name) = (self.inner.clone(), persistence_id.clone());
-        faulted_events(self.fault(Call::Replay, persistence_id), move || inner.replay(&name, numbers, max))
+        faulted_events(self.fault(Call::Replay, persistence_id), move || begun(inner.replay(&name, numbers, max)).boxed())
     }
 
     fn follow(&self, persistence_id: &PersistenceId, from: SequenceNumber) -> Events {
         let (inner, name) = (self.inner.clone(), persistence_id.clone());
-        let fault = match self.fault(Call::Follow, persistence_id) {
-            // It misses nothing by beginning late, and may have no first event for long.
-            Fault::DelayAnswer(time) => Fault::Delay(time),
-            other => other,
-        };
-        faulted_events(fault, move || inner.follow(&name, from))
+        faulted_events(self.fault(Call::Follow, persistence_id), move || std::future::ready(inner.follow(&name, from)).boxed())
     }
 
     fn highest(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber> {
