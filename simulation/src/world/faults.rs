@@ -209,7 +209,7 @@ impl World {
         let mut side = BTreeSet::from([node]);
         if matches!(fault, Fault::Partition { cut: Cut::Minority, .. } | Fault::Flap { cut: Cut::Minority, .. }) {
             let present = self.present();
-            side.extend(present.iter().cycle().skip_while(|id| **id != node).take((present.len() - 1) / 2));
+            side.extend(present.iter().cycle().skip_while(|id| **id != node).take(self.minority()));
         }
         side
     }
@@ -436,14 +436,22 @@ impl World {
     /// Whether single links that are cut, or flap, leave a machine no quorum, where it is certain who has a vote. Those to one that is cut off as a
     /// whole are that one's loss.
     fn has_lost_most_links(&self, machine: &Machine) -> bool {
-        let (present, host, mut links) = (self.present(), machine.host(), Links::default());
+        let (host, links) = (machine.host(), self.cut_links(|_| true));
+        let is_lost = |id: &u64| links.is_cut(&host, &host_name(*id)) && !self.active.iter().any(|active| active.cuts_off(*id));
+        self.roster.is_settled() && self.present().into_iter().filter(is_lost).count() > self.minority()
+    }
+
+    /// The links that partitions cut, and those that flap and are down.
+    fn cut_links(&self, is_down: impl Fn(&Active) -> bool) -> Links {
+        let mut links = Links::default();
         for active in &self.active {
-            if let Fault::Partition { cut, .. } | Fault::Flap { cut, .. } = active.fault {
-                self.cut(&mut links, active, cut);
+            match active.fault {
+                Fault::Partition { cut, .. } => self.cut(&mut links, active, cut),
+                Fault::Flap { cut, .. } if is_down(active) => self.cut(&mut links, active, cut),
+                _ => {}
             }
         }
-        let is_lost = |id: u64| links.is_cut(&host, &host_name(id)) && !self.active.iter().any(|active| active.cuts_off(id));
-        self.roster.is_settled() && present.iter().filter(|id| !is_lost(**id)).count() <= present.len() / 2
+        links
     }
 
     /// Nodes and clients. The operator is none of them: it has a way of its own to each node.
@@ -476,11 +484,9 @@ impl World {
     }
 
     pub(super) fn set_links(&mut self) {
-        let mut links = Links::default();
+        let mut links = self.cut_links(|flap| is_first_phase(flap.began, self.now()));
         for active in &self.active {
             match active.fault {
-                Fault::Partition { cut, .. } => self.cut(&mut links, active, cut),
-                Fault::Flap { cut, .. } if is_first_phase(active.began, self.now()) => self.cut(&mut links, active, cut),
                 Fault::Hold { .. } | Fault::Pause { .. } => self.each_link(active.node, |one, other| links.hold(one, other)),
                 Fault::Spikes { .. } if !is_first_phase(active.began, self.now()) => {}
                 Fault::SlowLinks { latency_max, .. } | Fault::Spikes { latency_max, .. } => {

@@ -91,14 +91,12 @@ impl World {
             return BTreeSet::new();
         }
         let is_out = |id: &u64| self.up_at.contains_key(id) || self.active.iter().any(|active| active.takes_out(*id));
-        let present = self.present();
-        let minority = (present.len() - 1) / 2;
-        present.into_iter().filter(is_out).take(minority).collect()
+        self.present().into_iter().filter(is_out).take(self.minority()).collect()
     }
 
     /// Begins what the plan leaves to fewer machines than a quorum can do without.
     fn break_minority(&mut self) {
-        let minority = (self.present().len() - 1) / 2;
+        let minority = self.minority();
         let (mut hit, began) = (BTreeSet::new(), self.now());
         for fault in self.plan.remainder.clone() {
             if hit.len() < minority {

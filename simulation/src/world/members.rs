@@ -60,6 +60,11 @@ impl World {
         self.machines.iter().map(|machine| machine.id()).filter(|id| !self.roster.retired.contains(id)).collect()
     }
 
+    /// How many of those a quorum can do without.
+    pub(super) fn minority(&self) -> usize {
+        (self.present().len() - 1) / 2
+    }
+
     /// Whether a node may leave for good.
     pub(super) fn may_leave(&self, id: u64) -> bool {
         let present = self.present();
