@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::readiness::NotReady;
 use cairn_raft::{BalanceSettings, Groups};
 use cairn_storage::log::Log;
 use futures::FutureExt;
@@ -21,7 +22,6 @@ use crate::failed::Failed;
 use crate::known_peers;
 use crate::monitor::Monitor;
 use crate::parts::Parts;
-use crate::readiness::NotReady;
 use crate::settings::{Settings, is_loopback};
 
 /// A shard that holds more segments of the log than this behind the current one, beside twice those that all shards keep for their

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::readiness::NotReady;
 use cairn_api::v1::{Failure, HighestResponse, Reason};
 use cairn_api::{Freshness, HighestReply, ReadHighest};
 use cairn_machine::{Command, Head, PersistenceId, Position, Refusal, Reply, SequenceNumber, ShardId, Slice, TooMany};
@@ -19,7 +20,6 @@ use crate::failure::{self, RETRY_LATER, RETRY_SOON};
 use crate::metrics::Metrics;
 use crate::process::Process;
 use crate::proposer::{Proposer, Submission, Taken};
-use crate::readiness::NotReady;
 use crate::service::{Pipelined, Place, Places};
 use crate::settings::Settings;
 

@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
+use cairn_api::readiness::NotReady;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
@@ -15,7 +16,6 @@ use tokio::sync::watch;
 
 use crate::metrics::Metrics;
 use crate::network::Guard;
-use crate::readiness::NotReady;
 
 #[derive(Clone)]
 struct Operators {

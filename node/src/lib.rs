@@ -31,7 +31,6 @@ mod open;
 mod parts;
 mod process;
 mod proposer;
-mod readiness;
 mod recovery;
 mod sealed_text;
 mod server;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cairn_api::readiness::NotReady;
 use cairn_machine::{NodeId, Position};
 use cairn_raft::{Group, GroupMembers, GroupStatus, NodeInfo};
 use cairn_storage::log::Log;
@@ -19,7 +20,6 @@ use crate::failed::Failed;
 use crate::level::{Level, Mark};
 use crate::metrics::ShardMetrics;
 use crate::open::Opening;
-use crate::readiness::NotReady;
 
 /// Between two looks at the shards. An idle node spends next to nothing on it.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::readiness::NotReady;
 use cairn_machine::ShardId;
 use cairn_raft::{Fatal, GroupStatus, Identity, Peers};
 use cairn_storage::EntryId;
@@ -31,7 +32,6 @@ use crate::failed::{DigestError, Failed, StartError};
 use crate::metrics::Metrics;
 use crate::network::{Guard, GuardSettings, Network, Secured};
 use crate::parts::Parts;
-use crate::readiness::NotReady;
 use crate::recovery::Recovery;
 use crate::service::Places;
 use crate::settings::Settings;
@@ -142,11 +142,7 @@ impl Node {
     #[must_use]
     pub fn not_ready(&self) -> Vec<String> {
         let reasons: Vec<_> = self.inner.core.readiness.borrow().iter().map(ToString::to_string).collect();
-        if reasons.is_empty() && self.has_ended() {
-            vec!["ended (as it does with the runtime that started it)".to_owned()]
-        } else {
-            reasons
-        }
+        if reasons.is_empty() && self.has_ended() { vec![NotReady::Ended.to_string()] } else { reasons }
     }
 
     /// Resolves when something broke that cannot be repaired in the process: the process must end with an error, and be started

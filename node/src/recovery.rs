@@ -4,11 +4,10 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use cairn_api::readiness::NotReady;
 use cairn_storage::Tables;
 use cairn_storage::log::ShardLog;
 use tokio::sync::watch;
-
-use crate::readiness::NotReady;
 
 /// How often progress is told.
 const TELL_INTERVAL: Duration = Duration::from_millis(200);

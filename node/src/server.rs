@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::readiness::NotReady;
 use cairn_api::v1::cluster_server::ClusterServer;
 use cairn_api::v1::journal_server::JournalServer;
 use cairn_api::v1::snapshots_server::SnapshotsServer;
@@ -23,7 +24,6 @@ use crate::core::Core;
 use crate::failed::Failed;
 use crate::failure;
 use crate::network::{Guard, GuardSettings};
-use crate::readiness::NotReady;
 use crate::service::{ClusterService, JournalService, SnapshotsService};
 use crate::settings::LimitSettings;
 

@@ -18,6 +18,7 @@ pub mod journal;
 mod names;
 mod number;
 mod pipeline;
+pub mod readiness;
 mod replay_response;
 pub mod reply;
 mod shard_response;

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use cairn_api::readiness::NotReady;
 use cairn_api::v1::cluster_server::Cluster;
 use cairn_api::v1::{
     AddRequest, ChangeResponse, Failure, Node, Reason, RemoveRequest, ReplaceRequest, Shard, StatusRequest, StatusResponse,
     TransferLeaderRequest,
 };
-use cairn_machine::View;
+use cairn_machine::{ShardId, View};
 use tonic::{Request, Response, Status};
 
 use super::following::newest_position;
@@ -45,7 +46,7 @@ impl Cluster for ClusterService {
         let shard_states: Vec<Shard> = shard_states.collect();
         let leaderless = shard_states.iter().filter(|state| state.leader == 0);
         Ok(Response::new(StatusResponse {
-            not_ready: leaderless.map(|state| format!("no_leader (shard {})", state.shard)).collect(),
+            not_ready: leaderless.map(|state| NotReady::NoLeader(ShardId(state.shard as u16)).to_string()).collect(),
             cluster_id: "memory".to_owned(),
             node_id: World::node_id(self.node).0,
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_api::readiness::NotReady;
 use cairn_api::v1;
 use cairn_api::v1::cluster_server::Cluster;
 use cairn_machine::NodeId;
@@ -11,7 +12,6 @@ use tonic::{Request, Response, Status};
 
 use super::{answered, cluster_change};
 use crate::core::{Core, Shard};
-use crate::readiness::may_be_a_copy;
 
 /// The cluster service of one node.
 #[derive(Clone)]
@@ -128,4 +128,11 @@ fn shard_state(shard: &Shard, status: GroupStatus) -> v1::Shard {
             .map(|(node, follower)| v1::shard::Lag { node_id: node.0, entries: follower.lag_entries })
             .collect(),
     }
+}
+
+/// Whether a node with these reasons is not where its members know it, and does not follow a leader either.
+fn may_be_a_copy(reasons: &[NotReady]) -> bool {
+    use NotReady::{Lagging, NoLeader, Removed, Unreached, WaitingForCluster, WrongAddress};
+    reasons.iter().any(|reason| matches!(reason, WrongAddress { .. }))
+        && reasons.iter().any(|reason| matches!(reason, NoLeader(_) | Unreached(_) | Lagging(..) | Removed | WaitingForCluster))
 }

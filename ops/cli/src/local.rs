@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use cairn_api::readiness::NotReady;
 use cairn_api::v1::StatusResponse;
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -30,10 +31,6 @@ const ASK_DEADLINE: Duration = Duration::from_secs(2);
 const ASK_INTERVAL: Duration = Duration::from_millis(50);
 /// How many of a node's last log lines are shown when it fails.
 const LOG_LINES_SHOWN: usize = 15;
-
-/// How reasons begin for which a node is not ready.
-const REMOVED: &str = "removed";
-const READ_ONLY: &str = "read_only";
 
 /// A directory for a cluster that ends with its command. `/tmp` is memory on many systems: nothing would be synced there, and every figure
 /// would be wrong. `/var/tmp` is on a disk; `TMPDIR` is somebody's choice.
@@ -131,10 +128,10 @@ impl LocalCluster {
     /// # Errors
     /// As [`Self::ready`].
     pub async fn serving(&mut self, deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {
-        self.ready_but_for(&[REMOVED, READ_ONLY], deadline).await
+        self.ready_but_for(&[NotReady::Removed, NotReady::ReadOnly], deadline).await
     }
 
-    async fn ready_but_for(&mut self, tolerated: &[&str], deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {
+    async fn ready_but_for(&mut self, tolerated: &[NotReady], deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {
         let end = Instant::now() + deadline;
         loop {
             let waiting = match self.statuses().await? {
@@ -254,13 +251,13 @@ impl LocalNode {
     }
 }
 
-/// Whether all nodes are ready, but for reasons that begin so, and all members name the same leader of every shard; else what is missing.
-fn agreement(statuses: &[StatusResponse], tolerated: &[&str]) -> Result<(), String> {
-    let is_tolerated = |reason: &String| tolerated.iter().any(|begin| reason.starts_with(begin));
+/// Whether all nodes are ready, but for these reasons, and all members name the same leader of every shard; else what is missing.
+fn agreement(statuses: &[StatusResponse], tolerated: &[NotReady]) -> Result<(), String> {
+    let is_tolerated = |reason: &String| tolerated.iter().any(|known| known.to_string() == *reason);
     if let Some(status) = statuses.iter().find(|status| !status.not_ready.iter().all(is_tolerated)) {
         return Err(format!("node {}: {}", status.node_id, status.not_ready.join(", ")));
     }
-    let members: Vec<_> = statuses.iter().filter(|status| !status.not_ready.iter().any(|reason| reason == REMOVED)).collect();
+    let members: Vec<_> = statuses.iter().filter(|status| !status.not_ready.contains(&NotReady::Removed.to_string())).collect();
     for status in &members {
         if status.shard_states.len() != status.shards as usize {
             return Err(format!("node {}: has {} of {} shards", status.node_id, status.shard_states.len(), status.shards));

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use cairn_api::readiness::NotReady;
 use cairn_machine::ShardId;
 use cairn_node::GroupStatus;
 use tokio::sync::oneshot;
@@ -39,8 +40,6 @@ const FOLLOWS_MAX: Duration = Duration::from_secs(20);
 const KNOWN_MAX: Duration = Duration::from_secs(15);
 /// So long after the last disk is known to have room a leader may still hear, and say, that there is none: it had asked just before.
 const HEARD_MAX: Duration = Duration::from_millis(500);
-/// How a node begins that says that it takes no writes, as disks are nearly full.
-const READ_ONLY: &str = "read_only";
 
 impl World {
     /// Heals a quorum, and waits until it has served.
@@ -163,7 +162,7 @@ impl World {
     /// Whether a node says that it takes no writes, of those that have room and can learn that the others do.
     fn is_read_only(&self) -> bool {
         let says_so =
-            |id: u64| self.machine(id).node().is_some_and(|node| node.not_ready().iter().any(|why| why.starts_with(READ_ONLY)));
+            |id: u64| self.machine(id).node().is_some_and(|node| node.not_ready().contains(&NotReady::ReadOnly.to_string()));
         self.reached().filter(|id| !self.active.iter().any(|active| active.limits_disk_of(*id))).any(says_so)
     }
 

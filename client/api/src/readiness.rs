@@ -1,4 +1,6 @@
 //! Whether a node is ready to serve, and if not, why: the same reasons for `/readyz`, gRPC health and the cluster's status.
+//!
+//! On the wire a reason is its text, which is therefore spelled here alone: for nodes, and for whoever stands in for one or reads them.
 
 use std::fmt;
 
@@ -6,7 +8,7 @@ use cairn_machine::ShardId;
 
 /// One reason why a node is not ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum NotReady {
+pub enum NotReady {
     /// It opens its log and tables, and is so many percent done with applying its log again.
     Recovering(u8),
     /// It is no member of a cluster yet: founders form it, or an operator adds this node.
@@ -36,13 +38,8 @@ pub(crate) enum NotReady {
     Stopping,
     /// Something broke; the process is about to end.
     Failed,
-}
-
-/// Whether a node with these reasons is not where its members know it, and does not follow a leader either.
-pub(crate) fn may_be_a_copy(reasons: &[NotReady]) -> bool {
-    use NotReady::{Lagging, NoLeader, Removed, Unreached, WaitingForCluster, WrongAddress};
-    reasons.iter().any(|reason| matches!(reason, WrongAddress { .. }))
-        && reasons.iter().any(|reason| matches!(reason, NoLeader(_) | Unreached(_) | Lagging(..) | Removed | WaitingForCluster))
+    /// Its tasks have ended without a stop: only whoever embeds a node sees that.
+    Ended,
 }
 
 impl fmt::Display for NotReady {
@@ -60,6 +57,7 @@ impl fmt::Display for NotReady {
             Self::WrongAddress { set, known } => write!(f, "wrong_address (set to {set}, the members know {known} for good)"),
             Self::Stopping => f.write_str("stopping"),
             Self::Failed => f.write_str("failed"),
+            Self::Ended => f.write_str("ended (as it does with the runtime that started it)"),
         }
     }
 }
