@@ -37,7 +37,7 @@ pub(crate) enum Command {
     /// Runs the worlds that it reads.
     #[command(hide = true)]
     Worker,
-    /// Runs worlds with a bug planted, until it is caught: one bug after another.
+    /// Runs worlds with a bug planted, until it is caught: all bugs in turn.
     Harness(HarnessArguments),
 }
 
@@ -130,6 +130,9 @@ pub(crate) struct HarnessArguments {
     /// What the sample is drawn from, such as a date: the same words draw the same bugs; other ones each time if it is not given.
     #[arg(long, requires = "sample")]
     drawn_from: Option<String>,
+    /// After this time a bug gets no further seed but its first. One that has not had its seeds by then is named, and is no failure.
+    #[arg(long, value_parser = at_least_one())]
+    minutes: Option<u64>,
     /// A bug must be caught within so many seeds.
     #[arg(long, default_value_t = 200, value_parser = at_least_one())]
     seeds: u64,
@@ -177,12 +180,18 @@ fn run_scenarios(arguments: &ScenariosArguments) -> anyhow::Result<bool> {
     Course::new(Progress::new(Some(scenarios::ALL.len() as u64 * arguments.seeds))?, Box::new(|_, _| Ok(()))).run(jobs)
 }
 
+/// Says yes for so long from now.
+fn for_minutes(minutes: u64) -> impl Fn() -> bool {
+    let end = Instant::now() + Duration::from_secs(60 * minutes);
+    move || Instant::now() < end
+}
+
 fn soak(SoakArguments { minutes, from, shape, failures }: SoakArguments) -> anyhow::Result<bool> {
     let from = from.unwrap_or_else(|| u64::from(rand::random::<u32>()));
     Job { seed: from, shape: shape.clone() }.plan()?;
     println!("from seed {from}");
-    let end = Instant::now() + Duration::from_secs(60 * minutes);
-    let jobs = (from..).map(|seed| Job { seed, shape: shape.clone() }).take_while(|_| Instant::now() < end);
+    let has_time = for_minutes(minutes);
+    let jobs = (from..).map(|seed| Job { seed, shape: shape.clone() }).take_while(|_| has_time());
     let mut failures = Failures::open(&failures)?;
     Course::new(Progress::new(None)?, Box::new(move |job, is_broken| failures.note(job, is_broken))).run(jobs)
 }

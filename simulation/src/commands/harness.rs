@@ -13,7 +13,7 @@ use comfy_table::{ContentArrangement, Table};
 use crate::job::{Job, Shape};
 use crate::workers;
 
-use super::HarnessArguments;
+use super::{HarnessArguments, for_minutes};
 
 /// Half of all bugs are caught within so many seeds.
 const HALF_WITHIN: u64 = 50;
@@ -31,19 +31,28 @@ struct Hunt {
     uncounted: BTreeMap<String, u64>,
 }
 
+impl Hunt {
+    /// It is not caught, and some of so many seeds are left.
+    fn is_open(&self, seeds: u64) -> bool {
+        self.caught.is_none() && self.next <= seeds
+    }
+}
+
 /// All of them, and which seeds break nothing without a bug.
 struct Hunts {
     hunts: Vec<Hunt>,
     seeds: u64,
 }
 
-/// Whether every bug was caught, and half of them soon enough.
+/// Whether no bug has escaped, and half of them were, or may yet be, caught soon enough.
 pub(super) fn run(arguments: &HarnessArguments) -> anyhow::Result<bool> {
     let bugs = bugs(arguments)?;
     let hunt = |bug| Hunt { bug, next: 1, is_busy: false, caught: None, uncounted: BTreeMap::new() };
     let hunts = Mutex::new(Hunts { hunts: bugs.into_iter().map(hunt).collect(), seeds: arguments.seeds });
     let clean = Mutex::new(BTreeMap::new());
     let jobs = std::iter::from_fn(|| hunts.lock().expect("nobody panics while holding it").next());
+    let has_time = arguments.minutes.map(for_minutes);
+    let jobs = jobs.take_while(|job| job.seed == 1 || has_time.as_ref().is_none_or(|has_time| has_time()));
     workers::run_all(jobs, |job, summary| {
         let bug = job.shape.bug.clone().and_then(|name| Bug::named(&name)).expect("every job here has one");
         let is_own =
@@ -87,11 +96,11 @@ fn breaks_nothing(seed: u64, known: &Mutex<BTreeMap<u64, bool>>) -> bool {
 }
 
 impl Hunts {
-    /// One world at a time for each bug, so that the number of seeds is the same on every machine.
+    /// One world at a time for each bug, so that the number of seeds is the same on every machine. The bug that has had the fewest comes first:
+    /// one that needs many takes no time from the others.
     fn next(&mut self) -> Option<Job> {
         let seeds = self.seeds;
-        let is_open = |hunt: &&mut Hunt| !hunt.is_busy && hunt.caught.is_none() && hunt.next <= seeds;
-        let hunt = self.hunts.iter_mut().find(is_open)?;
+        let hunt = self.hunts.iter_mut().filter(|hunt| !hunt.is_busy && hunt.is_open(seeds)).min_by_key(|hunt| hunt.next)?;
         hunt.is_busy = true;
         Some(Job { seed: hunt.next, shape: Shape { bug: Some(hunt.bug.name().to_owned()), ..Shape::default() } })
     }
@@ -121,26 +130,34 @@ impl Hunts {
         table.set_content_arrangement(ContentArrangement::Dynamic);
         table.set_header(["bug", "what is wrong", "caught by", "seeds", "besides"]);
         for hunt in &self.hunts {
-            let by = hunt.caught.as_deref().unwrap_or("NOT CAUGHT");
-            let seeds = hunt.next.min(self.seeds).to_string();
+            let by = hunt.caught.as_deref().unwrap_or(if hunt.is_open(self.seeds) { "LEFT OPEN" } else { "NOT CAUGHT" });
+            let seeds = (hunt.next - u64::from(hunt.caught.is_none())).to_string();
             let besides: Vec<_> = hunt.uncounted.iter().map(|(property, count)| format!("{property} in {count}")).collect();
             table.add_row([hunt.bug.name(), hunt.bug.what(), by, &seeds, &besides.join(", ")]);
         }
         table
     }
 
-    /// Whether every bug was caught, and half of them soon enough.
+    /// Whether no bug has escaped, and half of them were, or may yet be, caught soon enough.
     fn report(&self) -> bool {
-        let mut needed: Vec<u64> = self.hunts.iter().filter(|hunt| hunt.caught.is_some()).map(|hunt| hunt.next).collect();
+        // One that is left open needs its next seed at least.
+        let mut needed: Vec<u64> = self.hunts.iter().map(|hunt| hunt.next).collect();
         needed.sort_unstable();
         let half = needed.len().div_ceil(2).checked_sub(1).map_or(0, |last| needed[last]);
-        println!("{} of {} bugs caught, half of them within {half} seeds", needed.len(), self.hunts.len());
+        let caught = self.hunts.iter().filter(|hunt| hunt.caught.is_some()).count();
+        let at_least = if caught < needed.len() { " at least" } else { "" };
+        println!("{caught} of {} bugs caught; half of all need{at_least} {half} seeds", needed.len());
         if half > HALF_WITHIN {
             println!("that is too late: half of them must be caught within {HALF_WITHIN} seeds");
         }
-        let escaped: Vec<_> = self.hunts.iter().filter(|hunt| hunt.caught.is_none()).map(|hunt| hunt.bug.name()).collect();
+        let loose = self.hunts.iter().filter(|hunt| hunt.caught.is_none());
+        let (open, escaped): (Vec<_>, Vec<_>) = loose.partition(|hunt| hunt.is_open(self.seeds));
+        let named = |hunts: &[&Hunt]| names(&hunts.iter().map(|hunt| hunt.bug).collect::<Vec<_>>());
+        if !open.is_empty() {
+            println!("LEFT OPEN for lack of time: {}", named(&open));
+        }
         if !escaped.is_empty() {
-            println!("not caught within {} seeds: {}", self.seeds, escaped.join(", "));
+            println!("not caught within {} seeds: {}", self.seeds, named(&escaped));
         }
         escaped.is_empty() && half <= HALF_WITHIN
     }
@@ -156,20 +173,35 @@ mod tests {
 
     use super::*;
 
+    /// Bugs that are at these seeds, and are caught there or not.
+    fn hunts(next: &[u64], is_caught: bool) -> Hunts {
+        let hunt = |(bug, next): (&Bug, &u64)| Hunt {
+            bug: *bug,
+            next: *next,
+            is_busy: false,
+            caught: is_caught.then(|| "J1".to_owned()),
+            uncounted: BTreeMap::new(),
+        };
+        Hunts { hunts: Bug::ALL.iter().zip(next).map(hunt).collect(), seeds: 200 }
+    }
+
     #[test]
     fn half_of_the_bugs_must_be_caught_soon() {
-        let passes = |needed: &[u64]| {
-            let hunt = |(bug, next): (&Bug, &u64)| Hunt {
-                bug: *bug,
-                next: *next,
-                is_busy: false,
-                caught: Some("J1".to_owned()),
-                uncounted: BTreeMap::new(),
-            };
-            Hunts { hunts: Bug::ALL.iter().zip(needed).map(hunt).collect(), seeds: 200 }.report()
-        };
-        assert!(passes(&[150, 1, 50, 199]));
-        assert!(!passes(&[150, 1, 51, 199]));
+        assert!(hunts(&[150, 1, 50, 199], true).report());
+        assert!(!hunts(&[150, 1, 51, 199], true).report());
+        assert!(!hunts(&[150, 1, 51, 199], false).report(), "nor does it help that time has run out");
+    }
+
+    #[test]
+    fn a_bug_has_escaped_only_when_it_has_had_all_its_seeds() {
+        assert!(hunts(&[1, 200], false).report());
+        assert!(!hunts(&[1, 201], false).report());
+    }
+
+    #[test]
+    fn the_bug_that_has_had_the_fewest_seeds_is_next() {
+        let mut hunts = hunts(&[30, 201, 2, 7], false);
+        assert_eq!(std::iter::from_fn(|| hunts.next()).map(|job| job.seed).collect::<Vec<_>>(), [2, 7, 30]);
     }
 
     #[test]
