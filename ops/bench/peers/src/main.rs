@@ -33,7 +33,8 @@ fn start(arguments: &Arguments) -> Result<()> {
     // Before the first figure: a run takes minutes.
     arguments.document.as_deref().map(|page| write_page(page, None)).transpose()?;
     if let Some(json) = &arguments.json {
-        fs::write(json, "").with_context(|| format!("write {}", json.display()))?;
+        // What an earlier run has left there stays until this one has a round.
+        fs::File::options().create(true).append(true).open(json).with_context(|| format!("write {}", json.display()))?;
     }
     if let Some(plots) = &arguments.plots {
         fs::create_dir_all(plots).with_context(|| format!("make {}", plots.display()))?;
@@ -67,6 +68,7 @@ fn start(arguments: &Arguments) -> Result<()> {
 
 async fn until_signal(arguments: &Arguments, plan: &Plan, cairn: Option<PathBuf>, dir: &Path) -> Result<Report> {
     let contenders: Vec<_> = arguments.systems().into_iter().map(|name| name.contender(cairn.clone())).collect();
+    let telling = Telling { json: arguments.json.as_deref() };
     tokio::select! {
         biased;
         // The servers are in groups of their own, which no signal to this one ends.
@@ -74,7 +76,7 @@ async fn until_signal(arguments: &Arguments, plan: &Plan, cairn: Option<PathBuf>
             asked.context("listen to signals")?;
             bail!("interrupted; every server was stopped")
         }
-        report = cairn_bench_peers::run(&contenders, plan, dir, &Telling) => report,
+        report = cairn_bench_peers::run(&contenders, plan, dir, &telling) => report,
     }
 }
 
@@ -88,11 +90,22 @@ fn write_page(path: &Path, figures: Option<&str>) -> Result<()> {
     }
 }
 
+/// A file is replaced as a whole, or keeps the rounds that it has.
+fn write_json(path: &Path, report: &Report) -> Result<()> {
+    let json = serde_json::to_vec_pretty(report)?;
+    let written = if path.symlink_metadata().is_ok_and(|found| found.is_file()) {
+        let new = path.with_extension("json.new");
+        fs::write(&new, json).and_then(|()| fs::rename(&new, path))
+    } else {
+        // Such as `/dev/stdout`.
+        fs::write(path, json)
+    };
+    written.with_context(|| format!("write {}", path.display()))
+}
+
 fn tell(arguments: &Arguments, report: &Report) -> Result<()> {
     println!("{}", figures_text(report, OURS));
-    if let Some(json) = &arguments.json {
-        fs::write(json, serde_json::to_vec_pretty(report)?).with_context(|| format!("write {}", json.display()))?;
-    }
+    arguments.json.as_deref().map(|json| write_json(json, report)).transpose()?;
     if let Some(plots) = &arguments.plots {
         for (name, svg) in cairn_bench_peers::draw(report, OURS)? {
             let path = plots.join(name);
@@ -130,9 +143,12 @@ fn as_from_a_shell(cargo: OsString, variables: impl Iterator<Item = OsString>) -
 }
 
 /// Tells on standard error how it goes: a run takes minutes.
-struct Telling;
+struct Telling<'a> {
+    /// Where the rounds are kept as they end.
+    json: Option<&'a Path>,
+}
 
-impl Observer for Telling {
+impl Observer for Telling<'_> {
     fn skipped(&self, title: &str, reason: &str) {
         eprintln!("{title}: skipped, {reason}");
     }
@@ -152,11 +168,29 @@ impl Observer for Telling {
         let what = if point.is_some() { "failed" } else { "failed as a whole" };
         eprintln!("      {what}: {error:#}");
     }
+
+    fn round_ended(&self, report: &Report) {
+        let Some(json) = self.json else { return };
+        match write_json(json, report) {
+            Ok(()) => eprintln!("round {} is kept: `--from {}` tells of it and those before", report.rounds, json.display()),
+            // The run goes on, and tries again at its end.
+            Err(error) => eprintln!("round {} is not kept: {error:#}", report.rounds),
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn the_file_holds_the_last_round_that_has_ended() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (json, plan) = (dir.path().join("run.json"), Arguments::parse_from(["peers", "--rounds", "2"]).plan());
+        cairn_bench_peers::run(&[], &plan, dir.path(), &Telling { json: Some(&json) }).await.expect("nobody takes part");
+        let kept: Report = serde_json::from_slice(&fs::read(json).expect("it is there")).expect("it is a report");
+        assert_eq!((kept.rounds, fs::read_dir(dir.path()).expect("the folder").count()), (2, 1));
+    }
 
     #[test]
     fn cairn_is_built_with_the_variables_of_the_user_and_without_those_of_this_package() {

@@ -44,6 +44,8 @@ pub trait Observer {
     fn measured(&self, point: Point, sample: &Sample);
     /// A point failed.
     fn failed(&self, point: Option<Point>, error: &anyhow::Error);
+    /// Every system has had its turn. The report is that of a run of so many rounds.
+    fn round_ended(&self, report: &Report);
 }
 
 /// Measures every point on every system, in turn, so many rounds. What fails is told in the report; the run goes on.
@@ -75,13 +77,13 @@ pub async fn run(contenders: &[Box<dyn Contender>], plan: &Plan, dir: &Path, obs
             name: taker.name().to_owned(),
             lacks: taker.lacks(*point).map(ToOwned::to_owned),
             failed: None,
-            rounds: vec![None; plan.rounds],
+            rounds: Vec::new(),
         };
         PointReport { point: *point, contenders: takers.iter().map(of).collect() }
     };
     let mut report = Report {
         machine: Machine::this(),
-        rounds: plan.rounds,
+        rounds: 0,
         warm_up_seconds: plan.warm_up.as_secs_f64(),
         seconds: plan.duration.as_secs_f64(),
         client_threads: Handle::current().metrics().num_workers(),
@@ -90,12 +92,15 @@ pub async fn run(contenders: &[Box<dyn Contender>], plan: &Plan, dir: &Path, obs
         points: points.iter().map(samples).collect(),
     };
     for round in 0..plan.rounds {
+        report.points.iter_mut().flat_map(|point| &mut point.contenders).for_each(|samples| samples.rounds.push(None));
         for turn in 0..takers.len() {
             // Another one begins each round, so that a drift of the machine favours nobody.
             let place = (turn + round) % takers.len();
             observer.turn(takers[place].title(), round, plan.rounds);
             Turn { plan, contender: takers[place], dir, round, place, observer, report: &mut report }.take().await?;
         }
+        report.rounds += 1;
+        observer.round_ended(&report);
     }
     Ok(report)
 }

@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use cairn_bench_peers::systems::SystemName;
@@ -28,7 +29,9 @@ const SIZES: Sizes = Sizes {
 /// Two clusters at a time: one mostly waits for its timers, and more would only wait for each other.
 static TURNS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
 
-struct Quiet;
+/// Keeps what it is told at the end of each round.
+#[derive(Default)]
+struct Quiet(Mutex<Vec<Report>>);
 
 impl Observer for Quiet {
     fn skipped(&self, title: &str, reason: &str) {
@@ -40,6 +43,10 @@ impl Observer for Quiet {
     fn measured(&self, _: Point, _: &Sample) {}
 
     fn failed(&self, _: Option<Point>, _: &anyhow::Error) {}
+
+    fn round_ended(&self, report: &Report) {
+        self.0.lock().expect("nobody panics").push(report.clone());
+    }
 }
 
 fn dir() -> tempfile::TempDir {
@@ -50,11 +57,15 @@ fn dir() -> tempfile::TempDir {
 }
 
 async fn measure(name: SystemName, points: &[Point], dir: &Path) -> Report {
+    measure_rounds(name, points, 1, dir, &Quiet::default()).await
+}
+
+async fn measure_rounds(name: SystemName, points: &[Point], rounds: usize, dir: &Path, observer: &Quiet) -> Report {
     let contenders: Vec<Box<dyn Contender>> = vec![name.contender(None)];
     let millis = Duration::from_millis;
     let plan =
-        Plan { points: points.to_vec(), rounds: 1, warm_up: millis(50), duration: millis(300), calm: millis(200), sizes: SIZES };
-    run(&contenders, &plan, dir, &Quiet).await.expect("folders can be made")
+        Plan { points: points.to_vec(), rounds, warm_up: millis(50), duration: millis(300), calm: millis(200), sizes: SIZES };
+    run(&contenders, &plan, dir, observer).await.expect("folders can be made")
 }
 
 /// Processes whose command line names something in a folder.
@@ -141,6 +152,16 @@ check! {
     the_floor_of_syncs_does_its_work: SyncFloor,
     the_floor_of_calls_does_its_work: EchoUnary,
     the_floor_of_one_stream_does_its_work: EchoStream,
+}
+
+#[tokio::test]
+async fn each_round_ends_with_the_whole_report_of_the_rounds_so_far() {
+    let _turn = TURNS.acquire().await;
+    let observer = Quiet::default();
+    measure_rounds(SystemName::EchoStream, &[Point::Append1], 2, dir().path(), &observer).await;
+    let measured = |report: &Report| (report.rounds, report.points[0].contenders[0].rounds.iter().map(Option::is_some).collect());
+    let told: Vec<(usize, Vec<bool>)> = observer.0.into_inner().expect("nobody panics").iter().map(measured).collect();
+    assert_eq!(told, [(1, vec![true]), (2, vec![true, true])]);
 }
 
 #[tokio::test]
