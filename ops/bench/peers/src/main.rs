@@ -2,9 +2,11 @@
 
 mod arguments;
 
+use std::cell::Cell;
 use std::ffi::OsString;
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::io::{self, Write};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
@@ -12,7 +14,7 @@ use anyhow::{Context, Result, bail, ensure};
 use arguments::Arguments;
 use cairn_bench_peers::systems::{OURS, SystemName};
 use cairn_bench_peers::{
-    Measure, Observer, Plan, Point, RealDisk, Report, Sample, figures_markdown, figures_text, number, replace_figures,
+    Measure, Observer, Point, RealDisk, Report, Sample, figures_markdown, figures_text, number, replace_figures,
 };
 use clap::Parser;
 
@@ -32,7 +34,8 @@ fn main() -> ExitCode {
 fn start(arguments: &Arguments) -> Result<()> {
     // Before the first figure: a run takes minutes.
     arguments.document.as_deref().map(|page| write_page(page, None)).transpose()?;
-    if let Some(json) = &arguments.json {
+    // The reader of a named pipe would take the try for the end.
+    if let Some(json) = arguments.json.as_ref().filter(|json| !json.metadata().is_ok_and(|found| found.file_type().is_fifo())) {
         // What an earlier run has left there stays until this one has a round.
         fs::File::options().create(true).append(true).open(json).with_context(|| format!("write {}", json.display()))?;
     }
@@ -41,7 +44,7 @@ fn start(arguments: &Arguments) -> Result<()> {
     }
     if let Some(from) = &arguments.from {
         let kept = fs::read(from).with_context(|| format!("read {}", from.display()))?;
-        return tell(arguments, &serde_json::from_slice(&kept).with_context(|| format!("read {}", from.display()))?);
+        return tell(arguments, &serde_json::from_slice(&kept).with_context(|| format!("read {}", from.display()))?, None);
     }
     let disk = RealDisk::find(arguments.dir.as_deref())?;
     let cairn = match &arguments.cairn {
@@ -59,16 +62,17 @@ fn start(arguments: &Arguments) -> Result<()> {
         builder.worker_threads(arguments.client_threads.into());
     }
     let runtime = builder.enable_all().build().context("start the runtime")?;
-    let report = runtime.block_on(until_signal(arguments, &arguments.plan(), cairn, dir.path()));
+    let telling = Telling::new(arguments.json.as_deref());
+    let report = runtime.block_on(until_signal(arguments, &telling, cairn, dir.path()));
     // Tasks hold servers: they end before their folder goes.
     drop(runtime);
     dir.close().context("remove the data")?;
-    tell(arguments, &report?)
+    tell(arguments, &report?, telling.unwritten())
 }
 
-async fn until_signal(arguments: &Arguments, plan: &Plan, cairn: Option<PathBuf>, dir: &Path) -> Result<Report> {
+async fn until_signal(arguments: &Arguments, telling: &Telling<'_>, cairn: Option<PathBuf>, dir: &Path) -> Result<Report> {
     let contenders: Vec<_> = arguments.systems().into_iter().map(|name| name.contender(cairn.clone())).collect();
-    let telling = Telling { json: arguments.json.as_deref() };
+    let plan = arguments.plan();
     tokio::select! {
         biased;
         // The servers are in groups of their own, which no signal to this one ends.
@@ -76,7 +80,7 @@ async fn until_signal(arguments: &Arguments, plan: &Plan, cairn: Option<PathBuf>
             asked.context("listen to signals")?;
             bail!("interrupted; every server was stopped")
         }
-        report = cairn_bench_peers::run(&contenders, plan, dir, &telling) => report,
+        report = cairn_bench_peers::run(&contenders, &plan, dir, telling) => report,
     }
 }
 
@@ -90,22 +94,28 @@ fn write_page(path: &Path, figures: Option<&str>) -> Result<()> {
     }
 }
 
+/// Whether a new file can take the place of what is there: not of a pipe, nor of a link such as `/dev/stdout`.
+fn is_replaceable(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|found| found.is_file())
+}
+
 /// A file is replaced as a whole, or keeps the rounds that it has.
 fn write_json(path: &Path, report: &Report) -> Result<()> {
     let json = serde_json::to_vec_pretty(report)?;
-    let written = if path.symlink_metadata().is_ok_and(|found| found.is_file()) {
-        let new = path.with_extension("json.new");
-        fs::write(&new, json).and_then(|()| fs::rename(&new, path))
-    } else {
-        // Such as `/dev/stdout`.
-        fs::write(path, json)
-    };
+    let written = if is_replaceable(path) { replace(path, &json) } else { fs::write(path, json) };
     written.with_context(|| format!("write {}", path.display()))
 }
 
-fn tell(arguments: &Arguments, report: &Report) -> Result<()> {
+fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut beside = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+    beside.as_file().set_permissions(path.metadata()?.permissions())?;
+    beside.write_all(bytes)?;
+    Ok(beside.persist(path).map(drop)?)
+}
+
+fn tell(arguments: &Arguments, report: &Report, json: Option<&Path>) -> Result<()> {
     println!("{}", figures_text(report, OURS));
-    arguments.json.as_deref().map(|json| write_json(json, report)).transpose()?;
+    json.map(|json| write_json(json, report)).transpose()?;
     if let Some(plots) = &arguments.plots {
         for (name, svg) in cairn_bench_peers::draw(report, OURS)? {
             let path = plots.join(name);
@@ -144,8 +154,21 @@ fn as_from_a_shell(cargo: OsString, variables: impl Iterator<Item = OsString>) -
 
 /// Tells on standard error how it goes: a run takes minutes.
 struct Telling<'a> {
-    /// Where the rounds are kept as they end.
+    /// Where the rounds are kept as they end, if it can be replaced.
     json: Option<&'a Path>,
+    /// Whether the last one that has ended is there.
+    is_kept: Cell<bool>,
+}
+
+impl<'a> Telling<'a> {
+    fn new(json: Option<&'a Path>) -> Self {
+        Self { json, is_kept: Cell::new(false) }
+    }
+
+    /// Where the JSON is still to go at the end of the run.
+    fn unwritten(&self) -> Option<&'a Path> {
+        self.json.filter(|_| !self.is_kept.get())
+    }
 }
 
 impl Observer for Telling<'_> {
@@ -170,8 +193,10 @@ impl Observer for Telling<'_> {
     }
 
     fn round_ended(&self, report: &Report) {
-        let Some(json) = self.json else { return };
-        match write_json(json, report) {
+        let Some(json) = self.json.filter(|json| is_replaceable(json)) else { return };
+        let written = write_json(json, report);
+        self.is_kept.set(written.is_ok());
+        match written {
             Ok(()) => eprintln!("round {} is kept: `--from {}` tells of it and those before", report.rounds, json.display()),
             // The run goes on, and tries again at its end.
             Err(error) => eprintln!("round {} is not kept: {error:#}", report.rounds),
@@ -183,13 +208,31 @@ impl Observer for Telling<'_> {
 mod tests {
     use super::*;
 
+    /// Whether the JSON is still to be written after two rounds.
+    async fn is_left_unwritten(json: &Path, dir: &Path) -> bool {
+        let (plan, telling) = (Arguments::parse_from(["peers", "--rounds", "2"]).plan(), Telling::new(Some(json)));
+        cairn_bench_peers::run(&[], &plan, dir, &telling).await.expect("nobody takes part");
+        telling.unwritten().is_some()
+    }
+
     #[tokio::test]
-    async fn the_file_holds_the_last_round_that_has_ended() {
+    async fn the_file_holds_the_last_round_that_has_ended_and_is_as_private_as_before() {
         let dir = tempfile::tempdir().expect("a folder");
-        let (json, plan) = (dir.path().join("run.json"), Arguments::parse_from(["peers", "--rounds", "2"]).plan());
-        cairn_bench_peers::run(&[], &plan, dir.path(), &Telling { json: Some(&json) }).await.expect("nobody takes part");
+        let json = dir.path().join("run.json");
+        fs::write(&json, "").and_then(|()| fs::set_permissions(&json, fs::Permissions::from_mode(0o640))).expect("it is ours");
+        assert!(!is_left_unwritten(&json, dir.path()).await);
+        assert_eq!(json.metadata().expect("it is there").permissions().mode() & 0o777, 0o640);
         let kept: Report = serde_json::from_slice(&fs::read(json).expect("it is there")).expect("it is a report");
         assert_eq!((kept.rounds, fs::read_dir(dir.path()).expect("the folder").count()), (2, 1));
+    }
+
+    #[tokio::test]
+    async fn what_cannot_be_replaced_gets_no_round_before_the_end() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (output, link) = (dir.path().join("output"), dir.path().join("stdout"));
+        fs::write(&output, "").and_then(|()| std::os::unix::fs::symlink(&output, &link)).expect("the folder is ours");
+        assert!(is_left_unwritten(&link, dir.path()).await);
+        assert_eq!(fs::read(link).expect("it is there"), b"");
     }
 
     #[test]
