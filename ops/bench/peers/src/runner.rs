@@ -97,7 +97,7 @@ pub async fn run(contenders: &[Box<dyn Contender>], plan: &Plan, dir: &Path, obs
             // Another one begins each round, so that a drift of the machine favours nobody.
             let place = (turn + round) % takers.len();
             observer.turn(takers[place].title(), round, plan.rounds);
-            Turn { plan, contender: takers[place], dir, round, place, observer, report: &mut report }.take().await?;
+            Turn { plan, contender: takers[place], dir, place, observer, report: &mut report }.take().await?;
         }
         report.rounds += 1;
         observer.round_ended(&report);
@@ -124,7 +124,6 @@ struct Turn<'a> {
     contender: &'a dyn Contender,
     /// Where folders for data are made.
     dir: &'a Path,
-    round: usize,
     place: usize,
     observer: &'a dyn Observer,
     report: &'a mut Report,
@@ -164,7 +163,7 @@ impl Turn<'_> {
             match beside_others(self.measure(&system, &libraries, point)).await.with_context(|| point.to_string()) {
                 Ok(sample) => {
                     self.observer.measured(point, &sample);
-                    self.report.points[place].contenders[self.place].rounds[self.round] = Some(sample);
+                    self.report.points[place].contenders[self.place].rounds[self.report.rounds] = Some(sample);
                 }
                 Err(error) => {
                     self.observer.failed(Some(point), &error);

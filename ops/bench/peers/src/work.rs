@@ -263,11 +263,7 @@ impl Library {
     /// Replays the many all at once, and claims none: after that whatever a system opens for its readers is open.
     async fn read_once(self, system: &Arc<dyn System>) -> Result<Self> {
         system.tidy().await.context("tidy")?;
-        let meter = Meter::start(Duration::ZERO, Duration::ZERO);
-        let replays = self.many().map(|(journal, events)| {
-            let meter = &meter;
-            async move { replay(system, &journal, events, meter).await }
-        });
+        let replays = self.many().map(async |(journal, events)| read_all(system.replay(&journal), &journal, events).await);
         futures::future::try_join_all(replays).await?;
         Ok(self)
     }
@@ -315,12 +311,18 @@ async fn replay(system: &Arc<dyn System>, journal: &str, events: usize, meter: &
     time_reading(system.replay(journal), journal, events, meter).await
 }
 
-/// Times the reading of a journal that has so many events.
-async fn time_reading(reading: impl Future<Output = Result<u64>>, journal: &str, events: usize, meter: &Meter) -> Result<()> {
-    let begun = Instant::now();
+/// Waits for the reading of a journal that has so many events.
+async fn read_all(reading: impl Future<Output = Result<u64>>, journal: &str, events: usize) -> Result<()> {
     let found = reading.await.with_context(|| format!("read {journal}"))?;
     ensure!(found == events as u64, "{journal} gives {found} of {events} events");
-    meter.done(begun, found);
+    Ok(())
+}
+
+/// The same, timed.
+async fn time_reading(reading: impl Future<Output = Result<u64>>, journal: &str, events: usize, meter: &Meter) -> Result<()> {
+    let begun = Instant::now();
+    read_all(reading, journal, events).await?;
+    meter.done(begun, events as u64);
     Ok(())
 }
 
