@@ -324,10 +324,17 @@ fn not_opened(dir: &Path, error: &fjall::Error) -> EngineError {
 fn is_damage(error: &fjall::Error, is_system_damage: fn(&std::io::Error) -> bool) -> bool {
     use fjall::{Error, LsmError};
     match error {
-        Error::Io(error) | Error::Storage(LsmError::Io(error)) => is_system_damage(error),
         Error::InvalidVersion(Some(_)) | Error::Storage(LsmError::InvalidVersion(_)) => false,
         Error::Locked | Error::Poisoned | Error::KeyspaceDeleted => false,
-        _ => true,
+        _ => system_error(error).is_none_or(is_system_damage),
+    }
+}
+
+/// What the system has said, whether to fjall or to its tree.
+fn system_error(error: &fjall::Error) -> Option<&std::io::Error> {
+    match error {
+        fjall::Error::Io(error) | fjall::Error::Storage(fjall::LsmError::Io(error)) => Some(error),
+        _ => None,
     }
 }
 

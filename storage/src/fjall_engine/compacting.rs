@@ -18,7 +18,7 @@ use std::sync::{Mutex, PoisonError, TryLockError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use fjall::{AbstractTree, Error, LsmError};
+use fjall::{AbstractTree, Error};
 
 use super::counting::version_on_disk;
 use super::merging::{is_left_to_us, levels_of};
@@ -26,7 +26,7 @@ use super::moving::{self, Files, Moves};
 use super::room::{Estimate, FREE_BYTES_MIN, StaleFile, small_files, stale_files};
 use super::small_files::small_file_bytes;
 use super::suspicion::Failure;
-use super::{FjallTable, NO_KEY, is_damage};
+use super::{FjallTable, NO_KEY, is_damage, system_error};
 use crate::engine::{Compaction, EngineError, Table};
 use crate::fs;
 
@@ -310,7 +310,7 @@ fn postponed(reason: &str) -> Compaction {
 
 /// A pass that meets it before its manifest is in force has left nothing half done: a merge takes effect when all of it is written, and so does its one removed row.
 pub(super) fn is_full_disk(error: &Error) -> bool {
-    matches!(error, Error::Io(io) | Error::Storage(LsmError::Io(io)) if fs::is_full_disk(io))
+    system_error(error).is_some_and(fs::is_full_disk)
 }
 
 #[cfg(test)]

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use fjall::LsmError;
+
 use super::*;
 use crate::engine::{Engine, Table};
 use crate::fjall_engine::room::FREE_BYTES_MIN;
