@@ -478,8 +478,7 @@ impl Table for FjallTable {
     }
 
     fn rows_removed_estimate(&self) -> Result<u64, EngineError> {
-        let counted = room::rows_removed(&self.keyspace, self.settings.staleness);
-        counted.map_err(|error| EngineError::Failed { operation: "measure a table", reason: error.to_string() })
+        room::rows_removed(&self.keyspace, self.settings.staleness).map_err(self.shared.failed("measure a table"))
     }
 
     fn check(&self) -> Result<(), EngineError> {

@@ -90,7 +90,7 @@ impl Room {
 
 /// How many rows were removed and are given back by a compaction: those that no merge has met yet, and those that merges have left
 /// without a key in files of values of which the part `staleness` is stale.
-pub(super) fn rows_removed(table: &Keyspace, staleness: f32) -> io::Result<u64> {
+pub(super) fn rows_removed(table: &Keyspace, staleness: f32) -> fjall::Result<u64> {
     let stale: u64 = stale_files(table)?.iter().filter(|file| file.is_stale_by(staleness)).map(|file| file.stale_rows).sum();
     Ok(table.tree.tombstone_count() + stale)
 }
@@ -116,16 +116,16 @@ impl StaleFile {
 }
 
 /// All of them, with estimates of their bytes.
-pub(super) fn stale_files(table: &Keyspace) -> io::Result<Vec<StaleFile>> {
+pub(super) fn stale_files(table: &Keyspace) -> fjall::Result<Vec<StaleFile>> {
     measured(table, |values| values.live.rows < values.rows)
 }
 
 /// The files of values in which less than so many bytes live, stale or not.
-pub(super) fn small_files(table: &Keyspace, bytes: u64) -> io::Result<Vec<StaleFile>> {
+pub(super) fn small_files(table: &Keyspace, bytes: u64) -> fjall::Result<Vec<StaleFile>> {
     measured(table, |values| values.live.bytes < bytes)
 }
 
-fn measured(table: &Keyspace, is_wanted: impl Fn(&Values) -> bool) -> io::Result<Vec<StaleFile>> {
+fn measured(table: &Keyspace, is_wanted: impl Fn(&Values) -> bool) -> fjall::Result<Vec<StaleFile>> {
     let files = files_of_values(table)?.into_iter().filter(|(_, values)| is_wanted(values));
     let measured = files.map(|(number, values)| {
         let live_bytes = values.live.bytes + values.live.rows * BESIDE_A_VALUE_BYTES;
@@ -142,9 +142,9 @@ struct Values {
 }
 
 /// By their numbers.
-fn files_of_values(table: &Keyspace) -> io::Result<BTreeMap<u64, Values>> {
+fn files_of_values(table: &Keyspace) -> fjall::Result<BTreeMap<u64, Values>> {
     let version = table.tree.current_version();
-    let referred = referred_by(version.iter_tables()).map_err(io::Error::other)?;
+    let referred = referred_by(version.iter_tables())?;
     let live = |file| referred.get(&file).copied().unwrap_or_default();
     Ok(version.blob_files.iter().map(|file| (file.id(), Values { rows: file.len(), live: live(file.id()) })).collect())
 }

@@ -12,7 +12,7 @@ use super::*;
 use crate::engine::{Engine, Table};
 use crate::fjall_engine::room::FREE_BYTES_MIN;
 use crate::fjall_engine::tests::with_a_row;
-use crate::fjall_engine::{CURRENT_NAME, FjallEngine, FjallSettings};
+use crate::fjall_engine::{CURRENT_NAME, FjallEngine, FjallSettings, RUNS_DIR};
 
 /// A database on a disk that has as many free bytes as the test says: none at first.
 fn open_with_free(dir: &Path) -> (FjallEngine, Arc<AtomicU64>) {
@@ -401,4 +401,32 @@ fn what_cannot_be_decoded_is_damage_and_what_stands_in_the_way_is_none() {
     for error in [Error::Poisoned, Error::KeyspaceDeleted, system(io::ErrorKind::NotFound), system(io::ErrorKind::StorageFull)] {
         assert!(!is_damage(&error, is_beyond_the_end), "{error}");
     }
+}
+
+/// A table with a value apart, and nothing left of the run that names its file.
+fn with_a_run_that_is_cut(engine: &FjallEngine) -> FjallTable {
+    let table = engine.open_table("t").expect("opens");
+    table.ingest(&mut std::iter::once((key(0), Some(value())))).expect("ingests");
+    for run in std::fs::read_dir(table.keyspace.path().join(RUNS_DIR)).expect("lists") {
+        std::fs::write(run.expect("lists").path(), b"").expect("writes");
+    }
+    table
+}
+
+#[test]
+fn a_run_that_is_cut_postpones_a_sweep_that_only_looks_for_stale_values() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let engine = FjallEngine::open(&parent.path().join("tables"), FjallSettings::default()).expect("opens");
+    let table = with_a_run_that_is_cut(&engine);
+    let swept = table.sweep(&|| true);
+    assert!(matches!(swept, Ok(Compaction::Postponed { .. })), "{swept:?}");
+    assert!(table.check().is_err(), "the damage is told");
+}
+
+#[test]
+fn a_run_that_is_cut_fails_the_count_of_removed_rows_and_has_the_next_start_check_every_file() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let engine = FjallEngine::open(&parent.path().join("tables"), FjallSettings::default()).expect("opens");
+    assert!(with_a_run_that_is_cut(&engine).rows_removed_estimate().is_err());
+    assert!(engine.shared.suspicion.is_raised());
 }
