@@ -32,6 +32,10 @@ impl PersistenceId {
         if bytes.len() > PERSISTENCE_ID_BYTES_MAX {
             return Err(Invalid::PersistenceId { reason: "longer than 1024 bytes" });
         }
+        // Nearly every one is so, which is seen faster: each replica reads one for each command.
+        if bytes.first().is_some_and(u8::is_ascii_graphic) && bytes.is_ascii() {
+            return Ok(Self(Name::new(bytes)));
+        }
         match std::str::from_utf8(bytes) {
             Err(_) => Err(Invalid::PersistenceId { reason: "not UTF-8" }),
             Ok(text) if text.trim().is_empty() => Err(Invalid::PersistenceId { reason: "blank" }),
@@ -245,6 +249,14 @@ mod tests {
         assert_eq!(read(text).expect("is read"), value);
         assert_eq!(serde_json::to_string(&value).expect("is written"), text);
         assert!(read(r#"[" ",7]"#).is_err_and(|error| error.to_string().contains("blank")));
+    }
+
+    #[test]
+    fn a_persistence_id_is_any_text_that_is_not_blank_however_it_begins() {
+        for bytes in (0..=u16::MAX).map(u16::to_be_bytes) {
+            let is_legal = std::str::from_utf8(&bytes).is_ok_and(|text| !text.trim().is_empty());
+            assert_eq!(PersistenceId::new(bytes).is_ok(), is_legal, "{bytes:?}");
+        }
     }
 
     #[test]

@@ -54,11 +54,20 @@ fn add(hash: i32, unit: impl Into<i32>) -> i32 {
     hash.wrapping_mul(FACTOR).wrapping_add(unit.into())
 }
 
-/// Four units at a time, so that not each step waits for the one before: client and leader do this for every write.
+/// Eight units at a time: client and leader do this for every write.
 fn hash_ascii(bytes: &[u8]) -> i32 {
-    let (fours, rest) = bytes.as_chunks::<4>();
-    let add_four = |hash: i32, four: &[u8; 4]| hash.wrapping_mul(FACTOR.pow(4)).wrapping_add(four.iter().copied().fold(0, add));
-    rest.iter().copied().fold(fours.iter().fold(0, add_four), add)
+    let (eights, rest) = bytes.as_chunks::<8>();
+    let add_eight = |hash: i32, eight: &[u8; 8]| hash.wrapping_mul(FACTOR.wrapping_pow(8)).wrapping_add(hash_eight(*eight));
+    rest.iter().copied().fold(eights.iter().fold(0, add_eight), add)
+}
+
+/// Side by side in one word: the hashes of pairs, then those of fours, which still fit into their parts of it.
+fn hash_eight(units: [u8; 8]) -> i32 {
+    let factor = |units| u64::from(FACTOR.unsigned_abs().pow(units));
+    let join = |parts: u64, units: u32, earlier: u64| (parts & earlier) * factor(units) + (parts >> (8 * units) & earlier);
+    let pairs = join(u64::from_le_bytes(units), 1, 0x00ff_00ff_00ff_00ff);
+    let fours = join(pairs, 2, 0x0000_ffff_0000_ffff);
+    join(fours, 4, 0x0000_0000_ffff_ffff) as i32
 }
 
 #[cfg(test)]
