@@ -67,20 +67,32 @@ impl Hasher for SeededHasher {
     }
 }
 
-/// Asks for the memory of what a map has for these journals, all at once. Gives the places that were asked for: nearly always theirs.
+/// Where a map nearly always has a journal, if it had it when it was [prefetched](prefetch_entries). Only the name that is there tells.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Guess(usize);
+
+impl Default for Guess {
+    /// Nowhere.
+    fn default() -> Self {
+        Self(usize::MAX)
+    }
+}
+
+/// Asks for the memory of what a map has for these journals, all at once. Gives a guess for each.
 pub(crate) fn prefetch_entries<'a, V>(
     map: &IndexMap<PersistenceId, V, Seeded>,
     persistence_ids: impl Iterator<Item = &'a PersistenceId>,
-) -> Vec<usize> {
+) -> Vec<Guess> {
     // Hashed beforehand, the look-ups are so short that the processor waits for several at a time.
     let hashes: Vec<u64> = persistence_ids.map(|persistence_id| map.hasher().hash_one(persistence_id)).collect();
     // To compare names would be to wait for each.
-    let places: Vec<usize> = hashes.into_iter().filter_map(|hash| map.raw_entry_v1().index_from_hash(hash, |_| true)).collect();
-    for (persistence_id, value) in places.iter().filter_map(|place| map.get_index(*place)) {
+    let guess = |hash| map.raw_entry_v1().index_from_hash(hash, |_| true).map(Guess).unwrap_or_default();
+    let guesses: Vec<Guess> = hashes.into_iter().map(guess).collect();
+    for (persistence_id, value) in guesses.iter().filter_map(|guess| map.get_index(guess.0)) {
         prefetch(persistence_id);
         prefetch(value);
     }
-    places
+    guesses
 }
 
 /// Those of a journal's writes that hold `from` or later numbers.
@@ -173,23 +185,38 @@ impl Memtable {
     }
 
     /// Asks for the memory that commands on these journals are about to use, all at once: their heads, and where their next writes go.
-    /// A write that is stored where the cache has nothing holds up the next command.
-    pub(crate) fn prefetch<'a>(&mut self, persistence_ids: impl Iterator<Item = &'a PersistenceId>) {
-        for place in prefetch_entries(&self.parts, persistence_ids) {
-            self.parts[place].writes.spare_capacity_mut().first().into_iter().for_each(prefetch);
+    /// A write that is stored where the cache has nothing holds up the next command. Gives a guess for each.
+    pub(crate) fn prefetch<'a>(&mut self, persistence_ids: impl Iterator<Item = &'a PersistenceId>) -> Vec<Guess> {
+        let guesses = prefetch_entries(&self.parts, persistence_ids);
+        for Guess(place) in &guesses {
+            let Some((_, part)) = self.parts.get_index_mut(*place) else { continue };
+            part.writes.spare_capacity_mut().first().into_iter().for_each(prefetch);
         }
+        guesses
+    }
+
+    /// The place of a journal's part, if the guess is right: then its name need not be hashed again.
+    pub(crate) fn guessed(&self, persistence_id: &PersistenceId, Guess(place): Guess) -> Option<usize> {
+        self.parts.get_index(place).is_some_and(|(there, _)| there == persistence_id).then_some(place)
     }
 
     /// Changes a head; `removed_before` and `is_new` tell what it was before.
-    pub(crate) fn put_head(&mut self, persistence_id: &PersistenceId, head: Head, removed_before: SequenceNumber, is_new: bool) {
+    pub(crate) fn put_head(
+        &mut self,
+        persistence_id: &PersistenceId,
+        guess: Guess,
+        head: Head,
+        removed_before: SequenceNumber,
+        is_new: bool,
+    ) {
         let (journal, removed_to) = (head.journal, head.removed_to);
         if removed_to > removed_before {
             self.removals.entry(journal).or_insert(Removal { after: removed_before, to: removed_to }).to = removed_to;
             self.numbers_removed = self.numbers_removed.saturating_add(removed_to.0 - removed_before.0);
             self.bytes += ROW_BYTES;
         }
-        if let Some((place, _, part)) = self.parts.get_full_mut(persistence_id) {
-            (self.newest_part, part.head) = (place, head);
+        if let Some(place) = self.guessed(persistence_id, guess).or_else(|| self.parts.get_index_of(persistence_id)) {
+            (self.newest_part, self.parts[place].head) = (place, head);
             return;
         }
         self.bytes += HEAD_BYTES + persistence_id.as_bytes().len();
@@ -330,8 +357,21 @@ mod tests {
     fn what_is_prefetched_for_a_journal_is_nearly_always_its_own() {
         let mut map = IndexMap::with_hasher(Seeded(7));
         map.extend((0..1_000).map(|journal| (id(&journal.to_string()), ())));
-        let places = prefetch_entries(&map, map.keys());
-        let own = places.into_iter().enumerate().filter(|(place, prefetched)| place == prefetched).count();
+        let guesses = prefetch_entries(&map, map.keys());
+        let own = guesses.into_iter().enumerate().filter(|(place, guess)| Guess(*place) == *guess).count();
         assert!(own > 900, "{own} of 1000");
+    }
+
+    #[test]
+    fn a_head_is_changed_whatever_is_guessed_of_its_place() {
+        for guess in [Guess::default(), Guess(0), Guess(1), Guess(2)] {
+            let mut memtable = Memtable::new(Seeded(7));
+            for (name, journal, highest) in [("a", 1, 1), ("b", 2, 1), ("b", 2, 2)] {
+                let head = Head { journal: JournalId(journal), highest: SequenceNumber(highest), ..Head::default() };
+                memtable.put_head(&id(name), guess, head, SequenceNumber(0), true);
+            }
+            let heads: Vec<_> = memtable.parts.iter().map(|(name, part)| (name.as_str(), part.head.highest.0)).collect();
+            assert_eq!(heads, [("a", 1), ("b", 2)], "{guess:?}");
+        }
     }
 }

@@ -19,6 +19,7 @@ use super::error::TablesError;
 use super::state::State;
 use crate::engine::{Scan, TableView};
 use crate::keys::{chunk, head, snapshot, snapshot_chunk};
+use crate::memtable::Guess;
 use crate::reads::Reads;
 
 /// Rows of one read of snapshots.
@@ -233,8 +234,8 @@ impl Plan {
     }
 }
 
-/// What the rules may look up for a batch, as far as neither memory nor `loaded` can answer.
-pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch) -> Plan {
+/// What the rules may look up for a batch, as far as neither memory nor `loaded` can answer. The guesses are those of its first commands.
+pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: &[Guess]) -> Plan {
     let mut plan = Plan::default();
     let mut want = |wanted: Wanted| {
         if !loaded.has(&wanted) {
@@ -248,9 +249,9 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch) -> Plan {
     // What is left of saves that are not remembered any more is looked for under their ids.
     let may_be_forgotten = |head: &Head| head.saves.0 + saves as u64 > RECENT_SAVES_MAX as u64;
     let mut deleted = Deleted::default();
-    for command in &batch.commands {
+    for (place, command) in batch.commands.iter().enumerate() {
         let persistence_id = command.persistence_id();
-        let head = match state.head(persistence_id) {
+        let head = match state.head_by(persistence_id, guesses.get(place).copied().unwrap_or_default()) {
             Some(head) => head,
             None => match loaded.heads.get(persistence_id) {
                 Some(Some(head)) => head,
@@ -332,12 +333,20 @@ pub struct Applying<'a> {
     /// Heads that changed, with the highest number that they have now; kept only if somebody listens.
     highest: Option<Vec<(PersistenceId, SequenceNumber)>>,
     unplanned: Cell<u64>,
+    /// Of the command whose turn it is.
+    guess: Cell<Guess>,
 }
 
 impl<'a> Applying<'a> {
     pub(crate) fn new(state: &'a mut State, loaded: &'a Loaded, plan: &'a Plan, is_observed: bool) -> Self {
         let journals_before = state.shard().next_journal;
-        Self { state, loaded, plan, journals_before, highest: is_observed.then(Vec::new), unplanned: Cell::new(0) }
+        let highest = is_observed.then(Vec::new);
+        Self { state, loaded, plan, journals_before, highest, unplanned: Cell::new(0), guess: Cell::default() }
+    }
+
+    /// Says where to look first for the journal of the next command.
+    pub(crate) fn look_first_at(&self, guess: Guess) {
+        self.guess.set(guess);
     }
 
     /// How many look-ups went to the engine although the batch was looked through before; none, or [`plan`] is wrong.
@@ -367,11 +376,12 @@ impl<'a> Applying<'a> {
         let removed_before = if head.removed_to.0 == 0 {
             SequenceNumber(0)
         } else {
-            let known = self.state.head(&persistence_id).or_else(|| self.loaded.heads.get(&persistence_id)?.as_ref());
+            let known = self.state.head_by(&persistence_id, self.guess.get());
+            let known = known.or_else(|| self.loaded.heads.get(&persistence_id)?.as_ref());
             known.map_or(SequenceNumber(0), |known| known.removed_to)
         };
         let (highest, is_new) = (head.highest, self.is_new(head.journal));
-        self.state.active.put_head(&persistence_id, head, removed_before, is_new);
+        self.state.active.put_head(&persistence_id, self.guess.get(), head, removed_before, is_new);
         if let Some(changed) = &mut self.highest {
             changed.push((persistence_id, highest));
         }
@@ -390,7 +400,7 @@ impl View for Applying<'_> {
     }
 
     fn head(&self, persistence_id: &PersistenceId) -> Result<Option<Head>, TablesError> {
-        if let Some(head) = self.state.head(persistence_id) {
+        if let Some(head) = self.state.head_by(persistence_id, self.guess.get()) {
             return Ok(Some(head.clone()));
         }
         match self.loaded.heads.get(persistence_id) {

@@ -21,7 +21,7 @@ use super::head_cache::HeadCache;
 use crate::engine::Table;
 use crate::entry::EntryId;
 use crate::keys::meta::{Membership, Meta};
-use crate::memtable::{Memtable, Seeded};
+use crate::memtable::{Guess, Memtable, Seeded};
 
 /// Frozen memtables that may wait for their flush; apply waits when one more would be needed.
 const FROZEN_MAX: usize = 2;
@@ -84,17 +84,23 @@ impl State {
         self.frozen.iter().map(|frozen| &frozen.memtable).chain(std::iter::once(&self.active)).rev()
     }
 
-    /// Asks for the memory that a batch is about to use.
-    pub(crate) fn prefetch(&mut self, batch: &Batch) {
+    /// Asks for the memory that a batch is about to use. Gives for each command where the active memtable may have its journal.
+    pub(crate) fn prefetch(&mut self, batch: &Batch) -> Vec<Guess> {
         let persistence_ids = batch.commands.iter().map(Command::persistence_id);
         self.cached.prefetch(persistence_ids.clone());
-        self.active.prefetch(persistence_ids);
+        self.active.prefetch(persistence_ids)
     }
 
     /// A journal's head, if it is in memory.
     pub(crate) fn head(&self, persistence_id: &PersistenceId) -> Option<&Head> {
         let changed = self.memtables().find_map(|memtable| memtable.parts.get(persistence_id));
         changed.map(|part| &part.head).or_else(|| self.cached.get(persistence_id))
+    }
+
+    /// The same, and sooner where the guess is right.
+    pub(crate) fn head_by(&self, persistence_id: &PersistenceId, guess: Guess) -> Option<&Head> {
+        let guessed = self.active.guessed(persistence_id, guess);
+        guessed.map(|place| &self.active.parts[place].head).or_else(|| self.head(persistence_id))
     }
 
     /// The write that begins at a number, if it is in memory.
