@@ -1,7 +1,7 @@
 //! The wire: what the server does with a request before the rules see it, and with their answers before they leave.
 //!
 //! A request is a message of the pipeline that holds one write of one atomic write. Of the services' codec only the stream around it
-//! is public: `receive` measures it so, with the framing; a message of 1000 events is large enough to be counted before it is
+//! is public: `receive` measures it so, with the framing; a message of 10,000 events is large enough to be counted before it is
 //! decoded. Bytes are those of the protobuf message.
 
 #[path = "../../../raft/machine/benches/sample/mod.rs"]
@@ -61,7 +61,7 @@ fn receive(frame: &Bytes) -> v1::PipelineRequest {
 
 fn decoding(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("request");
-    for count in [1, 100, 1_000] {
+    for count in [1, 100, 10_000] {
         let message = message(count);
         let frame = framed(&message);
         let decode = |message: &Bytes| v1::PipelineRequest::decode(message.clone()).expect("encoded just now");

@@ -1,7 +1,7 @@
 //! The codec of all services: as prost's, but what a message would grow to is known before it is decoded.
 //!
 //! An empty event takes four bytes on the wire and some two hundred in memory: a message within its limit in bytes could be two
-//! million of them. So a large message is walked over first, along its framing, and one whose elements would take too much memory is
+//! million of them. So a message that could hold too many is walked over first, along its framing, and one whose elements would take too much memory is
 //! refused without being decoded.
 
 use std::marker::PhantomData;
@@ -18,8 +18,8 @@ use crate::v1::{Failure, Reason};
 /// of 10,000 events with 64 tags each is within it, and so are 250,000 events without tags.
 pub const MESSAGE_ELEMENTS_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Messages below this size are not counted, in bytes: whatever they hold, it is little.
-const COUNTED_FROM_BYTES: usize = 64 * 1024;
+/// What an element takes on the wire at least, in bytes: its key and its length.
+const ELEMENT_WIRE_BYTES_MIN: usize = 2;
 
 /// A request or a response of a service: which of its fields may be repeated without end.
 pub trait Bounded {
@@ -130,7 +130,7 @@ impl<Received: Message + Default + Bounded> Decoder for CountingDecoder<Received
     fn decode(&mut self, source: &mut DecodeBuf<'_>) -> Result<Option<Received>, Status> {
         // The buffer is in one piece: nothing is copied.
         let bytes = source.copy_to_bytes(source.remaining());
-        if bytes.len() >= COUNTED_FROM_BYTES && !Received::ELEMENTS.is_empty() {
+        if (bytes.len() / ELEMENT_WIRE_BYTES_MIN).saturating_mul(largest(Received::ELEMENTS)) > MESSAGE_ELEMENTS_BYTES_MAX {
             let mut left = MESSAGE_ELEMENTS_BYTES_MAX;
             count(&bytes, Received::ELEMENTS, &mut left)?;
         }
@@ -140,6 +140,11 @@ impl<Received: Message + Default + Bounded> Decoder for CountingDecoder<Received
 
 pub(crate) fn malformed(error: &prost::DecodeError) -> Status {
     Status::internal(error.to_string())
+}
+
+/// What the largest of these elements takes in memory, in bytes.
+fn largest(repeated: &[Repeated]) -> usize {
+    repeated.iter().map(|repeated| repeated.bytes.max(largest(repeated.inside))).max().unwrap_or(0)
 }
 
 /// Takes what every element needs off `left`.
@@ -232,6 +237,14 @@ mod tests {
     fn the_atomic_write_with_most_events_and_tags_is_within_the_bound() {
         use cairn_machine::limits::{ATOMIC_WRITE_EVENTS_MAX, TAGS_MAX};
         assert!(needed(&write(1, ATOMIC_WRITE_EVENTS_MAX, TAGS_MAX), WriteRequest::ELEMENTS).is_some());
+    }
+
+    #[test]
+    fn no_message_needs_more_than_if_it_were_all_of_the_largest_element() {
+        let empty_events =
+            WriteRequest { atomic_writes: vec![AtomicWrite { events: vec![Event::default(); 1_000] }], ..write(0, 0, 0) };
+        let at_most = empty_events.encoded_len() / ELEMENT_WIRE_BYTES_MIN * largest(WriteRequest::ELEMENTS);
+        assert!((at_most * 99 / 100..=at_most).contains(&needed(&empty_events, WriteRequest::ELEMENTS).expect("they are few")));
     }
 
     #[test]
