@@ -10,7 +10,7 @@ mod sample;
 use std::hint::black_box;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use cairn_api::codec::CountingCodec;
+use cairn_api::codec::{CountingCodec, ServiceMessage};
 use cairn_api::reply::write_response;
 use cairn_api::v1::{self, pipeline_request, pipeline_response};
 use cairn_machine::{
@@ -64,7 +64,7 @@ fn decoding(criterion: &mut Criterion) {
     for count in [1, 100, 10_000] {
         let message = message(count);
         let frame = framed(&message);
-        let decode = |message: &Bytes| v1::PipelineRequest::decode(message.clone()).expect("encoded just now");
+        let decode = |message: &Bytes| v1::PipelineRequest::take(message.clone()).expect("encoded just now");
         assert_eq!(receive(&frame), decode(&message), "both read the same");
         group.throughput(throughput(count, message.len()));
         group.bench_function(BenchmarkId::new("decode", count), |bencher| bencher.iter(|| decode(black_box(&message))));
@@ -116,9 +116,16 @@ fn answering(criterion: &mut Criterion) {
         group.bench_function(BenchmarkId::new("from_rules", count), |bencher| {
             bencher.iter_batched(|| replies.clone(), to_wire, BatchSize::SmallInput);
         });
-        group.bench_function(BenchmarkId::new("encode", count), |bencher| {
-            bencher.iter(|| black_box(&response).encode_to_vec());
-        });
+        let encode = |response: &v1::PipelineResponse| {
+            let mut wire = BytesMut::with_capacity(response.wire_len());
+            response.put(&mut wire);
+            wire.freeze()
+        };
+        let wire = encode(&response);
+        let decode = || v1::PipelineResponse::take(black_box(wire.clone())).expect("encoded just now");
+        assert_eq!(decode(), response, "it comes back as it was");
+        group.bench_function(BenchmarkId::new("encode", count), |bencher| bencher.iter(|| encode(black_box(&response))));
+        group.bench_function(BenchmarkId::new("decode", count), |bencher| bencher.iter(decode));
     }
     group.finish();
 }

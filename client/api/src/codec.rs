@@ -1,17 +1,18 @@
 //! The codec of all services: as prost's, but what a message would grow to is known before it is decoded.
 //!
-//! An empty event takes four bytes on the wire and some two hundred in memory: a message within its limit in bytes could be two
-//! million of them. So a message that could hold too many is walked over first, along its framing, and one whose elements would take too much memory is
-//! refused without being decoded.
+//! An empty event takes two bytes on the wire and some two hundred in memory: a message within its limit in bytes could be four
+//! million of them. So one that could hold too many is walked over first, along its framing, and one whose elements would take too much
+//! memory is refused without being decoded.
 
 use std::marker::PhantomData;
 
-use bytes::Buf;
-use prost::Message;
+use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{WireType, decode_key, decode_varint};
+use prost::{DecodeError, Message};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
+use crate::usual;
 use crate::v1::{Failure, Reason};
 
 /// What the requests, atomic writes, events and tags of one message may take in memory beside their contents, in bytes: an atomic write
@@ -21,10 +22,28 @@ pub const MESSAGE_ELEMENTS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// What an element takes on the wire at least, in bytes: its key and its length.
 const ELEMENT_WIRE_BYTES_MIN: usize = 2;
 
-/// A request or a response of a service: which of its fields may be repeated without end.
-pub trait Bounded {
-    /// The fields in which elements are counted; none where nothing is repeated, or where the sender is trusted.
+/// A request or a response of a service. It is written and read as by prost, if not always with its code.
+pub trait ServiceMessage: Message + Default {
+    /// The fields that may be repeated without end, in which elements are counted; none where the sender is trusted.
     const ELEMENTS: &'static [Repeated] = &[];
+
+    /// How many bytes [`put`](Self::put) writes.
+    fn wire_len(&self) -> usize {
+        self.encoded_len()
+    }
+
+    /// Writes it.
+    fn put(&self, target: &mut impl BufMut) {
+        self.encode_raw(target);
+    }
+
+    /// Reads one, which shares the memory of these bytes.
+    ///
+    /// # Errors
+    /// If they are no such message.
+    fn take(bytes: Bytes) -> Result<Self, DecodeError> {
+        Self::decode(bytes)
+    }
 }
 
 /// A field that holds messages or strings.
@@ -54,23 +73,41 @@ const REQUESTS: Repeated = Repeated {
     inside: &[PIPELINED_WRITE, PIPELINED_RECOVERY, PIPELINED_SAVE],
 };
 
-impl Bounded for crate::v1::WriteRequest {
+impl ServiceMessage for crate::v1::WriteRequest {
     const ELEMENTS: &'static [Repeated] = &[ATOMIC_WRITES];
 }
 
-impl Bounded for crate::v1::PipelineRequest {
+impl ServiceMessage for crate::v1::PipelineRequest {
     const ELEMENTS: &'static [Repeated] = &[REQUESTS];
+
+    fn take(bytes: Bytes) -> Result<Self, DecodeError> {
+        usual::take_requests(&bytes).map_or_else(|| Self::decode(bytes), |requests| Ok(Self { requests }))
+    }
 }
 
-macro_rules! bounded {
-    ($($message:ident),* $(,)?) => { $(impl Bounded for crate::v1::$message {})* };
+impl ServiceMessage for crate::v1::PipelineResponse {
+    fn wire_len(&self) -> usize {
+        usual::responses_len(&self.responses)
+    }
+
+    fn put(&self, target: &mut impl BufMut) {
+        usual::put_responses(&self.responses, target);
+    }
+
+    fn take(bytes: Bytes) -> Result<Self, DecodeError> {
+        usual::take_responses(&bytes).map_or_else(|| Self::decode(bytes), |responses| Ok(Self { responses }))
+    }
 }
 
-bounded! {
+macro_rules! as_generated {
+    ($($message:ident),* $(,)?) => { $(impl ServiceMessage for crate::v1::$message {})* };
+}
+
+as_generated! {
     AddRequest, ChangeResponse, ClaimRequest, ClaimResponse, DeleteSnapshotRequest, DeleteSnapshotsRequest,
     DeleteSnapshotsResponse, DeleteToRequest, DeleteToResponse, FollowRequest, FollowResponse, FollowShardRequest,
     FollowShardResponse, HighestRequest, HighestResponse, ListRequest, ListResponse, ListSnapshotsRequest,
-    ListSnapshotsResponse, LoadRequest, LoadResponse, PipelineResponse, RecoverRequest, RecoverResponse, RemoveRequest,
+    ListSnapshotsResponse, LoadRequest, LoadResponse, RecoverRequest, RecoverResponse, RemoveRequest,
     ReplaceRequest, ReplayRequest, ReplayResponse, SaveRequest, SaveResponse, StatusRequest, StatusResponse,
     TransferLeaderRequest, UploadRequest, UploadResponse, WithdrawRequest, WithdrawResponse, WriteResponse,
 }
@@ -87,8 +124,8 @@ impl<Sent, Received> Default for CountingCodec<Sent, Received> {
 
 impl<Sent, Received> Codec for CountingCodec<Sent, Received>
 where
-    Sent: Message + Send + 'static,
-    Received: Message + Default + Bounded + Send + 'static,
+    Sent: ServiceMessage + Send + 'static,
+    Received: ServiceMessage + Send + 'static,
 {
     type Encode = Sent;
     type Decode = Received;
@@ -108,43 +145,52 @@ where
 #[derive(Clone, Debug)]
 pub struct ReservingEncoder<Sent>(PhantomData<Sent>);
 
-impl<Sent: Message> Encoder for ReservingEncoder<Sent> {
+impl<Sent: ServiceMessage> Encoder for ReservingEncoder<Sent> {
     type Item = Sent;
     type Error = Status;
 
     fn encode(&mut self, message: Sent, target: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        target.reserve(message.encoded_len());
-        message.encode_raw(target);
+        target.reserve(message.wire_len());
+        message.put(target);
         Ok(())
     }
 }
 
 /// Counts, then decodes.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct CountingDecoder<Received>(PhantomData<Received>);
 
-impl<Received: Message + Default + Bounded> Decoder for CountingDecoder<Received> {
+impl<Received: ServiceMessage> Decoder for CountingDecoder<Received> {
     type Item = Received;
     type Error = Status;
 
     fn decode(&mut self, source: &mut DecodeBuf<'_>) -> Result<Option<Received>, Status> {
         // The buffer is in one piece: nothing is copied.
-        let bytes = source.copy_to_bytes(source.remaining());
-        if (bytes.len() / ELEMENT_WIRE_BYTES_MIN).saturating_mul(largest(Received::ELEMENTS)) > MESSAGE_ELEMENTS_BYTES_MAX {
-            let mut left = MESSAGE_ELEMENTS_BYTES_MAX;
-            count(&bytes, Received::ELEMENTS, &mut left)?;
-        }
-        Received::decode(bytes).map(Some).map_err(|error| malformed(&error))
+        read(source.copy_to_bytes(source.remaining())).map(Some)
     }
 }
 
-pub(crate) fn malformed(error: &prost::DecodeError) -> Status {
+fn read<Received: ServiceMessage>(bytes: Bytes) -> Result<Received, Status> {
+    if (bytes.len() / ELEMENT_WIRE_BYTES_MIN).saturating_mul(const { largest(Received::ELEMENTS) }) > MESSAGE_ELEMENTS_BYTES_MAX {
+        let mut left = MESSAGE_ELEMENTS_BYTES_MAX;
+        count(&bytes, Received::ELEMENTS, &mut left)?;
+    }
+    Received::take(bytes).map_err(|error| malformed(&error))
+}
+
+pub(crate) fn malformed(error: &DecodeError) -> Status {
     Status::internal(error.to_string())
 }
 
 /// What the largest of these elements takes in memory, in bytes.
-fn largest(repeated: &[Repeated]) -> usize {
-    repeated.iter().map(|repeated| repeated.bytes.max(largest(repeated.inside))).max().unwrap_or(0)
+const fn largest(repeated: &[Repeated]) -> usize {
+    let [first, others @ ..] = repeated else { return 0 };
+    larger(larger(first.bytes, largest(first.inside)), largest(others))
+}
+
+/// `Ord::max` cannot be called for a constant.
+const fn larger(one: usize, other: usize) -> usize {
+    if one > other { one } else { other }
 }
 
 /// Takes what every element needs off `left`.
@@ -187,7 +233,7 @@ fn too_many() -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::v1::{AtomicWrite, Event, PipelineRequest, WriteRequest, pipeline_request};
+    use crate::v1::{AtomicWrite, Event, PipelineRequest, PipelinedWrite, WriteRequest, pipeline_request};
 
     fn write(atomic_writes: usize, events: usize, tags: usize) -> WriteRequest {
         let event = Event { sequence_number: 1, tags: vec!["green".to_owned(); tags], ..Event::default() };
@@ -239,12 +285,23 @@ mod tests {
         assert!(needed(&write(1, ATOMIC_WRITE_EVENTS_MAX, TAGS_MAX), WriteRequest::ELEMENTS).is_some());
     }
 
+    fn is_too_large<Received: ServiceMessage>(message: &Received) -> bool {
+        let outcome = read::<Received>(message.encode_to_vec().into());
+        outcome.map_err(|status| assert_eq!(status.message(), too_many().message())).is_err()
+    }
+
     #[test]
-    fn no_message_needs_more_than_if_it_were_all_of_the_largest_element() {
-        let empty_events =
-            WriteRequest { atomic_writes: vec![AtomicWrite { events: vec![Event::default(); 1_000] }], ..write(0, 0, 0) };
-        let at_most = empty_events.encoded_len() / ELEMENT_WIRE_BYTES_MIN * largest(WriteRequest::ELEMENTS);
-        assert!((at_most * 99 / 100..=at_most).contains(&needed(&empty_events, WriteRequest::ELEMENTS).expect("they are few")));
+    fn the_shortest_messages_with_an_element_too_many_are_refused_and_those_with_one_less_are_read() {
+        let events = (MESSAGE_ELEMENTS_BYTES_MAX - ATOMIC_WRITES.bytes) / EVENTS.bytes;
+        let atomic_writes = (MESSAGE_ELEMENTS_BYTES_MAX - REQUESTS.bytes) / PIPELINED_ATOMIC_WRITES.bytes;
+        for more in [0, 1] {
+            let empty_events = vec![AtomicWrite { events: vec![Event::default(); events + more] }];
+            assert_eq!(is_too_large(&WriteRequest { atomic_writes: empty_events, ..WriteRequest::default() }), more == 1);
+            let empty_writes = PipelinedWrite { atomic_writes: vec![Bytes::new(); atomic_writes + more], ..Default::default() };
+            let request =
+                pipeline_request::Request { request_id: 0, kind: Some(pipeline_request::request::Kind::Write(empty_writes)) };
+            assert_eq!(is_too_large(&PipelineRequest { requests: vec![request] }), more == 1);
+        }
     }
 
     #[test]

@@ -81,7 +81,7 @@ pub(crate) fn delimited<'a>(message: &mut &'a [u8]) -> Option<&'a [u8]> {
 
 /// Takes a varint off a message. Keys and nearly all lengths have one byte or two, for which a call is more than the work.
 #[inline(always)]
-fn varint(message: &mut &[u8]) -> Option<u64> {
+pub(crate) fn varint(message: &mut &[u8]) -> Option<u64> {
     let (value, rest) = match *message {
         [only @ ..0x80, rest @ ..] => (u64::from(*only), rest),
         [low, high @ ..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
@@ -240,7 +240,13 @@ pub fn length_delimited_len(len: usize) -> usize {
 /// Puts a field's key before what it holds.
 #[inline]
 fn put_key(out: &mut impl Sink, tag: u32, wire_type: WireType) {
-    out.put_byte((tag << 3) as u8 | wire_type as u8);
+    out.put_byte(key(tag, wire_type));
+}
+
+/// The one byte that opens a field whose number is below 16.
+#[inline]
+pub(crate) fn key(tag: u32, wire_type: WireType) -> u8 {
+    (tag << 3) as u8 | wire_type as u8
 }
 
 #[inline]

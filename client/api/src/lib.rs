@@ -27,6 +27,7 @@ pub mod snapshot;
 mod status;
 mod stored_event;
 mod tcp;
+mod usual;
 mod whole_write;
 pub mod write;
 

@@ -1,11 +1,11 @@
 //! A message of the pipeline, made of requests that are encoded already.
 
-use bytes::{Buf, BufMut};
+use bytes::BufMut;
+use cairn_api::codec::CountingDecoder;
 use cairn_api::v1::PipelineResponse;
-use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{Codec, EncodeBuf, Encoder};
 
 use super::{Body, RequestKind};
 
@@ -75,14 +75,14 @@ impl Codec for PipelineCodec {
     type Encode = Frame;
     type Decode = PipelineResponse;
     type Encoder = Self;
-    type Decoder = Self;
+    type Decoder = CountingDecoder<PipelineResponse>;
 
     fn encoder(&mut self) -> Self {
         *self
     }
 
-    fn decoder(&mut self) -> Self {
-        *self
+    fn decoder(&mut self) -> Self::Decoder {
+        CountingDecoder::default()
     }
 }
 
@@ -97,20 +97,10 @@ impl Encoder for PipelineCodec {
     }
 }
 
-impl Decoder for PipelineCodec {
-    type Item = PipelineResponse;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<PipelineResponse>, Status> {
-        // The buffer is in one piece: nothing is copied, and a piece of memory is read faster than a buffer.
-        let bytes = buffer.copy_to_bytes(buffer.remaining());
-        PipelineResponse::decode(bytes).map(Some).map_err(|error| Status::internal(error.to_string()))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use cairn_api::v1::{ClaimRequest, HighestRequest, PipelineRequest, WriteRequest, pipeline_request};
+    use prost::Message;
 
     use super::*;
 

@@ -1,0 +1,322 @@
+//! What nearly every message of a pipeline is made of: writes, and answers that one atomic write is stored.
+//!
+//! Generated code moves keys and numbers a byte at a time through a buffer of any kind, and counts each nested message again for every level
+//! above it: for such an answer that took more than the rules take to decide it. These two are read, and the answer is written, along one
+//! expected order of fields. Whatever differs from that is left to generated code (decision 73).
+//!
+//! Invariant: the bytes are those that generated code writes, and what is read here is what generated code reads; unknown groups may be nested
+//! one level deeper.
+
+use bytes::{BufMut, Bytes};
+use cairn_machine::{Gathered, Sink};
+use prost::Message;
+use prost::encoding::{WireType, message};
+
+use crate::event_codec::{delimited, key, length_delimited_len, number_len, put_length, put_number, varint};
+use crate::v1::pipeline_request::{Request, request};
+use crate::v1::pipeline_response::{Response, response};
+use crate::v1::write_outcome::{self, Stored};
+use crate::v1::{PipelinedWrite, WriteOutcome, WriteResponse};
+
+// Numbers of fields, as the schema has them. Of both messages of a pipeline, and of what they repeat:
+const EACH: u32 = 1;
+const REQUEST_ID: u32 = 1;
+const WRITE_REQUEST: u32 = 2;
+const WRITE_RESPONSE: u32 = 3;
+// Of a write:
+const PERSISTENCE_ID: u32 = 1;
+const WRITER_ID: u32 = 2;
+const EPOCH: u32 = 3;
+const AFTER: u32 = 4;
+const ATOMIC_WRITES: u32 = 5;
+// Of its answer, of an outcome, and of one that is stored:
+const HIGHEST: u32 = 1;
+const OUTCOMES: u32 = 2;
+const STORED: u32 = 1;
+const PREVIOUS: u32 = 1;
+const POSITION: u32 = 2;
+const TIMESTAMP: u32 = 3;
+
+/// Reads a `cairn.v1.PipelineRequest`; none if it is malformed, or has fields of its own that are unknown.
+pub(crate) fn take_requests(message: &Bytes) -> Option<Vec<Request>> {
+    take_each(message, |fields| take_write(message, fields))
+}
+
+/// The same of a `cairn.v1.PipelineResponse`.
+pub(crate) fn take_responses(message: &Bytes) -> Option<Vec<Response>> {
+    take_each(message, |fields| StoredAnswer::take(fields).map(Response::from))
+}
+
+fn take_each<T: Message + Default>(message: &Bytes, take_usual: impl Fn(Fields<'_>) -> Option<T>) -> Option<Vec<T>> {
+    let mut ahead = Fields(message);
+    let count = std::iter::from_fn(|| ahead.bytes(EACH)).count();
+    let (mut taken, mut rest) = (Vec::with_capacity(ahead.end(count)?), Fields(message));
+    while let Some(fields) = rest.bytes(EACH) {
+        taken.push(take_usual(Fields(fields)).or_else(|| T::decode(message.slice_ref(fields)).ok())?);
+    }
+    Some(taken)
+}
+
+/// The fields lie within `message`, whose memory the write shares.
+fn take_write(message: &Bytes, mut fields: Fields<'_>) -> Option<Request> {
+    let request_id = fields.number(REQUEST_ID).unwrap_or(0).cast_unsigned();
+    let mut fields = fields.last(WRITE_REQUEST)?;
+    let shared = |bytes| message.slice_ref(bytes);
+    let write = PipelinedWrite {
+        persistence_id: fields.bytes(PERSISTENCE_ID).map(shared).unwrap_or_default(),
+        writer_id: fields.bytes(WRITER_ID).map(shared).unwrap_or_default(),
+        epoch: fields.number(EPOCH),
+        after: fields.number(AFTER),
+        atomic_writes: std::iter::from_fn(|| fields.bytes(ATOMIC_WRITES)).map(shared).collect(),
+    };
+    fields.end(Request { request_id, kind: Some(request::Kind::Write(write)) })
+}
+
+/// How many bytes [`put_responses`] writes.
+pub(crate) fn responses_len(responses: &[Response]) -> usize {
+    let len = |response| StoredAnswer::of(response).map_or_else(|| response.encoded_len(), |answer| answer.lengths().response);
+    responses.iter().map(len).map(length_delimited_len).sum()
+}
+
+/// Writes a `cairn.v1.PipelineResponse`.
+pub(crate) fn put_responses(responses: &[Response], target: &mut impl BufMut) {
+    for response in responses {
+        match StoredAnswer::of(response) {
+            Some(answer) => answer.put(&mut Gathered::into(target)),
+            None => message::encode(EACH, response, target),
+        }
+    }
+}
+
+/// The answer to a write of one atomic write, which is stored.
+struct StoredAnswer {
+    request_id: u64,
+    highest: i64,
+    stored: Stored,
+}
+
+/// What the messages of such an answer hold, from the innermost one, in bytes.
+struct Lengths {
+    stored: usize,
+    outcome: usize,
+    write: usize,
+    response: usize,
+}
+
+impl StoredAnswer {
+    fn of(response: &Response) -> Option<Self> {
+        let Some(response::Kind::Write(WriteResponse { highest, outcomes })) = &response.kind else { return None };
+        let [WriteOutcome { kind: Some(write_outcome::Kind::Stored(stored)) }] = outcomes[..] else { return None };
+        Some(Self { request_id: response.request_id, highest: *highest, stored })
+    }
+
+    fn lengths(&self) -> Lengths {
+        let Stored { previous, position, timestamp_micros } = self.stored;
+        let stored = number_len(previous) + number_len(position) + number_len(timestamp_micros);
+        let outcome = length_delimited_len(stored);
+        let write = number_len(self.highest) + length_delimited_len(outcome);
+        Lengths { stored, outcome, write, response: number_len(self.request_id.cast_signed()) + length_delimited_len(write) }
+    }
+
+    fn put(&self, out: &mut impl Sink) {
+        let lengths = self.lengths();
+        put_length(out, EACH, lengths.response);
+        put_number(out, REQUEST_ID, self.request_id.cast_signed());
+        put_length(out, WRITE_RESPONSE, lengths.write);
+        put_number(out, HIGHEST, self.highest);
+        put_length(out, OUTCOMES, lengths.outcome);
+        put_length(out, STORED, lengths.stored);
+        put_number(out, PREVIOUS, self.stored.previous);
+        put_number(out, POSITION, self.stored.position);
+        put_number(out, TIMESTAMP, self.stored.timestamp_micros);
+    }
+
+    fn take(mut fields: Fields<'_>) -> Option<Self> {
+        let request_id = fields.number(REQUEST_ID).unwrap_or(0).cast_unsigned();
+        let mut fields = fields.last(WRITE_RESPONSE)?;
+        let highest = fields.number(HIGHEST).unwrap_or(0);
+        let mut fields = fields.last(OUTCOMES)?.last(STORED)?;
+        let mut number = |field| fields.number(field).unwrap_or(0);
+        let stored = Stored { previous: number(PREVIOUS), position: number(POSITION), timestamp_micros: number(TIMESTAMP) };
+        fields.end(Self { request_id, highest, stored })
+    }
+}
+
+impl From<StoredAnswer> for Response {
+    fn from(StoredAnswer { request_id, highest, stored }: StoredAnswer) -> Self {
+        let outcomes = vec![WriteOutcome { kind: Some(write_outcome::Kind::Stored(stored)) }];
+        Self { request_id, kind: Some(response::Kind::Write(WriteResponse { highest, outcomes })) }
+    }
+}
+
+/// What is left of a message that is read in the order of its fields. What is not as expected is not taken, and so keeps it from its end.
+struct Fields<'a>(&'a [u8]);
+
+impl<'a> Fields<'a> {
+    // Each is so short that a call is more than the work.
+    #[inline(always)]
+    fn next<T>(&mut self, key: u8, take: impl FnOnce(&mut &'a [u8]) -> Option<T>) -> Option<T> {
+        let mut rest = self.0.strip_prefix(&[key])?;
+        take(&mut rest).inspect(|_| self.0 = rest)
+    }
+
+    /// The next field, if it is this number.
+    #[inline(always)]
+    fn number(&mut self, field: u32) -> Option<i64> {
+        self.next(key(field, WireType::Varint), varint).map(u64::cast_signed)
+    }
+
+    /// The next field, if it is these bytes.
+    #[inline(always)]
+    fn bytes(&mut self, field: u32) -> Option<&'a [u8]> {
+        self.next(key(field, WireType::LengthDelimited), delimited)
+    }
+
+    /// The fields of this message, if nothing else is left.
+    #[inline(always)]
+    fn last(mut self, field: u32) -> Option<Self> {
+        let inside = self.bytes(field)?;
+        self.end(Self(inside))
+    }
+
+    /// What was read, if nothing is left.
+    #[inline(always)]
+    fn end<T>(self, read: T) -> Option<T> {
+        self.0.is_empty().then_some(read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt::Debug;
+
+    use proptest::collection::vec;
+    use proptest::option;
+    use proptest::prelude::*;
+    use proptest::sample::Index;
+
+    use super::*;
+    use crate::codec::ServiceMessage;
+    use crate::v1::{ClaimRequest, Failure, PipelineRequest, PipelineResponse};
+
+    /// Of any length on the wire, and often left out.
+    fn number() -> impl Strategy<Value = i64> {
+        prop_oneof![Just(0), (any::<u64>(), 0..64u32).prop_map(|(bits, shift)| (bits >> shift).cast_signed())]
+    }
+
+    fn bytes() -> impl Strategy<Value = Bytes> {
+        prop_oneof![vec(any::<u8>(), 0..3), vec(any::<u8>(), 120..140)].prop_map(Bytes::from)
+    }
+
+    fn write() -> impl Strategy<Value = request::Kind> {
+        let fields = (bytes(), bytes(), option::of(number()), option::of(number()), vec(bytes(), 0..3));
+        fields.prop_map(|(persistence_id, writer_id, epoch, after, atomic_writes)| {
+            request::Kind::Write(PipelinedWrite { persistence_id, writer_id, epoch, after, atomic_writes })
+        })
+    }
+
+    fn requests() -> impl Strategy<Value = PipelineRequest> {
+        let kind = prop_oneof![3 => write(), 1 => Just(request::Kind::Claim(ClaimRequest::default()))];
+        let request =
+            (number(), option::weighted(0.9, kind)).prop_map(|(id, kind)| Request { request_id: id.cast_unsigned(), kind });
+        vec(request, 0..4).prop_map(|requests| PipelineRequest { requests })
+    }
+
+    fn stored() -> impl Strategy<Value = Stored> {
+        [number(), number(), number()].prop_map(|[previous, position, timestamp_micros]| Stored {
+            previous,
+            position,
+            timestamp_micros,
+        })
+    }
+
+    fn responses() -> impl Strategy<Value = PipelineResponse> {
+        let outcome = prop_oneof![4 => stored().prop_map(write_outcome::Kind::Stored), 1 => Just(write_outcome::Kind::Refused(Box::default()))];
+        let outcomes = vec(option::weighted(0.9, outcome).prop_map(|kind| WriteOutcome { kind }), 0..3);
+        let write =
+            (number(), outcomes).prop_map(|(highest, outcomes)| response::Kind::Write(WriteResponse { highest, outcomes }));
+        let kind = prop_oneof![5 => write, 1 => Just(response::Kind::Failure(Failure::default()))];
+        let response =
+            (number(), option::weighted(0.9, kind)).prop_map(|(id, kind)| Response { request_id: id.cast_unsigned(), kind });
+        vec(response, 0..4).prop_map(|responses| PipelineResponse { responses })
+    }
+
+    /// Each puts some bytes in the place of up to three. Small ones are keys and lengths: they make other messages, and not only malformed ones.
+    type Changes = Vec<(Index, usize, Vec<u8>)>;
+
+    fn changes() -> impl Strategy<Value = Changes> {
+        let byte = prop_oneof![3 => 0..0x30u8, 1 => Just(0x80), 1 => any::<u8>()];
+        vec((any::<Index>(), 0..4usize, vec(byte, 0..4)), 0..3)
+    }
+
+    fn assert_read_as_by_generated_code<M: ServiceMessage + PartialEq + Debug>(message: &M, changes: Changes) {
+        let mut bytes = message.encode_to_vec();
+        for (place, cut, put) in changes {
+            let from = place.index(bytes.len() + 1);
+            bytes.splice(from..bytes.len().min(from + cut), put);
+        }
+        let bytes = Bytes::from(bytes);
+        assert_eq!(M::take(bytes.clone()), M::decode(bytes));
+    }
+
+    fn within(field: u32, fields: &[u8]) -> Vec<u8> {
+        let mut message = Vec::new();
+        put_length(&mut message, field, fields.len());
+        [&message, fields].concat()
+    }
+
+    #[test]
+    fn a_field_that_comes_again_out_of_order_or_unknown_is_read_as_by_generated_code_at_every_level() {
+        // The numbers of fields 1 to 4 and 9, an empty field 1, 2, 3 and 5, and a number that is longer than it need be.
+        let fields: [&[u8]; 10] =
+            [&[8, 9], &[16, 9], &[24, 9], &[32, 9], &[72, 9], &[10, 0], &[18, 0], &[26, 0], &[42, 0], &[24, 0x89, 0]];
+        let paths: [&[u32]; 2] = [&[EACH, WRITE_REQUEST], &[EACH, WRITE_RESPONSE, OUTCOMES, STORED]];
+        for (path, more) in paths.into_iter().flat_map(|path| fields.map(|more| (path, more))) {
+            for level in 0..=path.len() {
+                let more_at = |here: usize| if here == level { more } else { &[] };
+                let innermost = [&[24, 7], more_at(path.len())].concat();
+                let wrap = |inside: Vec<u8>, (here, field): (usize, &u32)| [&within(*field, &inside), more_at(here)].concat();
+                let bytes = Bytes::from(path.iter().enumerate().rev().fold(innermost, wrap));
+                assert_eq!(PipelineRequest::take(bytes.clone()), PipelineRequest::decode(bytes.clone()));
+                assert_eq!(PipelineResponse::take(bytes.clone()), PipelineResponse::decode(bytes));
+            }
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
+
+        #[test]
+        fn answers_are_written_as_by_generated_code(message in responses()) {
+            let mut bytes = Vec::new();
+            message.put(&mut bytes);
+            prop_assert_eq!(message.wire_len(), bytes.len());
+            prop_assert_eq!(bytes, message.encode_to_vec());
+        }
+
+        #[test]
+        fn requests_are_read_as_by_generated_code_whatever_is_changed_in_them(message in requests(), changes in changes()) {
+            assert_read_as_by_generated_code(&message, changes);
+        }
+
+        #[test]
+        fn answers_are_read_as_by_generated_code_whatever_is_changed_in_them(message in responses(), changes in changes()) {
+            assert_read_as_by_generated_code(&message, changes);
+        }
+
+        #[test]
+        fn no_write_and_no_answer_that_one_is_stored_is_left_to_generated_code(kind in write(), stored in stored(), highest in number()) {
+            let request = Request { request_id: 7, kind: Some(kind) };
+            let bytes = Bytes::from(request.encode_to_vec());
+            prop_assert!(take_write(&bytes, Fields(&bytes)).is_some());
+            let message = PipelineRequest { requests: vec![request; 2] };
+            prop_assert_eq!(take_requests(&message.encode_to_vec().into()), Some(message.requests));
+
+            let response = Response::from(StoredAnswer { request_id: 7, highest, stored });
+            prop_assert!(StoredAnswer::of(&response).is_some());
+            prop_assert!(StoredAnswer::take(Fields(&response.encode_to_vec())).is_some());
+            let message = PipelineResponse { responses: vec![response; 2] };
+            prop_assert_eq!(take_responses(&message.encode_to_vec().into()), Some(message.responses));
+        }
+    }
+}
