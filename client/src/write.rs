@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use cairn_api::event::persistence_id;
-use cairn_api::event_codec::{atomic_write_len, encode_event, length_delimited_len, open_field, take_events};
+use cairn_api::event_codec::{atomic_write_len, encode_event, length_delimited_len, put_length, take_events};
 use cairn_api::v1;
 use cairn_api::v1::pipeline_response::response;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
@@ -198,7 +198,7 @@ impl Heading<'_> {
 
     fn encode(&self, buffer: &mut Vec<u8>) {
         for (field, text) in self.texts() {
-            open_field(field, text.len(), buffer);
+            put_length(buffer, field, text.len());
             buffer.extend_from_slice(text);
         }
         self.numbers().for_each(|(field, number)| encoding::int64::encode(field, &number, buffer));
@@ -233,7 +233,7 @@ pub(crate) fn encode_write(heading: &Heading<'_>, atomic_writes: &[impl AsRef<[E
     let mut buffer = Vec::with_capacity(len);
     heading.encode(&mut buffer);
     for events in atomic_writes.iter().map(AsRef::as_ref) {
-        open_field(ATOMIC_WRITES, atomic_write_len(events), &mut buffer);
+        put_length(&mut buffer, ATOMIC_WRITES, atomic_write_len(events));
         for event in events {
             encode_event(EVENTS, event, &mut buffer);
         }

@@ -31,11 +31,6 @@ pub fn encode_event(field: u32, event: &Event, buf: &mut impl BufMut) {
     put_event(out, event);
 }
 
-/// Opens the field `field`, below 16, of a message, whose contents take so many bytes.
-pub fn open_field(field: u32, len: usize, out: &mut Vec<u8>) {
-    put_length(out, field, len);
-}
-
 /// One field of a message that is read along its bytes.
 pub(crate) enum Field<'a> {
     Number(u32, i64),
@@ -218,9 +213,10 @@ fn payload_len(payload: &Payload) -> usize {
 /// All numbers of fields here are below 16: a key is one byte.
 const KEY_BYTES: usize = 1;
 
-/// A number that is 0 is left out.
+/// How many bytes [`put_number`] writes.
+#[must_use]
 #[inline]
-pub(crate) fn number_len(number: i64) -> usize {
+pub fn number_len(number: i64) -> usize {
     if number == 0 { 0 } else { KEY_BYTES + encoded_len_varint(number.cast_unsigned()) }
 }
 
@@ -249,17 +245,18 @@ pub(crate) fn key(tag: u32, wire_type: WireType) -> u8 {
     (tag << 3) as u8 | wire_type as u8
 }
 
+/// Writes a number as the field `tag`, below 16, of a message. One that is 0 is left out.
 #[inline]
-pub(crate) fn put_number(out: &mut impl Sink, tag: u32, number: i64) {
+pub fn put_number(out: &mut impl Sink, tag: u32, number: i64) {
     if number != 0 {
         put_key(out, tag, WireType::Varint);
         out.put_varint(number.cast_unsigned());
     }
 }
 
-/// Opens a field of so many bytes.
+/// Opens the field `tag`, below 16, of a message, whose contents take so many bytes.
 #[inline]
-pub(crate) fn put_length(out: &mut impl Sink, tag: u32, len: usize) {
+pub fn put_length(out: &mut impl Sink, tag: u32, len: usize) {
     put_key(out, tag, WireType::LengthDelimited);
     out.put_varint(len as u64);
 }

@@ -2,8 +2,9 @@
 
 use bytes::BufMut;
 use cairn_api::codec::CountingDecoder;
+use cairn_api::event_codec::{length_delimited_len, number_len, put_length, put_number};
 use cairn_api::v1::PipelineResponse;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+use cairn_machine::{Gathered, Sink};
 use tonic::Status;
 use tonic::codec::{Codec, EncodeBuf, Encoder};
 
@@ -37,8 +38,7 @@ pub(super) struct Frame {
 
 impl Frame {
     pub(super) fn push(&mut self, request_id: u64, kind: RequestKind, body: Body) {
-        let len = request_len(request_id, &body);
-        self.encoded_len += 1 + encoded_len_varint(len as u64) + len;
+        self.encoded_len += length_delimited_len(request_len(request_id, &body));
         self.requests.push((request_id, kind, body));
     }
 
@@ -51,20 +51,18 @@ impl Frame {
     }
 
     fn encode(self, buffer: &mut impl BufMut) {
+        let out = &mut Gathered::into(buffer);
         for (request_id, kind, body) in self.requests {
-            encode_key(REQUESTS, WireType::LengthDelimited, buffer);
-            encode_varint(request_len(request_id, &body) as u64, buffer);
-            encode_key(REQUEST_ID, WireType::Varint, buffer);
-            encode_varint(request_id, buffer);
-            encode_key(kind.field(), WireType::LengthDelimited, buffer);
-            encode_varint(body.len() as u64, buffer);
-            buffer.put_slice(&body);
+            put_length(out, REQUESTS, request_len(request_id, &body));
+            put_number(out, REQUEST_ID, request_id.cast_signed());
+            put_length(out, kind.field(), body.len());
+            out.put(&body);
         }
     }
 }
 
 fn request_len(request_id: u64, body: &[u8]) -> usize {
-    2 + encoded_len_varint(request_id) + encoded_len_varint(body.len() as u64) + body.len()
+    number_len(request_id.cast_signed()) + length_delimited_len(body.len())
 }
 
 /// Sends frames, receives the generated type.
@@ -110,8 +108,7 @@ mod tests {
         let write = WriteRequest { persistence_id: "a".repeat(300), after: Some(7), ..Default::default() };
         let claim = ClaimRequest { persistence_id: "b".to_owned(), writer_id: "w".to_owned(), epoch_read: 3 };
         let highest = HighestRequest { persistence_id: "c".to_owned(), freshness: None, acknowledged_only: false };
-        // The id 0 is left out by the generated code, which reads back the same; other ids give the same bytes.
-        let ids = [1u64, 127, 70_000];
+        let ids = [0u64, 127, 70_000];
         let mut frame = Frame::default();
         frame.push(ids[0], RequestKind::Write, write.encode_to_vec().into());
         frame.push(ids[1], RequestKind::Claim, claim.encode_to_vec().into());
