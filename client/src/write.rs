@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use cairn_api::event::persistence_id;
 use cairn_api::event_codec::{atomic_write_len, encode_event, length_delimited_len, put_length, take_events};
+use cairn_api::request_fields::{AFTER, ATOMIC_WRITES, EPOCH, EVENTS, PERSISTENCE_ID, WRITER_ID};
 use cairn_api::v1;
 use cairn_api::v1::pipeline_response::response;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
@@ -241,14 +242,6 @@ pub(crate) fn encode_write(heading: &Heading<'_>, atomic_writes: &[impl AsRef<[E
     debug_assert_eq!(buffer.len(), len, "an event is as long as it says");
     Ok(buffer.into())
 }
-
-// Numbers of fields, as the schema has them: of `cairn.v1.WriteRequest`, and of `cairn.v1.AtomicWrite`.
-const PERSISTENCE_ID: u32 = 1;
-const WRITER_ID: u32 = 2;
-const EPOCH: u32 = 3;
-const AFTER: u32 = 4;
-const ATOMIC_WRITES: u32 = 5;
-const EVENTS: u32 = 1;
 
 /// What an event needs beside its contents, in bytes: its key and length, its number, and the fields of its payload and metadata.
 const EVENT_FRAMING_BYTES_MAX: usize = 64;

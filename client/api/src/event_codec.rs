@@ -10,10 +10,9 @@ use cairn_machine::{Event, Gathered, Invalid, Payload, Sink, check_size};
 use prost::encoding::{DecodeContext, WireType, decode_varint, encoded_len_varint, skip_field};
 
 use crate::number::sequence_number;
+use crate::request_fields::EVENTS;
 
-// Numbers of fields, as the schema has them: of an atomic write, of an event and of a payload.
-const EVENTS: u32 = 1;
-
+// Numbers of fields, as the schema has them: of an event and of a payload.
 const SEQUENCE_NUMBER: u32 = 1;
 const PAYLOAD: u32 = 2;
 const ADAPTER_MANIFEST: u32 = 3;

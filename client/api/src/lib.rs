@@ -8,7 +8,8 @@
 //! Where to start reading: [`v1`] is generated from `proto/cairn/v1/*.proto`, whose comments are the reference; [`failure`] is the
 //! one table from domain error to gRPC code; [`event`], [`write`](mod@write), [`journal`], [`snapshot`] and [`reply`] hold the
 //! conversions; [`v1::StoredEvent`], [`v1::ReplayResponse`], [`v1::FollowShardResponse`] and [`v1::PipelineRequest`] are not generated, so
-//! that [`event_codec`] writes and reads events without anything in between.
+//! that [`event_codec`] writes and reads events without anything in between. [`codec`] carries every message of a service, and reads
+//! the writes of a pipeline by hand, along the [`request_fields`]; their answers it also writes so.
 
 pub mod codec;
 pub mod event;
@@ -21,6 +22,7 @@ mod pipeline;
 pub mod readiness;
 mod replay_response;
 pub mod reply;
+pub mod request_fields;
 mod shard_response;
 mod short_answer;
 pub mod snapshot;

@@ -13,23 +13,17 @@ use prost::Message;
 use prost::encoding::{WireType, message};
 
 use crate::event_codec::{delimited, key, length_delimited_len, number_len, put_length, put_number, varint};
+use crate::request_fields::{AFTER, ATOMIC_WRITES, EPOCH, PERSISTENCE_ID, REQUEST_ID, REQUESTS, WRITE, WRITER_ID};
 use crate::v1::pipeline_request::{Request, request};
 use crate::v1::pipeline_response::{Response, response};
 use crate::v1::write_outcome::{self, Stored};
 use crate::v1::{PipelinedWrite, WriteOutcome, WriteResponse};
 
-// Numbers of fields, as the schema has them. Of both messages of a pipeline, and of what they repeat:
-const EACH: u32 = 1;
-const REQUEST_ID: u32 = 1;
-const WRITE_REQUEST: u32 = 2;
+// Numbers of fields, as the schema has them: of `cairn.v1.PipelineResponse` and what it repeats,
+const RESPONSES: u32 = 1;
+const ANSWERED_ID: u32 = 1;
 const WRITE_RESPONSE: u32 = 3;
-// Of a write:
-const PERSISTENCE_ID: u32 = 1;
-const WRITER_ID: u32 = 2;
-const EPOCH: u32 = 3;
-const AFTER: u32 = 4;
-const ATOMIC_WRITES: u32 = 5;
-// Of its answer, of an outcome, and of one that is stored:
+// of the answer to a write, of an outcome, and of one that is stored.
 const HIGHEST: u32 = 1;
 const OUTCOMES: u32 = 2;
 const STORED: u32 = 1;
@@ -39,19 +33,19 @@ const TIMESTAMP: u32 = 3;
 
 /// Reads a `cairn.v1.PipelineRequest`; none if it is malformed, or has fields of its own that are unknown.
 pub(crate) fn take_requests(message: &Bytes) -> Option<Vec<Request>> {
-    take_each(message, |fields| take_write(message, fields))
+    take_each(message, REQUESTS, |fields| take_write(message, fields))
 }
 
 /// The same of a `cairn.v1.PipelineResponse`.
 pub(crate) fn take_responses(message: &Bytes) -> Option<Vec<Response>> {
-    take_each(message, |fields| StoredAnswer::take(fields).map(Response::from))
+    take_each(message, RESPONSES, |fields| StoredAnswer::take(fields).map(Response::from))
 }
 
-fn take_each<T: Message + Default>(message: &Bytes, take_usual: impl Fn(Fields<'_>) -> Option<T>) -> Option<Vec<T>> {
+fn take_each<T: Message + Default>(message: &Bytes, field: u32, take_usual: impl Fn(Fields<'_>) -> Option<T>) -> Option<Vec<T>> {
     let mut ahead = Fields(message);
-    let count = std::iter::from_fn(|| ahead.bytes(EACH)).count();
+    let count = std::iter::from_fn(|| ahead.bytes(field)).count();
     let (mut taken, mut rest) = (Vec::with_capacity(ahead.end(count)?), Fields(message));
-    while let Some(fields) = rest.bytes(EACH) {
+    while let Some(fields) = rest.bytes(field) {
         taken.push(take_usual(Fields(fields)).or_else(|| T::decode(message.slice_ref(fields)).ok())?);
     }
     Some(taken)
@@ -60,7 +54,7 @@ fn take_each<T: Message + Default>(message: &Bytes, take_usual: impl Fn(Fields<'
 /// The fields lie within `message`, whose memory the write shares.
 fn take_write(message: &Bytes, mut fields: Fields<'_>) -> Option<Request> {
     let request_id = fields.number(REQUEST_ID).unwrap_or(0).cast_unsigned();
-    let mut fields = fields.last(WRITE_REQUEST)?;
+    let mut fields = fields.last(WRITE)?;
     let shared = |bytes| message.slice_ref(bytes);
     let write = PipelinedWrite {
         persistence_id: fields.bytes(PERSISTENCE_ID).map(shared).unwrap_or_default(),
@@ -83,7 +77,7 @@ pub(crate) fn put_responses(responses: &[Response], target: &mut impl BufMut) {
     for response in responses {
         match StoredAnswer::of(response) {
             Some(answer) => answer.put(&mut Gathered::into(target)),
-            None => message::encode(EACH, response, target),
+            None => message::encode(RESPONSES, response, target),
         }
     }
 }
@@ -120,8 +114,8 @@ impl StoredAnswer {
 
     fn put(&self, out: &mut impl Sink) {
         let lengths = self.lengths();
-        put_length(out, EACH, lengths.response);
-        put_number(out, REQUEST_ID, self.request_id.cast_signed());
+        put_length(out, RESPONSES, lengths.response);
+        put_number(out, ANSWERED_ID, self.request_id.cast_signed());
         put_length(out, WRITE_RESPONSE, lengths.write);
         put_number(out, HIGHEST, self.highest);
         put_length(out, OUTCOMES, lengths.outcome);
@@ -132,7 +126,7 @@ impl StoredAnswer {
     }
 
     fn take(mut fields: Fields<'_>) -> Option<Self> {
-        let request_id = fields.number(REQUEST_ID).unwrap_or(0).cast_unsigned();
+        let request_id = fields.number(ANSWERED_ID).unwrap_or(0).cast_unsigned();
         let mut fields = fields.last(WRITE_RESPONSE)?;
         let highest = fields.number(HIGHEST).unwrap_or(0);
         let mut fields = fields.last(OUTCOMES)?.last(STORED)?;
@@ -270,7 +264,7 @@ mod tests {
         // The numbers of fields 1 to 4 and 9, an empty field 1, 2, 3 and 5, and a number that is longer than it need be.
         let fields: [&[u8]; 10] =
             [&[8, 9], &[16, 9], &[24, 9], &[32, 9], &[72, 9], &[10, 0], &[18, 0], &[26, 0], &[42, 0], &[24, 0x89, 0]];
-        let paths: [&[u32]; 2] = [&[EACH, WRITE_REQUEST], &[EACH, WRITE_RESPONSE, OUTCOMES, STORED]];
+        let paths: [&[u32]; 2] = [&[REQUESTS, WRITE], &[RESPONSES, WRITE_RESPONSE, OUTCOMES, STORED]];
         for (path, more) in paths.into_iter().flat_map(|path| fields.map(|more| (path, more))) {
             for level in 0..=path.len() {
                 let more_at = |here: usize| if here == level { more } else { &[] };

@@ -3,6 +3,7 @@
 use bytes::BufMut;
 use cairn_api::codec::CountingDecoder;
 use cairn_api::event_codec::{length_delimited_len, number_len, put_length, put_number};
+use cairn_api::request_fields::{REQUEST_ID, REQUESTS, WRITE};
 use cairn_api::v1::PipelineResponse;
 use cairn_machine::{Gathered, Sink};
 use tonic::Status;
@@ -10,14 +11,11 @@ use tonic::codec::{Codec, EncodeBuf, Encoder};
 
 use super::{Body, RequestKind};
 
-// The field numbers of `cairn.v1.PipelineRequest`; a test compares with the generated code.
-const REQUESTS: u32 = 1;
-const REQUEST_ID: u32 = 1;
-
 impl RequestKind {
+    /// Its number in a request, as the schema has it.
     fn field(self) -> u32 {
         match self {
-            Self::Write => 2,
+            Self::Write => WRITE,
             Self::Claim => 3,
             Self::Highest => 4,
             Self::Replay => 5,
