@@ -9,13 +9,14 @@ use std::time::Duration;
 use anyhow::Context;
 use bytesize::ByteSize;
 use cairn_bench::{ActorShare, Gauge, NodeUsage, Observer, Plan, Point, PointReport, Scope};
+use cairn_destination::Destination;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX};
 use cairn_node::{OwnProcess, Process};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
 
 use crate::connect::connect;
-use crate::destination::Destination;
+use crate::destination;
 use crate::node_client::NodeClient;
 use crate::output::{Format, Row, remark};
 use crate::shared::Shared;
@@ -122,7 +123,7 @@ impl BenchArguments {
 /// The first failure of the cluster.
 pub async fn run(arguments: &BenchArguments, shared: &Shared) -> anyhow::Result<()> {
     // Before the first figure: a run takes minutes.
-    let json = arguments.json.as_deref().map(Destination::unless_standard_output).transpose()?;
+    let json = arguments.json.as_deref().map(destination::open).transpose()?;
     let cairn = connect(shared).await?;
     let nodes = Nodes::find(shared).await?;
     let report = cairn_bench::run(&cairn, &nodes, &arguments.plan(), &Telling).await?;

@@ -4,9 +4,9 @@ use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use cairn_destination::Destination;
 use indicatif::ProgressBar;
 
-use crate::destination::Destination;
 use crate::progress;
 
 /// Runs an export to the destination of this file, or without one to standard output, and shows meanwhile how many of `what` it has told of.

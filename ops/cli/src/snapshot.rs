@@ -15,7 +15,7 @@ use futures::FutureExt;
 use serde::Serialize;
 
 use crate::connect::{connect, connect_to_send};
-use crate::destination::Destination;
+use crate::destination;
 use crate::exit::{Exit, Stop};
 use crate::journal::FromNode;
 use crate::output::{Row, to_standard_output};
@@ -244,7 +244,7 @@ async fn save(arguments: &SaveArguments, shared: &Shared, connected: &mut Option
 
 async fn load(persistence_id: &str, file: &Path, bounds: &Bounds, shared: &Shared) -> anyhow::Result<()> {
     // Before the snapshot travels: it may be large.
-    let to = Destination::unless_standard_output(file)?;
+    let to = destination::open(file)?;
     let journal = connect(shared).await?.journal(persistence_id)?;
     let criteria = bounds.criteria();
     let loaded = progress::of_snapshot("load", journal, async |journal| journal.load_snapshot(criteria).await).await?;

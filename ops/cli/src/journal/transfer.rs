@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::FromNode;
 use crate::connect::connect_to_send;
-use crate::destination::Destination;
+use crate::destination;
 use crate::exit::{Exit, Stop};
 use crate::export::{Holes, Losses, Order, export};
 use crate::import::{InputWrite, InputWrites, Observer, Pace, import};
@@ -99,7 +99,7 @@ pub async fn export_file(file: &Path, prefix: &str, order: Order, from: &FromNod
         return Err(anyhow!(Stop::new(Exit::Usage, "--local cannot be used with --order position, which asks the leader")));
     }
     // First, as the cluster may be waited for.
-    let to = Destination::unless_standard_output(file)?;
+    let to = destination::open(file)?;
     let source = from.source(shared).await?;
     let bar = progress::of_unknown("list the journals");
     let before = Losses::of(&source, prefix).await;

@@ -21,7 +21,7 @@ use tokio::io::AsyncBufRead;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::connect::connect_to_send;
-use crate::destination::Destination;
+use crate::destination;
 use crate::import::{InputError, InputLines};
 use crate::journal::FromNode;
 use crate::lines::{LineError, PayloadText};
@@ -99,7 +99,7 @@ struct ExportedView {
 /// Runs `cairn snapshot export`.
 pub(super) async fn export_file(file: &Path, prefix: &str, from: &FromNode, shared: &Shared) -> anyhow::Result<()> {
     // First, as the cluster may be waited for.
-    let to = Destination::unless_standard_output(file)?;
+    let to = destination::open(file)?;
     let source = from.source(shared).await?;
     let exported = exported_file::write(to, file, "snapshots", async |out, told| export(&source, prefix, out, told).await);
     let Some(counts) = exported.await? else { return Ok(()) };
