@@ -90,6 +90,12 @@ impl Destination {
         Ok(Self { path, out: Out::Beside(beside) })
     }
 
+    /// Whether it takes the place of what is there. Else it is appended to that, as to a pipe.
+    #[must_use]
+    pub fn replaces(&self) -> bool {
+        matches!(self.out, Out::Beside(_))
+    }
+
     fn file(&mut self) -> &mut File {
         match &mut self.out {
             Out::Beside(beside) => beside.as_file_mut(),

@@ -48,6 +48,7 @@ pub struct Arguments {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub client_threads: u16,
     /// Also write everything that was measured as JSON here; into a plain file after each round, so that a run that is given up leaves its whole rounds.
+    /// With `-`, or another name of it, to standard output, in place of the tables.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
     /// Measure nothing: tell of the run that such a file holds.

@@ -1,12 +1,11 @@
 //! The same work on Cairn and on what a user would pick instead.
 
 mod arguments;
+mod json;
 
-use std::cell::Cell;
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
@@ -17,6 +16,7 @@ use cairn_bench_peers::{
     Measure, Observer, Point, RealDisk, Report, Sample, figures_markdown, figures_text, number, replace_figures,
 };
 use clap::Parser;
+use json::Json;
 
 /// How the variables begin in which cargo tells a program that it runs of its package.
 const PACKAGE_VARIABLES: [&str; 3] = ["CARGO_MANIFEST_", "CARGO_PKG_", "OUT_DIR"];
@@ -34,11 +34,7 @@ fn main() -> ExitCode {
 fn start(arguments: &Arguments) -> Result<()> {
     // Before the first figure: a run takes minutes.
     arguments.document.as_deref().map(|page| write_page(page, None)).transpose()?;
-    // The reader of a named pipe would take the try for the end.
-    if let Some(json) = arguments.json.as_ref().filter(|json| !json.metadata().is_ok_and(|found| found.file_type().is_fifo())) {
-        // What an earlier run has left there stays until this one has a round.
-        fs::File::options().create(true).append(true).open(json).with_context(|| format!("write {}", json.display()))?;
-    }
+    let json = arguments.json.as_deref().map(Json::open).transpose()?;
     if let Some(plots) = &arguments.plots {
         fs::create_dir_all(plots).with_context(|| format!("make {}", plots.display()))?;
     }
@@ -62,12 +58,12 @@ fn start(arguments: &Arguments) -> Result<()> {
         builder.worker_threads(arguments.client_threads.into());
     }
     let runtime = builder.enable_all().build().context("start the runtime")?;
-    let telling = Telling::new(arguments.json.as_deref());
+    let telling = Telling { json };
     let report = runtime.block_on(until_signal(arguments, &telling, cairn, dir.path()));
     // Tasks hold servers: they end before their folder goes.
     drop(runtime);
     dir.close().context("remove the data")?;
-    tell(arguments, &report?, telling.unwritten())
+    tell(arguments, &report?, telling.json)
 }
 
 async fn until_signal(arguments: &Arguments, telling: &Telling<'_>, cairn: Option<PathBuf>, dir: &Path) -> Result<Report> {
@@ -94,28 +90,11 @@ fn write_page(path: &Path, figures: Option<&str>) -> Result<()> {
     }
 }
 
-/// Whether a new file can take the place of what is there: not of a pipe, nor of a link such as `/dev/stdout`.
-fn is_replaceable(path: &Path) -> bool {
-    path.symlink_metadata().is_ok_and(|found| found.is_file())
-}
-
-/// A file is replaced as a whole, or keeps the rounds that it has.
-fn write_json(path: &Path, report: &Report) -> Result<()> {
-    let json = serde_json::to_vec_pretty(report)?;
-    let written = if is_replaceable(path) { replace(path, &json) } else { fs::write(path, json) };
-    written.with_context(|| format!("write {}", path.display()))
-}
-
-fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut beside = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
-    beside.as_file().set_permissions(path.metadata()?.permissions())?;
-    beside.write_all(bytes)?;
-    Ok(beside.persist(path).map(drop)?)
-}
-
-fn tell(arguments: &Arguments, report: &Report, json: Option<&Path>) -> Result<()> {
-    println!("{}", figures_text(report, OURS));
-    json.map(|json| write_json(json, report)).transpose()?;
+fn tell(arguments: &Arguments, report: &Report, json: Option<Json<'_>>) -> Result<()> {
+    if !matches!(json, Some(Json::StandardOutput)) {
+        println!("{}", figures_text(report, OURS));
+    }
+    json.map(|json| json.finish(report)).transpose()?;
     if let Some(plots) = &arguments.plots {
         for (name, svg) in cairn_bench_peers::draw(report, OURS)? {
             let path = plots.join(name);
@@ -154,21 +133,7 @@ fn as_from_a_shell(cargo: OsString, variables: impl Iterator<Item = OsString>) -
 
 /// Tells on standard error how it goes: a run takes minutes.
 struct Telling<'a> {
-    /// Where the rounds are kept as they end, if it can be replaced.
-    json: Option<&'a Path>,
-    /// Whether the last one that has ended is there.
-    is_kept: Cell<bool>,
-}
-
-impl<'a> Telling<'a> {
-    fn new(json: Option<&'a Path>) -> Self {
-        Self { json, is_kept: Cell::new(false) }
-    }
-
-    /// Where the JSON is still to go at the end of the run.
-    fn unwritten(&self) -> Option<&'a Path> {
-        self.json.filter(|_| !self.is_kept.get())
-    }
+    json: Option<Json<'a>>,
 }
 
 impl Observer for Telling<'_> {
@@ -193,11 +158,12 @@ impl Observer for Telling<'_> {
     }
 
     fn round_ended(&self, report: &Report) {
-        let Some(json) = self.json.filter(|json| is_replaceable(json)) else { return };
-        let written = write_json(json, report);
-        self.is_kept.set(written.is_ok());
-        match written {
-            Ok(()) => eprintln!("round {} is kept: `--from {}` tells of it and those before", report.rounds, json.display()),
+        let Some(json) = &self.json else { return };
+        match json.keep_rounds(report) {
+            Ok(Some(path)) => {
+                eprintln!("round {} is kept: `--from {}` tells of it and those before", report.rounds, path.display())
+            }
+            Ok(None) => {}
             // The run goes on, and tries again at its end.
             Err(error) => eprintln!("round {} is not kept: {error:#}", report.rounds),
         }
@@ -206,33 +172,44 @@ impl Observer for Telling<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::fd::AsRawFd;
+
     use super::*;
 
-    /// Whether the JSON is still to be written after two rounds.
-    async fn is_left_unwritten(json: &Path, dir: &Path) -> bool {
-        let (plan, telling) = (Arguments::parse_from(["peers", "--rounds", "2"]).plan(), Telling::new(Some(json)));
-        cairn_bench_peers::run(&[], &plan, dir, &telling).await.expect("nobody takes part");
-        telling.unwritten().is_some()
+    /// Two rounds, and what is left to be done with their report.
+    async fn two_rounds<'a>(json: &'a Path, dir: &Path) -> (Report, Json<'a>) {
+        let plan = Arguments::parse_from(["peers", "--rounds", "2"]).plan();
+        let telling = Telling { json: Some(Json::open(json).expect("it can be written")) };
+        let report = cairn_bench_peers::run(&[], &plan, dir, &telling).await.expect("nobody takes part");
+        (report, telling.json.expect("it was given"))
+    }
+
+    fn rounds_in(json: &Path) -> usize {
+        serde_json::from_slice::<Report>(&fs::read(json).expect("it is there")).expect("it is one report").rounds
     }
 
     #[tokio::test]
-    async fn the_file_holds_the_last_round_that_has_ended_and_is_as_private_as_before() {
+    async fn the_file_behind_a_link_holds_the_last_round_that_has_ended_and_is_as_private_as_before() {
         let dir = tempfile::tempdir().expect("a folder");
-        let json = dir.path().join("run.json");
-        fs::write(&json, "").and_then(|()| fs::set_permissions(&json, fs::Permissions::from_mode(0o640))).expect("it is ours");
-        assert!(!is_left_unwritten(&json, dir.path()).await);
-        assert_eq!(json.metadata().expect("it is there").permissions().mode() & 0o777, 0o640);
-        let kept: Report = serde_json::from_slice(&fs::read(json).expect("it is there")).expect("it is a report");
-        assert_eq!((kept.rounds, fs::read_dir(dir.path()).expect("the folder").count()), (2, 1));
+        let (file, link) = (dir.path().join("run.json"), dir.path().join("latest.json"));
+        fs::write(&file, "").and_then(|()| fs::set_permissions(&file, fs::Permissions::from_mode(0o640))).expect("it is ours");
+        std::os::unix::fs::symlink(&file, &link).expect("the folder is ours");
+        let (report, json) = two_rounds(&link, dir.path()).await;
+        assert_eq!(file.metadata().expect("it is there").permissions().mode() & 0o777, 0o640);
+        assert_eq!((rounds_in(&file), fs::read_dir(dir.path()).expect("the folder").count()), (2, 2));
+        fs::remove_file(&file).expect("it is ours");
+        json.finish(&report).expect("nothing is left to do");
+        assert!(!file.exists(), "it is not written twice");
     }
 
     #[tokio::test]
-    async fn what_cannot_be_replaced_gets_no_round_before_the_end() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let (output, link) = (dir.path().join("output"), dir.path().join("stdout"));
-        fs::write(&output, "").and_then(|()| std::os::unix::fs::symlink(&output, &link)).expect("the folder is ours");
-        assert!(is_left_unwritten(&link, dir.path()).await);
-        assert_eq!(fs::read(link).expect("it is there"), b"");
+    async fn what_cannot_be_replaced_gets_no_round_before_the_end_and_then_one_document() {
+        let (dir, output) = (tempfile::tempdir().expect("a folder"), tempfile::NamedTempFile::new().expect("a file"));
+        let descriptor = PathBuf::from(format!("/dev/fd/{}", output.as_raw_fd()));
+        let (report, json) = two_rounds(&descriptor, dir.path()).await;
+        assert_eq!(fs::read(output.path()).expect("it is there"), b"");
+        json.finish(&report).expect("there is room");
+        assert_eq!(rounds_in(output.path()), 2);
     }
 
     #[test]
