@@ -36,7 +36,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use cairn_machine::{Batch, Decision, Position, Reply, SaveId, ShardId, ShardState, Timestamp, apply_batch_by};
+use cairn_machine::{Batch, Decision, Position, Reply, SaveId, ShardId, ShardState, Timestamp};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
@@ -44,9 +44,9 @@ use crate::blocking::{Blocking, BlockingExt};
 use crate::engine::{Engine, Table};
 use crate::entry::EntryId;
 use crate::keys::meta::{Membership, Meta};
-use crate::memtable::{Guess, Seeded};
+use crate::memtable::Seeded;
 use crate::reads::Reads;
-use applying::{Loaded, plan};
+use applying::{Loaded, Plan, plan};
 use joining::Joining;
 use mass_deletion::MassDeletion;
 use observers::Observers;
@@ -474,16 +474,17 @@ impl Inner {
         batch: Option<&Batch>,
         membership: Option<MembershipChange>,
     ) -> Result<Vec<Reply>, TablesError> {
-        let guesses = batch.map(|batch| self.state_mut().prefetch(batch)).unwrap_or_default();
         let mut loaded = Loaded::default();
         let outcome = loop {
             let (plan, table) = {
                 let mut state = self.state_mut();
                 check_order(state.meta.applied, entry)?;
-                let plan = batch.map(|batch| plan(&state, &loaded, batch, &guesses)).unwrap_or_default();
+                let plan = batch.map_or_else(Plan::default, |batch| {
+                    let guesses = state.prefetch(batch);
+                    plan(&state, &loaded, batch, guesses)
+                });
                 if plan.is_ready() {
-                    let prepared = Prepared { loaded: &loaded, plan: &plan, guesses: &guesses };
-                    break self.apply_planned(&mut state, entry, batch, membership, prepared)?;
+                    break self.apply_planned(&mut state, entry, batch, membership, &loaded, &plan)?;
                 }
                 (plan, Arc::clone(&state.table))
             };
@@ -504,7 +505,8 @@ impl Inner {
         entry: EntryId,
         batch: Option<&Batch>,
         membership: Option<MembershipChange>,
-        Prepared { loaded, plan, guesses }: Prepared<'_>,
+        loaded: &Loaded,
+        plan: &Plan,
     ) -> Result<Outcome, TablesError> {
         let (mut replies, mut decisions) = (Vec::new(), Vec::new());
         let mut changed = Vec::new();
@@ -512,9 +514,7 @@ impl Inner {
             state.active.count(batch);
             let mut applying = Applying::new(state, loaded, plan, self.observers.has_subscriptions());
             let (rules, is_observed) = (&*self.settings.rules, self.settings.applied.is_some());
-            let mut guesses = guesses.iter().copied();
-            replies = apply_batch_by(&mut applying, batch, |view, command| {
-                view.look_first_at(guesses.next().unwrap_or_default());
+            replies = applying.apply(batch, |view, command| {
                 let decision = rules.decide(view, command, batch.moment)?;
                 if is_observed {
                     decisions.push(decision.clone());
@@ -540,15 +540,6 @@ impl Inner {
         self.progress.send_modify(|progress| progress.applied = Some(entry));
         Ok(Outcome { replies, decisions, state_hash: state.shard().chain })
     }
-}
-
-/// What was found out about a batch before it is decided.
-#[derive(Clone, Copy)]
-struct Prepared<'a> {
-    loaded: &'a Loaded,
-    plan: &'a applying::Plan,
-    /// One for each command.
-    guesses: &'a [Guess],
 }
 
 /// What an entry came to.

@@ -11,8 +11,8 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use cairn_machine::limits::RECENT_SAVES_MAX;
 use cairn_machine::{
-    Batch, Change, Command, Head, JournalId, Payload, PersistenceId, SaveId, SequenceNumber, ShardState, SnapshotRecord, Store,
-    StoredWrite, View, Write, WriterId,
+    Batch, Change, Command, Decision, Head, JournalId, Payload, PersistenceId, Reply, SaveId, SequenceNumber, ShardState,
+    SnapshotRecord, Store, StoredWrite, View, Write, WriterId, apply_batch_by,
 };
 
 use super::error::TablesError;
@@ -93,6 +93,8 @@ pub(crate) struct Plan {
     overlays: BTreeMap<JournalId, Overlay>,
     /// Journals of commands on snapshots that had none before the batch.
     without_snapshots: BTreeSet<JournalId>,
+    /// Where the journals of its first commands are looked for first.
+    guesses: Vec<Guess>,
 }
 
 impl Loaded {
@@ -235,7 +237,7 @@ impl Plan {
 }
 
 /// What the rules may look up for a batch, as far as neither memory nor `loaded` can answer. The guesses are those of its first commands.
-pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: &[Guess]) -> Plan {
+pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<Guess>) -> Plan {
     let mut plan = Plan::default();
     let mut want = |wanted: Wanted| {
         if !loaded.has(&wanted) {
@@ -291,7 +293,7 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: &[Gue
         }
     }
     deleted.0.into_iter().for_each(|(journal, read)| want(Wanted::Snapshots(journal, read)));
-    plan
+    Plan { guesses, ..plan }
 }
 
 /// For each journal what is read of its snapshots, so that all are known which a batch may delete.
@@ -344,9 +346,17 @@ impl<'a> Applying<'a> {
         Self { state, loaded, plan, journals_before, highest, unplanned: Cell::new(0), guess: Cell::default() }
     }
 
-    /// Says where to look first for the journal of the next command.
-    pub(crate) fn look_first_at(&self, guess: Guess) {
-        self.guess.set(guess);
+    /// Asks `decide` about each command of the batch that was planned, and makes the changes.
+    pub(crate) fn apply(
+        &mut self,
+        batch: &Batch,
+        mut decide: impl FnMut(&Self, &Command) -> Result<Decision, TablesError>,
+    ) -> Result<Vec<Reply>, TablesError> {
+        let mut guesses = self.plan.guesses.iter().copied();
+        apply_batch_by(self, batch, |view, command| {
+            view.guess.set(guesses.next().unwrap_or_default());
+            decide(view, command)
+        })
     }
 
     /// How many look-ups went to the engine although the batch was looked through before; none, or [`plan`] is wrong.

@@ -38,8 +38,27 @@ fn delete(from: u64, to: u64) -> Command {
 /// What one round reads for a batch.
 fn load(world: &World, batch: &Batch) -> Result<Loaded, TablesError> {
     let inner = &world.tables().inner;
-    let plan = plan(&inner.state(), &Loaded::default(), batch, &[]);
+    let plan = plan(&inner.state(), &Loaded::default(), batch, Vec::new());
     Loaded::default().load(&*inner.table(), plan, &inner.look_ups)
+}
+
+#[tokio::test]
+async fn a_journal_has_its_own_head_whatever_is_guessed_of_its_place() {
+    let mut world = World::new(Place::memory(), small(64 << 20)).await;
+    let saves = |names: &[&str]| -> Vec<Command> {
+        let data = || SnapshotData::Inline(Bytes::from_static(b"state"));
+        names.iter().zip(1..).map(|(name, save_id)| save(name, 1, save_id, 0, data())).collect()
+    };
+    world.apply(saves(&["cached"])).await;
+    world.flush().await;
+    world.apply(saves(&["a", "b"])).await;
+    let names = ["a", "b", "cached", "new"];
+    let mut state = world.tables().inner.state_mut();
+    for guess in state.prefetch(&Batch { moment: Timestamp(1), commands: saves(&names) }) {
+        let found = names.map(|name| state.head_by(&id(name), guess));
+        assert_eq!(found, names.map(|name| state.head(&id(name))), "{guess:?}");
+        assert_eq!(found.map(|head| head.is_some()), [true, true, true, false]);
+    }
 }
 
 #[tokio::test]
@@ -140,7 +159,7 @@ async fn a_save_looks_at_no_other_snapshots_however_many_there_are() {
     }
     world.flush().await;
     let batch = Batch { moment: Timestamp(1), commands: vec![large_save(41)] };
-    let plan = plan(&world.tables().inner.state(), &Loaded::default(), &batch, &[]);
+    let plan = plan(&world.tables().inner.state(), &Loaded::default(), &batch, Vec::new());
     let (journal, save_id) = (JournalId(1), SaveId(Uuid::from_u128(41)));
     let wanted = [Wanted::Snapshot(journal, SequenceNumber(41)), Wanted::Chunks(journal, save_id)];
     assert_eq!(plan.missing, BTreeSet::from(wanted));
@@ -210,7 +229,7 @@ async fn chunks_look_nothing_up_unless_one_may_begin_an_upload_of_a_forgotten_sa
         world.flush().await;
         let is_ready = [0, 1].map(|index| {
             let batch = Batch { moment: Timestamp(1), commands: vec![chunk(index)] };
-            plan(&world.tables().inner.state(), &Loaded::default(), &batch, &[]).is_ready()
+            plan(&world.tables().inner.state(), &Loaded::default(), &batch, Vec::new()).is_ready()
         });
         assert_eq!(is_ready, [number <= RECENT_SAVES_MAX as u64, true], "after {number} saves");
         world.apply(vec![chunk(0), chunk(1)]).await;
