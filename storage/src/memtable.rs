@@ -200,21 +200,18 @@ impl Memtable {
         self.parts.get_index(place).is_some_and(|(there, _)| there == persistence_id).then_some(place)
     }
 
-    /// Changes a head; `removed_before` and `is_new` tell what it was before.
-    pub(crate) fn put_head(
-        &mut self,
-        persistence_id: &PersistenceId,
-        guess: Guess,
-        head: Head,
-        removed_before: SequenceNumber,
-        is_new: bool,
-    ) {
-        let (journal, removed_to) = (head.journal, head.removed_to);
-        if removed_to > removed_before {
-            self.removals.entry(journal).or_insert(Removal { after: removed_before, to: removed_to }).to = removed_to;
-            self.numbers_removed = self.numbers_removed.saturating_add(removed_to.0 - removed_before.0);
+    /// Takes note that a journal's numbers are removed further than they were, if they are.
+    pub(crate) fn remove(&mut self, journal: JournalId, after: SequenceNumber, to: SequenceNumber) {
+        if to > after {
+            self.removals.entry(journal).or_insert(Removal { after, to }).to = to;
+            self.numbers_removed = self.numbers_removed.saturating_add(to.0 - after.0);
             self.bytes += ROW_BYTES;
         }
+    }
+
+    /// Changes a head; `is_new` tells whether the journal begins with it.
+    pub(crate) fn put_head(&mut self, persistence_id: &PersistenceId, guess: Guess, head: Head, is_new: bool) {
+        let journal = head.journal;
         if let Some(place) = self.guessed(persistence_id, guess).or_else(|| self.parts.get_index_of(persistence_id)) {
             (self.newest_part, self.parts[place].head) = (place, head);
             return;
@@ -368,7 +365,7 @@ mod tests {
             let mut memtable = Memtable::new(Seeded(7));
             for (name, journal, highest) in [("a", 1, 1), ("b", 2, 1), ("b", 2, 2)] {
                 let head = Head { journal: JournalId(journal), highest: SequenceNumber(highest), ..Head::default() };
-                memtable.put_head(&id(name), guess, head, SequenceNumber(0), true);
+                memtable.put_head(&id(name), guess, head, true);
             }
             let heads: Vec<_> = memtable.parts.iter().map(|(name, part)| (name.as_str(), part.head.highest.0)).collect();
             assert_eq!(heads, [("a", 1), ("b", 2)], "{guess:?}");

@@ -383,15 +383,14 @@ impl<'a> Applying<'a> {
     }
 
     fn put_head(&mut self, persistence_id: PersistenceId, head: Head) {
-        let removed_before = if head.removed_to.0 == 0 {
-            SequenceNumber(0)
-        } else {
+        if head.removed_to.0 > 0 {
             let known = self.state.head_by(&persistence_id, self.guess.get());
             let known = known.or_else(|| self.loaded.heads.get(&persistence_id)?.as_ref());
-            known.map_or(SequenceNumber(0), |known| known.removed_to)
-        };
+            let removed_before = known.map_or(SequenceNumber(0), |known| known.removed_to);
+            self.state.active.remove(head.journal, removed_before, head.removed_to);
+        }
         let (highest, is_new) = (head.highest, self.is_new(head.journal));
-        self.state.active.put_head(&persistence_id, self.guess.get(), head, removed_before, is_new);
+        self.state.active.put_head(&persistence_id, self.guess.get(), head, is_new);
         if let Some(changed) = &mut self.highest {
             changed.push((persistence_id, highest));
         }
