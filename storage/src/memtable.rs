@@ -37,6 +37,13 @@ const ROW_BYTES: usize = 128;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Seeded(pub(crate) u64);
 
+impl Seeded {
+    /// Under which every map of this seed has these journals.
+    pub(crate) fn hashes<'a>(self, persistence_ids: impl Iterator<Item = &'a PersistenceId>) -> Vec<u64> {
+        persistence_ids.map(|persistence_id| self.hash_one(persistence_id)).collect()
+    }
+}
+
 impl BuildHasher for Seeded {
     type Hasher = SeededHasher;
 
@@ -78,16 +85,13 @@ impl Default for Guess {
     }
 }
 
-/// Asks for the memory of what a map has for these journals, all at once. Gives a guess for each.
-pub(crate) fn prefetch_entries<'a, V>(
-    map: &IndexMap<PersistenceId, V, Seeded>,
-    persistence_ids: impl Iterator<Item = &'a PersistenceId>,
-) -> Vec<Guess> {
-    // Hashed beforehand, the look-ups are so short that the processor waits for several at a time.
-    let hashes: Vec<u64> = persistence_ids.map(|persistence_id| map.hasher().hash_one(persistence_id)).collect();
+/// Asks for the memory of what a map has for the journals with these [hashes](Seeded::hashes), all at once. Gives a guess for each.
+///
+/// Hashed beforehand, the look-ups are so short that the processor waits for several at a time.
+pub(crate) fn prefetch_entries<V>(map: &IndexMap<PersistenceId, V, Seeded>, hashes: &[u64]) -> Vec<Guess> {
     // To compare names would be to wait for each.
-    let guess = |hash| map.raw_entry_v1().index_from_hash(hash, |_| true).map(Guess).unwrap_or_default();
-    let guesses: Vec<Guess> = hashes.into_iter().map(guess).collect();
+    let guess = |hash: &u64| map.raw_entry_v1().index_from_hash(*hash, |_| true).map(Guess).unwrap_or_default();
+    let guesses: Vec<Guess> = hashes.iter().map(guess).collect();
     for (persistence_id, value) in guesses.iter().filter_map(|guess| map.get_index(guess.0)) {
         prefetch(persistence_id);
         prefetch(value);
@@ -184,10 +188,10 @@ impl Memtable {
         self.bytes += batch.commands.iter().map(Command::encoded_len).sum::<usize>();
     }
 
-    /// Asks for the memory that commands on these journals are about to use, all at once: their heads, and where their next writes go.
+    /// Asks for the memory that commands on the journals with these hashes are about to use, all at once: their heads, and where their next writes go.
     /// A write that is stored where the cache has nothing holds up the next command. Gives a guess for each.
-    pub(crate) fn prefetch<'a>(&mut self, persistence_ids: impl Iterator<Item = &'a PersistenceId>) -> Vec<Guess> {
-        let guesses = prefetch_entries(&self.parts, persistence_ids);
+    pub(crate) fn prefetch(&mut self, hashes: &[u64]) -> Vec<Guess> {
+        let guesses = prefetch_entries(&self.parts, hashes);
         for Guess(place) in &guesses {
             let Some((_, part)) = self.parts.get_index_mut(*place) else { continue };
             part.writes.spare_capacity_mut().first().into_iter().for_each(prefetch);
@@ -354,7 +358,7 @@ mod tests {
     fn what_is_prefetched_for_a_journal_is_nearly_always_its_own() {
         let mut map = IndexMap::with_hasher(Seeded(7));
         map.extend((0..1_000).map(|journal| (id(&journal.to_string()), ())));
-        let guesses = prefetch_entries(&map, map.keys());
+        let guesses = prefetch_entries(&map, &map.hasher().hashes(map.keys()));
         let own = guesses.into_iter().enumerate().filter(|(place, guess)| Guess(*place) == *guess).count();
         assert!(own > 900, "{own} of 1000");
     }

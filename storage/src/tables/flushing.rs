@@ -252,7 +252,7 @@ impl Inner {
             }
             let mut state = self.state_mut();
             let some = parts[start..].iter().take(HEADS_CACHED_AT_ONCE);
-            state.cached.prefetch(some.clone().map(|(persistence_id, _)| persistence_id));
+            state.cached.prefetch(&state.seed.hashes(some.clone().map(|(persistence_id, _)| persistence_id)));
             for (persistence_id, part) in some {
                 state.cached.put(persistence_id, &part.head);
             }

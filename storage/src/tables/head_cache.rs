@@ -35,10 +35,10 @@ impl HeadCache {
         self.heads.get(persistence_id)
     }
 
-    /// Asks for the memory of heads that are about to be looked up, all at once.
-    pub(crate) fn prefetch<'a>(&self, persistence_ids: impl Iterator<Item = &'a PersistenceId>) {
+    /// Asks for the memory of the heads with these [hashes](Seeded::hashes), which are about to be looked up, all at once.
+    pub(crate) fn prefetch(&self, hashes: &[u64]) {
         if self.heads.len() > UNFETCHED_HEADS_MAX {
-            prefetch_entries(&self.heads, persistence_ids);
+            prefetch_entries(&self.heads, hashes);
         }
     }
 

@@ -86,9 +86,9 @@ impl State {
 
     /// Asks for the memory that a batch is about to use. Gives for each command where the active memtable may have its journal.
     pub(crate) fn prefetch(&mut self, batch: &Batch) -> Vec<Guess> {
-        let persistence_ids = batch.commands.iter().map(Command::persistence_id);
-        self.cached.prefetch(persistence_ids.clone());
-        self.active.prefetch(persistence_ids)
+        let hashes = self.seed.hashes(batch.commands.iter().map(Command::persistence_id));
+        self.cached.prefetch(&hashes);
+        self.active.prefetch(&hashes)
     }
 
     /// A journal's head, if it is in memory.
