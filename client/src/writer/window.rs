@@ -273,31 +273,29 @@ impl Window {
     pub(crate) fn step(&mut self, now: Instant, outcomes: &mut Outcomes) -> Step {
         debug_assert_eq!(self.in_flight, 0, "waits for what is in flight");
         self.drop_stored();
-        let Some((front, deadline)) = self.entries.front().zip(self.deadline()) else { return Step::Rest };
-        match &front.failed {
+        let failed = match self.entries.front().and_then(|front| front.failed.clone()) {
             Some(Problem::Refused(error)) => {
-                let error = error.clone();
                 self.refuse(&error, outcomes);
-                Step::Rest
+                return Step::Rest;
             }
-            Some(Problem::Passing(failed)) if now >= deadline => {
-                let message = failed.message().to_owned();
-                self.give_up_from(0, &message, outcomes);
-                Step::Rest
-            }
-            Some(Problem::Passing(failed)) => {
-                // Nobody else tells that its deadline has come, and each new write would keep it on its way for longer.
-                if now >= front.deadline && front.waiter.as_ref().is_some_and(Waiter::is_closed) {
-                    self.ended.get_or_insert_with(|| Error::Unknown { message: failed.message().to_owned() });
-                }
-                Step::Resend(Some(failed.clone()))
-            }
-            None if front.is_overdue(now) => {
-                self.give_up_from(0, "its turn has not come before the deadline", outcomes);
-                Step::Rest
-            }
-            None => Step::Resend(None),
+            Some(Problem::Passing(failed)) => Some(failed),
+            None => None,
+        };
+        if let Some(overdue) = self.entries.iter().position(|entry| entry.is_overdue(now)) {
+            let message = failed.as_ref().map_or("its turn has not come before the deadline", Failed::message);
+            self.give_up_from(overdue, message, outcomes);
         }
+        let Some((front, deadline)) = self.entries.front().zip(self.deadline()) else { return Step::Rest };
+        let Some(failed) = failed else { return Step::Resend(None) };
+        if now >= deadline {
+            self.give_up_from(0, failed.message(), outcomes);
+            return Step::Rest;
+        }
+        // Nobody else tells that its deadline has come, and each new write would keep it on its way for longer.
+        if now >= front.deadline && front.waiter.as_ref().is_some_and(Waiter::is_closed) {
+            self.ended.get_or_insert_with(|| Error::Unknown { message: failed.message().to_owned() });
+        }
+        Step::Resend(Some(failed))
     }
 
     /// The writes to send again, in order; from now on new ones follow them at once, unless the first one has to prove something.
@@ -354,9 +352,9 @@ impl Window {
         SequenceNumber(self.next.0 - 1)
     }
 
-    /// Until when it is worth sending again: the furthest deadline, but that of the first write while it is certainly not applied.
+    /// Until when it is worth sending again: the furthest deadline, but that of the first write that is certainly not applied, if there is one.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.entries.front().filter(|front| front.is_certainly_not_applied()).or(self.entries.back()).map(|entry| entry.deadline)
+        self.entries.iter().find(|entry| entry.is_certainly_not_applied()).or(self.entries.back()).map(|entry| entry.deadline)
     }
 
     /// The first write is refused for good, and with it all that expect it.

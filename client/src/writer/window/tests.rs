@@ -34,6 +34,8 @@ enum Happening {
     Late(usize),
     /// Time passes.
     Pass(u64),
+    /// It does while nobody awaits an outcome.
+    PassUnwatched(u64),
     /// The disk is full for one request.
     ReadOnly,
 }
@@ -49,6 +51,7 @@ fn happening() -> impl Strategy<Value = Happening> {
         1 => (0usize..6).prop_map(Happening::Break),
         2 => (0usize..6).prop_map(Happening::Late),
         2 => (0u64..6).prop_map(Happening::Pass),
+        2 => (0u64..12).prop_map(Happening::PassUnwatched),
         1 => Just(Happening::ReadOnly),
     ]
 }
@@ -151,6 +154,8 @@ impl World {
     }
 
     fn send(&mut self, ticket: u64) {
+        let entry = &self.window.entries[self.window.index(ticket).unwrap()];
+        assert!(!entry.is_overdue(self.now), "write {ticket} is put in doubt after its deadline");
         self.window.sent(ticket);
         self.wire.push_back(self.by_ticket[&ticket].clone());
     }
@@ -208,6 +213,7 @@ impl World {
                 }
             }
             Happening::Pass(seconds) => self.pass(Duration::from_secs(seconds)),
+            Happening::PassUnwatched(seconds) => self.now += Duration::from_secs(seconds),
             Happening::Break(carried_out) => {
                 let requests: Vec<Travelling> = self.wire.drain(..).collect();
                 for (index, request) in requests.into_iter().enumerate() {
@@ -396,6 +402,30 @@ fn new_writes_wait_behind_those_that_go_out_again() {
     world.happens(Happening::NotLeader);
     let order: Vec<u64> = world.wire.iter().map(|request| request.name).collect();
     assert_eq!(order, [0, 1, 2]);
+}
+
+#[test]
+fn behind_a_write_in_doubt_one_that_is_certainly_not_applied_is_not_sent_after_its_deadline() {
+    let mut world = World::new();
+    let mut submit_after = |seconds| {
+        world.now += Duration::from_secs(seconds);
+        world.submit();
+        world.window.hold();
+        world.now + DEADLINE
+    };
+    let deadlines = [0, 1, 1].map(&mut submit_after);
+    world.send(0);
+    let first = world.wire.pop_front().unwrap();
+    world.lands(&first, Happening::LoseAnswer);
+    assert_eq!(world.window.deadline(), Some(deadlines[1]), "nobody waits for a connection beyond that");
+    // Nobody looks at their outcomes meanwhile.
+    world.now = deadlines[1];
+    world.recover();
+    assert!(world.wire.is_empty(), "{:?}", world.wire);
+    let outcomes: Vec<_> = world.outcomes.values_mut().map(|outcome| outcome.try_recv().unwrap()).collect();
+    let [Err(Error::Unknown { .. }), Err(Error::Unavailable { .. }), Err(Error::Unavailable { .. })] = outcomes[..] else {
+        panic!("{outcomes:?}")
+    };
 }
 
 /// Once found by the property above: a full disk refuses one write while the next one is held up on its way; had the writer gone on
