@@ -272,6 +272,7 @@ impl Known {
         r09_vote_never_back::look(node, &past, status)?;
         r10_committed_never_back::look(node, &past, status)?;
         if let Some(before) = before {
+            r07_order_of_indexes::look_at_flush(self, node, before, status)?;
             r11_applied_never_back::look(node, before, status)?;
         } else {
             r12_applied_after_restart::look(self, node, &past, status)?;
@@ -297,6 +298,11 @@ impl Known {
     fn holds(&self, node: u64, shard: ShardId, has: impl Fn(&DurableShard) -> bool) -> bool {
         let former = self.forgotten.get(&node).into_iter().flatten();
         former.chain([&self.durable]).any(|held| held.get(&(node, shard)).is_some_and(&has))
+    }
+
+    /// The same of what is at an index, or whether it came with a checkpoint: that is in the tables before the log lets go of what it covers.
+    fn keeps(&self, node: u64, shard: ShardId, index: u64, has: impl Fn(&DurableShard) -> bool) -> bool {
+        self.holds(node, shard, has) || self.checkpoints.installed_to(node, shard) >= Some(index)
     }
 
     /// The greatest ballot that anybody has voted for: nobody leads by a greater one.

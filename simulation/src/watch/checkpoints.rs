@@ -1,7 +1,7 @@
 //! Checkpoints as the engines below them see them: what a shard held where one was taken, and what it holds where one was installed.
 //!
 //! Nodes ask for a view of a table to make a checkpoint, and for nothing else. One that is installed fills a table of its own, whose last
-//! run is the row that says how far that table is, alone.
+//! run is the row that says how far that table is, alone and for the first time. A first flush of entries that change nothing looks the same.
 //!
 //! Invariants
 //! - What is wrong on purpose stands above this: what is heard of here is what is stored.
@@ -76,7 +76,9 @@ impl Known {
     }
 
     fn installed(&mut self, node: u64, table: &str, applied: EntryId, rows: Rows) {
-        self.checkpoints.installed_to.insert((node, shard_of(table)), applied.index);
+        // The table that it replaces may still have its first flush.
+        let reached = self.checkpoints.installed_to.entry((node, shard_of(table))).or_default();
+        *reached = (*reached).max(applied.index);
         let Some(taken) = self.checkpoints.taken.get(&(shard_of(table), applied)).cloned() else { return };
         self.mark("checkpoint held against its origin");
         self.checkpoints.installed.push(Installed { node, table: table.to_owned(), applied, rows, taken });
@@ -150,7 +152,8 @@ impl TableView for WatchedTable {
 impl Table for WatchedTable {
     fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         let run: Vec<RunRow> = run.collect();
-        let ends_installation = matches!(&run[..], [(key, Some(_))] if *key == meta::key());
+        let is_meta_alone = matches!(&run[..], [(key, Some(_))] if *key == meta::key());
+        let ends_installation = is_meta_alone && self.real.get(&meta::key())?.is_none();
         self.real.ingest_in(manner, &mut run.into_iter())?;
         if ends_installation && let Some((applied, rows)) = read(&*self.real)? {
             self.watch.lock().installed(self.node, &self.name, applied, rows);

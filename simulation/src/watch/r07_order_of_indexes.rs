@@ -1,4 +1,5 @@
-//! R7: purged <= checkpoint <= applied <= committed <= last, and purged <= flushed <= applied.
+//! R7: purged <= checkpoint <= applied <= committed <= last, and purged <= flushed <= applied; and nothing is flushed that is not durable in
+//! the own log.
 //!
 //! Raft, section 7: a checkpoint covers committed entries, and what has left the log is in tables that survive. A node tells these at
 //! slightly different moments, each rising: the lesser of a pair that is held to it at every moment is the one that may be told too late.
@@ -25,6 +26,17 @@ pub(super) fn look(node: u64, status: &GroupStatus) -> Checked {
         }
     }
     Ok(())
+}
+
+/// What a node has flushed since it was looked at is durable in its log, or a power cut would leave tables that are ahead of it. Of a disk
+/// that was changed under its node nobody knows all that it holds.
+pub(super) fn look_at_flush(known: &Known, node: u64, before: &GroupStatus, status: &GroupStatus) -> Checked {
+    let shard = status.shard;
+    let Some(flushed) = status.flushed.filter(|_| before.flushed < status.flushed) else { return Ok(()) };
+    if known.forgotten.contains_key(&node) || known.keeps(node, shard, flushed, |durable| durable.has(flushed)) {
+        return Ok(());
+    }
+    broken("R7", format!("node {node} has flushed {shard} to {flushed}, which is not durable in its log"))
 }
 
 /// Whether the whole order is there, as it must be at last where nothing moves.

@@ -49,8 +49,7 @@ fn is_held(
 ) -> bool {
     // Who follows a greater ballot may have cut off since what only the smaller one knows.
     let has_moved_on = known.durable.get(&(node, shard)).is_some_and(|durable| durable.ballot() > ballot);
-    // An installed checkpoint is in the tables before the log lets go of what it covers.
-    has_moved_on || known.holds(node, shard, has) || known.checkpoints.installed_to(node, shard) >= Some(index)
+    has_moved_on || known.keeps(node, shard, index, has)
 }
 
 /// After a restart a log ends where it did; what it was made to cut off since is not missed.

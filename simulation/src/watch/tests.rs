@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_machine::{NodeId, ShardId};
-use cairn_node::{EntryId, GroupMembers, GroupStatus, Replication, Role, Voted};
+use cairn_node::{EntryId, GroupMembers, GroupStatus, InFlight, LimitSettings, Replication, Role, Voted};
 use cairn_raft::proto::append_reply::Outcome;
 use cairn_raft::proto::{self, AppendReply, AppendRequest, LogId};
 use cairn_storage::log::inspect::{Content, Frame, FrameKind, Record};
@@ -14,7 +14,7 @@ use super::applied::Applied;
 use super::durable::DurableShard;
 use super::past::Past;
 use super::{
-    Ballot, Held, Known, Watch, lost_in_silence, r01_one_leader_a_ballot, r02_log_matching, r03_leader_completeness,
+    Ballot, Held, Known, Seen, Watch, lost_in_silence, r01_one_leader_a_ballot, r02_log_matching, r03_leader_completeness,
     r04_state_machine_safety, r06_committed_is_immutable, r07_order_of_indexes, r08_term_never_back, r09_vote_never_back,
     r11_applied_never_back, r13_durable_acknowledgement, r16_same_bytes,
 };
@@ -257,6 +257,18 @@ fn what_has_left_the_log_and_is_not_flushed_breaks_r7() {
     };
     assert_eq!(look(Some(3)), Ok(()));
     assert_eq!(look(Some(4)), Err("R7"));
+}
+
+#[test]
+fn a_flush_beyond_what_is_durable_in_the_own_log_breaks_r7() {
+    let seen = Seen { node: NODE, life: 1, in_flight: InFlight::default(), limits: LimitSettings::default(), shards: Vec::new() };
+    let flushed = |to| GroupStatus { flushed: Some(to), applied: Some(3), last: Some(3), role: Role::Follower, ..leads(2) };
+    let look = |to| {
+        let mut known = known(&[0, 1, 2], 3);
+        known.last.insert((NODE, SHARD), (seen.life, flushed(1)));
+        known.look_at(&seen, &flushed(to)).map_err(|(property, _)| property)
+    };
+    assert_eq!((look(2), look(3)), (Ok(()), Err("R7")));
 }
 
 #[test]
