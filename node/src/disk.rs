@@ -369,6 +369,7 @@ mod tests {
             founders: Vec::new(),
             serves,
             applies_behind: false,
+            unsound_shards: Vec::new(),
             disk_nearly_full,
             has_moved: false,
             heartbeat: None,

@@ -122,6 +122,7 @@ impl Groups {
             founders: self.card.founders.lines(),
             serves: self.serves.load(Ordering::Relaxed) && !all.iter().any(Group::is_disk_hung),
             applies_behind: all.iter().any(Group::applies_behind),
+            unsound_shards: all.iter().filter(|group| group.check_sound().is_err()).map(Group::shard).collect(),
             disk_nearly_full: self.disk_nearly_full.load(Ordering::Relaxed),
             has_moved: false,
             heartbeat: all.first().map(|group| group.settings().timing.heartbeat),

@@ -25,7 +25,7 @@ use crate::peer_silence::PeerSilence;
 use crate::proto;
 use crate::proto::peer_client::PeerClient;
 use crate::seldom::Seldom;
-use crate::wire::{put_node, take_node, take_uuid};
+use crate::wire::{put_node, take_node, take_shard, take_uuid};
 
 /// What a linearizable read comes behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +83,8 @@ pub struct Hello {
     pub serves: bool,
     /// Whether it has much of its log to apply yet.
     pub applies_behind: bool,
+    /// The shards in which it takes no part, as it has lost what it acknowledged or is ahead of a leader.
+    pub unsound_shards: Vec<ShardId>,
     /// Whether it has found its disk nearly full; it looks for the first time when it begins to serve.
     pub disk_nearly_full: bool,
     /// Whether it has another client address than the members know, who send clients there. Known once it is [held against](Self::held_against) them.
@@ -97,6 +99,12 @@ impl Hello {
     pub fn held_against(mut self, known: &NodeInfo) -> Self {
         self.has_moved |= self.node.client_address != known.client_address;
         self
+    }
+
+    /// Whether it may count for a quorum of this shard.
+    #[must_use]
+    pub fn takes_part_in(&self, shard: ShardId) -> bool {
+        !self.unsound_shards.contains(&shard)
     }
 
     /// How callers would fare, if it were handed a shard.
@@ -189,6 +197,7 @@ impl Peers {
             founders: reply.founders,
             serves: !reply.not_serving,
             applies_behind: reply.applies_behind,
+            unsound_shards: reply.unsound_shards.into_iter().map(take_shard).collect::<Result<_, _>>()?,
             disk_nearly_full: reply.disk_nearly_full,
             has_moved: false,
             heartbeat: (reply.heartbeat_ms > 0).then(|| Duration::from_millis(reply.heartbeat_ms)),
@@ -356,6 +365,7 @@ pub(crate) fn put_hello(hello: &Hello) -> proto::HelloReply {
         founders: hello.founders.clone(),
         not_serving: !hello.serves,
         applies_behind: hello.applies_behind,
+        unsound_shards: hello.unsound_shards.iter().map(|shard| shard.0.into()).collect(),
         disk_nearly_full: hello.disk_nearly_full,
         heartbeat_ms: hello.heartbeat.map_or(0, |heartbeat| u64::try_from(heartbeat.as_millis()).unwrap_or(u64::MAX)),
     }

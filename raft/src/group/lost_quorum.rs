@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_machine::NodeId;
+use cairn_machine::{NodeId, ShardId};
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
@@ -110,6 +110,7 @@ impl Silence {
 
 /// Watches over the quorum of one shard while this node leads it.
 pub(super) struct QuorumWatch {
+    pub shard: ShardId,
     pub raft: RaftGroup,
     pub peers: Arc<Peers>,
     pub timing: Timing,
@@ -199,15 +200,16 @@ impl QuorumWatch {
         self.is_quorum(Some(self.me()), serving).await
     }
 
-    /// Whether those of the other members that answer a greeting are a quorum, with one more if that is given. The members are those that
-    /// were greeted: who is taken in meanwhile was not asked.
+    /// Whether those of the other members that answer a greeting, and take part in this shard, are a quorum, with one more if that is given.
+    /// The members are those that were greeted: who is taken in meanwhile was not asked.
     async fn is_quorum<F>(&self, with: Option<NodeId>, greet: impl FnOnce(Vec<NodeInfo>) -> F) -> bool
     where
         F: Future<Output = BTreeMap<NodeId, Hello>>,
     {
         let members = self.raft.metrics().borrow_watched().membership_config.clone();
         let others = members.nodes().map(|(_, node)| node.clone()).filter(|node| node.node_id != self.me()).collect();
-        let nodes: BTreeSet<u64> = greet(others).await.into_keys().chain(with).map(|NodeId(id)| id).collect();
+        let sound = greet(others).await.into_iter().filter(|(_, hello)| hello.takes_part_in(self.shard));
+        let nodes: BTreeSet<u64> = sound.map(|(node_id, _)| node_id).chain(with).map(|NodeId(id)| id).collect();
         members.get_joint_config().iter().all(|voters| is_majority(voters.intersection(&nodes).count(), voters.len()))
     }
 

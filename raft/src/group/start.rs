@@ -133,7 +133,7 @@ impl Group {
         life.spawn(hung_up::take_turns(inner.raft.clone(), inner.peers.clone(), inner.settings.clone(), inner.turn.subscribe()));
         let (raft, peers, timing) = (inner.raft.clone(), inner.peers.clone(), inner.settings.timing);
         let (leadership, replicating, meter) = (inner.leadership.clone(), inner.replicating.clone(), inner.meter.clone());
-        life.spawn(QuorumWatch { raft, peers, timing, leadership, replicating, meter }.run(inner.stop.clone()));
+        life.spawn(QuorumWatch { shard, raft, peers, timing, leadership, replicating, meter }.run(inner.stop.clone()));
         life.spawn(watch_for_failure(Arc::downgrade(&inner), failed_sender));
         Ok(Self { inner })
     }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use cairn_machine::ShardId;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::network::Network;
-use super::world::{Node, World, assert_stored, write};
+use super::world::{Node, SHARD, World, assert_stored, write};
 use crate::limits::CAUGHT_UP_ENTRIES;
 use crate::{Group, MembersError, Timing};
 
@@ -256,7 +257,7 @@ async fn a_leader_whose_disk_is_slow_leads_on() {
         }
         node.hold_syncs(false);
         let all = node.group().status().last;
-        super::world::until("a sync", || (node.log().shard(super::world::SHARD).durable_index() >= all).then_some(())).await;
+        super::world::until("a sync", || (node.log().shard(SHARD).durable_index() >= all).then_some(())).await;
     }
     assert_eq!((node.group().is_leader(), node.group().status().term), (true, term));
 }
@@ -297,20 +298,39 @@ async fn replace_a_leader_whose_quorum_does_not_store(is_write_under_way: bool, 
     tokio::time::sleep(after).await;
     world.write("a", 1).await;
     let old = world.leader().await;
-    let [hung, between, far, farther] = [1, 2, 3, 4].map(|step| (old + step) % 5);
-    let address = |index: usize| &world.nodes[index].info.peer_address;
-    world.nodes[hung].hold_syncs(true);
+    let hung = &world.nodes[(old + 1) % 5];
+    hung.hold_syncs(true);
     world.write("b", 1).await;
-    for away in [far, farther] {
-        world.network.part(address(old), address(away));
-    }
-    let _uncertain = is_write_under_way.then(|| world.nodes[old].group().propose_start(write("a", 2)));
-    let others = [between, far, farther];
-    super::world::until("another one leads", || others.iter().find(|index| world.nodes[**index].group().is_leader())).await;
-    world.write_among(&others, "a", 2, "a/2".into()).await;
-    world.nodes[hung].hold_syncs(false);
+    the_last_three_go_on_when_two_are_parted_from_the_leader(&world, old, is_write_under_way).await;
+    hung.hold_syncs(false);
     world.network.heal();
     world.converge("a", &[1, 2]).await;
+}
+
+/// Its node says that it is there, and serves its other shards.
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_takes_no_part_counts_for_no_quorum() {
+    let world = World::born_here(5, 1).await;
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    let old = world.leader().await;
+    let ahead = &world.nodes[(old + 1) % 5];
+    ahead.group().divergence().hear_beyond(1);
+    let hello = &world.nodes[old].peers().greet(vec![ahead.info.clone()]).await[&ahead.info.node_id];
+    assert_eq!((hello.serves, hello.takes_part_in(SHARD), hello.takes_part_in(ShardId(SHARD.0 + 1))), (true, false, true));
+    the_last_three_go_on_when_two_are_parted_from_the_leader(&world, old, false).await;
+}
+
+/// Of five, counted from the leader. The first of the three still hears it.
+async fn the_last_three_go_on_when_two_are_parted_from_the_leader(world: &World, old: usize, is_write_under_way: bool) {
+    let others = [2, 3, 4].map(|step| (old + step) % 5);
+    let address = |index: usize| &world.nodes[index].info.peer_address;
+    for away in &others[1..] {
+        world.network.part(address(old), address(*away));
+    }
+    let _uncertain = is_write_under_way.then(|| world.nodes[old].group().propose_start(write("a", 2)));
+    super::world::until("another one leads", || others.iter().find(|index| world.nodes[**index].group().is_leader())).await;
+    world.write_among(&others, "a", 2, "a/2".into()).await;
 }
 
 /// Nobody can be elected here: it shows in silences that do not end when the quorum is there again.
