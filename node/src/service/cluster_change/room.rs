@@ -27,11 +27,12 @@ pub(super) async fn check_room(
         greeted.extend(greet_voters(core).await);
     }
     let before = core.disk.borrow().others_nearly_full.clone();
-    let is_full = |voter: &NodeId| greeted.get(voter).map(|hello| is_believed_full(hello, &before));
-    let has_roomy_majority = |voters: &BTreeSet<NodeId>| {
-        is_majority(voters.iter().filter(|voter| is_full(voter) == Some(false)).count(), voters.len())
-    };
     for shard in shards {
+        let taking_part = |voter: &NodeId| greeted.get(voter).filter(|hello| hello.takes_part_in(shard.id));
+        let is_full = |voter: &NodeId| taking_part(voter).map(|hello| is_believed_full(hello, &before));
+        let has_roomy_majority = |voters: &BTreeSet<NodeId>| {
+            is_majority(voters.iter().filter(|voter| is_full(voter) == Some(false)).count(), voters.len())
+        };
         let now: BTreeSet<_> = shard.group.status().members.voters.iter().map(|node| node.node_id).collect();
         // Who has the place of one without a vote gets none.
         let comes = comes.map(|node| node.node_id).filter(|_| leaves.is_none_or(|old| now.contains(&old)));
