@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
 use rustix::io::Errno;
+use rustix::process::geteuid;
 use tempfile::NamedTempFile;
 
 /// Of a new file: what any has, as far as the process's mask lets it.
@@ -20,6 +21,10 @@ const PERMISSIONS: u32 = 0o666;
 const OWNER: u32 = 0o600;
 /// And that of those who are not in its group.
 const OTHERS: u32 = 0o006;
+/// Of a folder in which only owners replace files, as `/tmp` is (`rename(2)`).
+const STICKY: u32 = 0o1000;
+/// The user who does so all the same.
+const ROOT: u32 = 0;
 /// The extended attribute in which Linux keeps a file's access control list (`acl(5)`).
 const ACCESS_LIST: &str = "system.posix_acl_access";
 /// Of any such attribute.
@@ -79,12 +84,13 @@ impl Destination {
             return Ok(Self { path, out: Out::Direct(file) });
         }
         let mode = if found.is_some() { OWNER } else { PERMISSIONS };
-        let beside = tempfile::Builder::new().prefix(".cairn-").permissions(Permissions::from_mode(mode)).tempfile_in(dir);
+        let beside = tempfile::Builder::new().prefix(".cairn-").permissions(Permissions::from_mode(mode)).tempfile_in(&dir);
         // The file itself may be writable, as one that is handed into a container is.
         let beside = beside.map_err(|error| {
             io::Error::other(format!("it is made beside its place, in a folder that must be writable: {error}"))
         })?;
         if let Some(found) = &found {
+            check_replaceable(geteuid().as_raw(), &dir, &path, found)?;
             let_the_same_ones_read(beside.as_file(), &path, found);
         }
         Ok(Self { path, out: Out::Beside(beside) })
@@ -116,6 +122,18 @@ impl Destination {
         };
         finished.with_context(|| format!("write {}", self.path.display()))
     }
+}
+
+/// That a folder can be written does not tell whether a file in it is ours to replace: that would show when all the work is done. One that is
+/// protected from writing is left alone, as the shell leaves it.
+fn check_replaceable(user: u32, dir: &Path, path: &Path, found: &Metadata) -> io::Result<()> {
+    let written = File::options().append(true).open(path);
+    written.map_err(|error| io::Error::other(format!("the file that is there may not be written: {error}")))?;
+    let folder = std::fs::metadata(dir)?;
+    if folder.mode() & STICKY != 0 && ![ROOT, folder.uid(), found.uid()].contains(&user) {
+        return Err(io::Error::other("the file that is there is another user's, in a folder that lets nobody else replace it"));
+    }
+    Ok(())
 }
 
 /// Gives a file the group and the permissions of the one that it replaces. Another group gets no more than anybody; without permissions of our
@@ -251,6 +269,33 @@ mod tests {
     fn the_name_of_a_folder_that_is_not_there_is_refused_before_anything_is_written() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         assert!(["missing/", "missing/."].iter().all(|name| Destination::open(&dir.path().join(name)).is_err()));
+    }
+
+    #[test]
+    fn a_file_that_may_not_be_written_is_refused_before_anything_is_written() {
+        let protected = NamedTempFile::new().expect("a temporary file");
+        protected.as_file().set_permissions(Permissions::from_mode(0o400)).expect("the file is ours");
+        // Root writes the first all the same, and on Linux not the second.
+        for path in [protected.path().to_owned(), std::env::current_exe().expect("this program")] {
+            let is_writable = File::options().append(true).open(&path).is_ok();
+            assert_eq!(Destination::open(&path).is_ok(), is_writable, "{}", path.display());
+        }
+    }
+
+    #[test]
+    fn a_sticky_folder_keeps_a_file_from_all_but_the_owners_and_root() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = NamedTempFile::new_in(dir.path()).expect("the directory is ours");
+        // Only root may give it away.
+        drop(std::os::unix::fs::chown(file.path(), Some(4_242), None));
+        let found = file.as_file().metadata().expect("it is there");
+        let kept_from = |mode| {
+            std::fs::set_permissions(dir.path(), Permissions::from_mode(mode)).expect("the directory is ours");
+            let folder = std::fs::metadata(dir.path()).expect("it is there");
+            [ROOT, folder.uid(), found.uid(), found.uid() + 1]
+                .map(|user| check_replaceable(user, dir.path(), file.path(), &found).is_err())
+        };
+        assert_eq!((kept_from(0o777), kept_from(0o777 | STICKY)), ([false; 4], [false, false, false, true]));
     }
 
     #[cfg(target_os = "linux")]

@@ -3,7 +3,6 @@
 //! Invariant: whoever reads it finds one document.
 
 use std::cell::Cell;
-use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
@@ -30,13 +29,7 @@ impl<'a> Json<'a> {
     pub fn open(path: &'a Path) -> Result<Self> {
         Ok(match Destination::unless_standard_output(path)? {
             None => Self::StandardOutput,
-            Some(to) if to.replaces() => {
-                // A folder that can be written does not tell whether a file in it is ours to replace: that would show after a round.
-                if path.exists() {
-                    File::options().append(true).open(path).with_context(|| format!("write {}", path.display()))?;
-                }
-                Self::Replaced { path, is_kept: Cell::new(false) }
-            }
+            Some(to) if to.replaces() => Self::Replaced { path, is_kept: Cell::new(false) },
             Some(to) => Self::Appended(to),
         })
     }
