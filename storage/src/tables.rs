@@ -36,7 +36,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use cairn_machine::{Batch, Decision, Position, Reply, SaveId, ShardId, ShardState, Timestamp};
+use cairn_machine::{Batch, Command, Decision, Position, Reply, SaveId, ShardId, ShardState, Timestamp};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
@@ -475,12 +475,15 @@ impl Inner {
         membership: Option<MembershipChange>,
     ) -> Result<Vec<Reply>, TablesError> {
         let mut loaded = Loaded::default();
+        let commands = batch.map_or(&[][..], |batch| &batch.commands);
+        let hashes = Seeded(self.settings.hash_seed).hashes(commands.iter().map(Command::persistence_id));
         let outcome = loop {
             let (plan, table) = {
                 let mut state = self.state_mut();
                 check_order(state.meta.applied, entry)?;
                 let plan = batch.map_or_else(Plan::default, |batch| {
-                    let guesses = state.prefetch(batch);
+                    // Anew after a wait for the engine: the processor has done other work, and the memtable may be another one.
+                    let guesses = state.prefetch(&hashes);
                     plan(&state, &loaded, batch, guesses)
                 });
                 if plan.is_ready() {

@@ -250,12 +250,8 @@ impl Inner {
             if start > 0 {
                 tokio::task::yield_now().await;
             }
-            let mut state = self.state_mut();
             let some = parts[start..].iter().take(HEADS_CACHED_AT_ONCE);
-            state.cached.prefetch(&state.seed.hashes(some.clone().map(|(persistence_id, _)| persistence_id)));
-            for (persistence_id, part) in some {
-                state.cached.put(persistence_id, &part.head);
-            }
+            self.state_mut().cached.put_all(some.map(|(persistence_id, part)| (persistence_id, &part.head)));
         }
     }
 

@@ -37,9 +37,21 @@ impl HeadCache {
 
     /// Asks for the memory of the heads with these [hashes](Seeded::hashes), which are about to be looked up, all at once.
     pub(crate) fn prefetch(&self, hashes: &[u64]) {
-        if self.heads.len() > UNFETCHED_HEADS_MAX {
+        if self.is_worth_prefetching() {
             prefetch_entries(&self.heads, hashes);
         }
+    }
+
+    fn is_worth_prefetching(&self) -> bool {
+        self.heads.len() > UNFETCHED_HEADS_MAX
+    }
+
+    /// [Puts](Self::put) many, having asked for the memory of all at once.
+    pub(crate) fn put_all<'a>(&mut self, heads: impl Iterator<Item = (&'a PersistenceId, &'a Head)> + Clone) {
+        if self.is_worth_prefetching() {
+            prefetch_entries(&self.heads, &self.heads.hasher().hashes(heads.clone().map(|(persistence_id, _)| persistence_id)));
+        }
+        heads.for_each(|(persistence_id, head)| self.put(persistence_id, head));
     }
 
     /// Keeps a head in the place of the journal's head before.

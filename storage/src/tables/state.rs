@@ -10,9 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_machine::{
-    Batch, Command, Head, JournalId, PersistenceId, Position, SaveId, SequenceNumber, ShardState, SnapshotRecord, StoredWrite,
-};
+use cairn_machine::{Head, JournalId, PersistenceId, Position, SaveId, SequenceNumber, ShardState, SnapshotRecord, StoredWrite};
 use tokio::time::Instant;
 
 use super::TablesSettings;
@@ -39,7 +37,7 @@ pub(crate) struct State {
     pub(crate) generation: u64,
     /// Of this table: readers take both together.
     pub(crate) caches: Arc<Caches>,
-    pub(crate) seed: Seeded,
+    seed: Seeded,
     pub(crate) active: Memtable,
     /// What was drawn for its size.
     draw: u64,
@@ -84,11 +82,11 @@ impl State {
         self.frozen.iter().map(|frozen| &frozen.memtable).chain(std::iter::once(&self.active)).rev()
     }
 
-    /// Asks for the memory that a batch is about to use. Gives for each command where the active memtable may have its journal.
-    pub(crate) fn prefetch(&mut self, batch: &Batch) -> Vec<Guess> {
-        let hashes = self.seed.hashes(batch.commands.iter().map(Command::persistence_id));
-        self.cached.prefetch(&hashes);
-        self.active.prefetch(&hashes)
+    /// Asks for the memory that commands on the journals with these [hashes](Seeded::hashes) are about to use. Gives for each where the active
+    /// memtable may have it.
+    pub(crate) fn prefetch(&mut self, hashes: &[u64]) -> Vec<Guess> {
+        self.cached.prefetch(hashes);
+        self.active.prefetch(hashes)
     }
 
     /// A journal's head, if it is in memory.

@@ -5,6 +5,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::memory_engine::MemoryDisk;
+use crate::memtable::Seeded;
 use crate::tables::tests::world::{Place, World, event, id, save, small, write, writer};
 
 /// As large as a sender may make it.
@@ -54,7 +55,8 @@ async fn a_journal_has_its_own_head_whatever_is_guessed_of_its_place() {
     world.apply(saves(&["a", "b"])).await;
     let names = ["a", "b", "cached", "new"];
     let mut state = world.tables().inner.state_mut();
-    for guess in state.prefetch(&Batch { moment: Timestamp(1), commands: saves(&names) }) {
+    let hashes = Seeded(world.tables().inner.settings.hash_seed).hashes(names.map(id).iter());
+    for guess in state.prefetch(&hashes) {
         let found = names.map(|name| state.head_by(&id(name), guess));
         assert_eq!(found, names.map(|name| state.head(&id(name))), "{guess:?}");
         assert_eq!(found.map(|head| head.is_some()), [true, true, true, false]);
