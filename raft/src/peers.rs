@@ -83,7 +83,7 @@ pub struct Hello {
     pub serves: bool,
     /// Whether it has much of its log to apply yet.
     pub applies_behind: bool,
-    /// The shards in which it takes no part, as it has lost what it acknowledged or is ahead of a leader.
+    /// The shards in which it is unsound: it has lost what it acknowledged or is ahead of a leader, and takes no part in them.
     pub unsound_shards: Vec<ShardId>,
     /// Whether it has found its disk nearly full; it looks for the first time when it begins to serve.
     pub disk_nearly_full: bool,
@@ -103,7 +103,7 @@ impl Hello {
 
     /// Whether it may count for a quorum of this shard.
     #[must_use]
-    pub fn takes_part_in(&self, shard: ShardId) -> bool {
+    pub fn is_sound_in(&self, shard: ShardId) -> bool {
         !self.unsound_shards.contains(&shard)
     }
 

@@ -208,7 +208,7 @@ impl QuorumWatch {
     {
         let members = self.raft.metrics().borrow_watched().membership_config.clone();
         let others = members.nodes().map(|(_, node)| node.clone()).filter(|node| node.node_id != self.me()).collect();
-        let sound = greet(others).await.into_iter().filter(|(_, hello)| hello.takes_part_in(self.shard));
+        let sound = greet(others).await.into_iter().filter(|(_, hello)| hello.is_sound_in(self.shard));
         let nodes: BTreeSet<u64> = sound.map(|(node_id, _)| node_id).chain(with).map(|NodeId(id)| id).collect();
         members.get_joint_config().iter().all(|voters| is_majority(voters.intersection(&nodes).count(), voters.len()))
     }

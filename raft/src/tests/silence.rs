@@ -317,7 +317,7 @@ async fn a_replica_that_takes_no_part_counts_for_no_quorum() {
     let ahead = &world.nodes[(old + 1) % 5];
     ahead.group().divergence().hear_beyond(1);
     let hello = &world.nodes[old].peers().greet(vec![ahead.info.clone()]).await[&ahead.info.node_id];
-    assert_eq!((hello.serves, hello.takes_part_in(SHARD), hello.takes_part_in(ShardId(SHARD.0 + 1))), (true, false, true));
+    assert_eq!((hello.serves, hello.is_sound_in(SHARD), hello.is_sound_in(ShardId(SHARD.0 + 1))), (true, false, true));
     the_last_three_go_on_when_two_are_parted_from_the_leader(&world, old, false).await;
 }
 

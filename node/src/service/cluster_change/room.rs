@@ -28,7 +28,7 @@ pub(super) async fn check_room(
     }
     let before = core.disk.borrow().others_nearly_full.clone();
     for shard in shards {
-        let taking_part = |voter: &NodeId| greeted.get(voter).filter(|hello| hello.takes_part_in(shard.id));
+        let taking_part = |voter: &NodeId| greeted.get(voter).filter(|hello| hello.is_sound_in(shard.id));
         let is_full = |voter: &NodeId| taking_part(voter).map(|hello| is_believed_full(hello, &before));
         let has_roomy_majority = |voters: &BTreeSet<NodeId>| {
             is_majority(voters.iter().filter(|voter| is_full(voter) == Some(false)).count(), voters.len())
