@@ -338,8 +338,26 @@ impl Members {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+
+    /// What a node says with which all is well.
+    pub(crate) fn fit(node_id: NodeId) -> Hello {
+        let birth_id = uuid::Uuid::nil();
+        Hello {
+            cluster_id: birth_id,
+            node: NodeInfo { node_id, peer_address: String::new(), client_address: String::new(), birth_id },
+            born: true,
+            shards: 2,
+            founders: Vec::new(),
+            serves: true,
+            applies_behind: false,
+            unsound_shards: Vec::new(),
+            disk_nearly_full: false,
+            has_moved: false,
+            heartbeat: None,
+        }
+    }
 
     #[test]
     fn a_disk_is_nearly_full_from_one_mark_and_roomy_again_from_the_other() {
@@ -360,20 +378,8 @@ mod tests {
 
     #[test]
     fn that_a_disk_has_room_again_is_believed_only_of_a_node_that_serves() {
-        let (node_id, birth_id) = (NodeId(2), uuid::Uuid::nil());
-        let hello = |serves, disk_nearly_full| Hello {
-            cluster_id: birth_id,
-            node: NodeInfo { node_id, peer_address: String::new(), client_address: String::new(), birth_id },
-            born: true,
-            shards: 1,
-            founders: Vec::new(),
-            serves,
-            applies_behind: false,
-            unsound_shards: Vec::new(),
-            disk_nearly_full,
-            has_moved: false,
-            heartbeat: None,
-        };
+        let node_id = NodeId(2);
+        let hello = |serves, disk_nearly_full| Hello { serves, disk_nearly_full, ..fit(node_id) };
         let believed =
             |before| [hello(true, false), hello(false, false), hello(false, true)].map(|hello| is_believed_full(&hello, before));
         let (none, it) = (BTreeSet::new(), BTreeSet::from([node_id]));

@@ -334,7 +334,7 @@ async fn transfer(core: &Core, shard: &Shard, to: Option<NodeId>, steps: &mut St
 async fn successors(core: &Core, shard: &Shard, leader: NodeId, steps: &mut Steps) -> Vec<NodeId> {
     let voters = shard.group.status().members.voters;
     let mut successors: Vec<_> = voters.iter().map(|node| node.node_id).filter(|id| *id != leader).collect();
-    steps.rank_successors(core, &mut successors).await;
+    steps.rank_successors(core, shard.id, &mut successors).await;
     successors
 }
 

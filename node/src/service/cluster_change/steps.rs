@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_api::v1::{ChangeResponse, Failure};
-use cairn_machine::NodeId;
+use cairn_machine::{NodeId, ShardId};
 use cairn_raft::{Fitness, GroupMembers, Hello, MembersError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -30,7 +30,7 @@ pub(super) struct Steps {
     caller_left: CancellationToken,
     end: Instant,
     /// Of the voters that have answered, once they were greeted.
-    fitness: Option<BTreeMap<NodeId, Fitness>>,
+    greeted: Option<BTreeMap<NodeId, Hello>>,
     /// How many shards each voter was asked to take over in vain.
     not_taken: BTreeMap<NodeId, u32>,
 }
@@ -43,24 +43,25 @@ impl Steps {
             is_past_return: false,
             caller_left,
             end: Instant::now() + CHANGE_MAX,
-            fitness: None,
+            greeted: None,
             not_taken: BTreeMap::new(),
         }
     }
 
-    /// Puts first who is best asked to lead. They are greeted once in a change: one that is silent would cost a second for each shard.
-    pub(super) async fn rank_successors(&mut self, core: &Core, voters: &mut [NodeId]) {
-        if self.fitness.is_none() {
-            self.fitness = Some(Fitness::of_each(&greet_voters(core).await));
+    /// Puts first who is best asked to lead a shard. They are greeted once in a change: one that is silent would cost a second for each shard.
+    pub(super) async fn rank_successors(&mut self, core: &Core, shard: ShardId, voters: &mut [NodeId]) {
+        if self.greeted.is_none() {
+            self.greeted = Some(greet_voters(core).await);
         }
-        self.rank(voters);
+        self.rank(shard, voters);
     }
 
-    /// Last are those that do not answer, and before them those that would serve no client. Within each of these, who has not taken other
-    /// shards over comes last: one that is behind is waited for each time. Else the fittest first.
-    fn rank(&self, voters: &mut [NodeId]) {
+    /// Last are those that do not answer or are unsound in the shard, and before them those that would serve no client. Within each of these,
+    /// who has not taken other shards over comes last: one that is behind is waited for each time. Else the fittest first.
+    fn rank(&self, shard: ShardId, voters: &mut [NodeId]) {
         voters.sort_by_key(|voter| {
-            let fitness = self.fitness.as_ref().and_then(|fitness| fitness.get(voter)).copied();
+            let hello = self.greeted.as_ref().and_then(|greeted| greeted.get(voter));
+            let fitness = hello.filter(|hello| hello.is_sound_in(shard)).map(Hello::fitness);
             (fitness.is_none(), fitness <= Some(Fitness::Moved), self.not_taken.get(voter), Reverse(fitness))
         });
     }
@@ -183,21 +184,41 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::disk::tests::fit;
+
+    fn having_greeted(hellos: impl IntoIterator<Item = Hello>) -> Steps {
+        let greeted = hellos.into_iter().map(|hello| (hello.node.node_id, hello)).collect();
+        Steps { greeted: Some(greeted), ..Steps::begin(CancellationToken::new()) }
+    }
 
     #[test]
     fn a_voter_that_has_not_taken_a_shard_over_is_asked_before_one_that_has_moved() {
-        let [silent, not_serving, moved, lost, burdened, fit] = [1, 2, 3, 4, 5, 6].map(NodeId);
-        let fitness = BTreeMap::from([
-            (not_serving, Fitness::NotServing),
-            (moved, Fitness::Moved),
-            (lost, Fitness::Fit),
-            (burdened, Fitness::Burdened),
-            (fit, Fitness::Fit),
+        let [silent, not_serving, moved, lost, burdened, well] = [1, 2, 3, 4, 5, 6].map(NodeId);
+        let mut steps = having_greeted([
+            Hello { serves: false, ..fit(not_serving) },
+            Hello { has_moved: true, ..fit(moved) },
+            fit(lost),
+            Hello { applies_behind: true, ..fit(burdened) },
+            fit(well),
         ]);
-        let mut steps = Steps { fitness: Some(fitness), ..Steps::begin(CancellationToken::new()) };
         steps.note_not_taken(lost);
-        let mut voters = [silent, not_serving, moved, lost, burdened, fit];
-        steps.rank(&mut voters);
-        assert_eq!(voters, [fit, burdened, lost, moved, not_serving, silent]);
+        let mut voters = [silent, not_serving, moved, lost, burdened, well];
+        steps.rank(ShardId(0), &mut voters);
+        assert_eq!(voters, [well, burdened, lost, moved, not_serving, silent]);
+    }
+
+    #[test]
+    fn a_voter_is_asked_last_for_a_shard_in_which_it_is_unsound_and_for_no_other() {
+        let [unsound, not_serving] = [1, 2].map(NodeId);
+        let steps = having_greeted([
+            Hello { unsound_shards: vec![ShardId(1)], ..fit(unsound) },
+            Hello { serves: false, ..fit(not_serving) },
+        ]);
+        let first = |shard| {
+            let mut voters = [unsound, not_serving];
+            steps.rank(ShardId(shard), &mut voters);
+            voters[0]
+        };
+        assert_eq!([first(0), first(1)], [unsound, not_serving]);
     }
 }
