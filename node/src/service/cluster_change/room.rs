@@ -3,11 +3,11 @@
 //! Consensus knows nothing of that, so it is asked here, before the first vote changes. A shard that has no such majority now is not
 //! protected: the change may be a step of the way out.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::v1::Failure;
-use cairn_machine::NodeId;
-use cairn_raft::{NodeInfo, is_majority};
+use cairn_machine::{NodeId, ShardId};
+use cairn_raft::{Hello, NodeInfo, is_majority};
 
 use super::steps::greet_voters;
 use super::unsafe_change;
@@ -26,19 +26,13 @@ pub(super) async fn check_room(
     if core.disk.borrow().is_nearly_full_anywhere() || greeted.values().any(|hello| hello.disk_nearly_full) {
         greeted.extend(greet_voters(core).await);
     }
-    let before = core.disk.borrow().others_nearly_full.clone();
+    let disks = Disks { greeted, nearly_full_before: core.disk.borrow().others_nearly_full.clone() };
     for shard in shards {
-        let taking_part = |voter: &NodeId| greeted.get(voter).filter(|hello| hello.is_sound_in(shard.id));
-        let is_full = |voter: &NodeId| taking_part(voter).map(|hello| is_believed_full(hello, &before));
-        let has_roomy_majority = |voters: &BTreeSet<NodeId>| {
-            is_majority(voters.iter().filter(|voter| is_full(voter) == Some(false)).count(), voters.len())
-        };
         let now: BTreeSet<_> = shard.group.status().members.voters.iter().map(|node| node.node_id).collect();
         // Who has the place of one without a vote gets none.
         let comes = comes.map(|node| node.node_id).filter(|_| leaves.is_none_or(|old| now.contains(&old)));
         let then: BTreeSet<_> = now.iter().copied().filter(|voter| Some(*voter) != leaves).chain(comes).collect();
-        let full = then.iter().find(|voter| is_full(voter) == Some(true));
-        if let Some(full) = full.filter(|_| has_roomy_majority(&now) && !has_roomy_majority(&then)) {
+        if let Some(full) = disks.in_the_way(shard.id, &now, &then) {
             return Err(unsafe_change(format!(
                 "the disk of node {full} is nearly full, and shard {} would take no more writes: give that node room first",
                 shard.id
@@ -46,4 +40,42 @@ pub(super) async fn check_room(
         }
     }
     Ok(())
+}
+
+/// What is known of the voters' disks.
+struct Disks {
+    greeted: BTreeMap<NodeId, Hello>,
+    /// At the last look of the disk watch.
+    nearly_full_before: BTreeSet<NodeId>,
+}
+
+impl Disks {
+    /// A voter with a nearly full disk, if a shard takes writes with the voters of now and would take none with those of then.
+    fn in_the_way(&self, shard: ShardId, now: &BTreeSet<NodeId>, then: &BTreeSet<NodeId>) -> Option<NodeId> {
+        let sound = |voter: &NodeId| self.greeted.get(voter).filter(|hello| hello.is_sound_in(shard));
+        let is_full = |voter: &NodeId| sound(voter).map(|hello| is_believed_full(hello, &self.nearly_full_before));
+        let has_roomy_majority = |voters: &BTreeSet<NodeId>| {
+            is_majority(voters.iter().filter(|voter| is_full(voter) == Some(false)).count(), voters.len())
+        };
+        let full = then.iter().copied().find(|voter| is_full(voter) == Some(true));
+        full.filter(|_| has_roomy_majority(now) && !has_roomy_majority(then))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::tests::fit;
+
+    #[test]
+    fn an_unsound_voter_has_no_room_to_offer_in_its_shard_and_has_in_others() {
+        let voters = [1, 2, 3, 4, 5].map(NodeId);
+        let [full, unsound, .., leaves] = voters;
+        let mut greeted = BTreeMap::from(voters.map(|voter| (voter, fit(voter))));
+        greeted.insert(full, Hello { disk_nearly_full: true, ..fit(full) });
+        greeted.insert(unsound, Hello { unsound_shards: vec![ShardId(1)], ..fit(unsound) });
+        let disks = Disks { greeted, nearly_full_before: BTreeSet::new() };
+        let (now, then) = (BTreeSet::from(voters), voters.into_iter().filter(|voter| *voter != leaves).collect());
+        assert_eq!([0, 1].map(|shard| disks.in_the_way(ShardId(shard), &now, &then)), [None, Some(full)]);
+    }
 }
