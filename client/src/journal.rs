@@ -91,6 +91,9 @@ impl Journal {
     }
 
     /// The same journal, read from this node alone: `host:port`. A recovery goes to the leader all the same.
+    ///
+    /// A strong read waits until that replica has caught up, and holds one of the node's places for reads meanwhile. Hundreds a second at a replica
+    /// that is far behind in one shard take all of them, and hold up what this client asks of that node's other shards.
     #[must_use]
     pub fn read_at(mut self, address: impl Into<String>) -> Self {
         self.read_at = Some(address.into());

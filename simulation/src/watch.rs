@@ -301,6 +301,7 @@ impl Known {
     }
 
     /// The same of what is at an index, or whether it came with a checkpoint: that is in the tables before the log lets go of what it covers.
+    /// One that came to a disk before it was changed counts too, as that disk's log does: leaders go on counting what the node has told them.
     fn keeps(&self, node: u64, shard: ShardId, index: u64, has: impl Fn(&DurableShard) -> bool) -> bool {
         self.holds(node, shard, has) || self.checkpoints.installed_to(node, shard) >= Some(index)
     }

@@ -31,7 +31,7 @@ pub(super) struct Checkpoints {
     /// By the shard, as its tables are named, and the last entry applied.
     taken: BTreeMap<(String, EntryId), Rows>,
     installed: Vec<Installed>,
-    /// How far the newest one goes, by node and shard.
+    /// How far the furthest one goes, by node and shard, whichever disk the node had.
     installed_to: BTreeMap<(u64, String), u64>,
 }
 
