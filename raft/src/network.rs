@@ -389,9 +389,10 @@ impl NetSnapshot<Types> for PeerNetwork {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let link = self.link().map_err(|status| StreamingError::from(unreachable(&status)))?;
-        // A checkpoint begins with a flush of the tables: not for one that is not there, whoever has its address now.
-        if self.shared.peers.greet(vec![self.node.clone()]).await.is_empty() {
-            return Err(StreamingError::Unreachable(Unreachable::from_string("the peer does not answer at its address")));
+        // A checkpoint begins with a flush of the tables: not for one that is not there, whoever has its address now, or that would refuse it.
+        if !self.shared.peers.greet(vec![self.node.clone()]).await.values().any(|hello| hello.is_sound_in(self.shared.shard)) {
+            let why = "the peer does not answer at its address, or takes no part in the shard";
+            return Err(StreamingError::Unreachable(Unreachable::from_string(why)));
         }
         let message = |stream| self.request(stream);
         let last = snapshot.meta.last_log_id;

@@ -95,6 +95,21 @@ async fn one_that_has_applied_more_than_its_leaders_log_holds_is_told_so_and_nei
     assert!(world.nodes.iter().filter(|node| node.is_running()).all(|node| !node.group().is_leader()));
 }
 
+/// Each try that it refused would count as one that broke off, and those wait for minutes in the end: also when it has been restarted.
+#[tokio::test]
+async fn no_checkpoint_is_begun_for_an_unsound_follower() {
+    let world = World::born_calm(3).await;
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    let leader = world.leader().await;
+    let (tables, unsound) = (world.nodes[leader].group().tables(), &world.nodes[(leader + 1) % 3]);
+    unsound.group().divergence().hear_beyond(1);
+    let flushed = tables.flushed();
+    assert_ne!(flushed, tables.applied(), "a checkpoint would flush");
+    super::no_room::send(&world, unsound, std::future::pending()).await.expect_err("it takes none");
+    assert_eq!(tables.flushed(), flushed);
+}
+
 #[tokio::test]
 async fn an_id_out_of_order_with_what_is_applied_is_a_difference_unless_a_deposed_leader_sends_it() {
     let world = World::born_calm(1).await;
