@@ -158,6 +158,7 @@ impl Shard {
 
     async fn wait_for_number(&self, persistence_id: &PersistenceId, number: u64, deadline: Instant) -> Result<(), Failure> {
         self.check_is_replica()?;
+        self.group.check_readable().map_err(failure::of_read)?;
         if self.head(persistence_id).await?.highest.0 >= number {
             return Ok(());
         }
@@ -277,9 +278,11 @@ impl Core {
         if shards.iter().any(|shard| self.has_lost_leader(shard)) { failure::not_leader(None) } else { failure }
     }
 
-    /// Whether this node has found at its last look that no leader of a shard answers it.
+    /// Whether this node has found at its last look that no leader of a shard answers it, or that it follows none any more.
     pub(crate) fn has_lost_leader(&self, shard: &Shard) -> bool {
-        self.readiness.borrow().contains(&NotReady::NoLeader(shard.id))
+        let is_without_leader =
+            |reason: &NotReady| matches!(reason, NotReady::NoLeader(id) | NotReady::ReplicasDiffer(id) if *id == shard.id);
+        self.readiness.borrow().iter().any(is_without_leader)
     }
 
     /// What clients wait for, or read, at this moment.

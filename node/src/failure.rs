@@ -48,6 +48,7 @@ pub(crate) fn of_read(error: ReadError) -> Failure {
         ReadError::NoLeader { leader } => not_leader(leader),
         ReadError::Deadline => Failure::new(Reason::Behind, "the replica did not catch up within the deadline"),
         ReadError::Stopped => stopping(),
+        ReadError::Unsound { reason } => Failure::new(Reason::Unavailable, reason),
         ReadError::Overloaded => Failure::overloaded("reads", RETRY_SOON),
     }
 }

@@ -276,11 +276,16 @@ impl Monitor {
             return vec![NotReady::WaitingForCluster];
         }
         let lag_max = self.core.settings.raft.lag_entries_max;
-        let reason = |(status, heard): (&GroupStatus, &Heard)| match heard.is_removed() {
-            true => Some(NotReady::Leaving(status.shard)),
-            false => heard.probed().not_ready(status, lag_max),
+        let reason = |((status, heard), shard): ((&GroupStatus, &Heard), &Shard)| {
+            if heard.is_removed() {
+                Some(NotReady::Leaving(shard.id))
+            } else if shard.group.replicas_that_differ().contains(&self.core.identity.node_id) {
+                Some(NotReady::ReplicasDiffer(shard.id))
+            } else {
+                heard.probed().not_ready(status, lag_max)
+            }
         };
-        shards().filter_map(reason).collect()
+        shards().zip(&self.core.shards).filter_map(reason).collect()
     }
 
     #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]

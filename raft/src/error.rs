@@ -39,6 +39,12 @@ pub enum ReadError {
     /// This node is going down.
     #[error("the shard is closed on this node")]
     Stopped,
+    /// This replica has lost what it acknowledged, or is ahead of a leader, for as long as its node runs: ask another.
+    #[error("{reason}")]
+    Unsound {
+        /// How that was found.
+        reason: String,
+    },
     /// Too many reads wait.
     #[error("too many reads are waiting")]
     Overloaded,

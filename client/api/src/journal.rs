@@ -17,7 +17,7 @@ pub enum Freshness {
     #[default]
     Strong,
     /// At least this far: the highest sequence number that the caller has seen already. A replica behind it
-    /// waits, within the deadline.
+    /// waits, within the deadline; one that is known to hold another history than the cluster refuses.
     AtLeast(u64),
     /// Whatever the node that is asked has.
     Local,

@@ -19,6 +19,8 @@ pub enum NotReady {
     Leaving(ShardId),
     /// A shard has no leader that this node knows.
     NoLeader(ShardId),
+    /// Its replica of a shard has applied what the leader lacks, and takes no part: an operator decides which history counts.
+    ReplicasDiffer(ShardId),
     /// This node reaches a shard's leader, and the leader does not reach it.
     Unreached(ShardId),
     /// A shard on this node is far behind its leader.
@@ -50,6 +52,7 @@ impl fmt::Display for NotReady {
             Self::Removed => f.write_str("removed"),
             Self::Leaving(shard) => write!(f, "leaving (shard {shard})"),
             Self::NoLeader(shard) => write!(f, "no_leader (shard {shard})"),
+            Self::ReplicasDiffer(shard) => write!(f, "replicas_differ (shard {shard})"),
             Self::Unreached(shard) => write!(f, "unreached (by the leader of shard {shard})"),
             Self::Lagging(shard, entries) => write!(f, "lagging (shard {shard}, {entries} entries)"),
             Self::DiskHangs => f.write_str("disk_hangs"),

@@ -109,8 +109,9 @@ impl Changes {
                 None => &core.shards,
             };
             let leading_already = |shard: &Shard| shard.group.leader().filter(|leader| to == Some(leader.node_id));
-            // A node that was removed, or is cut off, still knows the leaders of its time.
-            see_members(&core, shards.iter().filter(|shard| leading_already(shard).is_some())).await?;
+            // A node that was removed, is cut off or unsound still knows the leaders of its time.
+            let is_doubtful = |shard: &&Shard| leading_already(shard).is_some() || shard.group.check_readable().is_err();
+            see_members(&core, shards.iter().filter(is_doubtful)).await?;
             let mut stayed = Vec::new();
             for shard in shards {
                 if let Some(leader) = leading_already(shard) {

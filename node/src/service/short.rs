@@ -74,7 +74,11 @@ impl ShortRead {
     async fn head_if_short(&self, shard: &Shard) -> Option<Head> {
         let head = shard.head(self.persistence_id()).await.ok()?;
         let (after, to, max) = match self {
-            Self::Replay(Replay { freshness: Freshness::AtLeast(number), .. }) if *number > head.highest.0 => return None,
+            Self::Replay(Replay { freshness: Freshness::AtLeast(number), .. })
+                if *number > head.highest.0 || shard.group.check_readable().is_err() =>
+            {
+                return None;
+            }
             Self::Replay(replay) => {
                 let hidden_to = Watermarks::from(&head).hidden_to(replay.include_deleted);
                 (hidden_to.max(SequenceNumber(replay.from.0 - 1)), replay.to, replay.max)

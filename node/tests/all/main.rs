@@ -23,4 +23,5 @@ mod slow_links;
 mod streams;
 mod stress;
 mod unfinished_changes;
+mod unsound;
 mod waiting_reads;

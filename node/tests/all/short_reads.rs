@@ -8,12 +8,12 @@ use prost::Message;
 use crate::common::{Cluster, Disk, at_least, client_of, event, eventually, local, replay_request, strong, write_request};
 use crate::pipeline::{Answer, Kind, Pipeline, request};
 
-fn recovery(journal: &str, writer: &str) -> v1::RecoverRequest {
+pub fn recovery(journal: &str, writer: &str) -> v1::RecoverRequest {
     let (persistence_id, writer_id) = (journal.to_owned(), writer.to_owned());
     v1::RecoverRequest { persistence_id, writer_id, to: i64::MAX, max: i64::MAX, ..Default::default() }
 }
 
-async fn ask(pipeline: &mut Pipeline, kind: Kind) -> Result<ShortAnswer, Reason> {
+pub async fn ask(pipeline: &mut Pipeline, kind: Kind) -> Result<ShortAnswer, Reason> {
     pipeline.send(vec![request(1, kind)]).await;
     match pipeline.answer(1).await {
         Answer::Short(answer) => Ok(answer),

@@ -30,6 +30,14 @@ pub(super) struct Waiter {
 }
 
 impl Group {
+    /// Refuses where what is applied here may not be what the cluster has acknowledged, however far it goes. Barriers do so by themselves.
+    ///
+    /// # Errors
+    /// [`ReadError::Unsound`].
+    pub fn check_readable(&self) -> Result<(), ReadError> {
+        check_readable(&self.inner)
+    }
+
     /// Waits until what is applied here includes everything that was acknowledged before this call, and gives the log index that is
     /// applied at least. While there is no leader it goes on asking until the deadline.
     ///
@@ -152,10 +160,14 @@ pub(super) async fn serve(group: Weak<Inner>, behind: Behind, mut reads: mpsc::R
     }
 }
 
+fn check_readable(inner: &Inner) -> Result<(), ReadError> {
+    inner.replicating.check_sound().map_err(|status| ReadError::Unsound { reason: status.message().to_owned() })
+}
+
 /// Asks the quorum once, or the leader.
 async fn round(inner: &Inner, behind: Behind) -> Result<u64, ReadError> {
     // It may have applied that index, of another history.
-    inner.replicating.check_sound().map_err(|_| ReadError::NoLeader { leader: None })?;
+    check_readable(inner)?;
     if !inner.raft.is_leader() {
         let leader = inner.leadership.borrow().leader.clone();
         return ask_leader(inner, leader, behind).await;

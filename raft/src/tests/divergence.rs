@@ -89,7 +89,8 @@ async fn one_that_has_applied_more_than_its_leaders_log_holds_is_told_so_and_nei
     for group in [world.nodes[leader].group(), &ahead] {
         until("it is found", || (group.replicas_that_differ() == [id]).then_some(())).await;
     }
-    ahead.lag(Duration::from_millis(500)).await.expect_err("what it has is not what its leader has");
+    let refused = ahead.lag(Duration::from_secs(60)).await;
+    assert!(matches!(refused, Err(crate::ReadError::Unsound { .. })), "what it has is not what its leader has: {refused:?}");
     world.nodes[leader].kill();
     tokio::time::sleep(3 * world.nodes[leader].settings.timing.election_max).await;
     assert!(world.nodes.iter().filter(|node| node.is_running()).all(|node| !node.group().is_leader()));
