@@ -13,6 +13,7 @@
 
 use std::ops::RangeBounds;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ pub struct Recovery {
     pub criteria: Option<Criteria>,
     /// The last event to replay, inclusive. Akka: `toSequenceNr`
     pub to: SequenceNumber,
-    /// How many stored events to replay at most. Akka: `replayMax`
+    /// How many stored events to replay at most, with those that a replay filter leaves out. Akka: `replayMax`
     pub max: u64,
 }
 
@@ -248,17 +249,18 @@ pub(crate) async fn recover<B: Behavior>(
     if !mailbox.set_claimed(claim.epoch) {
         return Err(RecoveryFailure::Replaced);
     }
-    events = settings.filtering.filtered(&persistence_id, events);
     let mut replay = Replay {
         kind,
         persistence_id: &persistence_id,
         highest,
         last: SequenceNumber(0),
         count: 0,
+        count_unfiltered: None,
         gaps: 0,
         lacks_first: false,
         unusable: Unusables::default(),
     };
+    events = replay.filtered(events);
     let mut state = None;
     if let (Some(criteria), Some(codec)) = (criteria, &settings.snapshots) {
         let (journal, snapshots) = (&persistence_id, &persistence_id);
@@ -280,7 +282,7 @@ pub(crate) async fn recover<B: Behavior>(
         }
         if !unusable.is_empty() && !is_replayed_from_first {
             let more = system.store().replay(&persistence_id, replay.last.0 + 1..=recovery.to.0, max);
-            events = settings.filtering.filtered(&persistence_id, more);
+            events = replay.filtered(more);
         }
         replay.unusable = unusable;
     }
@@ -295,7 +297,10 @@ pub(crate) async fn recover<B: Behavior>(
     context.last_sequence_number = replay.last.max(highest);
     // A snapshot that was not asked for may be all that is left of events that were deleted.
     let may_lack_snapshot = replay.lacks_first && !recovery.asks_for_newest_snapshot();
-    let is_partial = may_lack_snapshot || replay.last < highest && recovery.is_short_of(highest);
+    // Where writers have overlapped there are more events than numbers: those that count may be behind the highest number's first one.
+    let may_lack_newer =
+        recovery.replays() && replay.count_unfiltered.is_some_and(|count| count.load(Ordering::Relaxed) >= recovery.max);
+    let is_partial = may_lack_snapshot || may_lack_newer || replay.last < highest && recovery.is_short_of(highest);
     Ok(Restored { state, claim, highest, replayed: replay.count, is_partial })
 }
 
@@ -349,6 +354,8 @@ struct Replay<'a, B: Behavior> {
     last: SequenceNumber,
     /// Stored events so far.
     count: u64,
+    /// Those that the store has given to a filter, if there is one.
+    count_unfiltered: Option<Arc<AtomicU64>>,
     /// Places so far where numbers have no events.
     gaps: u32,
     /// Whether one of them is before all events, as deletions leave one.
@@ -358,6 +365,16 @@ struct Replay<'a, B: Behavior> {
 }
 
 impl<B: Behavior> Replay<'_, B> {
+    /// What is to be replayed of these events, in the place of any before.
+    fn filtered(&mut self, events: Events) -> Events {
+        let filtering = &self.kind.shared().filtering;
+        if !filtering.is_set() {
+            return events;
+        }
+        let count = Arc::clone(self.count_unfiltered.insert(Arc::default()));
+        filtering.filtered(self.persistence_id, events.inspect(move |_| _ = count.fetch_add(1, Ordering::Relaxed)).boxed())
+    }
+
     async fn run(
         &mut self,
         events: &mut Events,

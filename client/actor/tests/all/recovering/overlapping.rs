@@ -42,3 +42,20 @@ async fn overlapping_writers_fail_a_recovery_without_a_filter() {
         assert_eq!(world.failure(&kind).await, "event 2 after 2, where the highest is 4");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_state_is_not_saved_where_the_maximum_may_have_kept_a_newer_writers_events_from_the_filter() {
+    let stored = World::with(&["a", "overwritten", "too", "b", "c"]).await;
+    let mut events: Vec<_> = stored.store.replay(&id(), 1..=5, 5).map(Result::unwrap).collect().await;
+    for (event, number) in events[3..].iter_mut().zip([2, 3]) {
+        (event.event.sequence_number, event.writer) = (SequenceNumber(number), WriterId::new("newer").unwrap());
+    }
+    for (max, snapshots) in [(3, vec![]), (4, vec![]), (6, vec![3])] {
+        let world = World::with(&["a", "b", "c"]).await;
+        world.store.pretend_events(events.iter().take(max).cloned().collect());
+        let kind = world.kind().replay_filter(ReplayFilterSettings::default()).retention(Retention::snapshot_every(2, 1));
+        state(&world.spawn(&kind.recovery(Recovery { max: max as u64, ..Recovery::default() }))).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(world.snapshots().await, snapshots, "at most {max}");
+    }
+}
