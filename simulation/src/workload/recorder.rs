@@ -151,7 +151,7 @@ pub(crate) struct Drained {
 /// Reads a replay to its end, with a pause of the reader's choice after each event.
 ///
 /// # Errors
-/// What is wrong with an event.
+/// What is wrong with an event, or that a part was given for the whole.
 pub(crate) async fn drain(
     persistence_id: &PersistenceId,
     replay: &mut Replay,
@@ -164,6 +164,7 @@ pub(crate) async fn drain(
         drained.waited = drained.waited.max(asked.elapsed());
         match next {
             Ok(Some(event)) => drained.events.push(read_event(persistence_id, &event)?),
+            Ok(None) if replay.end().is_none() => return Err("a replay is over without its end, and without an error".to_owned()),
             Ok(None) => return Ok(drained),
             Err(error) => return Ok(Drained { failed: Some(error), ..drained }),
         }
