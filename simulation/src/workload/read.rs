@@ -103,7 +103,8 @@ pub(super) async fn follow(session: &mut Session) {
         let from = if session.dice.chance(0.5) { 1 } else { session.dice.number(1, 60) };
         let id = session.recorder.begin(persistence_id.as_str(), Call::Follow { from });
         let mut stream = journal(session, &persistence_id, Fresh::Strong, node).follow(from);
-        let next = async || Ok(stream.next().await?.map(|stored| ShardEvent { persistence_id: persistence_id.clone(), stored }));
+        let named = |stored| ShardEvent { persistence_id: persistence_id.clone(), stored };
+        let next = async || Ok(ends_only_if(false, stream.next().await)?.map(named));
         let seen = look_on(session, next, shown(bug)).await;
         let to = stream.followed_to().0;
         end_follow(session, id, seen.map(|(events, is_complete)| Answer::Followed { events, to, is_complete }));
@@ -119,7 +120,7 @@ pub(super) async fn follow(session: &mut Session) {
         let mut stream = if is_current { request.current() } else { request }.start();
         let seen = look_on(
             session,
-            async || none_if_beyond(stream.next().await, after, stream.followed_to()),
+            async || none_if_beyond(ends_only_if(is_current, stream.next().await), after, stream.followed_to()),
             |beginning| Ok(Some(recorder::begun(beginning))),
         )
         .await;
@@ -137,10 +138,18 @@ pub(super) async fn follow(session: &mut Session) {
         request = request.slices(first, last);
     }
     let mut stream = if is_current { request.current() } else { request }.start();
-    let next = async || none_if_beyond(stream.next().await, after, stream.followed_to());
+    let next = async || none_if_beyond(ends_only_if(is_current, stream.next().await), after, stream.followed_to());
     let seen = look_on(session, next, shown(bug)).await;
     let to = stream.followed_to().0;
     end_follow(session, id, seen.map(|(events, is_complete)| Answer::Followed { events, to, is_complete }));
+}
+
+/// A live follow has no end: one that is over without an error leaves its reader with a state that grows old in silence.
+fn ends_only_if<T>(is_current: bool, next: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
+    match next {
+        Ok(None) if !is_current => Err(Error::Protocol { message: "a live follow is over, without an error".to_owned() }),
+        next => next,
+    }
 }
 
 /// A position is drawn blindly, and may lie beyond the shard's end. That a follow is refused there, before it has moved, is judged as if it
