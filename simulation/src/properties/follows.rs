@@ -109,6 +109,9 @@ fn check_end(evidence: &Evidence<'_>, shard: u16, moment: Duration, to: u64) -> 
 
 /// Of any follower.
 fn check_nothing_deleted(evidence: &Evidence<'_>, followed: &Followed<'_>) -> Result<(), String> {
+    if let Some((persistence_id, event)) = followed.events.iter().find(|(_, event)| event.deleted) {
+        return Err(format!("shows event {} of {persistence_id:?} as deleted", event.number));
+    }
     let deleted_to = |persistence_id: &str| reached_before(&evidence.journals[persistence_id].watermark_seen, followed.began);
     let mut shown = BTreeSet::new();
     let mut first_ones = followed.events.iter().filter(|(persistence_id, _)| shown.insert(persistence_id));
@@ -245,6 +248,17 @@ mod tests {
     fn begun(persistence_id: &str, positions: &[u64], to: u64) -> Answer {
         let journals = positions.iter().map(|position| (persistence_id.to_owned(), *position)).collect();
         Answer::Begun { journals, to, is_complete: false }
+    }
+
+    #[test]
+    fn a_follower_is_shown_no_event_as_deleted() {
+        let may_be_shown = |deleted| {
+            let mut events = read([STAMP; 3], &[1, 2, 3]);
+            events[1].1.deleted = deleted;
+            let call = Call::FollowShard { shard: 0, after: 0, filter: Filter::default() };
+            may_be_told(writes([STAMP; 3]), call, Answer::Followed { events, to: 3, is_complete: false })
+        };
+        assert!(may_be_shown(false) && !may_be_shown(true));
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! stored in between.
 
 use crate::evidence::{Evidence, Journal, Replayed};
+use crate::history::ReadEvent;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
@@ -24,6 +25,14 @@ fn one_state(journal: &Journal<'_>, stored: &std::collections::BTreeSet<u64>, re
     let outside = |number: u64| number > highest || !replay.include_deleted && number <= deleted_to;
     if let Some(event) = replay.events.iter().find(|event| outside(event.number)) {
         return Err(format!("shows event {}, but ends at {highest}, deleted to {deleted_to}", event.number));
+    }
+    let is_marked_wrongly =
+        |event: &&ReadEvent| replay.end.watermarks().is_some() && event.deleted != (event.number <= deleted_to);
+    if let Some(event) = replay.events.iter().find(is_marked_wrongly) {
+        return Err(format!(
+            "says of event {} that deleted is {}, but ends deleted to {deleted_to}",
+            event.number, event.deleted
+        ));
     }
     let from = if replay.include_deleted { replay.from.max(1) } else { replay.from.max(deleted_to + 1) };
     let to = covers_to.min(highest);

@@ -117,6 +117,22 @@ fn a_write_behind_a_gap_that_is_told_of_another_number_than_the_highest_before_i
 }
 
 #[test]
+fn an_event_that_is_marked_otherwise_than_the_watermark_says_breaks_j7() {
+    let shows = |marks: [bool; 2]| {
+        let mut replay = replay((2, 3), 1, &[(1, 1), (2, 2)], Some((2, 1)));
+        let (Call::Replay { include_deleted, .. }, Outcome::Ok(Answer::Replayed { events, .. })) =
+            (&mut replay.call, &mut replay.outcome)
+        else {
+            unreachable!("as it was made")
+        };
+        *include_deleted = true;
+        [events[0].deleted, events[1].deleted] = marks;
+        holds(j07_one_state::check, &[replay])
+    };
+    assert_eq!([[true, false], [true, true], [false, false]].map(shows), [true, false, false]);
+}
+
+#[test]
 fn a_stored_event_that_a_replay_leaves_out_breaks_j7_also_if_it_breaks_off() {
     let shows = |from, events, end| {
         let writes = [write((0, 9), &[(1, 1)], stored(0)), write((0, 9), &[(2, 2)], stored(1))];
