@@ -21,11 +21,14 @@ use crate::entropy;
 /// Lines that are kept for people.
 const LINES_KEPT_MAX: usize = 400;
 
+/// The mark of a node that starts with tables which lack what has left its log.
+pub(crate) const TABLES_LOST: &str = "tables lost";
+
 /// Marks: their name, and what the line of the product contains.
 const MARKS: &[(&str, &str)] = &[
     ("cluster born", "the cluster is born"),
     ("checkpoint installed", "installed a checkpoint"),
-    ("tables lost", "tables are lost"),
+    (TABLES_LOST, "tables are lost"),
     ("tables fetched", "fetched the tables from a peer"),
     ("torn tail cut", "torn_tail: Some"),
     ("damage named", "has named the damage of its log"),

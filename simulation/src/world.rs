@@ -13,6 +13,7 @@ mod l2_quorum_serves;
 mod losses;
 mod members;
 mod operator;
+mod r12_tables_stay;
 mod r15_same_state;
 mod r18_damaged_stays_down;
 mod void;
@@ -151,6 +152,9 @@ fn run_here(plan: Plan, detail: Detail, mut guests: GuestList, pulse: Pulse) -> 
     });
     let watched = std::mem::replace(&mut report.chronicle, chronicle.take()).marks;
     report.chronicle.marks.extend(watched);
+    if let Some(what) = r12_tables_stay::lost_by_itself(&report.chronicle.marks, &report.faults) {
+        report.violation.get_or_insert(Violation { property: "R12", at: report.elapsed, what: what.to_owned() });
+    }
     report.cpu = entropy::thread_cpu();
     report
 }

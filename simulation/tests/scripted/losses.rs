@@ -72,7 +72,7 @@ fn a_node_with_an_older_copy_of_one_file_says_so_and_is_replaced() {
 fn a_node_that_comes_back_without_its_tables_gets_them_again_and_stays() {
     let report = said_after_loss_behind(120, 14, Loss::Tables);
     assert_eq!(report.faults.get("lost tables"), Some(&1));
-    assert_eq!(report.chronicle.marks.get("tables fetched"), Some(&1));
+    assert_eq!(["tables lost", "tables fetched"].map(|mark| report.chronicle.marks.get(mark)), [Some(&1); 2]);
     assert!(!has_said(&report, "Replace"), "nobody takes its place");
 }
 
