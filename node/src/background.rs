@@ -69,6 +69,7 @@ impl Background<'_> {
         }
         tasks.extend([
             form(Arc::clone(core), failed.clone()).boxed(),
+            make_way_if_moved(Arc::clone(core)).boxed(),
             known_peers::keep(Arc::clone(fs), dir.to_owned(), own, groups.all()).boxed(),
         ]);
         tasks.extend(Monitor::new(Arc::clone(core), self.readiness, failed.subscribe()).tasks());
@@ -118,6 +119,14 @@ async fn scrub(core: Arc<Core>, bytes_per_second: NonZeroU64, mut random: StdRng
         core.metrics.scrubs.inc();
         tracing::info!(bytes, "the files of the tables were compared with their checksums");
         next.await;
+    }
+}
+
+/// Whatever the settings say of spreading leaders: a shard whose leader no client finds is not served.
+async fn make_way_if_moved(core: Arc<Core>) {
+    let has_moved = |reasons: &Vec<NotReady>| reasons.iter().any(|reason| matches!(reason, NotReady::WrongAddress { .. }));
+    if core.readiness.clone().wait_for(has_moved).await.is_ok() {
+        match cairn_raft::make_way_where_moved(&core.groups, BalanceSettings::default().interval).await {}
     }
 }
 

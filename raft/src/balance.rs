@@ -2,8 +2,9 @@
 //!
 //! Each shard has a preferred leader: the voters in order of their node ids, counted round by the shard's number. A leader that is
 //! not the preferred one hands over when that one is healthy and has caught up.
+//! A node that [serves no clients](make_way), or that [they would not find](make_way_where_moved), hands over all that it leads instead.
 //!
-//! Invariants
+//! Invariants, of spreading
 //! - A node that serves hands over at most one shard at a time, with a pause after it.
 //! - Nothing is handed over to a node that is behind with its log or its tables, was silent, or does not serve its clients: what it leads may take no writes while it has
 //!   other shards to open, while its disk hangs, or while it stops.
@@ -22,6 +23,7 @@ use std::time::Duration;
 use cairn_machine::{NodeId, ShardId};
 use tokio::time::Instant;
 
+use crate::error::MembersError;
 use crate::group::Group;
 use crate::groups::Groups;
 use crate::identity::NodeInfo;
@@ -145,6 +147,40 @@ pub async fn make_way(groups: &Groups, interval: Duration) -> Infallible {
             }
         });
         futures::future::join_all(led).await;
+    }
+}
+
+/// Hands over whatever this node comes to lead where the members know it by another client address: they send clients there.
+///
+/// Only to a node that is fit, as one with a nearly full disk may have handed the shard here. And not soon again to one that has cost a shard its
+/// leader for nothing: the old address may still lead here.
+pub async fn make_way_where_moved(groups: &Groups, interval: Duration) -> Infallible {
+    let (me, mut failures) = (groups.card().node.node_id, FailedHandOvers::default());
+    let has_moved = |group: &Group| {
+        let members = group.status().members;
+        !members.changing && members.get(me).is_some_and(|known| groups.hello().held_against(known).has_moved)
+    };
+    loop {
+        tokio::time::sleep(interval).await;
+        let led: Vec<_> = groups.all().into_iter().filter(Group::is_leader).collect();
+        // A successor may hand the shard on to the preferred node: it has failed only where that is back here.
+        failures.look(|shard| led.iter().any(|group| group.shard() == shard).then_some(me), interval, Instant::now());
+        for group in led.into_iter().filter(has_moved) {
+            let tried = group.make_way_for_fit(|voter| !failures.is_left_alone(voter, Instant::now())).await;
+            let Some((successor, outcome)) = tried else { continue };
+            match outcome {
+                Ok(()) => {
+                    tracing::info!(shard = %group.shard(), %successor, "handed over: clients look for this node elsewhere");
+                    failures.handed_over(group.shard(), successor, Instant::now());
+                }
+                Err(error @ MembersError::Unknown { .. }) => {
+                    tracing::warn!(shard = %group.shard(), %successor, %error, "hand over from a node that clients look for elsewhere");
+                    failures.note(successor, interval, Instant::now());
+                }
+                // It goes on leading.
+                Err(_) => {}
+            }
+        }
     }
 }
 

@@ -38,7 +38,7 @@ use tonic::Status;
 use crate::acknowledged;
 use crate::divergence::Divergence;
 use crate::entry::{Record, ballot_of, is_superseded};
-use crate::error::{Fatal, ProposeError};
+use crate::error::{Fatal, MembersError, ProposeError};
 use crate::held_by_all::HeldByAll;
 use crate::identity::NodeInfo;
 use crate::intake::{Intake, Intakes};
@@ -277,7 +277,7 @@ impl Group {
         let end = tokio::time::Instant::now() + deadline;
         let answered = end.min(tokio::time::Instant::now() + self.silent_max());
         while self.is_leader() && tokio::time::Instant::now() < end {
-            let Some(Successor { node_id: target, .. }) = self.best_successor().await else {
+            let Some(Successor { node_id: target, .. }) = self.best_successor(|_| true).await else {
                 if tokio::time::Instant::now() >= answered || !self.has_other_voters() {
                     return false;
                 }
@@ -295,8 +295,19 @@ impl Group {
 
     /// Tries once to hand leadership to a voter that serves its clients; gives who has taken it.
     pub(crate) async fn make_way(&self) -> Option<NodeId> {
-        let Successor { node_id, .. } = self.best_successor().await.filter(|successor| successor.serves)?;
+        let Successor { node_id, .. } =
+            self.best_successor(|_| true).await.filter(|successor| successor.fitness != Fitness::NotServing)?;
         self.transfer_leader_here(node_id, self.take_over_max()).await.ok().map(|()| node_id)
+    }
+
+    /// The same for one of some voters that would serve callers at once; gives who was asked, and what came of it.
+    pub(crate) async fn make_way_for_fit(
+        &self,
+        is_eligible: impl Fn(NodeId) -> bool,
+    ) -> Option<(NodeId, Result<(), MembersError>)> {
+        let Successor { node_id, .. } =
+            self.best_successor(is_eligible).await.filter(|successor| successor.fitness == Fitness::Fit)?;
+        Some((node_id, self.transfer_leader_here(node_id, self.take_over_max()).await))
     }
 
     /// How long one successor is waited for.
@@ -475,12 +486,13 @@ impl Group {
         self.inner.leadership.borrow().members.has_voters_besides(self.node_id())
     }
 
-    /// The voter that has most of the log, among those heard of within a lease. Before that counts, in this order, whether it serves its
+    /// The voter that has most of the log, among the eligible ones that were heard of within a lease. Before that counts, in this order, whether it serves its
     /// clients, has enough of the log to be handed the shard, and how fit it is to lead. While the disk here hangs the first does not count:
     /// one that is far behind waits for this disk.
-    async fn best_successor(&self) -> Option<Successor> {
+    async fn best_successor(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<Successor> {
         let (status, lease) = (self.status(), self.inner.settings.timing.election_max);
-        let heard: Vec<_> = self.living_voters(&status).filter(|(node, _)| self.votes_on(node.node_id)).collect();
+        let heard: Vec<_> =
+            self.living_voters(&status).filter(|(node, _)| is_eligible(node.node_id) && self.votes_on(node.node_id)).collect();
         // Who falls silent just now must not hold up the hand-over, nor what the others say.
         let questions = heard.iter().map(|&(node, _)| tokio::time::timeout(lease, self.inner.peers.greet(vec![node.clone()])));
         let greeted: BTreeMap<_, _> = join_all(questions).await.into_iter().flatten().flatten().collect();
@@ -489,7 +501,7 @@ impl Group {
         let is_hung = self.is_disk_hung();
         let rank = |node: &NodeInfo| (is_hung || serves(node), self.check_caught_up(node.node_id).is_ok(), fitness(node));
         let (best, _) = heard.into_iter().max_by_key(|(node, follower)| (rank(node), follower.matched))?;
-        Some(Successor { node_id: best.node_id, serves: serves(best) })
+        Some(Successor { node_id: best.node_id, fitness: fitness(best) })
     }
 
     /// The other voters that have answered this leader within a lease.
@@ -514,8 +526,8 @@ fn unless_own(leader: Option<NodeInfo>, own: NodeId) -> Option<NodeInfo> {
 /// Who could lead next.
 struct Successor {
     node_id: NodeId,
-    /// Whether it has said that it serves its clients.
-    serves: bool,
+    /// By what it has said; one that has not answered does not serve.
+    fitness: Fitness,
 }
 
 /// Whether a shard with this log was ever part of a cluster.

@@ -50,7 +50,7 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
-pub use balance::{BalanceSettings, FailedHandOvers, balance_leaders, make_way, preferred_leader};
+pub use balance::{BalanceSettings, FailedHandOvers, balance_leaders, make_way, make_way_where_moved, preferred_leader};
 pub use birth::{Birth, BirthError, Founders, form};
 pub use error::{Fatal, MembersError, ProposeError, ReadError, StartError};
 pub use group::{Group, GroupParts};

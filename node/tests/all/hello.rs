@@ -230,6 +230,20 @@ async fn a_node_that_clients_would_not_find_is_not_given_its_shard_back() {
     assert_eq!(one.leads(), [], "nor does it take the shard where it is asked for a successor");
 }
 
+/// It stands in elections as any voter does, and is the shard's preferred leader.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_clients_would_not_find_hands_over_what_it_comes_to_lead() {
+    let network = DuplexNetwork::new();
+    let ([one, two, _three], parts) = three_nodes(&network, &Arc::new(Semaphore::new(Semaphore::MAX_PERMITS))).await;
+    let one = move_elsewhere(one, parts).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let done = client_of(&two).await.cluster().transfer_leader(Some(SHARD), Some(NodeId(1))).await.expect("it takes over");
+    assert_eq!(done, ["shard 0 is led by node 1"]);
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(one.leads(), []);
+    write(&network, 1).await;
+}
+
 /// A node, and its disk.
 async fn start_on_a_disk(id: u64, network: impl Network) -> (Node, Arc<MemoryFs>) {
     let disk = Arc::new(MemoryFs::new());
@@ -280,6 +294,20 @@ async fn a_full_disk_does_not_make_way_for_a_node_that_has_moved_and_could_take_
     drop(one);
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(three.leads().contains(&SHARD));
+}
+
+/// That one would hand it back where the moved node has room.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_moved_does_not_make_way_for_a_full_disk() {
+    let [one, two, three] = beside_a_moved_node_and_a_full_disk().await;
+    one.shutdown().await;
+    drop(one);
+    eventually("node 3 leads", async || three.leads().contains(&SHARD).then_some(())).await;
+    client_of(&three).await.cluster().transfer_leader(Some(SHARD), Some(NodeId(2))).await.expect("it takes over");
+    let term = || two.status()[0].term;
+    let taken_in = term();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_eq!((two.leads().contains(&SHARD), term()), (true, taken_in));
 }
 
 /// A network on which some addresses are not reached, as behind a firewall.
