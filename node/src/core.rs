@@ -23,6 +23,9 @@ use crate::proposer::{Proposer, Submission, Taken};
 use crate::service::{Pipelined, Place, Places};
 use crate::settings::Settings;
 
+/// A replica that is behind, and applies nothing for so long, sends elsewhere who may ask any node.
+const STANDING_STILL_MAX: Duration = Duration::from_secs(2);
+
 /// One shard on this node.
 #[derive(Clone)]
 pub(crate) struct Shard {
@@ -129,26 +132,6 @@ impl Shard {
     /// Waits until this replica has applied everything that was acknowledged before the call.
     pub(crate) async fn barrier(&self, deadline: Instant) -> Result<(), Failure> {
         self.group.read_barrier(time_until(deadline)).await.map(|_| ()).map_err(failure::of_read)
-    }
-
-    /// The same for what clients ask of any node that they know. One that was removed, or waits to be taken in, hears of no commit: it says
-    /// so soon, and another is asked.
-    pub(crate) async fn barrier_of_member(&self, deadline: Instant) -> Result<(), Failure> {
-        self.check_is_replica()?;
-        let own = self.group.node_id();
-        let found_removed = async {
-            loop {
-                tokio::time::sleep(self.group.silent_max()).await;
-                if self.is_removed().await {
-                    break;
-                }
-            }
-        };
-        tokio::select! {
-            biased;
-            seen = self.barrier(deadline) => seen,
-            () = found_removed => Err(Failure::new(Reason::Unavailable, format!("node {own} was removed from shard {}", self.id))),
-        }
     }
 
     /// Whether this node was removed from the shard, by what it has applied or what the members say.
@@ -283,6 +266,41 @@ impl Core {
         let is_without_leader =
             |reason: &NotReady| matches!(reason, NotReady::NoLeader(id) | NotReady::ReplicasDiffer(id) if *id == shard.id);
         self.readiness.borrow().iter().any(is_without_leader)
+    }
+
+    /// A [barrier](Shard::barrier) for what clients ask of any node that they know. One that was removed, waits to be taken in, or stands still
+    /// behind its leader, comes to no commit: it says so soon, and another is asked.
+    pub(crate) async fn barrier_of_member(&self, shard: &Shard, deadline: Instant) -> Result<(), Failure> {
+        shard.check_is_replica()?;
+        let found_removed = async {
+            loop {
+                tokio::time::sleep(shard.group.silent_max()).await;
+                if shard.is_removed().await {
+                    break;
+                }
+            }
+        };
+        let why = tokio::select! {
+            biased;
+            seen = shard.barrier(deadline) => return seen,
+            () = found_removed => "was removed from",
+            () = self.found_standing_still(shard) => "stands still behind what is committed in",
+        };
+        Err(Failure::new(Reason::Unavailable, format!("node {} {why} shard {}", self.identity.node_id, shard.id)))
+    }
+
+    /// Ends when this node knows that it does not keep up with a shard, and has applied nothing of it for a while. One that is on its way is
+    /// waited for: asked anew it would have further to go.
+    async fn found_standing_still(&self, shard: &Shard) {
+        let is_behind =
+            |reason: &NotReady| matches!(reason, NotReady::Lagging(id, _) | NotReady::Unreached(id) if *id == shard.id);
+        loop {
+            let applied = shard.tables().applied();
+            tokio::time::sleep(STANDING_STILL_MAX).await;
+            if shard.tables().applied() == applied && self.readiness.borrow().iter().any(is_behind) {
+                return;
+            }
+        }
     }
 
     /// What clients wait for, or read, at this moment.

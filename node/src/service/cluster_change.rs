@@ -228,7 +228,7 @@ async fn see_members(core: &Core, shards: impl IntoIterator<Item = &Shard>) -> R
     let seen = shards.into_iter().map(|shard| {
         let deadline = core.settings.request_deadline();
         let wait = if core.has_lost_leader(shard) { deadline.min(LEADERLESS_WAIT_MAX) } else { deadline };
-        shard.barrier_of_member(Instant::now() + wait)
+        core.barrier_of_member(shard, Instant::now() + wait)
     });
     try_join_all(seen.collect::<Vec<_>>()).await.map(drop)
 }

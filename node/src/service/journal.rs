@@ -124,7 +124,7 @@ async fn list(core: &Core, list: List, deadline: tokio::time::Instant) -> Result
         // What a node has that was added to some shards alone may be all that is left.
         core.shards.iter().map(Shard::check_is_replica).reduce(Result::or).transpose()?;
     } else {
-        try_join_all(core.shards.iter().map(|shard| shard.barrier_of_member(deadline))).await?;
+        try_join_all(core.shards.iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
     }
     let after = (!list.after.is_empty()).then(|| PersistenceId::new(list.after)).transpose()?;
     let limit = list.limit as usize;

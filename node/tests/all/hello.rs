@@ -485,9 +485,9 @@ async fn who_writes_beside_a_full_disk_and_a_lost_node_is_told_so_and_not_left_t
     wait_until_read_only(&network).await;
 }
 
-/// Whoever upgrades would stop the next one, and with it the quorum.
+/// Whoever upgrades would stop the next one, and with it the quorum; and whoever replaces it would wait there for a whole deadline.
 #[tokio::test]
-async fn a_node_that_reaches_its_leader_and_is_not_reached_is_not_ready() {
+async fn a_node_that_reaches_its_leader_and_is_not_reached_is_not_ready_and_sends_callers_elsewhere() {
     let mut cluster = Cluster::of_calm_founders(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let (leader, moved) = (cluster.leader(0).await, cluster.follower(0).await);
@@ -499,4 +499,11 @@ async fn a_node_that_reaches_its_leader_and_is_not_reached_is_not_ready() {
     let is_said = || cluster.node(moved).not_ready().iter().any(|reason| reason.starts_with("unreached"));
     eventually("it says so", async || is_said().then_some(())).await;
     assert_eq!(cluster.leader(0).await, leader);
+    cluster.write("account-1", 2, b"x").await;
+    let listed = cluster.journal(moved).list(v1::ListRequest { limit: 1, ..Default::default() }).await.map(drop);
+    let removed = cluster.admin(moved).remove(v1::RemoveRequest { node_id: moved }).await.map(drop);
+    for refused in [listed, removed] {
+        assert!(refused.as_ref().is_err_and(|status| status.message().contains("stands still")), "{refused:?}");
+        assert_eq!(common::reason(refused), Reason::Unavailable);
+    }
 }
