@@ -388,13 +388,19 @@ async fn a_behaviour_whose_actors_task_is_aborted_stops_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_killed_before_it_has_its_journal_takes_that_from_nobody_whatever_it_was_sent() {
-    let world = World::new();
-    world.store.next(Call::Recover, Fault::Delay(Duration::from_secs(5)));
-    let actor = Persistent::spawn(setup(&world));
-    actor.ask(Tell(Command::Add(1))).await.expect("is handed on");
-    actor.kill();
-    let mut successor = world.supersede().await;
-    tokio::time::sleep(Duration::from_secs(10)).await;
-    successor.append("still its own").await.expect("is stored");
+async fn who_is_killed_or_aborted_before_it_has_its_journal_takes_that_from_nobody_whatever_it_was_sent() {
+    for is_aborted in [false, true] {
+        let world = World::new();
+        world.store.next(Call::Recover, Fault::Delay(counter::SLOW_CLAIM));
+        let prepared = Persistent::prepare();
+        let actor = prepared.actor_ref().clone();
+        let task = prepared.spawn(setup(&world));
+        actor.ask(Tell(Command::Add(1))).await.expect("is handed on");
+        if is_aborted {
+            task.abort()
+        } else {
+            actor.kill()
+        }
+        world.assert_no_late_claim().await;
+    }
 }

@@ -187,6 +187,17 @@ async fn a_behaviour_whose_actor_is_killed_stops_too() {
     all_gone.await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn who_is_killed_before_it_has_its_journal_takes_that_from_nobody() {
+    let (world, supervised) = (World::new(), Supervised::new().await);
+    world.store.next(Call::Recover, Fault::Delay(counter::SLOW_CLAIM));
+    let actor = supervised.spawn(setup(&world)).await.expect("starts");
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    assert_eq!(world.store.calls(Call::Recover), 1, "its claim is on its way");
+    actor.kill();
+    world.assert_no_late_claim().await;
+}
+
 #[tokio::test]
 async fn its_supervisor_hears_that_it_has_started_when_it_has_recovered() {
     const RECOVERY_TIME: Duration = Duration::from_millis(200);

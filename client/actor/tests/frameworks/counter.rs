@@ -104,7 +104,17 @@ impl World {
     pub async fn supersede(&self) -> JournalWriter {
         self.cluster.client().journal(NAME).expect("a name").claim().await.expect("is claimed")
     }
+
+    /// Somebody else claims the journal, and has it still when a [slow claim](SLOW_CLAIM) would have been made.
+    pub async fn assert_no_late_claim(&self) {
+        let mut successor = self.supersede().await;
+        tokio::time::sleep(2 * SLOW_CLAIM).await;
+        successor.append("still its own").await.expect("is stored");
+    }
 }
+
+/// Longer than an actor that is stopped waits for its claim.
+pub const SLOW_CLAIM: Duration = Duration::from_secs(5);
 
 /// A kind, and what waits until nothing runs any more that could make an incarnation of it.
 pub fn watched_kind() -> (ActorKind<Counter>, impl Future<Output = ()>) {
