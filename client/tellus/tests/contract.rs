@@ -40,7 +40,7 @@ fn client_of_cluster(cluster: &Cluster) -> Cairn {
 }
 
 #[tokio::test]
-async fn three_nodes_keep_the_contract_though_their_leader_is_killed_on_the_way() {
+async fn three_nodes_keep_the_contract_though_their_leaders_are_killed_in_between() {
     let mut cluster = Cluster::of_founders(3, 2).await;
     let store = CairnStore::new(client_of_cluster(&cluster));
     whole_contract(store.clone()).await;
@@ -83,6 +83,35 @@ async fn an_append_whose_answers_are_lost_is_stored_once_and_succeeds() {
     let read = store.read(&id(), SeqNo::ZERO, NonZeroUsize::new(9).expect("is not zero")).await.expect("is read");
     let read: Vec<_> = read.into_iter().map(|stored| (stored.seq_no, stored.event)).collect();
     assert_eq!(read, [(SeqNo::ZERO, event("on")), (SeqNo::new(1), event("off"))]);
+}
+
+fn snapshot(covered: u8) -> EncodedSnapshot {
+    EncodedSnapshot { manifest: "state".into(), schema_version: SchemaVersion::new(1), payload: vec![covered] }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_whose_streams_break_is_an_error_and_not_a_shorter_journal() {
+    let cluster = MemoryCairn::new();
+    let store = CairnStore::with_seed(cluster.client(), 1);
+    store.append(&id(), SeqNo::ZERO, vec![event("on")]).await.expect("is stored");
+    cluster.break_streams_after(Some(0));
+    store.read(&id(), SeqNo::ZERO, NonZeroUsize::MAX).await.expect_err("no event has come");
+    cluster.break_streams_after(None);
+    assert_eq!(store.read(&id(), SeqNo::ZERO, NonZeroUsize::MAX).await.expect("is read").len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_append_or_a_save_whose_outcome_stays_unknown_is_an_error_and_costs_no_snapshot() {
+    let cluster = MemoryCairn::new();
+    let store = CairnStore::with_seed(cluster.client(), 1);
+    store.append(&id(), SeqNo::ZERO, vec![event("on")]).await.expect("is stored");
+    store.save(&id(), SeqNo::new(1), snapshot(1)).await.expect("is saved");
+    cluster.inject(|command| if matches!(command, Command::DeleteSnapshots(_)) { Fault::None } else { Fault::LoseRequest });
+    let appended = store.append(&id(), SeqNo::new(1), vec![event("off")]).await;
+    assert!(matches!(appended, Err(AppendError::Store(StoreError::Cairn(Error::Unknown { .. })))), "{appended:?}");
+    store.save(&id(), SeqNo::new(2), snapshot(2)).await.expect_err("it has never arrived");
+    cluster.inject(|_| Fault::None);
+    assert_eq!(store.load(&id()).await.expect("is loaded").expect("the first is there").snapshot.payload, [1]);
 }
 
 #[tokio::test]
@@ -133,9 +162,7 @@ async fn only_the_newest_snapshot_is_kept() {
     let cairn = MemoryCairn::new().client();
     let store = CairnStore::with_seed(cairn.clone(), 1);
     for covered in [0, 3, 6] {
-        let snapshot =
-            EncodedSnapshot { manifest: "state".into(), schema_version: SchemaVersion::new(1), payload: vec![covered] };
-        store.save(&id(), SeqNo::new(covered.into()), snapshot).await.expect("is saved");
+        store.save(&id(), SeqNo::new(covered.into()), snapshot(covered)).await.expect("is saved");
         let left = cairn.journal("device/left").expect("a name").snapshots(Criteria::LATEST).await.expect("is listed");
         assert_eq!(left.iter().map(|info| info.sequence_number.0).collect::<Vec<_>>(), [u64::from(covered)]);
     }
