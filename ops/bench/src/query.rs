@@ -178,7 +178,7 @@ async fn read_times(
                 meter.done(origin + Duration::from_secs_f64(payload.get_f64()), 1);
             }
         }
-        Ok::<_, Error>(())
+        Err(Error::Protocol { message: "a live query is over, without an error".to_owned() })
     };
     let mut unread = unread_journals.subscribe();
     tokio::select! {
@@ -237,5 +237,8 @@ mod tests {
         let meter = Meter::start(Duration::ZERO, SECOND);
         let read = read_times(Box::pin(futures::stream::pending()), Instant::now(), meter, watch::Sender::new(1)).await;
         assert!(matches!(read, Err(Error::Unavailable { .. })), "{read:?}");
+        let meter = Meter::start(Duration::ZERO, SECOND);
+        let over = read_times(Box::pin(futures::stream::empty()), Instant::now(), meter, watch::Sender::new(1)).await;
+        assert!(matches!(over, Err(Error::Protocol { .. })), "{over:?}");
     }
 }

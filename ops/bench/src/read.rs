@@ -75,7 +75,7 @@ async fn read_highest(cairn: Cairn, name: String, meter: Meter) -> Result<(), Er
     let journal = cairn.journal(name)?;
     while !meter.is_over() {
         let begun = Instant::now();
-        journal.highest().await?;
+        assert_eq!(journal.highest().await?.highest.0, 1, "each journal was given one event");
         meter.done(begun, 1);
     }
     Ok(())
