@@ -23,6 +23,8 @@ use crate::proposer::{Proposer, Submission, Taken};
 use crate::service::{Pipelined, Place, Places};
 use crate::settings::Settings;
 
+/// A node that has lost its leader sends elsewhere who may ask any node after this time: it may be cut off, while the rest could answer.
+const LEADERLESS_WAIT_MAX: Duration = Duration::from_secs(2);
 /// A replica that is behind, and applies nothing for so long, sends elsewhere who may ask any node.
 const STANDING_STILL_MAX: Duration = Duration::from_secs(2);
 
@@ -268,10 +270,11 @@ impl Core {
         self.readiness.borrow().iter().any(is_without_leader)
     }
 
-    /// A [barrier](Shard::barrier) for what clients ask of any node that they know. One that was removed, waits to be taken in, or stands still
-    /// behind its leader, comes to no commit: it says so soon, and another is asked.
+    /// A [barrier](Shard::barrier) for what clients ask of any node that they know. One that was removed, waits to be taken in, has lost its leader
+    /// or stands still behind it, comes to no commit: it says so soon, and another is asked.
     pub(crate) async fn barrier_of_member(&self, shard: &Shard, deadline: Instant) -> Result<(), Failure> {
         shard.check_is_replica()?;
+        let deadline = if self.has_lost_leader(shard) { deadline.min(Instant::now() + LEADERLESS_WAIT_MAX) } else { deadline };
         let found_removed = async {
             loop {
                 tokio::time::sleep(shard.group.silent_max()).await;

@@ -30,9 +30,6 @@ use newcomer::{hello_at, unless_gone, waiting_node};
 use room::check_room;
 use steps::Steps;
 
-/// A node that knows no leader lets its caller go on after this time: it may be cut off with several others, while the rest could make the change.
-const LEADERLESS_WAIT_MAX: Duration = Duration::from_secs(2);
-
 /// Makes changes, one at a time.
 pub(crate) struct Changes {
     core: Arc<Core>,
@@ -110,7 +107,10 @@ impl Changes {
             };
             let leading_already = |shard: &Shard| shard.group.leader().filter(|leader| to == Some(leader.node_id));
             // A node that was removed, is cut off or unsound still knows the leaders of its time.
-            let is_doubtful = |shard: &&Shard| leading_already(shard).is_some() || shard.group.check_readable().is_err();
+            let is_doubtful = |shard: &&Shard| {
+                let knows_lost_leader = core.has_lost_leader(shard) && shard.group.leader().is_some();
+                leading_already(shard).is_some() || knows_lost_leader || shard.group.check_readable().is_err()
+            };
             see_members(&core, shards.iter().filter(is_doubtful)).await?;
             let mut stayed = Vec::new();
             for shard in shards {
@@ -225,11 +225,8 @@ fn shards_of<'a>(core: &Core, shards: &'a [Shard], node_id: NodeId) -> Vec<&'a S
 
 /// What this node has applied may be old: who was added a moment ago must be seen. One that votes already would be told to clear its data.
 async fn see_members(core: &Core, shards: impl IntoIterator<Item = &Shard>) -> Result<(), Failure> {
-    let seen = shards.into_iter().map(|shard| {
-        let deadline = core.settings.request_deadline();
-        let wait = if core.has_lost_leader(shard) { deadline.min(LEADERLESS_WAIT_MAX) } else { deadline };
-        core.barrier_of_member(shard, Instant::now() + wait)
-    });
+    let deadline = Instant::now() + core.settings.request_deadline();
+    let seen = shards.into_iter().map(|shard| core.barrier_of_member(shard, deadline));
     try_join_all(seen.collect::<Vec<_>>()).await.map(drop)
 }
 

@@ -256,16 +256,23 @@ async fn a_silent_voter_holds_up_the_hand_over_of_all_shards_once() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_leader_keeps_nobody_for_long_who_asks_for_a_change() {
+async fn a_node_without_a_leader_keeps_nobody_for_long_who_asks_for_a_change_or_a_listing() {
     let mut cluster = Cluster::of_founders(3, 1).await;
-    [2, 3].into_iter().for_each(|id| cluster.kill(id));
-    eventually("it knows no leader", async || {
-        cluster.node(1).not_ready().iter().any(|why| why.starts_with("no_leader")).then_some(())
+    // It goes on knowing its last leader.
+    let left = cluster.follower(0).await;
+    cluster.running().into_iter().filter(|id| *id != left).for_each(|id| cluster.kill(id));
+    eventually("it has lost its leader", async || {
+        cluster.node(left).not_ready().iter().any(|why| why.starts_with("no_leader")).then_some(())
     })
     .await;
     let begun = tokio::time::Instant::now();
-    let refused = cluster.admin(1).remove(v1::RemoveRequest { node_id: 3 }).await;
-    assert!(reason(refused).is_not_applied());
+    let (mut admin, mut journal) = (cluster.admin(left), cluster.journal(left));
+    let changes = async {
+        let removed = admin.remove(v1::RemoveRequest { node_id: left }).await;
+        [removed, admin.transfer_leader(v1::TransferLeaderRequest::default()).await].map(reason)
+    };
+    let (changes, listed) = tokio::join!(changes, journal.list(v1::ListRequest { limit: 1, ..Default::default() }));
+    assert!(changes.into_iter().chain([reason(listed)]).all(|reason| reason.is_not_applied()), "{changes:?}");
     assert!(
         begun.elapsed().as_millis() < u128::from(founder_settings(1, 3, 1).limits.request_deadline_ms),
         "{:?}",
