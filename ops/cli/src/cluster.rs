@@ -19,7 +19,7 @@ use serde::Serialize;
 pub enum ClusterCommand {
     /// Show every node and every shard, each node asked itself, for a second and a half at most, or a twentieth of a longer `--deadline`.
     Status {
-        /// Exit with code 5 unless every node is a ready voter and every shard's leader answers: for a script that is about to stop a node.
+        /// Exit with code 5 unless every node is a ready voter, every shard's leader answers, and no endpoint is of another cluster: for a script that is about to stop a node.
         #[arg(long)]
         check: bool,
     },

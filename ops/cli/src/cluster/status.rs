@@ -122,15 +122,17 @@ impl Row for ShardView {
 /// Runs `cairn cluster status`.
 ///
 /// # Errors
-/// If no node answers, or replicas differ; where it is to `check`, if the cluster is not whole.
+/// If no node answers, or replicas differ; where it is to `check`, if the cluster is not whole, or the endpoints are not of one.
 pub async fn run(check: bool, shared: &Shared) -> anyhow::Result<()> {
     let deadline = shared.deadline.min(shared.part_of_deadline(NODE_PART));
-    let mut first = any_status(shared, deadline).await?;
-    if check && first.nodes.len() == 1 {
-        // An only founder that was wiped takes itself for the whole cluster.
-        let ask = async |address| NodeClient::new(address, deadline).ok()?.status().await.ok();
-        let mut others = join_all(shared.endpoints.iter().map(String::as_str).map(ask)).await.into_iter().flatten();
-        first = others.find(|other| disowns(other, &first)).unwrap_or(first);
+    let ask = async |address| Some((address, NodeClient::new(address, deadline).ok()?.status().await.ok()?));
+    let asked = shared.endpoints.iter().filter(|_| check).map(String::as_str).map(ask);
+    let (first, all) = tokio::join!(any_status(shared, deadline), join_all(asked));
+    let (mut first, all) = (first?, Vec::from_iter(all.into_iter().flatten()));
+    check_of_one_cluster(&all)?;
+    // An only founder that was wiped takes itself for the whole cluster.
+    if let Some((_, other)) = all.into_iter().find(|(_, other)| first.nodes.len() == 1 && disowns(other, &first)) {
+        first = other;
     }
     if first.nodes.is_empty() {
         remark(format_args!(
@@ -142,6 +144,16 @@ pub async fn run(check: bool, shared: &Shared) -> anyhow::Result<()> {
     let printed = view.print(shared);
     // The verdict goes first: a reader that has left, as `head` does, is no failure.
     view.verdict(check).and(printed)
+}
+
+/// Another cluster may have the address of a node that is down, and be whole.
+fn check_of_one_cluster(answers: &[(&str, StatusResponse)]) -> anyhow::Result<()> {
+    let members: Vec<_> = answers.iter().filter(|(_, status)| !status.nodes.is_empty()).collect();
+    if members.iter().all(|(_, status)| status.cluster_id == members[0].1.cluster_id) {
+        return Ok(());
+    }
+    let places: Vec<_> = members.iter().map(|(address, status)| format!("{address} is of {}", status.cluster_id)).collect();
+    Err(anyhow!(Stop::new(Exit::Unavailable, format!("the endpoints are not of one cluster: {}", places.join(", ")))))
 }
 
 impl ClusterView {

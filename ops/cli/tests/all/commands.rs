@@ -281,7 +281,7 @@ fn the_status_shows_every_node_and_leadership_is_handed_over() {
 }
 
 #[test]
-fn endpoints_that_are_not_of_one_cluster_are_warned_of() {
+fn endpoints_that_are_not_of_one_cluster_are_warned_of_and_fail_a_check() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let clusters = ["one", "two"].map(|name| Cluster::dev(&temporary.path().join(name), &["--nodes", "1"]));
     let both = clusters.each_ref().map(|cluster| cluster.endpoints.as_str()).join(",");
@@ -291,6 +291,10 @@ fn endpoints_that_are_not_of_one_cluster_are_warned_of() {
         assert_eq!(listed.code, 0, "it goes on with one of them: {listed:?}");
         listed.err.contains("a node of another cluster answered").then_some(())
     });
+    let check = |endpoints: &str| clusters[0].run(&["--endpoints", endpoints, "cluster", "status", "--check"]);
+    support::wait_for("the first is whole", || (check(&clusters[0].endpoints).code == 0).then_some(()));
+    let checked = support::wait_for("both have answered", || Some(check(&both)).filter(|checked| checked.code != 0));
+    assert!(checked.code == 5 && checked.err.contains("not of one cluster"), "{checked:?}");
 }
 
 #[test]
