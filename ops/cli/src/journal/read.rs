@@ -2,6 +2,7 @@
 
 use anyhow::anyhow;
 use cairn_api::Freshness;
+use cairn_api::readiness::NotReady;
 use cairn_machine::{PersistenceId, Position, SequenceNumber, ShardId};
 use clap::Args;
 use futures::{StreamExt, TryStreamExt};
@@ -64,7 +65,12 @@ impl FromNode {
             let reason = format!("{address} is part of no cluster yet, and holds no journals");
             return Err(anyhow!(Stop::new(Exit::Unavailable, reason)));
         }
-        let without_vote = status.shard_states.iter().filter(|shard| !shard.voters.contains(&status.node_id));
+        // One that was removed while it was away has not applied that, and knows it from the others.
+        let says = |reason: NotReady| status.not_ready.contains(&reason.to_string());
+        let has_left =
+            |shard| says(NotReady::Removed) || u16::try_from(shard).is_ok_and(|shard| says(NotReady::Leaving(ShardId(shard))));
+        let without_vote =
+            status.shard_states.iter().filter(|shard| !shard.voters.contains(&status.node_id) || has_left(shard.shard));
         let without_vote: Vec<_> = without_vote.map(|shard| shard.shard.to_string()).collect();
         if self.local && !without_vote.is_empty() {
             remark(format_args!(

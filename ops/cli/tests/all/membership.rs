@@ -98,6 +98,9 @@ fn changes_and_the_status_get_past_a_first_endpoint_that_hangs_or_was_removed() 
     wait_for("it is removed", || (cluster.run(&["--endpoints", others, "cluster", "remove", "1"]).code == 0).then_some(()));
     cluster.signal(1, Signal::CONT);
     wait_for("another node says that nothing is to do", || is_quick(&["remove", "1"]));
+    let removed = endpoints.split_once(',').expect("there are three").0;
+    let read = ["journal", "read", "a", "--from-node", removed, "--local"];
+    wait_for("who reads there is told", || cluster.run(&read).err.contains("has no vote").then_some(()));
     assert_eq!(voters(&cluster.status().expect("the cluster answers")), [2, 3]);
 }
 
