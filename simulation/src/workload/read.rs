@@ -1,4 +1,4 @@
-//! Reading: highest numbers, replays with all kinds of bounds from any node, journals as they grow, and shards in commit order.
+//! Reading: highest numbers, also in listings, replays with all kinds of bounds from any node, journals as they grow, and shards in commit order.
 
 use std::time::Duration;
 
@@ -27,12 +27,30 @@ pub(super) async fn run(session: &mut Session) {
         },
     };
     let journal = journal(session, &persistence_id, fresh, node);
-    if session.dice.chance(0.6) {
+    if !session.dice.chance(0.6) {
+        replay(session, &journal, fresh, node).await;
+    } else if fresh == Fresh::Strong && session.dice.aside("listed").chance(0.15) {
+        list(session, &persistence_id, node).await;
+    } else {
         // What it says is in the record.
         let _ = session.recorder.highest(&journal, fresh, node).await;
-    } else {
-        replay(session, &journal, fresh, node).await;
     }
+}
+
+/// Looks a journal up in a listing, and writes that down as a strong read of its highest number: no property takes it that such a read settles
+/// writes in doubt, which a listing does not.
+async fn list(session: &Session, persistence_id: &PersistenceId, node: Option<u64>) {
+    let freshness = broken::freshness(session.bug, Freshness::Strong);
+    let mut journals = session.cairn.journals(persistence_id.as_str()).with_freshness(freshness).first_page_of(1);
+    if let Some(node) = node {
+        journals = journals.read_at(session.site.address(node));
+    }
+    // Of all whose names begin so it is the first, unless it was never written.
+    let known = async {
+        let first = journals.next().await?.filter(|listing| listing.persistence_id == *persistence_id);
+        Ok(first.map(|listing| listing.known).unwrap_or_default())
+    };
+    let _ = session.recorder.highest_by(persistence_id, Call::Highest { fresh: Fresh::Strong, node }, known).await;
 }
 
 pub(crate) fn journal(session: &Session, persistence_id: &PersistenceId, fresh: Fresh, node: Option<u64>) -> Journal {

@@ -69,8 +69,18 @@ impl Recorder {
 
     /// Reads the highest number.
     pub(crate) async fn highest(&self, journal: &Journal, fresh: Fresh, node: Option<u64>) -> Result<HighestReply, Error> {
-        let id = self.begin(journal.persistence_id().as_str(), Call::Highest { fresh, node });
-        let outcome = journal.highest().await;
+        self.highest_by(journal.persistence_id(), Call::Highest { fresh, node }, journal.highest()).await
+    }
+
+    /// The same by any call that tells it.
+    pub(crate) async fn highest_by(
+        &self,
+        persistence_id: &PersistenceId,
+        call: Call,
+        reading: impl Future<Output = Result<HighestReply, Error>>,
+    ) -> Result<HighestReply, Error> {
+        let id = self.begin(persistence_id.as_str(), call);
+        let outcome = reading.await;
         let answer = outcome.as_ref().map(|reply| Answer::Highest {
             highest: reply.highest.0,
             deleted_to: reply.deleted_to.0,
