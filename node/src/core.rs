@@ -143,7 +143,7 @@ impl Shard {
 
     async fn wait_for_number(&self, persistence_id: &PersistenceId, number: u64, deadline: Instant) -> Result<(), Failure> {
         self.check_is_replica()?;
-        self.group.check_readable().map_err(failure::of_read)?;
+        self.group.check_sound_for_reads().map_err(failure::of_read)?;
         if self.head(persistence_id).await?.highest.0 >= number {
             return Ok(());
         }

@@ -110,7 +110,7 @@ async fn still_in_touch(shard: &Shard, due: Due) -> Result<(), Failure> {
         Ok(()) => Ok(()),
         // Far behind, but on its way.
         Err(_) if shard.tables().applied() > applied => Ok(()),
-        Err(failure) if shard.group.check_readable().is_err() => Err(failure),
+        Err(failure) if shard.group.check_sound_for_reads().is_err() => Err(failure),
         Err(failure) => {
             let reason = format!("this node is cut off from the shard's leader: {}", failure.message);
             Err(Failure::new(Reason::Unavailable, reason))

@@ -75,7 +75,7 @@ impl ShortRead {
         let head = shard.head(self.persistence_id()).await.ok()?;
         let (after, to, max) = match self {
             Self::Replay(Replay { freshness: Freshness::AtLeast(number), .. })
-                if *number > head.highest.0 || shard.group.check_readable().is_err() =>
+                if *number > head.highest.0 || shard.group.check_sound_for_reads().is_err() =>
             {
                 return None;
             }

@@ -34,8 +34,8 @@ impl Group {
     ///
     /// # Errors
     /// [`ReadError::Unsound`].
-    pub fn check_readable(&self) -> Result<(), ReadError> {
-        check_readable(&self.inner)
+    pub fn check_sound_for_reads(&self) -> Result<(), ReadError> {
+        check_sound_for_reads(&self.inner)
     }
 
     /// Waits until what is applied here includes everything that was acknowledged before this call, and gives the log index that is
@@ -160,14 +160,14 @@ pub(super) async fn serve(group: Weak<Inner>, behind: Behind, mut reads: mpsc::R
     }
 }
 
-fn check_readable(inner: &Inner) -> Result<(), ReadError> {
+fn check_sound_for_reads(inner: &Inner) -> Result<(), ReadError> {
     inner.replicating.check_sound().map_err(|status| ReadError::Unsound { reason: status.message().to_owned() })
 }
 
 /// Asks the quorum once, or the leader.
 async fn round(inner: &Inner, behind: Behind) -> Result<u64, ReadError> {
     // It may have applied that index, of another history.
-    check_readable(inner)?;
+    check_sound_for_reads(inner)?;
     if !inner.raft.is_leader() {
         let leader = inner.leadership.borrow().leader.clone();
         return ask_leader(inner, leader, behind).await;
