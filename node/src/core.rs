@@ -270,6 +270,13 @@ impl Core {
         self.readiness.borrow().iter().any(is_without_leader)
     }
 
+    /// Whether this node knows a leader of a shard that it hears no more of: another may lead by now, with other members.
+    pub(crate) fn knows_old_leader(&self, shard: &Shard) -> bool {
+        let has_left =
+            self.readiness.borrow().iter().any(|reason| [NotReady::Removed, NotReady::Leaving(shard.id)].contains(reason));
+        (has_left || self.has_lost_leader(shard)) && shard.group.leader().is_some()
+    }
+
     /// A [barrier](Shard::barrier) for what clients ask of any node that they know. One that was removed, waits to be taken in, has lost its leader
     /// or stands still behind it, comes to no commit: it says so soon, and another is asked.
     pub(crate) async fn barrier_of_member(&self, shard: &Shard, deadline: Instant) -> Result<(), Failure> {

@@ -108,8 +108,7 @@ impl Changes {
             let leading_already = |shard: &Shard| shard.group.leader().filter(|leader| to == Some(leader.node_id));
             // A node that was removed, is cut off or unsound still knows the leaders of its time.
             let is_doubtful = |shard: &&Shard| {
-                let knows_lost_leader = core.has_lost_leader(shard) && shard.group.leader().is_some();
-                leading_already(shard).is_some() || knows_lost_leader || shard.group.check_sound_for_reads().is_err()
+                leading_already(shard).is_some() || core.knows_old_leader(shard) || shard.group.check_sound_for_reads().is_err()
             };
             see_members(&core, shards.iter().filter(is_doubtful)).await?;
             let mut stayed = Vec::new();

@@ -338,6 +338,19 @@ async fn a_removed_node_does_not_say_that_the_leader_of_its_time_leads_already()
 }
 
 #[tokio::test]
+async fn a_node_that_was_removed_while_it_was_away_forwards_no_hand_over() {
+    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let (leader, gone) = (cluster.leader(0).await, cluster.follower(0).await);
+    cluster.stop(gone).await;
+    cluster.admin(leader).remove(v1::RemoveRequest { node_id: gone }).await.expect("is removed");
+    cluster.start(gone).await;
+    eventually("it has found out", async || (cluster.node(gone).not_ready() == ["removed"]).then_some(())).await;
+    cluster.kill(leader);
+    let refused = reason(cluster.admin(gone).transfer_leader(v1::TransferLeaderRequest::default()).await);
+    assert!(refused.is_not_applied(), "{refused:?}");
+}
+
+#[tokio::test]
 async fn a_removed_node_id_is_never_used_again() {
     let mut cluster = Cluster::of_founders(3, 1).await;
     with_events(&cluster).await;
