@@ -412,6 +412,17 @@ async fn with_a_shard_that_one_does_not_hear_of(network: &DuplexNetwork) -> [Nod
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_listing_is_refused_where_any_shard_is_not_known_to_be_fresh() {
+    let network = DuplexNetwork::new();
+    let _nodes = with_a_shard_that_one_does_not_hear_of(&network).await;
+    let mut journal = JournalClient::new(channel(&network, &client_address(3)));
+    let here = v1::HighestRequest { persistence_id: journal_here(), ..Default::default() };
+    eventually("it reads the first shard", async || journal.highest(here.clone()).await.ok()).await;
+    let listed = journal.list(v1::ListRequest { limit: 1, ..Default::default() }).await;
+    assert!(common::reason(listed).is_not_applied());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_hand_over_to_whoever_will_do_is_half_done_where_a_later_shard_stays() {
     let network = DuplexNetwork::new();
     let _nodes = with_a_shard_that_one_does_not_hear_of(&network).await;
