@@ -25,7 +25,7 @@ use crate::pipeline::{Answer, Hears, Pipeline, RequestKind, Submission, Waiter};
 use crate::retry::Retry;
 use crate::router::Target;
 use crate::write::{Appended, Heading, NewEvent, appended, encode_write, reply_to_write};
-use window::{Entry, Lasts, Outcome, Problem, Receipt, Step, Window};
+use window::{Entry, Lasts, Outcome, Place, Problem, Receipt, Step, Window};
 
 pub(crate) use window::Knowledge;
 
@@ -37,7 +37,8 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// There is one at a time: a later claim fences this one for ever. Every write expects the one before it, so that however many
 /// are in flight, no write is ever stored after a gap that an earlier, failed one left. The numbers of writes that have failed for certain are
 /// given out again once the caller has been told: until a [`Submitted`] of them has given its error, further writes are refused. If all of
-/// those were dropped, one further write is.
+/// those were dropped, one further write is. So await them in the task that submits: another one would go on, and its next write take
+/// the place of the failed one.
 ///
 /// After an [`Error`] that is not [`Error::is_definite`], or a refusal, it writes no more until [`JournalWriter::resume`].
 #[derive(derive_more::Debug)]
@@ -132,18 +133,27 @@ impl JournalWriter {
     ///
     /// # Errors
     /// See [`Error`]. [`Error::Invalid`] and [`Error::Unavailable`] leave the writer as it was.
-    pub async fn append(&mut self, event: impl Into<NewEvent>) -> Result<Appended, Error> {
-        let submitted = self.submit(event).await?;
-        Ok(self.receipt(submitted).await?.first)
+    pub fn append(&mut self, event: impl Into<NewEvent>) -> impl Future<Output = Result<Appended, Error>> {
+        let place = self.place();
+        async move {
+            let submitted = self.submit_one(place, event.into()).await?;
+            Ok(self.receipt(submitted).await?.first)
+        }
     }
 
     /// Stores events as one atomic write, all or none, and waits until it is synced on a quorum.
     ///
     /// # Errors
     /// As [`JournalWriter::append`].
-    pub async fn append_all<E: Into<NewEvent>>(&mut self, events: impl IntoIterator<Item = E>) -> Result<Appended, Error> {
-        let submitted = self.submit_all(events).await?;
-        Ok(self.receipt(submitted).await?.first)
+    pub fn append_all<E: Into<NewEvent>>(
+        &mut self,
+        events: impl IntoIterator<Item = E>,
+    ) -> impl Future<Output = Result<Appended, Error>> {
+        let place = self.place();
+        async move {
+            let submitted = self.submit_atomic(place, events.into_iter().map(Into::into).collect()).await?;
+            Ok(self.receipt(submitted).await?.first)
+        }
     }
 
     /// Sends one event without waiting for the answer; many may be in flight. Waits only while the client has as much in flight
@@ -151,28 +161,21 @@ impl JournalWriter {
     ///
     /// # Errors
     /// [`Error::Invalid`] if it is over a limit; the error with which the writer ended, if it did; [`Error::Unavailable`] or
-    /// [`Error::ReadOnly`] if a write before it has failed, and the caller has not been told; the former also if it
+    /// [`Error::ReadOnly`] if a write before it has failed, and the caller had not been told when it called; the former also if it
     /// [gets no room](crate::Builder::in_flight_bytes_max).
-    pub async fn submit(&mut self, event: impl Into<NewEvent>) -> Result<Submitted, Error> {
-        let event = event.into();
-        let submitting = self.core.submit(event.encoded_len_max(), |first, heading| {
-            Ok((encode_write(heading, &[[event.numbered(first)]])?, Lasts::One(first)))
-        });
-        submitting.await
+    pub fn submit(&mut self, event: impl Into<NewEvent>) -> impl Future<Output = Result<Submitted, Error>> {
+        self.submit_one(self.place(), event.into())
     }
 
     /// As [`JournalWriter::submit`], for events that are stored all or none.
     ///
     /// # Errors
     /// As [`JournalWriter::submit`].
-    pub async fn submit_all<E: Into<NewEvent>>(&mut self, events: impl IntoIterator<Item = E>) -> Result<Submitted, Error> {
-        let events: Vec<NewEvent> = events.into_iter().map(Into::into).collect();
-        let submitting = self.core.submit(size_of(&events), |first, heading| {
-            let mut next = first;
-            let events = number(events, &mut next);
-            Ok((encode_write(heading, &[events])?, Lasts::One(before(next))))
-        });
-        submitting.await
+    pub fn submit_all<E: Into<NewEvent>>(
+        &mut self,
+        events: impl IntoIterator<Item = E>,
+    ) -> impl Future<Output = Result<Submitted, Error>> {
+        self.submit_atomic(self.place(), events.into_iter().map(Into::into).collect())
     }
 
     /// Stores several atomic writes in one request: each of them all or none, in order, and only behind the one before it. So one that is
@@ -180,13 +183,16 @@ impl JournalWriter {
     ///
     /// # Errors
     /// As [`JournalWriter::append`].
-    pub async fn write(&mut self, atomic_writes: Vec<Vec<NewEvent>>) -> Result<Vec<Appended>, Error> {
-        if atomic_writes.is_empty() {
-            return Ok(Vec::new());
+    pub fn write(&mut self, atomic_writes: Vec<Vec<NewEvent>>) -> impl Future<Output = Result<Vec<Appended>, Error>> {
+        let place = self.place();
+        async move {
+            if atomic_writes.is_empty() {
+                return Ok(Vec::new());
+            }
+            let submitted = self.submit_many(place, atomic_writes).await?;
+            let receipt = self.receipt(submitted).await?;
+            Ok(std::iter::once(receipt.first).chain(receipt.rest).collect())
         }
-        let submitted = self.submit_many(atomic_writes).await?;
-        let receipt = self.receipt(submitted).await?;
-        Ok(std::iter::once(receipt.first).chain(receipt.rest).collect())
     }
 
     /// Begins anew after an error that ended the writer: claims the journal again, under a new name, if nobody else has claimed
@@ -226,9 +232,30 @@ impl JournalWriter {
         receipt
     }
 
-    async fn submit_many(&mut self, atomic_writes: Vec<Vec<NewEvent>>) -> Result<Submitted, Error> {
+    /// Taken at the call, not at its first poll: in a `join!` a failure may be told in between, which the caller has not seen.
+    fn place(&self) -> Place {
+        self.core.lock().window.place()
+    }
+
+    async fn submit_one(&mut self, place: Place, event: NewEvent) -> Result<Submitted, Error> {
+        let submitting = self.core.submit(place, event.encoded_len_max(), |first, heading| {
+            Ok((encode_write(heading, &[[event.numbered(first)]])?, Lasts::One(first)))
+        });
+        submitting.await
+    }
+
+    async fn submit_atomic(&mut self, place: Place, events: Vec<NewEvent>) -> Result<Submitted, Error> {
+        let submitting = self.core.submit(place, size_of(&events), |first, heading| {
+            let mut next = first;
+            let events = number(events, &mut next);
+            Ok((encode_write(heading, &[events])?, Lasts::One(before(next))))
+        });
+        submitting.await
+    }
+
+    async fn submit_many(&mut self, place: Place, atomic_writes: Vec<Vec<NewEvent>>) -> Result<Submitted, Error> {
         let size = atomic_writes.iter().map(|events| size_of(events)).sum();
-        let submitting = self.core.submit(size, |first, heading| {
+        let submitting = self.core.submit(place, size, |first, heading| {
             let mut next = first;
             let (mut numbered, mut lasts) = (Vec::with_capacity(atomic_writes.len()), Vec::with_capacity(atomic_writes.len()));
             for events in atomic_writes {
@@ -343,6 +370,7 @@ impl Core {
     /// order on the wire.
     async fn submit(
         self: &Arc<Self>,
+        place: Place,
         bytes: usize,
         encode: impl FnOnce(SequenceNumber, &Heading<'_>) -> Result<(Bytes, Lasts), Error>,
     ) -> Result<Submitted, Error> {
@@ -350,7 +378,7 @@ impl Core {
         let permit = self.journal.client().admission().admit(bytes, deadline).await?;
         let (waiter, outcome) = oneshot::channel();
         let mut state = self.lock();
-        let first = state.window.next()?;
+        let first = state.window.next_at(place)?;
         let (persistence_id, after) = (self.journal.persistence_id(), Some(self.highest_at(before(first))));
         let (writer, epoch) = self.journal.identity();
         let (body, lasts) = encode(first, &Heading { persistence_id, writer, epoch, after })?;

@@ -12,7 +12,8 @@
 //!
 //! Invariants
 //! - Numbers are given out without gaps, and a number is given out again only if no write with it can have been stored.
-//! - It is given out again only when the caller has been told of a failure: else a write would take the place of one that it was to follow.
+//! - It is given out again only to a write that is asked for after the caller has been told of a failure: else that would take the place of one
+//!   that it was to follow.
 //! - A write is in flight at most once.
 //! - Every write gets exactly one outcome; `Unknown` unless it is certain.
 //! - Where a write may still be on its way, nothing more is written under its epoch: it could land behind a later one.
@@ -30,6 +31,8 @@ use crate::write::Appended;
 
 /// An empty window keeps room for so many writes: one burst must not cost its writer megabytes for good.
 const ENTRIES_KEPT_MAX: usize = 16;
+/// Why a write fails that has nothing wrong with it.
+const BEHIND_FAILED: &str = "a write before it has failed";
 
 /// Where the atomic writes of one write were stored.
 #[derive(Debug, PartialEq, Eq)]
@@ -162,6 +165,10 @@ struct Untold {
     tickets: Vec<u64>,
 }
 
+/// The number that a write is to begin with; none behind one that has failed, as long as the caller has not been told.
+#[derive(Clone, Copy)]
+pub(crate) struct Place(Option<SequenceNumber>);
+
 /// The window.
 pub(crate) struct Window {
     entries: VecDeque<Entry>,
@@ -188,6 +195,18 @@ impl Window {
         let error = self.ended.as_ref().or(self.untold.as_ref().map(|untold| &untold.error)).cloned();
         self.untold.take_if(|untold| untold.tickets.is_empty());
         error.map_or(Ok(self.next), Err)
+    }
+
+    /// That of a write which is asked for now.
+    pub(crate) fn place(&self) -> Place {
+        Place(self.untold.is_none().then_some(self.next))
+    }
+
+    /// As [`Self::next`], for a write that was given its [place](Self::place) earlier. If the one before it has failed it fails too, though the
+    /// caller may know by now: it did not when it asked.
+    pub(crate) fn next_at(&mut self, Place(place): Place) -> Result<SequenceNumber, Error> {
+        let next = self.next()?;
+        if place == Some(next) { Ok(next) } else { Err(Error::Unavailable { message: BEHIND_FAILED.to_owned() }) }
     }
 
     /// The caller has been told that a write has failed.
@@ -385,7 +404,7 @@ impl Window {
         let unknown = Error::Unknown { message: message.to_owned() };
         let behind = match error {
             Error::ReadOnly { .. } | Error::Unsafe { .. } => error.clone(),
-            _ => Error::Unavailable { message: format!("a write before it has failed: {message}") },
+            _ => Error::Unavailable { message: format!("{BEHIND_FAILED}: {message}") },
         };
         let (mut is_certain, mut tickets) = (true, Vec::new());
         for entry in self.entries.drain(index..) {

@@ -13,4 +13,5 @@ mod refused;
 mod resuming;
 mod short_reads;
 mod snapshots;
+mod waiting;
 mod writing;
