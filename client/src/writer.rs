@@ -10,6 +10,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_machine::limits::WRITE_BYTES_MAX;
 use cairn_machine::{Invalid, PersistenceId, SequenceNumber, WriteOutcome, WriterEpoch, WriterId};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -375,7 +376,8 @@ impl Core {
         encode: impl FnOnce(SequenceNumber, &Heading<'_>) -> Result<(Bytes, Lasts), Error>,
     ) -> Result<Submitted, Error> {
         let deadline = self.journal.deadline();
-        let permit = self.journal.client().admission().admit(bytes, deadline).await?;
+        // More is refused when it is encoded: it must not hold up all other writes until the whole room is free.
+        let permit = self.journal.client().admission().admit(bytes.min(WRITE_BYTES_MAX), deadline).await?;
         let (waiter, outcome) = oneshot::channel();
         let mut state = self.lock();
         let first = state.window.next_at(place)?;

@@ -61,3 +61,11 @@ async fn a_write_that_is_polled_late_does_not_take_the_place_of_one_whose_failur
     let outcomes = tokio::join!(biased; deposit, writer.append("withdrew"));
     assert!(matches!(outcomes, (Err(Error::ReadOnly { .. }), Err(Error::Unavailable { .. }))), "{outcomes:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_is_larger_than_the_room_is_refused_without_waiting_for_all_of_it() {
+    let (cairn, _taking) = with_room_taken(1).await;
+    let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
+    let refused = tokio::time::timeout(Duration::from_millis(100), writer.append(vec![0; ROOM_BYTES])).await;
+    assert!(matches!(refused, Ok(Err(Error::Invalid { .. }))), "{refused:?}");
+}
