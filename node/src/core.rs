@@ -141,10 +141,15 @@ impl Shard {
         self.group.was_removed() || self.group.ask_whether_removed().await
     }
 
+    /// A journal's head, if it has reached a number here. An unsound replica refuses: its numbers may be of another history.
+    pub(crate) async fn head_at_least(&self, persistence_id: &PersistenceId, number: u64) -> Result<Option<Head>, Failure> {
+        self.group.check_sound_for_reads().map_err(failure::of_read)?;
+        Ok(Some(self.head(persistence_id).await?).filter(|head| head.highest.0 >= number))
+    }
+
     async fn wait_for_number(&self, persistence_id: &PersistenceId, number: u64, deadline: Instant) -> Result<(), Failure> {
         self.check_is_replica()?;
-        self.group.check_sound_for_reads().map_err(failure::of_read)?;
-        if self.head(persistence_id).await?.highest.0 >= number {
+        if self.head_at_least(persistence_id, number).await?.is_some() {
             return Ok(());
         }
         let mut subscription = self.tables().subscribe(persistence_id).await.map_err(|error| failure::of_tables(&error))?;

@@ -16,6 +16,7 @@ use std::time::Duration;
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_api::{Follow, FollowShard};
 use cairn_machine::{PersistenceId, Position, SequenceNumber};
+use cairn_raft::ReadError;
 use cairn_storage::tables::{PositionsRead, Replay as PageRead};
 use tokio::time::Instant;
 
@@ -106,13 +107,13 @@ async fn still_in_touch(shard: &Shard, due: Due) -> Result<(), Failure> {
     let Due::At(due) = due else { return Ok(()) };
     tokio::time::sleep_until(due).await;
     let applied = shard.tables().applied();
-    match shard.barrier(Instant::now() + PROGRESS_INTERVAL).await {
-        Ok(()) => Ok(()),
+    match shard.group.read_barrier(PROGRESS_INTERVAL).await {
+        Ok(_) => Ok(()),
         // Far behind, but on its way.
         Err(_) if shard.tables().applied() > applied => Ok(()),
-        Err(failure) if shard.group.check_sound_for_reads().is_err() => Err(failure),
-        Err(failure) => {
-            let reason = format!("this node is cut off from the shard's leader: {}", failure.message);
+        Err(error @ ReadError::Unsound { .. }) => Err(failure::of_read(error)),
+        Err(error) => {
+            let reason = format!("this node is cut off from the shard's leader: {}", failure::of_read(error).message);
             Err(Failure::new(Reason::Unavailable, reason))
         }
     }

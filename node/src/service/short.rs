@@ -72,13 +72,13 @@ impl ShortRead {
     /// The journal's head, if this replica has the number that is asked for and the answer is worth a try. The replica may be behind: then
     /// the guess is worse, and no answer is.
     async fn head_if_short(&self, shard: &Shard) -> Option<Head> {
-        let head = shard.head(self.persistence_id()).await.ok()?;
-        let (after, to, max) = match self {
-            Self::Replay(Replay { freshness: Freshness::AtLeast(number), .. })
-                if *number > head.highest.0 || shard.group.check_sound_for_reads().is_err() =>
-            {
-                return None;
+        let head = match self {
+            Self::Replay(Replay { persistence_id, freshness: Freshness::AtLeast(number), .. }) => {
+                shard.head_at_least(persistence_id, *number).await.ok()??
             }
+            _ => shard.head(self.persistence_id()).await.ok()?,
+        };
+        let (after, to, max) = match self {
             Self::Replay(replay) => {
                 let hidden_to = Watermarks::from(&head).hidden_to(replay.include_deleted);
                 (hidden_to.max(SequenceNumber(replay.from.0 - 1)), replay.to, replay.max)
