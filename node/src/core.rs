@@ -269,22 +269,38 @@ impl Core {
     }
 
     /// Whether this node has found at its last look that no leader of a shard answers it, or that it follows none any more.
-    pub(crate) fn has_lost_leader(&self, shard: &Shard) -> bool {
-        let is_without_leader =
-            |reason: &NotReady| matches!(reason, NotReady::NoLeader(id) | NotReady::ReplicasDiffer(id) if *id == shard.id);
-        self.readiness.borrow().iter().any(is_without_leader)
+    fn has_lost_leader(&self, shard: &Shard) -> bool {
+        self.is_not_ready(|reason| matches!(reason, NotReady::NoLeader(id) | NotReady::ReplicasDiffer(id) if *id == shard.id))
     }
 
-    /// Whether this node knows a leader of a shard that it hears no more of: another may lead by now, with other members.
-    pub(crate) fn knows_old_leader(&self, shard: &Shard) -> bool {
-        let has_left =
-            self.readiness.borrow().iter().any(|reason| [NotReady::Removed, NotReady::Leaving(shard.id)].contains(reason));
-        (has_left || self.has_lost_leader(shard)) && shard.group.leader().is_some()
+    /// Whether it has found that it does not keep up with a shard.
+    fn is_behind(&self, shard: &Shard) -> bool {
+        self.is_not_ready(|reason| matches!(reason, NotReady::Lagging(id, _) | NotReady::Unreached(id) if *id == shard.id))
     }
 
-    /// A [barrier](Shard::barrier) for what clients ask of any node that they know. One that was removed, waits to be taken in, has lost its leader
-    /// or stands still behind it, comes to no commit: it says so soon, and another is asked.
+    fn is_not_ready(&self, is_reason: impl Fn(&NotReady) -> bool) -> bool {
+        self.readiness.borrow().iter().any(is_reason)
+    }
+
+    /// A [barrier](Shard::barrier) for what clients ask [of any node](Self::as_member).
     pub(crate) async fn barrier_of_member(&self, shard: &Shard, deadline: Instant) -> Result<(), Failure> {
+        self.as_member(shard, deadline, |deadline| shard.barrier(deadline)).await
+    }
+
+    /// The same without catching up: it only makes sure that the leader which this node knows has a quorum.
+    pub(crate) async fn confirm_leader(&self, shard: &Shard, deadline: Instant) -> Result<(), Failure> {
+        let ask = |deadline| async move { shard.group.lag(time_until(deadline)).await.map(drop).map_err(failure::of_read) };
+        self.as_member(shard, deadline, ask).await
+    }
+
+    /// Asks a shard's leader for a client that has taken any node that it knows. One that was removed, waits to be taken in, has lost its leader
+    /// or stands still behind it, comes to no commit: it says so soon, and another is asked.
+    async fn as_member<Asked: Future<Output = Result<(), Failure>>>(
+        &self,
+        shard: &Shard,
+        deadline: Instant,
+        ask: impl FnOnce(Instant) -> Asked,
+    ) -> Result<(), Failure> {
         shard.check_is_replica()?;
         let deadline = if self.has_lost_leader(shard) { deadline.min(Instant::now() + LEADERLESS_WAIT_MAX) } else { deadline };
         let found_removed = async {
@@ -297,7 +313,7 @@ impl Core {
         };
         let why = tokio::select! {
             biased;
-            seen = shard.barrier(deadline) => return seen,
+            seen = ask(deadline) => return seen,
             () = found_removed => "was removed from",
             () = self.found_standing_still(shard) => "stands still behind what is committed in",
         };
@@ -307,12 +323,10 @@ impl Core {
     /// Ends when this node knows that it does not keep up with a shard, and has applied nothing of it for a while. One that is on its way is
     /// waited for: asked anew it would have further to go.
     async fn found_standing_still(&self, shard: &Shard) {
-        let is_behind =
-            |reason: &NotReady| matches!(reason, NotReady::Lagging(id, _) | NotReady::Unreached(id) if *id == shard.id);
         loop {
             let applied = shard.tables().applied();
             tokio::time::sleep(STANDING_STILL_MAX).await;
-            if shard.tables().applied() == applied && self.readiness.borrow().iter().any(is_behind) {
+            if shard.tables().applied() == applied && self.is_behind(shard) {
                 return;
             }
         }

@@ -105,15 +105,13 @@ impl Changes {
                 }
                 None => &core.shards,
             };
-            let leading_already = |shard: &Shard| shard.group.leader().filter(|leader| to == Some(leader.node_id));
             // A node that was removed, is cut off or unsound still knows the leaders of its time.
-            let is_doubtful = |shard: &&Shard| {
-                leading_already(shard).is_some() || core.knows_old_leader(shard) || shard.group.check_sound_for_reads().is_err()
-            };
-            see_members(&core, shards.iter().filter(is_doubtful)).await?;
+            let (led, deadline) =
+                (shards.iter().filter(|shard| shard.group.leader().is_some()), Instant::now() + core.settings.request_deadline());
+            try_join_all(led.map(|shard| core.confirm_leader(shard, deadline)).collect::<Vec<_>>()).await?;
             let mut stayed = Vec::new();
             for shard in shards {
-                if let Some(leader) = leading_already(shard) {
+                if let Some(leader) = shard.group.leader().filter(|leader| to == Some(leader.node_id)) {
                     steps.did(format!("shard {} is led by node {} already", shard.id, leader.node_id));
                     continue;
                 }
@@ -223,9 +221,9 @@ fn shards_of<'a>(core: &Core, shards: &'a [Shard], node_id: NodeId) -> Vec<&'a S
 }
 
 /// What this node has applied may be old: who was added a moment ago must be seen. One that votes already would be told to clear its data.
-async fn see_members(core: &Core, shards: impl IntoIterator<Item = &Shard>) -> Result<(), Failure> {
+async fn see_members(core: &Core, shards: &[Shard]) -> Result<(), Failure> {
     let deadline = Instant::now() + core.settings.request_deadline();
-    let seen = shards.into_iter().map(|shard| core.barrier_of_member(shard, deadline));
+    let seen = shards.iter().map(|shard| core.barrier_of_member(shard, deadline));
     try_join_all(seen.collect::<Vec<_>>()).await.map(drop)
 }
 

@@ -256,10 +256,21 @@ async fn a_silent_voter_holds_up_the_hand_over_of_all_shards_once() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_leader_keeps_nobody_for_long_who_asks_for_a_change_or_a_listing() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
-    // It goes on knowing its last leader.
+async fn a_follower_that_is_left_alone_keeps_nobody_for_long_who_asks_for_a_change_or_a_listing() {
+    let cluster = Cluster::of_founders(3, 1).await;
     let left = cluster.follower(0).await;
+    assert_keeps_nobody_when_left_alone(cluster, left).await;
+}
+
+#[tokio::test]
+async fn a_leader_that_is_left_alone_keeps_nobody_for_long_who_asks_for_a_change_or_a_listing() {
+    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let left = cluster.leader(0).await;
+    assert_keeps_nobody_when_left_alone(cluster, left).await;
+}
+
+/// It goes on knowing its last leader.
+async fn assert_keeps_nobody_when_left_alone(mut cluster: Cluster, left: u64) {
     cluster.running().into_iter().filter(|id| *id != left).for_each(|id| cluster.kill(id));
     eventually("it has lost its leader", async || {
         cluster.node(left).not_ready().iter().any(|why| why.starts_with("no_leader")).then_some(())
@@ -335,6 +346,16 @@ async fn a_removed_node_does_not_say_that_the_leader_of_its_time_leads_already()
     cluster.admin(leader).remove(v1::RemoveRequest { node_id: gone }).await.expect("is removed");
     let asked = cluster.admin(gone).transfer_leader(v1::TransferLeaderRequest { shard: Some(0), node_id: leader }).await;
     assert!(asked.as_ref().is_err_and(|status| status.message().contains("was removed")), "{asked:?}");
+}
+
+#[tokio::test]
+async fn a_hand_over_is_not_forwarded_to_a_leader_that_was_lost_a_moment_ago() {
+    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let (lost, asked) = (cluster.leader(0).await, cluster.follower(0).await);
+    cluster.kill(lost);
+    let request = v1::TransferLeaderRequest { shard: Some(0), node_id: asked };
+    let outcome = cluster.admin(asked).transfer_leader(request).await;
+    assert!(outcome.is_ok() || reason(outcome).is_not_applied());
 }
 
 #[tokio::test]
