@@ -27,7 +27,7 @@ use crate::error::MembersError;
 use crate::group::Group;
 use crate::groups::Groups;
 use crate::identity::NodeInfo;
-use crate::peers::Hello;
+use crate::peers::{Fitness, Hello};
 use crate::seldom::Seldom;
 
 /// The pause after a hand-over that has failed doubles so often at most.
@@ -142,7 +142,7 @@ pub async fn make_way(groups: &Groups, interval: Duration) -> Infallible {
     loop {
         tokio::time::sleep(interval).await;
         let led = groups.all().into_iter().filter(Group::is_leader).map(|group| async move {
-            if let Some(successor) = group.make_way().await {
+            if let Some((successor, Ok(()))) = group.make_way(Fitness::Moved, |_| true).await {
                 tracing::info!(shard = %group.shard(), %successor, "handed over: this node serves no clients");
             }
         });
@@ -166,7 +166,7 @@ pub async fn make_way_where_moved(groups: &Groups, interval: Duration) -> Infall
         // A successor may hand the shard on to the preferred node: it has failed only where that is back here.
         failures.look(|shard| led.iter().any(|group| group.shard() == shard).then_some(me), interval, Instant::now());
         for group in led.into_iter().filter(has_moved) {
-            let tried = group.make_way_for_fit(|voter| !failures.is_left_alone(voter, Instant::now())).await;
+            let tried = group.make_way(Fitness::Fit, |voter| !failures.is_left_alone(voter, Instant::now())).await;
             let Some((successor, outcome)) = tried else { continue };
             match outcome {
                 Ok(()) => {

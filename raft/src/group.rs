@@ -293,20 +293,14 @@ impl Group {
         !self.is_leader()
     }
 
-    /// Tries once to hand leadership to a voter that serves its clients; gives who has taken it.
-    pub(crate) async fn make_way(&self) -> Option<NodeId> {
-        let Successor { node_id, .. } =
-            self.best_successor(|_| true).await.filter(|successor| successor.fitness != Fitness::NotServing)?;
-        self.transfer_leader_here(node_id, self.take_over_max()).await.ok().map(|()| node_id)
-    }
-
-    /// The same for one of some voters that would serve callers at once; gives who was asked, and what came of it.
-    pub(crate) async fn make_way_for_fit(
+    /// Tries once to hand leadership to the best of some voters, if that is fit enough; gives who was asked, and what came of it.
+    pub(crate) async fn make_way(
         &self,
+        fitness_min: Fitness,
         is_eligible: impl Fn(NodeId) -> bool,
     ) -> Option<(NodeId, Result<(), MembersError>)> {
         let Successor { node_id, .. } =
-            self.best_successor(is_eligible).await.filter(|successor| successor.fitness == Fitness::Fit)?;
+            self.best_successor(is_eligible).await.filter(|successor| successor.fitness >= fitness_min)?;
         Some((node_id, self.transfer_leader_here(node_id, self.take_over_max()).await))
     }
 

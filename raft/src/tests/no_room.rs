@@ -65,6 +65,9 @@ async fn a_leader_hands_over_to_a_voter_whose_disk_has_room() {
         let leader = world.leader().await;
         let (full, roomy) = (&world.nodes[(leader + ahead) % 3], &world.nodes[(leader + 3 - ahead) % 3]);
         full.groups().set_disk_nearly_full(true);
-        assert_eq!(world.nodes[leader].group().make_way().await, Some(roomy.info.node_id));
+        assert_eq!(
+            world.nodes[leader].group().make_way(crate::Fitness::Moved, |_| true).await,
+            Some((roomy.info.node_id, Ok(())))
+        );
     }
 }
