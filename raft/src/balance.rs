@@ -158,7 +158,7 @@ pub async fn make_way_where_moved(groups: &Groups, interval: Duration) -> Infall
     let (me, mut failures) = (groups.card().node.node_id, FailedHandOvers::default());
     let has_moved = |group: &Group| {
         let members = group.status().members;
-        !members.changing && members.get(me).is_some_and(|known| groups.hello().held_against(known).has_moved)
+        !members.changing && members.get(me).is_some_and(|known| groups.card().node.has_moved_from(known))
     };
     loop {
         tokio::time::sleep(interval).await;

@@ -18,6 +18,13 @@ pub struct NodeInfo {
     pub birth_id: Uuid,
 }
 
+impl NodeInfo {
+    /// Whether it has another client address than the members know of it, who send clients there.
+    pub(crate) fn has_moved_from(&self, known: &Self) -> bool {
+        self.client_address != known.client_address
+    }
+}
+
 impl fmt::Display for NodeInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "node {} at {}", self.node_id, self.peer_address)

@@ -97,7 +97,7 @@ impl Hello {
     /// Held against what the members of a shard know of the node: that tells whether it [has moved](Self::has_moved).
     #[must_use]
     pub fn held_against(mut self, known: &NodeInfo) -> Self {
-        self.has_moved |= self.node.client_address != known.client_address;
+        self.has_moved |= self.node.has_moved_from(known);
         self
     }
 
