@@ -377,13 +377,35 @@ async fn the_only_node_that_answers_is_asked_more_and_more_seldom_while_it_does_
     drop(two);
     tokio::time::sleep(Duration::from_secs(10)).await;
     of_one.limit_growth(Some(100 << 20));
-    let terms = || one.status().iter().map(|status| status.term).sum::<u64>();
+    let terms = terms_in_a_later_minute(&one).await;
+    assert!(terms <= 30, "{terms} terms in a minute; at each look it is more than a hundred");
+}
+
+/// How many terms end in a minute, where a node has tried to hand over for half a minute before.
+async fn terms_in_a_later_minute(node: &Node) -> u64 {
+    let terms = || node.status().iter().map(|status| status.term).sum::<u64>();
     let at_first = terms();
     tokio::time::sleep(Duration::from_secs(30)).await;
     let tried = terms();
     assert!(tried > at_first, "it is asked");
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert!(terms() - tried <= 30, "{} terms in a minute; at each look it is more than a hundred", terms() - tried);
+    terms() - tried
+}
+
+/// The address that the members know may still lead to it, and each try ends a term.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_moved_asks_a_successor_more_and_more_seldom_while_that_does_not_take_over() {
+    let network = DuplexNetwork::new();
+    let of_one = parts(1, network.clone());
+    let (one, two) = (start(1, of_one.clone()).await, start(2, parts(2, network.clone())).await);
+    let _three = start(3, parts(3, Firewall { network: network.clone(), closed: vec![peer_address(1), peer_address(2)] })).await;
+    two.ready().await;
+    two.shutdown().await;
+    drop(two);
+    let one = move_elsewhere(one, of_one).await;
+    eventually("node 1 leads", async || one.leads().contains(&SHARD).then_some(())).await;
+    let terms = terms_in_a_later_minute(&one).await;
+    assert!(terms <= 10, "{terms} terms in a minute");
 }
 
 /// Writes at node 1 until it says that the disks are full.
