@@ -113,20 +113,29 @@ struct Beginning {
     state: Watermarks,
 }
 
-/// The newest snapshot that matches, and a state that still has the events behind it. One that was superseded while it was looked at,
-/// by a newer one with a deletion up to that, is not taken.
+/// The newest snapshot that matches, and a state that still has the events behind it.
 async fn beginning(shard: &Shard, recover: &cairn_api::Recover) -> Result<Beginning, Failure> {
     let persistence_id = &recover.persistence_id;
-    let newest = async || match recover.criteria {
-        None => Ok(None),
-        Some(criteria) => {
-            let snapshot = shard.tables().latest_snapshot(persistence_id, criteria).await;
-            snapshot.map_err(|error| failure::of_tables(&error))
-        }
+    let newest = || async {
+        let Some(criteria) = recover.criteria else { return Ok(None) };
+        shard.tables().latest_snapshot(persistence_id, criteria).await.map_err(|error| failure::of_tables(&error))
     };
+    look_until_they_fit(newest, || async { Ok(Watermarks::from(&shard.head(persistence_id).await?)) }).await
+}
+
+/// Snapshot and state are read one after the other. A snapshot that was superseded in between, by a newer one with a deletion up to that, is
+/// not taken.
+async fn look_until_they_fit<Newest, State>(
+    mut newest: impl FnMut() -> Newest,
+    mut state: impl FnMut() -> State,
+) -> Result<Beginning, Failure>
+where
+    Newest: Future<Output = Result<Option<SnapshotRecord>, Failure>>,
+    State: Future<Output = Result<Watermarks, Failure>>,
+{
     let mut snapshot = newest().await?;
     loop {
-        let state = Watermarks::from(&shard.head(persistence_id).await?);
+        let state = state().await?;
         if state.deleted_to < from(snapshot.as_ref()) {
             return Ok(Beginning { snapshot, state });
         }
@@ -156,4 +165,45 @@ async fn send_snapshot(
 
 fn response(kind: Kind) -> v1::RecoverResponse {
     v1::RecoverResponse { kind: Some(kind) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use cairn_machine::{JournalId, Payload, SaveId, SaveNumber};
+
+    use super::*;
+
+    fn snapshot(number: u64) -> SnapshotRecord {
+        SnapshotRecord {
+            journal: JournalId(1),
+            sequence_number: SequenceNumber(number),
+            timestamp: 0,
+            save_id: SaveId(uuid::Uuid::nil()),
+            save_number: SaveNumber(1),
+            writer: WriterId::default(),
+            payload: Payload::default(),
+            metadata: None,
+            chunks: 1,
+            bytes_total: 0,
+        }
+    }
+
+    /// The snapshot that is taken and the deletion that goes with it, where the looks find these, one after the other.
+    async fn begins_with(snapshots: &[u64], deletions: &[u64]) -> (u64, u64) {
+        let mut snapshots = snapshots.iter().map(|number| Some(snapshot(*number)));
+        let mut states = deletions.iter().map(|to| Watermarks { deleted_to: SequenceNumber(*to), ..Watermarks::default() });
+        let newest = || ready(Ok(snapshots.next().expect("it looks no more often")));
+        let found = look_until_they_fit(newest, || ready(Ok(states.next().expect("it looks no more often")))).await;
+        let Beginning { snapshot, state } = found.expect("no look fails");
+        (snapshot.expect("there is one").sequence_number.0, state.deleted_to.0)
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_behind_which_events_were_deleted_meanwhile_gives_way_to_a_newer_one_if_there_is_any() {
+        assert_eq!(begins_with(&[10], &[10]).await, (10, 10));
+        assert_eq!(begins_with(&[10, 20, 30], &[11, 30, 30]).await, (30, 30));
+        assert_eq!(begins_with(&[10, 10], &[11]).await, (10, 11));
+    }
 }
