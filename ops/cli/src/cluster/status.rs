@@ -1,5 +1,6 @@
 //! `cairn cluster status`: each node is asked itself, so that what one of them has wrong shows.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -7,6 +8,7 @@ use bytesize::ByteSize;
 use cairn_api::v1::{Node, Shard, StatusResponse};
 use cairn_client::Error;
 use futures::future::join_all;
+use futures::{Stream, StreamExt, stream};
 use serde::Serialize;
 
 use crate::exit::{Exit, Stop};
@@ -125,10 +127,8 @@ impl Row for ShardView {
 /// If no node answers, or replicas differ; where it is to `check`, if the cluster is not whole, or the endpoints are not of one.
 pub async fn run(check: bool, shared: &Shared) -> anyhow::Result<()> {
     let deadline = shared.deadline.min(shared.part_of_deadline(NODE_PART));
-    let ask = async |address| Some((address, NodeClient::new(address, deadline).ok()?.status().await.ok()?));
-    let asked = shared.endpoints.iter().filter(|_| check).map(String::as_str).map(ask);
-    let (first, all) = tokio::join!(any_status(shared, deadline), join_all(asked));
-    let (mut first, all) = (first?, Vec::from_iter(all.into_iter().flatten()));
+    let (mut first, all) =
+        if check { every_status(shared, deadline).await? } else { (any_status(shared, deadline).await?, Vec::new()) };
     check_of_one_cluster(&all)?;
     // An only founder that was wiped takes itself for the whole cluster.
     if let Some((_, other)) = all.into_iter().find(|(_, other)| first.nodes.len() == 1 && disowns(other, &first)) {
@@ -222,14 +222,33 @@ fn node_deadline(shared: &Shared) -> Duration {
     shared.deadline.min(default_deadline() / NODE_PART)
 }
 
-/// The first answer of an endpoint that is part of a cluster, else of any. Each has so long.
+/// What the [first member](first_of_a_member) among the endpoints says. They are asked one after the other, and each has so long.
 async fn any_status(shared: &Shared, deadline: Duration) -> anyhow::Result<StatusResponse> {
-    let mut failures = Vec::new();
-    let mut waiting = None;
-    // All first: a wrong one would else be told only when those before it are down.
-    let clients = shared.endpoints.iter().map(|address| NodeClient::new(address, deadline));
-    for client in clients.collect::<Result<Vec<_>, _>>()? {
-        match client.status().await {
+    first_of_a_member(shared, stream::iter(&clients(shared, deadline)?).then(NodeClient::status)).await
+}
+
+/// The same, and what each endpoint says that answers. They are asked side by side.
+async fn every_status(shared: &Shared, deadline: Duration) -> anyhow::Result<(StatusResponse, Vec<(&str, StatusResponse)>)> {
+    let answers = join_all(clients(shared, deadline)?.iter().map(NodeClient::status)).await;
+    let all =
+        shared.endpoints.iter().zip(&answers).filter_map(|(address, answer)| Some((address.as_str(), answer.clone().ok()?)));
+    let all = all.collect();
+    Ok((first_of_a_member(shared, stream::iter(answers)).await?, all))
+}
+
+/// Of all endpoints, before any is asked: a wrong one would else be told only when those before it are down.
+fn clients(shared: &Shared, deadline: Duration) -> anyhow::Result<Vec<NodeClient>> {
+    shared.endpoints.iter().map(|address| Ok(NodeClient::new(address, deadline)?)).collect()
+}
+
+/// The first answer of an endpoint that is part of a cluster, else of any.
+async fn first_of_a_member(
+    shared: &Shared,
+    answers: impl Stream<Item = Result<StatusResponse, Error>>,
+) -> anyhow::Result<StatusResponse> {
+    let (mut answers, mut failures, mut waiting) = (pin!(answers), Vec::new(), None);
+    while let Some(answer) = answers.next().await {
+        match answer {
             // A node that waits to be taken in knows of nobody.
             Ok(status) if status.nodes.is_empty() => waiting = waiting.or(Some(status)),
             Ok(status) => return Ok(status),
