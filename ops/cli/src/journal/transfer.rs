@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::path::Path;
 
 use anyhow::{Context, anyhow};
+use cairn_destination::Destination;
 use cairn_machine::{PersistenceId, WriteReply};
 use indicatif::ProgressBar;
 use serde::Serialize;
@@ -16,6 +17,7 @@ use crate::export::{Holes, Losses, Order, export};
 use crate::import::{InputWrite, InputWrites, Observer, Pace, import};
 use crate::output::remark;
 use crate::shared::Shared;
+use crate::source::Source;
 use crate::{exported_file, imported_file, progress};
 
 /// Atomic writes in one request at most.
@@ -101,24 +103,68 @@ pub async fn export_file(file: &Path, prefix: &str, order: Order, from: &FromNod
     // First, as the cluster may be waited for.
     let to = destination::open(file)?;
     let source = from.source(shared).await?;
+    let events = export_and_warn(&source, prefix, order, to, file).await?;
+    let Some(events) = events else { return Ok(()) };
+    shared.output.record(&ExportedView { events, file: file.display().to_string() })
+}
+
+/// Exports, and says what the export lacks; gives how many events it has where that is to be printed.
+///
+/// Nothing is waited for once the file is there: a signal would say that it is not, and take the warnings.
+async fn export_and_warn(
+    source: &Source,
+    prefix: &str,
+    order: Order,
+    to: Option<Destination>,
+    file: &Path,
+) -> anyhow::Result<Option<u64>> {
     let bar = progress::of_unknown("list the journals");
-    let before = Losses::of(&source, prefix).await;
+    let before = Losses::of(source, prefix).await;
     bar.finish_and_clear();
     let before = before.context("list the journals")?;
-    let mut holes = Holes::new();
+    let (mut holes, mut lacking) = (Holes::new(), None);
     let exported = exported_file::write(to, file, "events", async |mut out, told| {
-        export(&source, prefix, order, &mut out, &mut holes, told).await
+        let events = export(source, prefix, order, &mut out, &mut holes, told).await?;
+        lacking = before.lacking(source, prefix).await;
+        Ok(events)
     });
     let events = exported.await?;
-    // First: where nobody reads the result the command ends with that.
+    // Before the result: where nobody reads that the command ends with it.
     for (persistence_id, deleted_to) in holes {
         remark(format_args!(
             "cairn: {persistence_id:?} is exported with a hole, as events were deleted meanwhile: after the import delete its events up to {deleted_to}"
         ));
     }
-    if let Some(lacking) = before.lacking(&source, prefix).await {
+    if let Some(lacking) = lacking {
         remark(format_args!("cairn: {lacking}"));
     }
-    let Some(events) = events else { return Ok(()) };
-    shared.output.record(&ExportedView { events, file: file.display().to_string() })
+    Ok(events)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::pin::pin;
+
+    use cairn_client::memory::MemoryCairn;
+    use cairn_client::{Deletion, SequenceNumber};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_export_cannot_be_stopped_any_more_once_its_file_is_there() {
+        let (cairn, dir) = (MemoryCairn::new().client(), tempfile::tempdir().expect("a temporary folder"));
+        let mut writer = cairn.journal("trimmed").expect("a good id").claim().await.expect("nobody else is there");
+        writer.append_all(["one", "two"]).await.expect("they are stored");
+        writer.journal().delete_to(SequenceNumber(1), Deletion::Permanent).await.expect("it is answered");
+        let (source, file) = (Source::cluster(cairn), dir.path().join("events.jsonl"));
+        let to = destination::open(&file).expect("it can be written");
+        let mut exporting = pin!(export_and_warn(&source, "", Order::Id, to, &file));
+        let watched = poll_fn(|context| {
+            let polled = exporting.as_mut().poll(context);
+            assert_eq!(file.exists(), polled.is_ready());
+            polled
+        });
+        assert_eq!(watched.await.expect("it is exported"), Some(1));
+    }
 }
