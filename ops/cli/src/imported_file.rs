@@ -38,7 +38,11 @@ async fn open_named(file: &Path) -> io::Result<Opened> {
 pub fn stopped(file: &Path, error: impl Into<anyhow::Error>) -> anyhow::Error {
     let error = error.into();
     let goes_on = file != Path::new("-") && matches!(failure::exit_of(&error), Exit::Unavailable | Exit::Unknown);
-    let advice = if goes_on { "; running the same command again continues it" } else { "" };
+    let advice = if goes_on {
+        "; running the same command again sends all anew and continues it (on a slow link, raise --deadline)"
+    } else {
+        ""
+    };
     error.context(format!("import {}{advice}", file.display()))
 }
 
