@@ -119,6 +119,7 @@ async fn read(cairn: &Cairn, recorder: &Recorder, persistence_id: &PersistenceId
         fresh: Fresh::Strong,
         node: Some(node),
         after: None,
+        claimed_at: None,
     };
     let id = recorder.begin(persistence_id.as_str(), call);
     let mut replay = journal.replay(..).include_deleted().start();

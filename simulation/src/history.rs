@@ -132,6 +132,8 @@ pub enum Call {
         node: Option<u64>,
         /// The snapshot that came before them, in a recovery.
         after: Option<ReadSnapshot>,
+        /// The highest number that the claim before them has seen, in a recovery.
+        claimed_at: Option<u64>,
     },
     /// Delete events up to a number.
     DeleteTo {

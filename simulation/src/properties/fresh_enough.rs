@@ -1,4 +1,5 @@
-//! Freshness: who asks for a state that has come to a number at least is not told of an older one, whichever node answers.
+//! Freshness: who asks for a state that has come to a number at least is not told of an older one, whichever node answers. Nor is a
+//! recovery, of one that is older than its claim.
 //!
 //! Contract 1.6: a reader that knows of a write finds it. What a linearizable read must show is J5 to J7.
 
@@ -7,8 +8,9 @@ use crate::history::{Answer, Call, Ending, Fresh, Outcome};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (id, operation) in evidence.operations.iter().enumerate() {
-        let (Call::Highest { fresh: Fresh::AtLeast(number), .. } | Call::Replay { fresh: Fresh::AtLeast(number), .. }) =
-            operation.call
+        let (Call::Highest { fresh: Fresh::AtLeast(number), .. }
+        | Call::Replay { fresh: Fresh::AtLeast(number), .. }
+        | Call::Replay { claimed_at: Some(number), .. }) = operation.call
         else {
             continue;
         };
@@ -20,7 +22,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
         };
         if told < number {
             let persistence_id = &operation.persistence_id;
-            return Err(format!("{persistence_id:?}: operation {id} asked for {number} at least, and was told {told}"));
+            return Err(format!("{persistence_id:?}: operation {id} was to show {number} at least, and was told {told}"));
         }
     }
     Ok(())
@@ -41,5 +43,17 @@ mod tests {
         assert!(holds(Fresh::AtLeast(7), 7));
         assert!(!holds(Fresh::AtLeast(7), 6));
         assert!(holds(Fresh::Local, 0));
+    }
+
+    #[test]
+    fn a_recovery_that_ends_before_what_its_claim_has_seen_breaks_it() {
+        let holds = |highest| {
+            let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, false, Fresh::Strong);
+            let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None, claimed_at: Some(7) };
+            let end = Ending::Whole { highest, deleted_to: highest };
+            let answer = Answer::Replayed { events: Vec::new(), end, waited: std::time::Duration::ZERO };
+            check(&Evidence::new(&[Operation::of_test((0, 1), call, Some(answer))], 1)).is_ok()
+        };
+        assert_eq!([6, 7, 8].map(holds), [false, true, true]);
     }
 }

@@ -109,7 +109,7 @@ mod tests {
             let (writer, timestamp, deleted) = ("writer".to_owned(), 1, true);
             let event = ReadEvent { number, stamp, position: 1, write_first: number, writer, timestamp, deleted };
             let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, true, Fresh::Strong);
-            let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None };
+            let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None, claimed_at: None };
             let answer = Answer::Replayed {
                 events: vec![event],
                 end: Ending::Whole { highest: 9, deleted_to: 9 },

@@ -65,7 +65,7 @@ mod tests {
     fn a_replay_may_take_its_time_but_must_not_keep_its_reader_waiting() {
         let replay = |waited| {
             let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, false, Fresh::Strong);
-            let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None };
+            let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None, claimed_at: None };
             let answer = Answer::Replayed {
                 events: Vec::new(),
                 end: Ending::Whole { highest: 0, deleted_to: 0 },

@@ -74,7 +74,7 @@ mod tests {
             began: Duration::ZERO,
             ended: Some(Duration::from_secs(1)),
             persistence_id: "account-1".to_owned(),
-            call: Call::Replay { from, to, max, include_deleted, fresh, node, after },
+            call: Call::Replay { from, to, max, include_deleted, fresh, node, after, claimed_at: None },
             outcome: Outcome::Ok(Answer::Replayed {
                 events: numbers.iter().map(event).collect(),
                 end: Ending::Whole { highest: 4, deleted_to: 0 },

@@ -41,7 +41,7 @@ fn stored(previous: u64) -> Written {
 /// A replay from a number on that shows these events, of atomic writes that begin at 1.
 fn replay(times: (u64, u64), from: u64, events: &[(u64, u32)], end: Option<(u64, u64)>) -> Operation {
     let (to, max, include_deleted, fresh) = (u64::MAX, u64::MAX, false, Fresh::Strong);
-    let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None };
+    let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None, claimed_at: None };
     let read = |(number, operation): &(u64, u32)| ReadEvent {
         number: *number,
         stamp: stamp(*operation),

@@ -140,14 +140,11 @@ async fn recover_as(
         fresh: Fresh::Strong,
         node: None,
         after,
+        claimed_at: Some(owner.writer.submitted().0),
     };
     // What is replayed follows from the snapshot, and may be as old as the call.
     let replaying = session.recorder.begin_at(began, persistence_id.as_str(), call);
     let whole = super::read::collect(session, persistence_id, replaying, recovered.events).await;
-    if let Some((_, end)) = whole.as_ref().filter(|(_, end)| end.highest < owner.writer.submitted()) {
-        let wrong = format!("a recovery ends at {}, and its claim has seen {}", end.highest, owner.writer.submitted());
-        session.recorder.end_wrong(replaying, wrong);
-    }
     if let Some((events, end)) = whole.filter(|(_, end)| end.deleted_to.0 <= begin) {
         let fold = after.and_then(|snapshot| snapshot.stamp.fold).unwrap_or(Fold::since(begin));
         owner.state = State { fold, up_to: begin };

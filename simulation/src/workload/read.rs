@@ -71,7 +71,7 @@ async fn replay(session: &mut Session, journal: &Journal, fresh: Fresh, node: Op
     let to = if session.dice.chance(0.6) { SequenceNumber::MAX.0 } else { session.dice.number(0, 80) };
     let max = if session.dice.chance(0.7) { SequenceNumber::MAX.0 } else { session.dice.number(0, 10) };
     let include_deleted = session.dice.chance(0.2);
-    let call = Call::Replay { from, to, max, include_deleted, fresh, node, after: None };
+    let call = Call::Replay { from, to, max, include_deleted, fresh, node, after: None, claimed_at: None };
     let id = session.recorder.begin(journal.persistence_id().as_str(), call);
     let mut request = journal.replay(from..=to).max(max);
     if include_deleted {
