@@ -85,7 +85,7 @@ async fn main() -> anyhow::Result<()> {
     ensure!(before == after, "there were {before}, and there are {after}: money appeared or vanished");
     let wrong = Ledger::read(&cairn, arguments.accounts).await?.wrong(&seeing.paid);
     ensure!(wrong.is_empty(), "the journals do not agree: {wrong:#?}");
-    ensure!(seeing.unanswered == 0 || !seeing.paid.is_empty(), "no payment was acknowledged: nothing is shown");
+    ensure!(!seeing.paid.is_empty(), "no payment was acknowledged: nothing is shown");
     println!("bank: ok: {after} in {} accounts, {} payments, none lost", arguments.accounts, seeing.paid.len());
     Ok(())
 }
