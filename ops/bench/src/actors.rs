@@ -1,12 +1,15 @@
 //! Persistent actors: how fast they persist, and how fast they come back.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_actor::adapter::Format;
+use cairn_actor::behavior::{PersistFailure, PersistRejected};
 use cairn_actor::codec::{Cbor, Versioned};
 use cairn_actor::format::Codec;
 use cairn_actor::retention::Retention;
+use cairn_actor::signal::Signal;
 use cairn_actor::{ActorKind, ActorRef, ActorSystem, AskError, Behavior, Context, Effect, ReplyTo};
 use cairn_client::{Error, NewEvent};
 use futures::TryStreamExt;
@@ -34,6 +37,7 @@ pub(crate) struct Persisting {
     actors: Vec<ActorRef<Command>>,
     payload: Bytes,
     commands: Commands,
+    failure: FirstFailure,
 }
 
 impl Persisting {
@@ -46,12 +50,13 @@ impl Persisting {
         commands: Commands,
         retention: Retention<u64, Added>,
     ) -> Result<Self, Error> {
-        let kind = counters().snapshots(Versioned::new("counter", Cbor)).retention(retention);
+        let failure = FirstFailure::default();
+        let kind = counters(failure.clone()).snapshots(Versioned::new("counter", Cbor)).retention(retention);
         let actors = spawn_all(run, &kind, prefix, actors)?;
         futures::stream::iter(actors.iter().map(Ok::<_, Error>))
             .try_for_each_concurrent(ACTORS_IN_FLIGHT, |actor| async { add(actor, Bytes::new(), 0).await.map(drop) })
             .await?;
-        Ok(Self { actors, payload: payload(payload_bytes), commands })
+        Ok(Self { actors, payload: payload(payload_bytes), commands, failure })
     }
 
     /// Sends them commands for the run's time.
@@ -77,16 +82,19 @@ impl Persisting {
     }
 
     /// Waits until they have stopped: what is measured next has the machine for itself.
-    pub(crate) async fn stop(self) {
+    ///
+    /// # Errors
+    /// If they have failed at anything that no command has waited for: less work makes a better figure.
+    pub(crate) async fn stop(self) -> Result<(), Error> {
         self.actors.iter().for_each(ActorRef::stop);
         futures::future::join_all(self.actors.iter().map(ActorRef::stopped)).await;
+        self.failure.get().map_or(Ok(()), |message| Err(Error::Unknown { message: message.clone() }))
     }
 
     /// Measures them once, and stops them.
     pub(crate) async fn measure_once(self, run: &Run<'_>) -> Result<Measured, Error> {
         let measured = self.measure(run).await;
-        self.stop().await;
-        measured
+        self.stop().await.and(measured)
     }
 }
 
@@ -116,7 +124,7 @@ pub(crate) async fn measure_recover(
     events_each: usize,
     payload_bytes: usize,
 ) -> Result<Measured, Error> {
-    let (first, payload) = (spawn_all(run, &counters(), prefix, actors)?, payload(payload_bytes));
+    let (first, payload) = (spawn_all(run, &counters(FirstFailure::default()), prefix, actors)?, payload(payload_bytes));
     futures::stream::iter(first.iter().map(Ok::<_, Error>))
         .try_for_each_concurrent(ACTORS_IN_FLIGHT, |actor| async {
             let mut left = events_each;
@@ -133,7 +141,7 @@ pub(crate) async fn measure_recover(
     let load = async {
         while !meter.is_over() {
             let begun = Instant::now();
-            let recovering = spawn_all(run, &counters(), prefix, actors)?;
+            let recovering = spawn_all(run, &counters(FirstFailure::default()), prefix, actors)?;
             let counts = futures::future::try_join_all(recovering.iter().map(|actor| add(actor, Bytes::new(), 0))).await?;
             assert!(counts.iter().all(|count| *count == events_each as u64), "an actor recovers every event");
             meter.done(begun, (actors * events_each) as u64);
@@ -159,19 +167,19 @@ pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> 
         })
         .await
     };
-    let first = spawn_all(run, &counters(), &format!("{prefix}-first"), IDLE_ACTORS_BEFORE)?;
+    let first = spawn_all(run, &counters(FirstFailure::default()), &format!("{prefix}-first"), IDLE_ACTORS_BEFORE)?;
     start(&first, &Meter::start(Duration::ZERO, Duration::ZERO)).await?;
     let before = run.gauge.own_memory_bytes();
     // Each is started once: those before were the warm-up, and the time ends with the last one.
     let meter = Meter::start(Duration::ZERO, run.duration);
-    let idle = spawn_all(run, &counters(), prefix, actors)?;
+    let idle = spawn_all(run, &counters(FirstFailure::default()), prefix, actors)?;
     let measured = measure(run, &meter, start(&idle, &meter)).await?;
     let taken = run.gauge.own_memory_bytes().saturating_sub(before);
     Ok(Measured { idle_actor_bytes: Some(taken / actors as u64), ..measured })
 }
 
-fn counters() -> ActorKind<Counter> {
-    ActorKind::new(|_| Counter, Format::new(event_codec()))
+fn counters(failure: FirstFailure) -> ActorKind<Counter> {
+    ActorKind::new(move |_| Counter { failure: failure.clone() }, Format::new(event_codec()))
 }
 
 fn event_codec() -> Versioned<Added, Cbor> {
@@ -194,8 +202,13 @@ async fn add(actor: &ActorRef<Command>, payload: Bytes, events: usize) -> Result
     actor.ask(PATIENCE, add).await.map_err(|error: AskError| Error::Unknown { message: error.to_string() })
 }
 
+/// What has gone wrong first, at any actor of a kind.
+type FirstFailure = Arc<OnceLock<String>>;
+
 /// Counts its events.
-struct Counter;
+struct Counter {
+    failure: FirstFailure,
+}
 
 enum Command {
     /// To persist so many events, each by itself, and to answer how many there are then.
@@ -236,13 +249,54 @@ impl Behavior for Counter {
             }
         }
     }
+
+    fn on_persist_rejected(&mut self, rejected: &PersistRejected<Added>, _: &u64, _: &mut Context<Self>) -> Effect<Self> {
+        self.failure.get_or_init(|| format!("an actor's events were rejected: {}", rejected.error));
+        Effect::none()
+    }
+
+    fn on_persist_failure(&mut self, failure: &PersistFailure<'_, Added>, _: &mut Context<Self>) {
+        self.failure.get_or_init(|| format!("an actor's write has failed: {}", failure.error));
+    }
+
+    fn on_signal(&mut self, signal: Signal<u64>, _: &u64, _: &mut Context<Self>) -> Effect<Self> {
+        if !matches!(signal, Signal::SnapshotSaved { .. } | Signal::SnapshotsDeleted { .. } | Signal::EventsDeleted { .. }) {
+            self.failure.get_or_init(|| format!("an actor's retention has failed: {signal:?}"));
+        }
+        Effect::none()
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use cairn_client::memory::MemoryCairn;
+    use cairn_client::Refusal;
+    use cairn_client::memory::{Command as Asked, Fault, MemoryCairn};
 
     use super::*;
+    use crate::Point;
+
+    /// Why a point fails where the cluster refuses the first such command.
+    async fn failure_of(point: Point, is_refused: fn(&Asked) -> bool) -> String {
+        let cluster = MemoryCairn::new();
+        let mut refusal = Some(Fault::Refuse(Box::new(Refusal::Forgotten.into())));
+        cluster.inject(move |command| refusal.take_if(|_| is_refused(command)).unwrap_or(Fault::None));
+        let measured = crate::tests::run_on(&cluster.client()).measure(&point, 0).await;
+        measured.err().expect("its figure would be of less work").to_string()
+    }
+
+    #[tokio::test]
+    async fn what_fails_without_a_command_that_waits_for_it_fails_the_point() {
+        let retain = Point::Retain { actors: 1, payload_bytes: 16, snapshot_every: 2 };
+        let told = Point::Persist { actors: 1, payload_bytes: 16, commands: Commands::Waiting };
+        let (save, deletion, write) = tokio::join!(
+            failure_of(retain, |command| matches!(command, Asked::SaveSnapshot(_))),
+            failure_of(retain, |command| matches!(command, Asked::DeleteTo(_))),
+            failure_of(told, |command| matches!(command, Asked::Write(_))),
+        );
+        assert!(save.contains("SnapshotNotSaved"), "{save}");
+        assert!(deletion.contains("EventsNotDeleted"), "{deletion}");
+        assert!(write.contains("an actor's"), "{write}");
+    }
 
     #[tokio::test]
     async fn actors_recover_from_events_that_were_persisted_one_by_one() {

@@ -57,7 +57,7 @@ impl Comparison {
         }
         for load in loads {
             if let Load::Actors(actors) = load {
-                actors.stop().await;
+                actors.stop().await?;
             }
         }
         let reports = self.points().into_iter().zip(totals.iter().flatten()).map(|(point, total)| PointReport::of(point, total));
