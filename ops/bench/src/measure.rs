@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::ops::AddAssign;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
@@ -79,12 +79,15 @@ pub struct Counts {
     pub events: u64,
     /// From call to result, in microseconds.
     pub latency_micros: Histogram<u64>,
+    /// Calls that failed, and that the load made again; those of the warm-up too. What a client library does by itself is not seen here.
+    pub retried: u64,
 }
 
 impl Default for Counts {
     /// Nothing yet.
     fn default() -> Self {
-        Self { operations: 0, events: 0, latency_micros: Histogram::new_with_max(LATENCY_MICROS_MAX, 3).expect("fixed bounds") }
+        let latency_micros = Histogram::new_with_max(LATENCY_MICROS_MAX, 3).expect("fixed bounds");
+        Self { operations: 0, events: 0, latency_micros, retried: 0 }
     }
 }
 
@@ -93,6 +96,7 @@ impl AddAssign for Counts {
         self.operations += other.operations;
         self.events += other.events;
         self.latency_micros += other.latency_micros;
+        self.retried += other.retried;
     }
 }
 
@@ -129,7 +133,7 @@ impl Meter {
     /// What was counted so far.
     #[must_use]
     pub fn counts(&self) -> Counts {
-        self.shared.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.lock().clone()
     }
 
     /// Whether the measured time is over.
@@ -154,6 +158,15 @@ impl Meter {
         self.count(due, due.elapsed(), events);
     }
 
+    /// One operation has failed, and is made again.
+    pub fn retried(&self) {
+        self.lock().retried += 1;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Counts> {
+        self.shared.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn count(&self, moment: Instant, latency: Duration, events: u64) {
         if (self.shared.begin..self.shared.end).contains(&moment) {
             self.record(latency, 1, events);
@@ -162,7 +175,7 @@ impl Meter {
 
     fn record(&self, latency: Duration, operations: u64, events: u64) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
-        let mut counts = self.shared.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.lock();
         counts.operations += operations;
         counts.events += events;
         counts.latency_micros.saturating_record(micros);
@@ -253,7 +266,7 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(millis)).await;
             meter.done(begun, 7);
         }
-        let Counts { operations, events, latency_micros } = meter.counts();
+        let Counts { operations, events, latency_micros, .. } = meter.counts();
         assert_eq!((operations, events, latency_micros.len()), (1, 7, 2));
         assert!(latency_micros.equivalent(latency_micros.max(), 3_000_000));
     }

@@ -119,7 +119,7 @@ impl Latency {
 
 impl PointReport {
     pub(crate) fn of(point: Point, measured: &Measured) -> Self {
-        let (Counts { operations, events, latency_micros }, seconds) = (&measured.counts, measured.seconds);
+        let (Counts { operations, events, latency_micros, .. }, seconds) = (&measured.counts, measured.seconds);
         let nodes_cpu_seconds = measured.nodes_cpu_micros.map(|micros| micros as f64 / 1_000_000.0);
         let thousands = *events as f64 / 1_000.0;
         Self {

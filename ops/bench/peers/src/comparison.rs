@@ -191,7 +191,7 @@ pub(crate) mod tests {
         let events = events_per_second as u64 * 2;
         let usage =
             Usage { servers_processor_seconds: Some(1.5), client_processor_seconds: 0.5, servers_memory_bytes: Some(100 << 20) };
-        let writes = Flow { operations: events, events, events_per_second, latency, latency_buckets };
+        let writes = Flow { operations: events, events, events_per_second, latency, latency_buckets, retried: 0 };
         Some(Sample { writes: Some(writes), usage: Some(usage), ..Sample::default() })
     }
 

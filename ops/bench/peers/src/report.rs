@@ -111,6 +111,9 @@ pub struct Flow {
     pub latency: Latency,
     /// How the latencies are spread: buckets that hold something, ascending.
     pub latency_buckets: Vec<LatencyBucket>,
+    /// Calls that failed, and were made again; those of the warm-up too.
+    #[serde(default)]
+    pub retried: u64,
 }
 
 /// Latencies of about one size.
@@ -148,6 +151,7 @@ impl Flow {
             events_per_second: counts.events as f64 / seconds,
             latency: Latency::of(&counts.latency_micros),
             latency_buckets: buckets(&counts.latency_micros),
+            retried: counts.retried,
         }
     }
 }
@@ -190,7 +194,7 @@ mod tests {
     #[test]
     fn events_are_per_second() {
         let latency_micros = Histogram::new(3).expect("fixed bounds");
-        let flow = Flow::of(&Counts { operations: 5, events: 500, latency_micros }, 2.0);
-        assert_eq!((flow.operations, flow.events_per_second), (5, 250.0));
+        let flow = Flow::of(&Counts { operations: 5, events: 500, latency_micros, retried: 2 }, 2.0);
+        assert_eq!((flow.operations, flow.events_per_second, flow.retried), (5, 250.0, 2));
     }
 }

@@ -212,10 +212,15 @@ fn versions(report: &Report) -> Vec<String> {
     told.collect()
 }
 
-/// How each one failed that did.
+/// How each one failed that did: for good, or at single writes. Those are no figure of a table, whose median would hide a bad round.
 fn failures(report: &Report) -> Vec<String> {
-    let failed = report.points.iter().flat_map(|point| point.contenders.iter().map(move |samples| (point.point, samples)));
-    let told = failed.filter_map(|(point, samples)| Some(format!("{}, {point}: {}", samples.name, samples.failed.as_ref()?)));
+    let all = report.points.iter().flat_map(|point| point.contenders.iter().map(move |samples| (point.point, samples)));
+    let told = all.flat_map(|(point, samples)| {
+        let flows = samples.rounds.iter().flatten().flat_map(|sample| [&sample.writes, &sample.baseline]).flatten();
+        let retried: u64 = flows.map(|flow| flow.retried).sum();
+        let retried = (retried > 0).then(|| format!("{retried} write(s) failed, and were tried again"));
+        samples.failed.clone().into_iter().chain(retried).map(move |what| format!("{}, {point}: {what}", samples.name))
+    });
     told.collect()
 }
 
@@ -311,6 +316,16 @@ mod tests {
         assert!(page.contains("A <processor>") || page.contains("A &lt;processor>"));
         let columns: Vec<_> = page.lines().filter(|line| line.starts_with('|')).map(|line| line.matches('|').count()).collect();
         assert!(!columns.is_empty() && columns.iter().all(|count| *count == 4), "{page}");
+    }
+
+    #[test]
+    fn writes_that_were_tried_again_are_told_however_few_rounds_had_any() {
+        let mut report = report();
+        assert!(!figures_text(&report, "cairn").contains("tried again"));
+        let sample = report.points[0].contenders[1].rounds[0].as_mut().expect("it was measured");
+        sample.writes.as_mut().expect("it has written").retried = 3;
+        let text = figures_text(&report, "cairn");
+        assert!(text.contains("other, append, 1 writer, 256 B: 3 write(s) failed"), "{text}");
     }
 
     #[test]

@@ -48,13 +48,17 @@ impl Persistent {
         Ok(Self { writer, highest: 0 })
     }
 
-    /// Stores events, whatever happens meanwhile. Trying again is safe: every writer refuses an event whose number is taken.
-    async fn store(&mut self, payload: &Bytes, events: usize) -> Result<()> {
+    /// Stores events, whatever happens meanwhile. Trying again is safe: every writer refuses an event whose number is taken. A meter
+    /// hears of it.
+    async fn store(&mut self, payload: &Bytes, events: usize, meter: Option<&Meter>) -> Result<()> {
         let wanted = self.highest + events as u64;
         let Err(mut error) = self.writer.append(payload, events).await else {
             self.highest = wanted;
             return Ok(());
         };
+        if let Some(meter) = meter {
+            meter.retried();
+        }
         let end = Instant::now() + OUTCOME_DEADLINE;
         while Instant::now() < end {
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -118,7 +122,7 @@ impl Appenders {
         };
         is_done.store(true, Ordering::Relaxed);
         load.await?;
-        Ok((done, Counts { latency_micros: meter.counts().latency_micros, ..counts }))
+        Ok((done, Counts { operations: counts.operations, events: counts.events, ..meter.counts() }))
     }
 
     async fn append_until(self, is_done: Arc<AtomicBool>, append: Append, meter: &Meter) -> Result<()> {
@@ -127,7 +131,7 @@ impl Appenders {
             async move {
                 while !meter.is_over() && !is_done.load(Ordering::Relaxed) {
                     let begun = Instant::now();
-                    writer.store(&payload, append.batch).await?;
+                    writer.store(&payload, append.batch, Some(&meter)).await?;
                     meter.done(begun, append.batch as u64);
                 }
                 Ok(())
@@ -144,7 +148,7 @@ impl Appenders {
         each(self.0, append, meter, |ordinal, mut writer, payload, meter| async move {
             for due in (ordinal..).step_by(writers).map(due_of).take_while(|due| *due < meter.end()) {
                 tokio::time::sleep_until(due).await;
-                writer.store(&payload, append.batch).await?;
+                writer.store(&payload, append.batch, Some(&meter)).await?;
                 meter.done_since_due(due, append.batch as u64);
             }
             Ok(())
@@ -162,7 +166,7 @@ impl Appenders {
             for turn in (0_u64..).take_while(|_| !meter.is_over()) {
                 let drawn = BuildHasherDefault::<DefaultHasher>::new().hash_one((ordinal, turn)) as usize % share.len();
                 let begun = Instant::now();
-                share[drawn].store(&payload, append.batch).await?;
+                share[drawn].store(&payload, append.batch, Some(&meter)).await?;
                 meter.done(begun, append.batch as u64);
             }
             Ok(())
@@ -199,7 +203,7 @@ pub(crate) async fn append_in_turns(system: &Arc<dyn System>, prefix: &str, even
     let payload = cairn_bench::payload(FILL_BYTES);
     for _ in 0..TURNS {
         let turns = futures::stream::iter(writers.iter_mut().map(Ok));
-        turns.try_for_each_concurrent(Point::background().writers, |writer| writer.store(&payload, 1)).await?;
+        turns.try_for_each_concurrent(Point::background().writers, |writer| writer.store(&payload, 1, None)).await?;
     }
     Ok((writers.len() * TURNS) as u64)
 }
@@ -366,7 +370,7 @@ async fn fill_as(system: &Arc<dyn System>, journals: Vec<(String, usize)>, appen
             while left > 0 {
                 let batch = left.min(append.batch);
                 left -= batch;
-                writer.store(&payload, batch).await?;
+                writer.store(&payload, batch, None).await?;
             }
             Ok(())
         }
@@ -387,7 +391,7 @@ pub(crate) async fn lose_leader(system: &Arc<dyn System>, prefix: &str, before: 
         tasks.spawn(async move {
             let mut last = Instant::now();
             while record.back_since().is_none_or(|back| last <= back + after) {
-                writer.store(&payload, append.batch).await?;
+                writer.store(&payload, append.batch, None).await?;
                 let now = Instant::now();
                 record.acknowledged(last, now);
                 last = now;
@@ -430,7 +434,7 @@ mod tests {
             Ok(())
         };
         let ((), counts) = appenders.append_beside(Point::background(), &meter, work).await.expect("it is done in time");
-        assert_eq!((counts.operations, meter.begin().elapsed().as_secs()), (1, 4));
+        assert_eq!((counts.operations, counts.retried, meter.begin().elapsed().as_secs()), (1, 0, 4));
         assert_eq!(counts.latency_micros.len(), 2);
     }
 
@@ -503,7 +507,9 @@ mod tests {
         for is_stored in [true, false] {
             let writer = LosesFirstTry { is_first_stored: Some(is_stored), stored: 0 };
             let mut persistent = Persistent { writer: Box::new(BatchesOnce::new(writer)), highest: 0 };
-            persistent.store(&Bytes::new(), 100).await.expect("it comes to know");
+            let meter = Meter::start(SECOND, SECOND);
+            persistent.store(&Bytes::new(), 100, Some(&meter)).await.expect("it comes to know");
+            assert_eq!(meter.counts().retried, 1);
             assert_eq!(persistent.writer.resume().await.expect("it answers"), 100);
         }
     }
