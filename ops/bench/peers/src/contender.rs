@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::plan::Point;
+use crate::process::Server;
 
 /// Why others lack what [`Point::is_ours_alone`].
 pub(crate) const NOT_MEASURED: &str = "not measured";
@@ -59,8 +60,10 @@ pub trait Contender: Send + Sync {
 /// A running cluster, with its clients. A floor only takes writes: reads and leaders it leaves as they are here.
 #[async_trait]
 pub trait System: Send + Sync {
-    /// The processes at the roots of the servers; none if the servers are within this process.
-    fn servers(&self) -> Vec<u32>;
+    /// Those that it was started with; none if they are within this process.
+    fn servers(&self) -> &[Server] {
+        &[]
+    }
 
     /// Where each node keeps its data.
     fn data_dirs(&self) -> Vec<PathBuf>;

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::contender::System;
 use crate::machine::{ProcessorTime, disk_bytes, memory_bytes};
+use crate::process::ids;
 use crate::report::{Flow, Sample, Usage};
 
 /// How long data may take to settle.
@@ -25,7 +26,7 @@ pub(crate) async fn measured(
     load: impl Future<Output = Result<()>>,
 ) -> Result<Sample> {
     let meter = writes.or(reads).context("nothing is counted")?;
-    let servers = system.servers();
+    let servers = ids(system.servers());
     let gauges = async {
         tokio::time::sleep_until(meter.begin()).await;
         let (before, begun) = (read_aside(&servers).await?, Instant::now());

@@ -128,6 +128,16 @@ impl Server {
     }
 }
 
+/// The processes at their roots.
+pub fn ids(servers: &[Server]) -> Vec<u32> {
+    servers.iter().map(Server::id).collect()
+}
+
+/// Fails if one has ended: two go on without the third, and may be faster and smaller then.
+pub fn all_still_run(servers: &[Server]) -> Result<()> {
+    servers.iter().try_for_each(Server::still_runs)
+}
+
 impl Drop for Server {
     fn drop(&mut self) {
         let pid = pid(self.id());

@@ -17,7 +17,7 @@ use crate::cost::{beside_others, disk_bytes_per_event, measured};
 use crate::failover::Record;
 use crate::machine::{Machine, ProcessorTime};
 use crate::plan::{Append, Plan, Point};
-use crate::process::{LOOK_INTERVAL, until_within};
+use crate::process::{LOOK_INTERVAL, all_still_run, ids, until_within};
 use crate::report::{ContenderReport, ContenderSamples, Flow, PointReport, Report, Sample};
 use crate::work::{self, Appenders, Libraries, Library};
 use crate::{endurance, statistics};
@@ -160,7 +160,7 @@ impl Turn<'_> {
         let libraries = Libraries::default();
         for place in places {
             let point = self.report.points[place].point;
-            match beside_others(self.measure(&system, &libraries, point)).await.with_context(|| point.to_string()) {
+            match self.measure_whole(&system, &libraries, point).await.with_context(|| point.to_string()) {
                 Ok(sample) => {
                     self.observer.measured(point, &sample);
                     self.report.points[place].contenders[self.place].rounds[self.report.rounds] = Some(sample);
@@ -181,6 +181,15 @@ impl Turn<'_> {
 
     fn fail(&mut self, place: usize, error: &anyhow::Error) {
         self.report.points[place].contenders[self.place].failed = Some(format!("{error:#}"));
+    }
+
+    /// A point fails where a server has ended, unless it is about the loss of one.
+    async fn measure_whole(&self, system: &Arc<dyn System>, libraries: &Libraries, point: Point) -> Result<Sample> {
+        let sample = beside_others(self.measure(system, libraries, point)).await?;
+        if !matches!(point, Point::Failover | Point::Replace) {
+            all_still_run(system.servers())?;
+        }
+        Ok(sample)
     }
 
     async fn measure(&self, system: &Arc<dyn System>, libraries: &Libraries, point: Point) -> Result<Sample> {
@@ -251,7 +260,7 @@ impl Turn<'_> {
     async fn measure_idle(&self, system: &Arc<dyn System>) -> Result<Sample> {
         // What a start leaves to do is done by then.
         tokio::time::sleep(self.plan.calm).await;
-        let servers = system.servers();
+        let servers = ids(system.servers());
         let (before, begun) = (ProcessorTime::read(&servers)?, Instant::now());
         tokio::time::sleep(Duration::from_secs_f64(self.plan.sizes.idle_seconds)).await;
         let (after, seconds) = (ProcessorTime::read(&servers)?, begun.elapsed().as_secs_f64());
@@ -272,8 +281,9 @@ impl Turn<'_> {
         let data = self.folder()?;
         let empty = self.start(data.path()).await?;
         let sample = endurance::growth(system, &empty, self.plan).await;
+        let whole = all_still_run(empty.servers());
         empty.stop().await;
-        sample
+        whole.and(sample)
     }
 
     /// `fill` says how many events it has stored.

@@ -451,10 +451,6 @@ mod tests {
 
     #[async_trait::async_trait]
     impl System for Asked {
-        fn servers(&self) -> Vec<u32> {
-            Vec::new()
-        }
-
         fn data_dirs(&self) -> Vec<std::path::PathBuf> {
             Vec::new()
         }

@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 use crate::contender::{Contender, Skipped, System, Writer};
 use crate::plan::Point;
-use crate::process::{Server, stop_all, until_ready, version_of};
+use crate::process::{Server, all_still_run, stop_all, until_ready, version_of};
 
 /// Variables that would change every node.
 const VARIABLE_PREFIX: &str = "CAIRN_";
@@ -191,8 +191,8 @@ async fn count(mut events: cairn_client::Replay) -> Result<u64> {
 
 #[async_trait]
 impl System for Cluster {
-    fn servers(&self) -> Vec<u32> {
-        self.servers.iter().map(Server::id).collect()
+    fn servers(&self) -> &[Server] {
+        &self.servers
     }
 
     fn data_dirs(&self) -> Vec<PathBuf> {
@@ -222,6 +222,7 @@ impl System for Cluster {
 
     /// A node that is stopped flushes its tables.
     async fn settle(&self) -> Result<()> {
+        all_still_run(&self.servers)?;
         stop_all(&self.servers).await;
         self.servers.iter().try_for_each(Server::start_again)?;
         for place in 0..self.servers.len() {
@@ -236,6 +237,7 @@ impl System for Cluster {
     }
 
     async fn restart_node(&self) -> Result<Duration> {
+        all_still_run(&self.servers)?;
         self.servers[0].kill().await?;
         let started = Instant::now();
         self.servers[0].start_again()?;

@@ -166,10 +166,6 @@ impl Drop for Running {
 
 #[async_trait]
 impl System for Running {
-    fn servers(&self) -> Vec<u32> {
-        Vec::new()
-    }
-
     fn data_dirs(&self) -> Vec<PathBuf> {
         Vec::new()
     }

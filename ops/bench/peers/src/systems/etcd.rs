@@ -168,8 +168,8 @@ async fn highest(client: &mut KvClient<Channel>, journal: &str) -> Result<u64> {
 
 #[async_trait]
 impl System for Cluster {
-    fn servers(&self) -> Vec<u32> {
-        self.servers.iter().map(Server::id).collect()
+    fn servers(&self) -> &[Server] {
+        &self.servers
     }
 
     fn data_dirs(&self) -> Vec<PathBuf> {

@@ -243,8 +243,8 @@ fn subject(journal: &str) -> String {
 
 #[async_trait]
 impl System for Cluster {
-    fn servers(&self) -> Vec<u32> {
-        self.servers.iter().map(Server::id).collect()
+    fn servers(&self) -> &[Server] {
+        &self.servers
     }
 
     fn data_dirs(&self) -> Vec<PathBuf> {

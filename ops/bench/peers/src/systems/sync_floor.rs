@@ -162,10 +162,6 @@ fn sync_batches(file: &File, batches: &Receiver<Arc<Batch>>) {
 
 #[async_trait]
 impl System for Files {
-    fn servers(&self) -> Vec<u32> {
-        Vec::new()
-    }
-
     fn data_dirs(&self) -> Vec<PathBuf> {
         Vec::new()
     }
