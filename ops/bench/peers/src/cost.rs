@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use cairn_bench::Meter;
 use tokio::time::Instant;
 
@@ -14,7 +14,7 @@ use crate::process::ids;
 use crate::report::{Flow, Sample, Usage};
 
 /// How long data may take to settle.
-const SETTLE_DEADLINE: Duration = Duration::from_secs(60);
+const SETTLE_DEADLINE: Duration = Duration::from_secs(180);
 /// How often its size is looked at.
 const SIZE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -77,20 +77,24 @@ pub(crate) async fn disk_bytes_per_event(
     calm: Duration,
     fill: impl Future<Output = Result<u64>>,
 ) -> Result<f64> {
-    let before = settled_bytes(system, calm).await?;
+    let before = settled(|| data_bytes(system), calm).await?;
     let events = fill.await.context("fill journals")?;
-    let after = settled_bytes(system, calm).await?;
+    let after = settled(|| data_bytes(system), calm).await?;
     Ok(after.saturating_sub(before) as f64 / events as f64 / system.data_dirs().len() as f64)
 }
 
-/// What all data but the logs occupies once it does not change any more.
-async fn settled_bytes(system: &Arc<dyn System>, calm: Duration) -> Result<u64> {
-    let dirs = system.data_dirs();
+/// What all data but the logs occupies.
+fn data_bytes(system: &Arc<dyn System>) -> u64 {
     let log_bytes = |dir: &Path| system.log_folder().map_or(0, |log| disk_bytes(&dir.join(log)));
-    let size = || dirs.iter().map(|dir| disk_bytes(dir).saturating_sub(log_bytes(dir))).sum::<u64>();
+    system.data_dirs().iter().map(|dir| disk_bytes(dir).saturating_sub(log_bytes(dir))).sum()
+}
+
+/// A size once it has not changed for so long.
+async fn settled(mut size: impl FnMut() -> u64, calm: Duration) -> Result<u64> {
     let end = Instant::now() + SETTLE_DEADLINE;
     let (mut last, mut since) = (size(), Instant::now());
-    while since.elapsed() < calm && Instant::now() < end {
+    while since.elapsed() < calm {
+        ensure!(since < end, "the size on disk still changes after {SETTLE_DEADLINE:?}");
         tokio::time::sleep(SIZE_INTERVAL).await;
         let now = size();
         if now != last {
@@ -103,6 +107,14 @@ async fn settled_bytes(system: &Arc<dyn System>, calm: Duration) -> Result<u64> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_size_that_goes_on_changing_is_not_called_settled() {
+        for (grows_seconds, size) in [(50, Some(50)), (3_600, None)] {
+            let begun = Instant::now();
+            assert_eq!(settled(|| begun.elapsed().as_secs().min(grows_seconds), Duration::from_secs(10)).await.ok(), size);
+        }
+    }
 
     #[test]
     fn servers_and_client_are_told_in_seconds_and_others_in_processors() {
