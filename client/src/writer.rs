@@ -199,7 +199,8 @@ impl JournalWriter {
     /// Begins anew after an error that ended the writer: claims the journal again, under a new name, if nobody else has claimed
     /// it, and goes on behind its highest number, or behind the snapshot that it was recovered from if that is higher. Returns the highest number.
     /// A writer without an epoch that has no event in the journal takes it as
-    /// its first write would: only if the highest number is found to be the one that the writer was made with.
+    /// its first write would: only if the highest number is found to be the one that the writer was made with. That is looked at before the claim: an
+    /// owner that writes in between is fenced all the same, and its events are counted.
     ///
     /// The caller finds out what became of its writes by reading up to that number: the new claim fences those that are still on
     /// their way, so that none of them is stored any more. It may do so also where the call fails or is dropped: the writer has ended
