@@ -171,9 +171,9 @@ impl Inner {
         index: Index<'_>,
         read: PositionsRead,
     ) -> Result<PositionsPage<Events>, TablesError> {
-        let (table, caches, end) = {
+        let (table, caches, end, generation) = {
             let state = self.state();
-            (Arc::clone(&state.table), Arc::clone(&state.caches), state.shard().next_position)
+            (Arc::clone(&state.table), Arc::clone(&state.caches), state.shard().next_position, state.generation)
         };
         let mut page = Page::new(index, read, end);
         let mut finder = Finder::new(self, &*table, &caches, index, read.include_deleted);
@@ -186,6 +186,10 @@ impl Inner {
                 finder.name(journal).inspect(|_| self.reads.note_look_up())
             })?;
             page.fill(&step, |wanted| finder.find(wanted).inspect(|_| self.reads.note_look_up()))?;
+            // The page is read anew then; and in another history it may never come to its end.
+            if self.state().generation != generation {
+                break;
+            }
         }
         Ok(page.finish())
     }

@@ -124,7 +124,11 @@ async fn world() -> World {
 
 /// Reads a page, while a checkpoint of all that is there becomes the next generation.
 async fn read_beside_a_switch<T>(read: impl AsyncFnOnce(&Tables) -> Result<T, TablesError>) -> T {
-    let (here, there) = (world().await, world().await);
+    read_while_replaced(&world().await, &world().await, read).await
+}
+
+/// The same where the checkpoint is of any tables.
+async fn read_while_replaced<T>(here: &World, there: &World, read: impl AsyncFnOnce(&Tables) -> Result<T, TablesError>) -> T {
     there.flush().await;
     let inner = Arc::clone(&here.tables().inner);
     let (old, new) = (inner.table(), there.tables().inner.table());
@@ -157,6 +161,21 @@ async fn a_read_by_tag_survives_a_checkpoint_that_takes_its_memory() {
 async fn a_read_of_beginnings_survives_a_checkpoint_that_takes_its_memory() {
     let page = read_beside_a_switch(async |tables| tables.read_beginnings(Position(1), 10, usize::MAX).await).await;
     assert_eq!((page.beginnings.len(), page.next, page.is_at_end), (2, Position(11), true));
+}
+
+/// Another history than that of [`world`], and a shorter one.
+async fn world_of_two_events() -> World {
+    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    world.write("a", &[event(1, &["red"]), event(2, &["red"])]).await;
+    world
+}
+
+#[tokio::test]
+async fn a_read_by_tag_comes_to_its_end_where_a_checkpoint_brings_a_shorter_history() {
+    // One that no event has: the look for an event that is gone would end the page.
+    let read = async |tables: &Tables| tables.read_tag("blue", PositionsRead::ALL).await;
+    let page = read_while_replaced(&world().await, &world_of_two_events().await, read).await;
+    assert_eq!((page.next, page.is_at_end), (Position(3), true));
 }
 
 #[tokio::test]
