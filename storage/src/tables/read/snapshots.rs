@@ -91,7 +91,7 @@ impl Inner {
     }
 
     /// The first snapshots that match, of one state of the journal. It reads again only where both a flush and a change of these very snapshots
-    /// have overtaken it.
+    /// have overtaken it, or a checkpoint has.
     async fn matching(
         &self,
         persistence_id: &PersistenceId,
@@ -104,13 +104,18 @@ impl Inner {
         // Every save and every deletion changes it.
         let version = |head: Option<Head>| head.map(|head| (head.saves, head.snapshots));
         loop {
-            let frozen_to = self.state().frozen_to();
+            let (generation, frozen_to) = {
+                let state = self.state();
+                (state.generation, state.frozen_to())
+            };
             let head = self.head(persistence_id).await?;
             let Some((journal, overlay, table)) = self.snapshot_sources(head.as_ref(), from, to) else { return Ok(Vec::new()) };
             let found = self.reads.run(size, move || merged(&*table, journal, overlay, &criteria, order, limit)).await?;
             // Else the engine may have been ahead of the overlay: the two together are no state that the journal ever had.
             let is_none_frozen = self.state().frozen_to() == frozen_to;
-            if is_none_frozen || version(self.head(persistence_id).await?) == version(head) {
+            let is_one_state = is_none_frozen || version(self.head(persistence_id).await?) == version(head);
+            // In another history the journal's id may be that of another one.
+            if is_one_state && self.state().generation == generation {
                 return Ok(found);
             }
         }

@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use cairn_machine::Position;
+use cairn_machine::{Criteria, Position, SnapshotData};
 
-use super::world::{Place, SHARD, World, delete, event, id, replay_from, small};
+use super::world::{Place, SHARD, World, delete, event, id, replay_from, save, small};
 use crate::blocking::ThreadBlocking;
 use crate::engine::{Compaction, EngineError, Manner, Row, RunRow, Scan, Table, TableView};
 use crate::tables::{PositionsRead, Tables, TablesError, read_meta};
@@ -176,6 +176,24 @@ async fn a_read_by_tag_comes_to_its_end_where_a_checkpoint_brings_a_shorter_hist
     let read = async |tables: &Tables| tables.read_tag("blue", PositionsRead::ALL).await;
     let page = read_while_replaced(&world().await, &world_of_two_events().await, read).await;
     assert_eq!((page.next, page.is_at_end), (Position(3), true));
+}
+
+#[tokio::test]
+async fn no_snapshot_of_another_journal_is_found_where_a_checkpoint_brings_another_history() {
+    let saved_by = async |journals: [(&str, u64); 2]| {
+        let mut world = World::new(Place::memory(), small(1_000_000)).await;
+        for (name, number) in journals {
+            world.apply(vec![save(name, number, number.into(), 0, SnapshotData::Inline(Bytes::new()))]).await;
+        }
+        world.flush().await;
+        // So that heads come from the table.
+        world.restart().await;
+        world
+    };
+    let (here, there) = (saved_by([("a", 1), ("b", 2)]).await, saved_by([("b", 3), ("a", 4)]).await);
+    let read = async |tables: &Tables| tables.latest_snapshot(&id("a"), Criteria::LATEST).await;
+    let found = read_while_replaced(&here, &there, read).await;
+    assert_eq!(found.expect("it has one in both").sequence_number.0, 4);
 }
 
 #[tokio::test]
