@@ -65,6 +65,8 @@ pub(crate) fn of_tables(error: &TablesError) -> Failure {
         TablesError::Gone { removed_to } => {
             Failure::new(Reason::Gone, format!("events up to {removed_to} were permanently removed while they were read"))
         }
+        // Not gone: whoever hears that takes it for a deletion, and reads on.
+        TablesError::Replaced => Failure::new(Reason::Damaged, error.to_string()),
         TablesError::TooMany { what } => Failure::overloaded(what, RETRY_LATER),
     }
 }

@@ -1,7 +1,8 @@
 //! Replay: the events of one journal in order, then its true highest number.
 //!
 //! The state is captured once, at the first page or before; the pages after it go by that, so that one replay never mixes two states. No
-//! view is held: a slow reader costs nothing.
+//! view is held: a slow reader costs nothing. So a replica that differs, and is mended by a checkpoint between two pages, is found out only
+//! where the journal has become shorter.
 
 use std::sync::Arc;
 

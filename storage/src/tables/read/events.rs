@@ -84,8 +84,8 @@ impl Tables {
     /// One page of a journal's events.
     ///
     /// # Errors
-    /// [`TablesError::Gone`] if a permanent deletion has overtaken a replay; [`TablesError::Damaged`] if a write is missing or
-    /// malformed; [`TablesError::Broken`].
+    /// [`TablesError::Gone`] if a permanent deletion has overtaken a replay, [`TablesError::Replaced`] if a history has in which the journal is shorter;
+    /// [`TablesError::Damaged`] if a write is missing or malformed; [`TablesError::Broken`].
     pub async fn read_events(&self, persistence_id: &PersistenceId, replay: Replay) -> Result<ReplayPage, TablesError> {
         self.read_events_into(persistence_id, replay, Vec::with_capacity).await
     }
@@ -147,6 +147,9 @@ impl Inner {
                 self.reads.run(Size::Small, move || read_head(&*table, &persistence_id)).await?
             }
         };
+        if replay.captured.is_some_and(|captured| captured.highest > head.as_ref().map(|head| head.highest).unwrap_or_default()) {
+            return Err(TablesError::Replaced);
+        }
         let Some(head) = head else {
             let watermarks = replay.captured.unwrap_or_default();
             return Ok(ReplayPage { events: expecting(0), next: None, is_cut: false, watermarks });

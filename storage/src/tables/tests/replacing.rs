@@ -8,7 +8,7 @@ use cairn_machine::{Criteria, Position, SnapshotData};
 use super::world::{Place, SHARD, World, delete, event, id, replay_from, save, small};
 use crate::blocking::ThreadBlocking;
 use crate::engine::{Compaction, EngineError, Manner, Row, RunRow, Scan, Table, TableView};
-use crate::tables::{PositionsRead, Tables, TablesError, read_meta};
+use crate::tables::{PositionsRead, Replay, Tables, TablesError, read_meta};
 
 type Act = Box<dyn FnOnce() + Send>;
 
@@ -194,6 +194,17 @@ async fn no_snapshot_of_another_journal_is_found_where_a_checkpoint_brings_anoth
     let read = async |tables: &Tables| tables.latest_snapshot(&id("a"), Criteria::LATEST).await;
     let found = read_while_replaced(&here, &there, read).await;
     assert_eq!(found.expect("it has one in both").sequence_number.0, 4);
+}
+
+#[tokio::test]
+async fn a_replay_that_a_shorter_history_has_overtaken_is_neither_whole_nor_damaged() {
+    let (before, after) = (world().await, world_of_two_events().await);
+    for name in ["a", "b"] {
+        let captured = Some(before.tables().read_events(&id(name), replay_from(1)).await.expect("reads").watermarks);
+        let next_page = after.tables().read_events(&id(name), Replay { captured, ..replay_from(3) }).await;
+        assert_eq!(next_page.err(), Some(TablesError::Replaced), "{name}");
+    }
+    assert_eq!(after.tables().statistics().await.damages, 0);
 }
 
 #[tokio::test]
