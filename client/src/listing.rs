@@ -1,7 +1,8 @@
 //! Listing journals, page by page.
 
 use cairn_api::{Freshness, Listing, v1};
-use futures::{Stream, TryStreamExt, stream};
+use futures::future::{BoxFuture, Shared};
+use futures::{FutureExt, Stream, TryStreamExt, stream};
 
 use crate::cairn::Cairn;
 use crate::error::Error;
@@ -22,7 +23,11 @@ pub struct Journals {
     target: Target,
     page: std::vec::IntoIter<Listing>,
     is_more: bool,
+    /// The next page, once it is asked for: it outlives a call that is dropped.
+    fetching: Option<Fetching>,
 }
+
+type Fetching = Shared<BoxFuture<'static, Result<v1::ListResponse, Error>>>;
 
 impl Journals {
     pub(crate) fn new(client: Cairn, prefix: String) -> Self {
@@ -35,14 +40,14 @@ impl Journals {
             target: Target::Any,
             page: Vec::new().into_iter(),
             is_more: true,
+            fetching: None,
         }
     }
 
     /// Begins after this persistence id.
     #[must_use]
-    pub fn after(mut self, persistence_id: impl Into<String>) -> Self {
-        self.after = persistence_id.into();
-        self
+    pub fn after(self, persistence_id: impl Into<String>) -> Self {
+        Self { after: persistence_id.into(), fetching: None, ..self }
     }
 
     /// Reads at most so many journals at first, for whoever takes hardly more of them, and up to twice as many in each further page. A page
@@ -55,19 +60,17 @@ impl Journals {
 
     /// How fresh the listing must be; linearizable by default. [`Freshness::AtLeast`] is of one journal, and [`Error::Invalid`] here.
     #[must_use]
-    pub fn with_freshness(mut self, freshness: Freshness) -> Self {
-        self.freshness = freshness;
-        self
+    pub fn with_freshness(self, freshness: Freshness) -> Self {
+        Self { freshness, fetching: None, ..self }
     }
 
     /// Reads from this node alone: `host:port`.
     #[must_use]
-    pub fn read_at(mut self, address: impl Into<String>) -> Self {
-        self.target = Target::Address(address.into());
-        self
+    pub fn read_at(self, address: impl Into<String>) -> Self {
+        Self { target: Target::Address(address.into()), fetching: None, ..self }
     }
 
-    /// The next journal; none after the last.
+    /// The next journal; none after the last. A call that is dropped loses nothing: the next one waits for the same page, within the same deadline.
     ///
     /// # Errors
     /// See [`Error`]; calling again tries the same page again.
@@ -96,7 +99,7 @@ impl Journals {
         Box::pin(stream::try_unfold(self, |mut journals| async { Ok(journals.next().await?.map(|listing| (listing, journals))) }))
     }
 
-    async fn fetch(&mut self) -> Result<(), Error> {
+    fn ask(&self) -> Fetching {
         let request = v1::ListRequest {
             prefix: self.prefix.clone(),
             after: self.after.clone(),
@@ -105,7 +108,14 @@ impl Journals {
         };
         let attempt = tries(request, |node, request| async move { node.journal().list(request).await });
         let (client, target) = (self.client.clone(), self.target.clone());
-        let page = attended(async move { client.router().call(&target, Effect::Read, client.deadline(), attempt).await }).await?;
+        attended(async move { client.router().call(&target, Effect::Read, client.deadline(), attempt).await }).boxed().shared()
+    }
+
+    async fn fetch(&mut self) -> Result<(), Error> {
+        let fetching = self.fetching.take().unwrap_or_else(|| self.ask());
+        let fetched = self.fetching.insert(fetching).await;
+        self.fetching = None;
+        let page = fetched?;
         let listings: Result<Vec<_>, _> = page.journals.into_iter().map(Listing::try_from).collect();
         let listings = listings.map_err(Error::unreadable)?;
         match listings.last() {

@@ -365,6 +365,24 @@ async fn a_listing_that_nobody_polls_beyond_its_deadline_outlasts_an_outage_that
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_listing_whose_calls_are_dropped_again_and_again_fails_at_its_deadline_and_can_go_on() {
+    let cluster = MemoryCairn::new();
+    cluster.client().journal("account").unwrap().claim().await.unwrap().append("x").await.unwrap();
+    let mut journals = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap().journals("");
+    cluster.stop(0);
+    let begun = tokio::time::Instant::now();
+    let outcome = loop {
+        assert!(begun.elapsed() < Duration::from_secs(4), "each call has a deadline of its own");
+        if let Ok(outcome) = tokio::time::timeout(Duration::from_millis(100), journals.next()).await {
+            break outcome;
+        }
+    };
+    assert!(matches!(outcome, Err(Error::Unavailable { .. })), "{outcome:?}");
+    cluster.start(0);
+    assert_eq!(journals.next().await.unwrap().unwrap().persistence_id.as_str(), "account");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_that_is_ahead_of_its_journal_is_not_called_refused_while_an_earlier_try_may_come() {
     for is_first_try_lost in [false, true] {
         let cluster = MemoryCairn::new();
