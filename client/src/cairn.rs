@@ -43,7 +43,8 @@ const IN_FLIGHT_BYTES_MAX_LEAST: usize = 8 * 1024 * 1024;
 /// A client of a Cairn cluster.
 ///
 /// One for the whole process: all journals share its connections and its bound on what is in flight. Connections run on the runtime that
-/// first needs them, which must be driven for as long as it lives, and are made anew when that has ended.
+/// first needs them, which must be driven for as long as it lives, and are made anew when that has ended. A replay, follow or
+/// listing that is just being opened on a runtime when that ends fails with [`Error::Unavailable`].
 #[derive(Clone, derive_more::Debug)]
 #[debug("Cairn {{ deadline: {deadline:?}, .. }}")]
 pub struct Cairn {

@@ -237,7 +237,7 @@ impl<T: InShard> FollowShardRequest<T> {
         self
     }
 
-    /// Starts it.
+    /// Gives the follow. It begins when it is first polled.
     #[must_use]
     pub fn start(self) -> FollowShard<T> {
         FollowShard { flow: Flow::new(self.cursor) }

@@ -94,7 +94,7 @@ impl ReplayRequest {
         self
     }
 
-    /// Starts the replay.
+    /// Gives the replay. It begins when it is first polled, and is of the state that it finds then.
     #[must_use]
     pub fn start(self) -> Replay {
         Replay { flow: Flow::new(ReplayCursor::new(self)) }

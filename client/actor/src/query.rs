@@ -95,7 +95,7 @@ impl ReadJournal {
         bounded.map_ok(move |stored| Envelope::of_journal(name.clone(), stored)).boxed()
     }
 
-    /// The events of a journal with these numbers that are stored now.
+    /// The events of a journal with these numbers that are stored now, but for those that are deleted before the stream is first polled.
     ///
     /// # Errors
     /// See [`Error`].
