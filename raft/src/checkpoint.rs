@@ -182,6 +182,9 @@ pub(crate) async fn receive(
 ) -> Result<Ballot, Status> {
     let installed = take_frames(group.tables(), &head, parts).await?;
     let meta = meta_of(&installed, &head)?;
+    // Only now, as the transfer may have taken long. openraft panics over a checkpoint of a later term that ends below what is committed here.
+    group.divergence().compare_with_leader(&ballot, meta.last_log_id);
+    group.check_sound()?;
     let snapshot = Snapshot { meta, snapshot: CheckpointHandle::Received(Box::new(installed)) };
     let install = async {
         let response = group.life().scope(group.raft().install_full_snapshot(ballot, snapshot)).await;

@@ -20,13 +20,12 @@ use std::sync::{Mutex, MutexGuard, OnceLock};
 use cairn_machine::NodeId;
 use cairn_storage::Tables;
 use cairn_storage::log::ShardLog;
-use openraft::raft::AppendEntriesRequest;
 use tonic::Status;
 
 use crate::entry::{ballot_of, is_superseded};
 use crate::log_store::{entry_id, raft_log_id};
 use crate::proto::AppliedState;
-use crate::type_config::{Ballot, Types};
+use crate::type_config::{Ballot, RaftLogId};
 
 /// What a replica has come to; none before its first entry.
 pub(crate) fn applied_state(tables: &Tables) -> Option<AppliedState> {
@@ -82,13 +81,14 @@ impl Divergence {
         }
     }
 
-    /// Holds what a leader sends against what this replica has applied. That is in the log of every later leader, whose ids rise with the index.
-    pub fn compare_with_leader(&self, append: &AppendEntriesRequest<Types>) {
+    /// Holds the ids that a leader sends, of entries or of a checkpoint, against what this replica has applied. That is in the log of every later
+    /// leader, whose ids rise with the index.
+    pub fn compare_with_leader(&self, leader: &Ballot, sent: impl IntoIterator<Item = RaftLogId>) {
         let Some(applied) = self.tables.applied() else { return };
-        let mut sent = append.prev_log_id.into_iter().chain(append.entries.iter().map(|entry| entry.log_id));
-        let Some(other) = sent.find(|id| id.cmp(&raft_log_id(applied)) != id.index.cmp(&applied.index)) else { return };
+        let is_out_of_order = |id: &RaftLogId| id.cmp(&raft_log_id(applied)) != id.index.cmp(&applied.index);
+        let Some(other) = sent.into_iter().find(is_out_of_order) else { return };
         // A deposed leader may have such entries. The vote is read last: that for its successor is in the log before anything is applied under it.
-        if !is_superseded(&append.vote, ballot_of(&self.log.state())) {
+        if !is_superseded(leader, ballot_of(&self.log.state())) {
             self.note_ahead(format_args!("entry {applied}, and its leader has entry {}", entry_id(&other)));
         }
     }

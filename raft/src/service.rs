@@ -392,7 +392,8 @@ fn admit_append(
     if let Some(acknowledged) = acknowledged {
         group.check_holds(&append.vote, &acknowledged)?;
     }
-    group.divergence().compare_with_leader(&append);
+    let sent = append.prev_log_id.into_iter().chain(append.entries.iter().map(|entry| entry.log_id));
+    group.divergence().compare_with_leader(&append.vote, sent);
     group.check_sound()?;
     Ok(append)
 }

@@ -6,9 +6,8 @@ use std::time::Duration;
 use cairn_machine::{Command, Decision, NodeId, Timestamp};
 use cairn_storage::tables::{Applying, CairnRules, Rules};
 use cairn_storage::{EntryId, TablesError};
-use openraft::raft::AppendEntriesRequest;
 
-use super::world::{Node, World, until, write};
+use super::world::{Node, PATIENCE, World, until, write};
 use crate::divergence::Divergence;
 use crate::entry::encode_ballot;
 use crate::proto::AppliedState;
@@ -40,9 +39,9 @@ async fn a_leader_finds_the_follower_that_holds_another_state_and_not_one_that_i
     world.nodes[behind].held_tables.hold(false);
 }
 
-/// As after going back to copies of three disks that were not made at the same moment.
-#[tokio::test]
-async fn a_replica_that_has_applied_what_its_leader_lacks_says_so_and_acknowledges_nothing() {
+/// As after going back to copies of three disks that were not made at the same moment: the two older ones have written since. The newest
+/// one has twenty events, and is not started yet.
+async fn with_two_older_copies() -> World {
     let mut world = World::born_calm(3).await;
     world.write("a", 1).await;
     world.converge("a", &[1]).await;
@@ -50,8 +49,7 @@ async fn a_replica_that_has_applied_what_its_leader_lacks_says_so_and_acknowledg
     for number in 2..=20 {
         world.write("a", number).await;
     }
-    let all = Vec::from_iter(1..=20);
-    world.converge("a", &all).await;
+    world.converge("a", &Vec::from_iter(1..=20)).await;
     world.nodes[2].group().tables().flush().await.expect("flushes");
     world.nodes.iter_mut().for_each(Node::kill);
     for (older, copy) in copies.into_iter().enumerate() {
@@ -60,19 +58,46 @@ async fn a_replica_that_has_applied_what_its_leader_lacks_says_so_and_acknowledg
         world.start(older).await;
     }
     world.write("b", 1).await;
-    world.start(2).await;
+    world
+}
 
+#[tokio::test]
+async fn a_replica_that_has_applied_what_its_leader_lacks_says_so_and_acknowledges_nothing() {
+    let mut world = with_two_older_copies().await;
+    world.start(2).await;
     let ahead = &world.nodes[2];
     until("it is found", || (ahead.group().replicas_that_differ() == [ahead.info.node_id]).then_some(())).await;
     let refused = ahead.group().check_sound().expect_err("it answers no peer");
     assert!(refused.message().contains("replicas differ"), "{refused}");
-    assert_eq!(ahead.events("a").await.len(), all.len(), "what it alone has can be read");
+    assert_eq!(ahead.events("a").await.len(), 20, "what it alone has can be read");
 
     let leader = world.leader().await;
     world.nodes[1 - leader].kill();
     let proposed = tokio::time::timeout(Duration::from_secs(1), world.nodes[leader].group().propose(write("b", 2))).await;
     assert!(!matches!(proposed, Ok(Ok(_))), "it is on one disk alone");
     assert!(world.nodes[2].group().failed().borrow().is_none());
+}
+
+/// A leader that has purged its log sends a checkpoint before any entry.
+#[tokio::test]
+async fn a_replica_that_is_found_ahead_by_a_checkpoint_refuses_it_and_goes_on() {
+    let mut world = with_two_older_copies().await;
+    let leader = world.nodes[world.leader().await].group().clone();
+    // So that no heartbeat comes first.
+    let end = tokio::time::Instant::now() + PATIENCE;
+    while let Err(error) = leader.remove(world.nodes[2].info.node_id).await {
+        assert!(tokio::time::Instant::now() < end, "{error}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    world.start(2).await;
+    let ahead = &world.nodes[2];
+    // As openraft does: the first try may not reach a node that has only just started.
+    while ahead.group().replicas_that_differ() != [ahead.info.node_id] {
+        let refused = super::no_room::send(&world, ahead, std::future::pending()).await.expect_err("it takes none");
+        assert!(tokio::time::Instant::now() < end, "{refused}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert_eq!((ahead.events("a").await.len(), ahead.group().failed().borrow().clone()), (20, None));
 }
 
 /// As where the same ballot was elected twice: no id tells.
@@ -121,12 +146,7 @@ async fn an_id_out_of_order_with_what_is_applied_is_a_difference_unless_a_depose
     let differs = |elected_in, sent| {
         let (vote, divergence) =
             (Ballot::new_committed(elected_in, 2), Divergence::new(group.log().clone(), group.tables().clone()));
-        divergence.compare_with_leader(&AppendEntriesRequest {
-            vote,
-            prev_log_id: Some(sent),
-            entries: Vec::new(),
-            leader_commit: None,
-        });
+        divergence.compare_with_leader(&vote, [sent]);
         divergence.check_not_ahead().is_err()
     };
     for fitting in [log_id(term - 1, 2, index - 1), log_id(term, leader, index), log_id(term + 1, 2, index + 1)] {
