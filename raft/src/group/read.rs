@@ -69,7 +69,8 @@ impl Group {
             };
             tokio::select! {
                 biased;
-                applied = self.wait_applied(index, end) => return applied.map(|()| index),
+                // It may have been found ahead since its round began.
+                applied = self.wait_applied(index, end) => return applied.and_then(|()| self.check_sound_for_reads()).map(|()| index),
                 Some(next) = of_next_leader => index = index.min(next),
             }
         }

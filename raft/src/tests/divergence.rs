@@ -121,6 +121,21 @@ async fn one_that_has_applied_more_than_its_leaders_log_holds_is_told_so_and_nei
     assert!(world.nodes.iter().filter(|node| node.is_running()).all(|node| !node.group().is_leader()));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_read_that_waits_while_its_replica_is_found_ahead_is_refused() {
+    let world = World::born_here(3, 4).await;
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    let leader = world.leader().await;
+    let (intake, follower) = (world.nodes[leader].group().take_in(), world.nodes[(leader + 1) % 3].group());
+    let mut read = std::pin::pin!(follower.settling_barrier(PATIENCE));
+    assert!(tokio::time::timeout(Duration::from_millis(200), &mut read).await.is_err(), "it waits");
+    follower.divergence().hear_beyond(1);
+    drop(intake);
+    let refused = read.await;
+    assert!(matches!(refused, Err(crate::ReadError::Unsound { .. })), "{refused:?}");
+}
+
 /// Each try that it refused would count as one that broke off, and those wait for minutes in the end: also when it has been restarted.
 #[tokio::test]
 async fn no_checkpoint_is_begun_for_an_unsound_follower() {
