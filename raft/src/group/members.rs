@@ -4,6 +4,7 @@
 //! - A node id that was ever used is never given to another node.
 //! - No change is begun that would leave the new voters without a quorum that answers and has nearly everything, and nobody silent becomes a voter or leader.
 //! - A change begins with members that are not changing: openraft makes it to those that the change before aimed at, and others vote still.
+//! - A change of the voters is made to the members that it was checked against, or not at all.
 //! - A change is said to be made only when it is committed, and no joint membership is left behind it.
 //! - A change is forwarded to the leader once and never further; what may have happened, or was half made, is unknown.
 
@@ -15,6 +16,7 @@ use futures::{FutureExt, TryFutureExt};
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, PreconditionFailed, RaftError};
+use openraft::raft::Precondition;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -49,10 +51,16 @@ pub(crate) enum Change {
     ConfirmRemovable(NodeId),
 }
 
+/// Members that are not changing, and the entry that has brought them.
+struct Settled {
+    members: GroupMembers,
+    at: Option<RaftLogId>,
+}
+
 /// How far the newest membership in this node's log has come.
 enum Standing {
-    /// It is between two sets of voters.
-    Joint,
+    /// It is between two sets of voters, since this entry.
+    Joint(Option<RaftLogId>),
     /// It has one set of voters, and is not known to be committed.
     Uncommitted,
     /// It has one set of voters, for good, since this entry.
@@ -179,18 +187,20 @@ impl Group {
     }
 
     /// The members when they are not changing: a change that was left half done is brought to its end before.
-    async fn settled_members(&self) -> Result<GroupMembers, MembersError> {
+    async fn settled_members(&self) -> Result<Settled, MembersError> {
         loop {
-            let members = self.members_now();
+            let stored = self.inner.raft.metrics().borrow_watched().membership_config.clone();
+            let members = status::members(&stored);
             if !members.changing {
-                return Ok(members);
+                return Ok(Settled { members, at: *stored.log_id() });
             }
             self.settle().await?;
         }
     }
 
     async fn add_learner_here(&self, node: NodeInfo) -> Result<(), MembersError> {
-        if let Some(known) = self.settled_members().await?.get(node.node_id) {
+        let Settled { members, at } = self.settled_members().await?;
+        if let Some(known) = members.get(node.node_id) {
             return if *known == node {
                 self.settle().await
             } else {
@@ -202,11 +212,11 @@ impl Group {
         }
         self.check_votes()?;
         let added = self.life().scope(self.inner.raft.add_learner(node.node_id.0, node, false));
-        self.unless_begun(added.map_ok(|added| Some(added.log_id))).await
+        self.unless_begun(at, added.map_ok(|added| Some(added.log_id))).await
     }
 
     async fn promote_here(&self, ids: BTreeSet<NodeId>) -> Result<(), MembersError> {
-        let members = self.settled_members().await?;
+        let Settled { members, at } = self.settled_members().await?;
         let ids: BTreeSet<NodeId> = ids.into_iter().filter(|id| !members.is_voter(*id)).collect();
         if ids.is_empty() {
             return self.settle().await;
@@ -217,26 +227,26 @@ impl Group {
         let voters = members.voters.iter().map(|node| node.node_id);
         self.check_quorum(&voters.chain(ids.iter().copied()).collect()).await?;
         let raft_ids = ids.iter().map(|id| id.0).collect();
-        self.change_voters(ChangeMembers::AddVoterIds(raft_ids)).await
+        self.change_voters(ChangeMembers::AddVoterIds(raft_ids), at).await
     }
 
     async fn remove_here(&self, id: NodeId) -> Result<(), MembersError> {
-        let members = self.check_removable(id).await?;
+        let Settled { members, at } = self.check_removable(id).await?;
         if members.get(id).is_none() {
             self.check_was_member(id)?;
             return self.settle().await;
         }
-        self.change_voters(removal(&members, id)).await
+        self.change_voters(removal(&members, id), at).await
     }
 
     /// The members, if they could go on without a node.
-    async fn check_removable(&self, id: NodeId) -> Result<GroupMembers, MembersError> {
-        let members = self.settled_members().await?;
-        if members.is_voter(id) {
-            let rest = members.voters.iter().map(|node| node.node_id).filter(|voter| *voter != id).collect();
+    async fn check_removable(&self, id: NodeId) -> Result<Settled, MembersError> {
+        let settled = self.settled_members().await?;
+        if settled.members.is_voter(id) {
+            let rest = settled.members.voters.iter().map(|node| node.node_id).filter(|voter| *voter != id).collect();
             self.check_quorum(&rest).await?;
         }
-        Ok(members)
+        Ok(settled)
     }
 
     async fn replace_here(&self, old: NodeId, new: NodeInfo) -> Result<(), MembersError> {
@@ -249,7 +259,7 @@ impl Group {
             self.wait_caught_up(new_id, MEMBERS_CHANGE_MAX * 3 / 4).await?;
         }
         // Looked at only now: what waited may have brought an earlier try of this to its end.
-        let members = self.settled_members().await?;
+        let Settled { members, at } = self.settled_members().await?;
         if members.get(old).is_none() {
             self.check_was_member(old)?;
             // Without a vote, too: whoever replaced a learner has none.
@@ -264,15 +274,12 @@ impl Group {
         }
         if !members.is_voter(old) {
             // Its successor follows already, as it does.
-            return self.change_voters(removal(&members, old)).await;
+            return self.change_voters(removal(&members, old), at).await;
         }
         let voters = members.voters.iter().map(|node| node.node_id).filter(|voter| *voter != old);
         self.check_quorum(&voters.chain([new_id]).collect()).await?;
-        self.change_voters(ChangeMembers::Batch(vec![
-            ChangeMembers::AddVoterIds(BTreeSet::from([new_id.0])),
-            removal(&members, old),
-        ]))
-        .await
+        let swap = vec![ChangeMembers::AddVoterIds(BTreeSet::from([new_id.0])), removal(&members, old)];
+        self.change_voters(ChangeMembers::Batch(swap), at).await
     }
 
     /// Hands leadership over and waits until somebody else has it.
@@ -315,25 +322,26 @@ impl Group {
         members.get_joint_config().iter().all(|voters| voters.contains(&id.0))
     }
 
-    async fn change_voters(&self, change: ChangeMembers<u64, NodeInfo>) -> Result<(), MembersError> {
+    /// Changes the members that an entry has brought, unless others have come since.
+    async fn change_voters(&self, change: ChangeMembers<u64, NodeInfo>, at: Option<RaftLogId>) -> Result<(), MembersError> {
         self.check_votes()?;
-        self.unless_begun(self.take_both_steps(change)).await
+        self.unless_begun(at, self.take_both_steps(change, at)).await
     }
 
     /// The upkeep, or the next change, may leave the joint membership before this one does: the change is made all the same. Gives the
     /// entry of the last step, or the joint one where another has taken that.
-    async fn take_both_steps(&self, change: ChangeMembers<u64, NodeInfo>) -> Result<Option<RaftLogId>, WriteError> {
-        let error = match self.life().scope(self.inner.raft.change_membership(change, false)).await {
-            Ok(changed) => return Ok(Some(changed.log_id)),
-            Err(error) => error,
-        };
-        if let RaftError::APIError(ClientWriteError::PreconditionFailed(failed)) = &error
-            && let PreconditionFailed::LastMembershipLogIdMismatch { expected: joint, .. } = failed
-            && self.wait_left(*joint).await
+    async fn take_both_steps(
+        &self,
+        change: ChangeMembers<u64, NodeInfo>,
+        at: Option<RaftLogId>,
+    ) -> Result<Option<RaftLogId>, WriteError> {
+        let changed = self.life().scope(self.inner.raft.change_membership_if(change, false, still(at))).await;
+        if let Some(joint) = changed.as_ref().err().and_then(overtaken_at).filter(|expected| *expected != at)
+            && self.wait_left(joint).await
         {
-            return Ok(*joint);
+            return Ok(joint);
         }
-        Err(error)
+        changed.map(|changed| Some(changed.log_id))
     }
 
     /// Waits until a committed joint membership is left for good; false if this node does not lead until then.
@@ -353,11 +361,15 @@ impl Group {
     /// failure of the second step as that of the whole, and the joint membership of the first one may be committed.
     async fn unless_begun(
         &self,
+        before: Option<RaftLogId>,
         change: impl Future<Output = Result<Option<RaftLogId>, WriteError>>,
     ) -> Result<(), MembersError> {
         let members_at = || *self.inner.raft.metrics().borrow_watched().membership_config.log_id();
-        let before = members_at();
-        match change.await.map_err(|error| members_error(error, self.node_id())) {
+        let changed = change.await;
+        if changed.as_ref().err().and_then(overtaken_at) == Some(before) {
+            return Err(MembersError::Busy { reason: "another change of the members has come first".to_owned() });
+        }
+        match changed.map_err(|error| members_error(error, self.node_id())) {
             Ok(made_at) => {
                 // On several threads the core's answer can overtake its metrics, by which the next step goes.
                 while members_at() < made_at {
@@ -397,7 +409,7 @@ impl Group {
     /// The members are as they should be: waits until that is for good, and leaves a joint membership that somebody left behind.
     async fn settle(&self) -> Result<(), MembersError> {
         match self.standing() {
-            Standing::Joint => self.change_voters(leave_joint()).await,
+            Standing::Joint(at) => self.change_voters(leave_joint(), at).await,
             Standing::Uncommitted => Err(MembersError::Busy { reason: "the change before is not committed yet".to_owned() }),
             Standing::Committed(_) => Ok(()),
         }
@@ -406,7 +418,7 @@ impl Group {
     fn standing(&self) -> Standing {
         let metrics = self.inner.raft.metrics().borrow_watched().clone();
         match *metrics.membership_config.log_id() {
-            _ if metrics.membership_config.get_joint_config().len() > 1 => Standing::Joint,
+            at if metrics.membership_config.get_joint_config().len() > 1 => Standing::Joint(at),
             at if at > metrics.local_committed => Standing::Uncommitted,
             at => Standing::Committed(at),
         }
@@ -515,6 +527,19 @@ fn removal(members: &GroupMembers, id: NodeId) -> ChangeMembers<u64, NodeInfo> {
 /// The step from a joint membership to the one that was aimed at.
 pub(crate) fn leave_joint() -> ChangeMembers<u64, NodeInfo> {
     ChangeMembers::AddVoterIds(BTreeSet::new())
+}
+
+/// That the members are still those which an entry has brought.
+pub(super) fn still(at: Option<RaftLogId>) -> [Precondition<Types>; 1] {
+    [Precondition::LastMembershipLogId { last_membership_log_id: at }]
+}
+
+/// The entry of the members that a step was meant for, if it was not taken as others had come since.
+fn overtaken_at(error: &WriteError) -> Option<Option<RaftLogId>> {
+    match error.api_error()? {
+        ClientWriteError::PreconditionFailed(PreconditionFailed::LastMembershipLogIdMismatch { expected, .. }) => Some(*expected),
+        _ => None,
+    }
 }
 
 fn members_error(error: WriteError, own: NodeId) -> MembersError {

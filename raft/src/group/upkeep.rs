@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use super::Inner;
 use super::hung_disk::DiskProgress;
-use super::members::leave_joint;
+use super::members::{leave_joint, still};
 use crate::runtime;
 use crate::settings::GroupSettings;
 use crate::type_config::{RaftLogId, Types};
@@ -229,7 +229,7 @@ async fn end_joint(inner: &Inner, before: Option<RaftLogId>) -> Option<RaftLogId
     }
     let now = *members.log_id();
     if now == before {
-        let left = tokio::time::timeout(LEAVE_JOINT_MAX, inner.raft.change_membership(leave_joint(), false)).await;
+        let left = tokio::time::timeout(LEAVE_JOINT_MAX, inner.raft.change_membership_if(leave_joint(), false, still(now))).await;
         tracing::info!(shard = %inner.settings.shard, done = matches!(left, Ok(Ok(_))), "leave a joint membership");
     }
     now

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use cairn_machine::NodeId;
+use futures::FutureExt;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use uuid::Uuid;
 
-use super::world::{Node, PATIENCE, SHARD, World, until};
+use super::world::{Node, PATIENCE, SHARD, World, assert_stored, until, write};
 use crate::group::{leave_joint, take_change};
 use crate::{Group, MembersError, NodeInfo, preferred_leader, proto};
 
@@ -400,7 +401,7 @@ async fn until_joint(group: &Group) {
 /// would be followed by the second step at once.
 fn ask_for_first_step(world: &World, change: impl Future) {
     world.nodes.iter().for_each(|node| node.hold_syncs(true));
-    assert!(futures::FutureExt::now_or_never(change).is_none(), "it waits for the quorum");
+    assert!(change.now_or_never().is_none(), "it waits for the quorum");
     world.nodes.iter().for_each(|node| node.hold_syncs(false));
 }
 
@@ -444,6 +445,28 @@ async fn a_change_behind_one_that_was_left_half_done_does_not_stop_the_shard() {
     world.write("a", 2).await;
 }
 
+/// On several threads a change can stand still between its checks and its first step, for as long as another one takes.
+#[tokio::test]
+async fn of_two_removals_that_were_checked_against_the_same_members_one_is_made() {
+    let mut world = World::born_calm(4).await;
+    let dead = (world.leader().await + 1) % 4;
+    world.nodes[dead].kill();
+    let group = until_silent(&world, world.nodes[dead].info.node_id).await;
+    let others = world.nodes.iter().filter(|node| node.is_running()).map(|node| node.info.node_id);
+    let others = Vec::from_iter(others.filter(|id| *id != group.node_id()));
+    let remove = Some(proto::change_members_request::Change::Remove(others[0].0));
+    let late = take_change(proto::ChangeMembersRequest { shard: 0, change: remove }).expect("a change");
+    let mut late = std::pin::pin!(group.make_change(late));
+    // A task that has used its budget up gets as far as the core's channel.
+    while tokio::task::consume_budget().now_or_never().is_some() {}
+    assert!(late.as_mut().now_or_never().is_none());
+    group.remove(others[1]).await.expect("two of the three that are left live");
+    let late = tokio::time::timeout(PATIENCE, late).await.expect("it is not begun: it could never be committed");
+    assert!(matches!(late, Err(MembersError::Busy { .. })), "{late:?}");
+    assert!(group.status().members.is_voter(others[0]) && !group.status().members.changing);
+    assert_stored(&group.propose(write("a", 1)).await.expect("the shard goes on"));
+}
+
 /// A promotion whose first step is committed. It asks for the second one when it is polled again.
 async fn between_its_steps(world: &World, group: &Group, id: NodeId) -> impl Future<Output = Result<(), MembersError>> + use<> {
     let promote = proto::change_members_request::Change::Promote(proto::NodeIds { node_ids: vec![id.0] });
@@ -463,7 +486,7 @@ async fn a_change_whose_second_step_another_one_takes_is_made_once_that_is_commi
     let mut change = Box::pin(between_its_steps(&world, &group, info.node_id).await);
     world.nodes.iter().for_each(|node| node.hold_syncs(true));
     let second_step = group.raft().change_membership(leave_joint(), false);
-    assert!(futures::FutureExt::now_or_never(second_step).is_none(), "it waits for the quorum");
+    assert!(second_step.now_or_never().is_none(), "it waits for the quorum");
     let early = tokio::time::timeout(Duration::from_millis(100), &mut change).await;
     assert!(early.is_err(), "nothing is said of what is not committed: {early:?}");
     world.nodes.iter().for_each(|node| node.hold_syncs(false));
