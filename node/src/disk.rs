@@ -237,7 +237,7 @@ impl DiskWatch {
 
 /// Hands a shard over; true where its term has ended, or may have, and the successor does not lead.
 async fn is_handed_over_in_vain(group: &Group, successor: NodeId) -> bool {
-    let handed_over = tokio::time::timeout(HAND_OVER_MAX, group.transfer_leader(successor)).await;
+    let handed_over = tokio::time::timeout(HAND_OVER_MAX, group.give_way_to(successor)).await;
     let handed_over = handed_over.unwrap_or_else(|_| Err(MembersError::Unknown { reason: "not in time".to_owned() }));
     match &handed_over {
         Ok(()) => tracing::info!(shard = %group.shard(), %successor, "handed over: the disk is nearly full"),

@@ -123,11 +123,13 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
             (now.duration_since(since) >= settings.settle).then_some((group, successor))
         });
         let Some((group, successor)) = first_served(ripe.collect(), me, &other_timing).await else { continue };
-        match group.transfer_leader(successor).await {
+        match group.give_way_to(successor).await {
             Ok(()) => {
                 tracing::info!(shard = %group.shard(), %successor, "handed leadership to the preferred node");
                 failures.handed_over(group.shard(), successor, Instant::now());
             }
+            // Deposed meanwhile: that says nothing of the successor.
+            Err(MembersError::NotLeader { .. }) => {}
             Err(error) => {
                 tracing::info!(shard = %group.shard(), %successor, %error, "leadership was not handed over");
                 failures.note(successor, settings.interval, Instant::now());

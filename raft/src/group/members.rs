@@ -139,6 +139,14 @@ impl Group {
         self.change(Change::TransferLeader(to)).await
     }
 
+    /// The same for a leader that has reasons of its own to give way: they do not hold for one that has succeeded it meanwhile.
+    ///
+    /// # Errors
+    /// See [`MembersError`]; not the leader if this node is not.
+    pub async fn give_way_to(&self, successor: NodeId) -> Result<(), MembersError> {
+        self.change_here(Change::TransferLeader(successor)).await
+    }
+
     async fn change(&self, change: Change) -> Result<(), MembersError> {
         if self.is_leader() {
             return self.change_here(change).await;

@@ -208,6 +208,17 @@ async fn leadership_goes_where_it_is_sent_and_writes_go_on() {
     world.converge("a", &(1..=7).collect::<Vec<_>>()).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn who_does_not_lead_any_more_takes_nothing_from_its_successor_by_giving_way() {
+    let world = World::born_here(3, 1).await;
+    let leader = world.leader().await;
+    let [deposed, third] = [1, 2].map(|step| &world.nodes[(leader + step) % 3]);
+    until("it knows who leads", || deposed.group().leader()).await;
+    let refused = deposed.group().give_way_to(third.info.node_id).await;
+    assert!(matches!(refused, Err(MembersError::NotLeader { leader: Some(_) })), "{refused:?}");
+    assert_eq!(world.leader().await, leader);
+}
+
 #[test]
 fn preferred_leaders_are_spread_over_the_voters() {
     let voters = [NodeId(7), NodeId(2), NodeId(5)];
