@@ -63,7 +63,8 @@ pub struct GroupSettings {
     pub upkeep_bytes: u64,
     /// Peer addresses that are asked for a checkpoint if the tables are lost.
     pub recovery_peers: Vec<String>,
-    /// How long peers are asked for it before the last round, behind which the start fails; the time of the first few transfers does not count.
+    /// How long peers are asked for it before the last round, behind which the start fails; the time of the first few transfers does not count,
+    /// nor that in which the own disk hangs under one.
     pub recovery_deadline: Duration,
 }
 

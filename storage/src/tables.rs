@@ -229,6 +229,13 @@ impl Tables {
         drop(self.inner.apply_turn.acquire().await);
     }
 
+    /// Waits until no checkpoint is being installed: one that was given up has its turn for as long as the engine works on it.
+    pub async fn install_ended(&self) {
+        drop(self.inner.install_turn.acquire().await);
+        // The flusher may have taken this for the next installation, and left it what is to be dropped.
+        self.inner.leave_generation();
+    }
+
     /// What they took on disk when they were opened, or a checkpoint was switched in, in bytes.
     #[must_use]
     pub fn opened_bytes(&self) -> u64 {

@@ -33,6 +33,8 @@ use crate::wire::{take_ballot, take_log_id};
 
 /// Between two rounds of asking peers for a checkpoint.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
+/// The operator is told of a wait for the own disk that takes longer.
+const DISK_TOLD_AFTER: Duration = Duration::from_secs(5);
 /// The time of so many transfers is not that of waiting for a peer: large tables travel for longer, and may break off.
 const TRANSFERS_UNTIMED: u32 = 3;
 
@@ -146,6 +148,7 @@ impl Fetch<'_> {
 
     /// Takes one peer's checkpoint, or says why not. The outer error is of the own log.
     async fn fetch(&mut self, address: &str, head_max: Duration) -> Result<Result<EntryId, Status>, StartError> {
+        self.wait_for_disk().await;
         let offer = match ask(self.settings, self.peers, address, self.purged, head_max).await {
             Ok(offer) => offer,
             Err(status) => return Ok(Err(status)),
@@ -161,6 +164,16 @@ impl Fetch<'_> {
             }
         }
         Ok(taken)
+    }
+
+    /// A disk that hangs under the transfer before is waited for: each offer would cost a peer a flush, and be refused.
+    async fn wait_for_disk(&mut self) {
+        let since = Instant::now();
+        if tokio::time::timeout(DISK_TOLD_AFTER, self.tables.install_ended()).await.is_err() {
+            tracing::warn!(shard = %self.settings.shard, "this node's disk hangs under a checkpoint: it is waited for");
+            self.tables.install_ended().await;
+        }
+        self.end += since.elapsed();
     }
 
     fn lost(&self, reason: String) -> StartError {

@@ -126,6 +126,23 @@ async fn tables_are_fetched_from_a_peer_whose_flush_takes_longer_than_a_frame_ma
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_fetch_asks_nobody_and_does_not_give_up_while_the_disk_hangs_under_an_earlier_transfer() {
+    let (world, log) = with_tables_to_fetch().await;
+    let (asking, asked, empty) = (&world.nodes[0], world.nodes[1].group().tables(), with_held_tables(&world, 3).await);
+    empty.held_tables.hold(false);
+    let earlier = empty.group().tables().begin_install(0).await.expect("begins");
+    let settings = GroupSettings { recovery_deadline: 30 * SECOND, ..asking.settings.clone() };
+    let mut fetched = std::pin::pin!(make_good(&settings, &log, empty.group().tables(), asking.peers()));
+    assert!(timeout(60 * SECOND, &mut fetched).await.is_err(), "it has given up");
+    assert_ne!(asked.flushed(), asked.applied(), "an offer would have flushed");
+    empty.disk.fill_up_after(0);
+    drop(earlier);
+    assert!(timeout(15 * SECOND, &mut fetched).await.is_err(), "the wait has used its time up");
+    empty.disk.fill_up_after(u64::MAX);
+    fetched.await.expect("it has waited");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_fetch_raises_the_vote_so_that_a_deposed_leader_is_neither_followed_nor_believed() {
     let (world, log) = with_tables_to_fetch().await;
     let (asking, leader) = (&world.nodes[0], &world.nodes[world.leader().await]);

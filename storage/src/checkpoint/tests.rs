@@ -199,6 +199,19 @@ async fn only_the_current_generation(engine: &dyn Engine) {
     tokio::time::timeout(Duration::from_secs(20), dropped).await.expect("the other one is dropped");
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_installation_that_is_given_up_leaves_nothing_where_somebody_waits_for_its_end() {
+    let (engine, tables) = empty_tables().await;
+    let install = tables.begin_install(0).await.expect("begins");
+    let mut ended = std::pin::pin!(tables.install_ended());
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut ended).await.is_err(), "it goes on");
+    drop(install);
+    // The flusher looks first.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    ended.await;
+    only_the_current_generation(&*engine).await;
+}
+
 #[tokio::test]
 async fn a_crash_at_any_ingestion_of_an_installation_leaves_the_old_state_or_the_new_one() {
     let world = furnished(Place::memory(), small(4_000)).await;
