@@ -235,7 +235,7 @@ impl ShardLog {
         *self.shared.lock().shard(self.shard).durable.borrow()
     }
 
-    /// Follows [`Self::durable_index`]. It goes back when unsynced or synced entries are truncated.
+    /// Follows [`Self::durable_index`]. It goes back when unsynced or synced entries are truncated. Who follows it when the log ends finds it closed.
     pub fn durable(&self) -> watch::Receiver<Option<u64>> {
         self.shared.lock().shard(self.shard).durable.subscribe()
     }

@@ -316,6 +316,12 @@ impl ShardState {
         Self { index, vote, committed, committed_waits: false, committed_on_disk: committed.map(|id| id.index), durable }
     }
 
+    /// Tells whoever follows the durable index that it rises no more.
+    pub fn end_durable(&mut self) {
+        let durable = *self.durable.borrow();
+        self.durable = watch::Sender::new(durable);
+    }
+
     /// Raises the durable index to `index`, if it is higher.
     pub fn raise_durable(&self, index: Option<u64>) {
         self.durable.send_if_modified(|durable| {

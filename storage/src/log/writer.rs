@@ -456,6 +456,8 @@ impl WritingLoop {
             done(Err(later.clone()));
         }
         self.shared.fail(cause);
+        // Last: who fails for this is not to be taken for the cause.
+        self.shared.lock().shards.values_mut().for_each(|shard| shard.end_durable());
     }
 }
 

@@ -147,10 +147,12 @@ async fn work(weak: &Weak<Inner>) -> bool {
             // Nobody but the flusher may keep the tables alive while the log takes its time.
             let durable = inner.durable.clone();
             drop(inner);
-            if !wait_durable(durable, index).await {
+            let is_durable = wait_durable(durable, index).await;
+            let Some(inner) = weak.upgrade() else { return false };
+            if !is_durable {
+                inner.fail(TablesError::broken("the log has ended without entries that are to be flushed"));
                 return false;
             }
-            let Some(inner) = weak.upgrade() else { return false };
             pause_for_merges(&inner).await;
             inner.flush_oldest(index).await
         }

@@ -38,6 +38,19 @@ async fn entries_are_readable_before_they_are_durable() {
 }
 
 #[tokio::test]
+async fn who_waits_for_an_entry_to_be_durable_hears_that_the_log_has_ended_without_it() {
+    let fs = MemoryFs::new();
+    let a = start(&fs, small()).await.log.shard(A);
+    append(&a, entries(1, 0..1, 30)).await.expect("append");
+    let mut durable = a.durable();
+    fs.fail_sync_after(0);
+    append(&a, entries(1, 1..2, 30)).await.expect_err("its sync fails");
+    let heard = tokio::time::timeout(DEADLINE, durable.wait_for(|durable| *durable == Some(1))).await;
+    assert!(heard.expect("it is told").is_err());
+    assert_eq!(a.durable_index(), Some(0));
+}
+
+#[tokio::test]
 async fn durable_goes_back_when_entries_are_truncated_and_replaced() {
     let (log, writer, _) = open(&MemoryFs::new(), small()).await.expect("open");
     let a = log.shard(A);

@@ -89,6 +89,16 @@ async fn nothing_is_flushed_beyond_what_the_log_has() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_flush_fails_where_the_log_ends_without_its_entries() {
+    let mut world = World::new(Place::memory(), small(100_000)).await;
+    world.append("a", 5).await;
+    std::mem::take(&mut world.durable).send_replace(Some(3));
+    let flushed = timeout(Duration::from_secs(60), world.tables().flush()).await;
+    assert!(matches!(flushed, Ok(Err(TablesError::Broken { .. }))), "{flushed:?}");
+    assert_eq!(world.tables().flushed(), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_flush_waits_for_merges_and_while_there_are_none_only_once_too_much_is_to_merge() {
     let disk = MemoryDisk::new();
     let mut world = World::new(Place::Memory(disk.clone()), small(1_000_000)).await;
