@@ -88,6 +88,21 @@ impl Tables {
 }
 
 impl Inner {
+    /// Reads again where a checkpoint is switched in meanwhile: that takes memory away from under a read, and in another history an id may be
+    /// that of another journal. Each round needs one more checkpoint.
+    async fn of_one_generation<T, Read>(&self, read: impl Fn() -> Read) -> Result<T, TablesError>
+    where
+        Read: Future<Output = Result<T, TablesError>>,
+    {
+        loop {
+            let generation = self.state().generation;
+            let outcome = read().await;
+            if self.state().generation == generation || matches!(outcome, Err(TablesError::Broken { .. })) {
+                return outcome;
+            }
+        }
+    }
+
     pub(crate) async fn head(&self, persistence_id: &PersistenceId) -> Result<Option<Head>, TablesError> {
         let table = {
             let state = self.state();

@@ -131,15 +131,11 @@ impl Tables {
         if let Some(page) = self.inner.read_newest(Index::of(tag), read).map_err(|error| self.inner.note(error))? {
             return Ok(page);
         }
-        loop {
-            let before = self.inner.state().generation;
+        let older = self.inner.of_one_generation(|| {
             let (inner, tag) = (Arc::clone(&self.inner), tag.map(str::to_owned));
-            let outcome = self.inner.reads.run(Size::ByPosition, move || inner.read_older(Index::of(tag.as_deref()), read)).await;
-            // A checkpoint that is switched in takes memory away from under a page. Each round needs one more checkpoint.
-            if self.inner.state().generation == before || matches!(outcome, Err(TablesError::Broken { .. })) {
-                return outcome.map_err(|error| self.inner.note(error));
-            }
-        }
+            self.inner.reads.run(Size::ByPosition, move || inner.read_older(Index::of(tag.as_deref()), read))
+        });
+        older.await.map_err(|error| self.inner.note(error))
     }
 }
 

@@ -73,7 +73,7 @@ impl Inner {
         persistence_id: &PersistenceId,
         criteria: Criteria,
     ) -> Result<Option<SnapshotRecord>, TablesError> {
-        Ok(self.matching(persistence_id, criteria, Order::Descending, 1, Size::Small).await?.pop())
+        Ok(self.of_one_generation(|| self.matching(persistence_id, criteria, Order::Descending, 1, Size::Small)).await?.pop())
     }
 
     async fn list_snapshots(
@@ -84,14 +84,15 @@ impl Inner {
         limit: usize,
     ) -> Result<SnapshotsPage, TablesError> {
         let criteria = Criteria { sequence_number_min: from.max(criteria.sequence_number_min), ..criteria };
-        let snapshots = self.matching(persistence_id, criteria, Order::Ascending, limit, Size::Large).await?;
+        let snapshots =
+            self.of_one_generation(|| self.matching(persistence_id, criteria, Order::Ascending, limit, Size::Large)).await?;
         let is_full = snapshots.len() >= limit;
         let next = snapshots.last().filter(|_| is_full).map(|last| after(last.sequence_number));
         Ok(SnapshotsPage { snapshots, next })
     }
 
     /// The first snapshots that match, of one state of the journal. It reads again only where both a flush and a change of these very snapshots
-    /// have overtaken it, or a checkpoint has.
+    /// have overtaken it.
     async fn matching(
         &self,
         persistence_id: &PersistenceId,
@@ -104,18 +105,13 @@ impl Inner {
         // Every save and every deletion changes it.
         let version = |head: Option<Head>| head.map(|head| (head.saves, head.snapshots));
         loop {
-            let (generation, frozen_to) = {
-                let state = self.state();
-                (state.generation, state.frozen_to())
-            };
+            let frozen_to = self.state().frozen_to();
             let head = self.head(persistence_id).await?;
             let Some((journal, overlay, table)) = self.snapshot_sources(head.as_ref(), from, to) else { return Ok(Vec::new()) };
             let found = self.reads.run(size, move || merged(&*table, journal, overlay, &criteria, order, limit)).await?;
             // Else the engine may have been ahead of the overlay: the two together are no state that the journal ever had.
             let is_none_frozen = self.state().frozen_to() == frozen_to;
-            let is_one_state = is_none_frozen || version(self.head(persistence_id).await?) == version(head);
-            // In another history the journal's id may be that of another one.
-            if is_one_state && self.state().generation == generation {
+            if is_none_frozen || version(self.head(persistence_id).await?) == version(head) {
                 return Ok(found);
             }
         }

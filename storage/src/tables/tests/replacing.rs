@@ -197,7 +197,7 @@ async fn no_snapshot_of_another_journal_is_found_where_a_checkpoint_brings_anoth
 }
 
 #[tokio::test]
-async fn a_replay_that_a_shorter_history_has_overtaken_is_neither_whole_nor_damaged() {
+async fn a_replay_that_a_shorter_history_has_overtaken_fails_and_is_not_counted_as_damage_of_the_tables() {
     let (before, after) = (world().await, world_of_two_events().await);
     for name in ["a", "b"] {
         let captured = Some(before.tables().read_events(&id(name), replay_from(1)).await.expect("reads").watermarks);
