@@ -157,6 +157,11 @@ impl Node {
         }
     }
 
+    #[cfg(test)]
+    pub(crate) fn core(&self) -> &Arc<Core> {
+        &self.inner.core
+    }
+
     /// Which shards this node leads, by their numbers.
     #[must_use]
     pub fn leads(&self) -> Vec<ShardId> {

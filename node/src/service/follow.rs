@@ -17,6 +17,7 @@ use cairn_api::v1::{self, Failure, Reason};
 use cairn_api::{Follow, FollowShard};
 use cairn_machine::{PersistenceId, Position, SequenceNumber};
 use cairn_raft::ReadError;
+use cairn_storage::TablesError;
 use cairn_storage::tables::{PositionsRead, Replay as PageRead};
 use tokio::time::Instant;
 
@@ -212,7 +213,10 @@ impl Cursor<'_> {
         loop {
             self.pages(sink).await?;
             if let Some(end) = self.end {
-                self.followed_to = self.followed_to.max(end);
+                // The shard had come so far when this began.
+                if self.followed_to < end {
+                    return Err(failure::of_tables(&TablesError::Replaced).into());
+                }
                 return sink.send(v1::FollowShardResponse { end: true, ..self.response(Shown::default()) }).await;
             }
             let followed_to = self.followed_to;
@@ -281,7 +285,33 @@ impl Cursor<'_> {
 
 #[cfg(test)]
 mod tests {
+    use futures::StreamExt;
+
     use super::*;
+    use crate::Node;
+
+    /// As where a checkpoint brings a shorter history under a follower.
+    #[tokio::test]
+    async fn a_follow_whose_shard_ends_before_where_it_did_is_not_whole() {
+        let node = Node::embedded(None).await.expect("starts");
+        for beginnings in [false, true] {
+            let (core, shard) = (Arc::clone(node.core()), node.core().shards[0].clone());
+            let follow = FollowShard { shard: shard.id, after: Position(0), tag: None, slices: None, current: true, beginnings };
+            let place = core.follow_place(&shard).expect("is free");
+            let mut answers = produce(node.core(), place, |sink| async move {
+                let (end, followed_to, due) = (Some(Position(1)), follow.after, Due::next(&core));
+                Cursor { core: &core, shard: &shard, follow: &follow, end, followed_to, due }.run(&sink).await
+            });
+            let failed = loop {
+                match answers.next().await.expect("it fails") {
+                    Ok(answer) => assert!(!answer.end, "it passes for whole"),
+                    Err(status) => break Failure::from_status(&status).expect("is ours"),
+                }
+            };
+            assert_eq!(failed.reason(), Reason::Damaged, "{failed:?}");
+        }
+        node.shutdown().await;
+    }
 
     #[test]
     fn pages_of_followers_that_come_to_stand_still_one_after_the_other_have_a_bound_together() {

@@ -25,7 +25,7 @@ pub enum TablesError {
         /// Events up to this are gone; 0 for a snapshot.
         removed_to: SequenceNumber,
     },
-    /// A checkpoint has brought another history since a replay began, in which its journal ends earlier.
+    /// A checkpoint has brought another history since a reader began, in which what it reads ends earlier.
     #[error("replicas differed: what was being read is of a history that a checkpoint has replaced")]
     Replaced,
     /// A bound of the tables themselves: try again later.
