@@ -134,8 +134,8 @@ pub fn ids(servers: &[Server]) -> Vec<u32> {
 }
 
 /// Fails if one has ended: two go on without the third, and may be faster and smaller then.
-pub fn all_still_run(servers: &[Server]) -> Result<()> {
-    servers.iter().try_for_each(Server::still_runs)
+pub fn all_still_run<'a>(servers: impl IntoIterator<Item = &'a Server>) -> Result<()> {
+    servers.into_iter().try_for_each(Server::still_runs)
 }
 
 impl Drop for Server {
@@ -181,7 +181,7 @@ pub async fn until_within<T, E: Into<anyhow::Error>, Asked: Future<Output = Resu
     let mut last_reason = anyhow!("none");
     let asking = async {
         loop {
-            servers.iter().try_for_each(|server| server.still_runs())?;
+            all_still_run(servers.iter().copied())?;
             match ask().await {
                 Ok(answer) => return Ok(answer),
                 Err(reason) => last_reason = reason.into(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use cairn_bench_peers::systems::SystemName;
 use cairn_bench_peers::{Contender, Observer, Plan, Point, RealDisk, Report, Sample, Sizes, figures_markdown, run};
 use clap::ValueEnum;
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Small enough for a debug build on a busy machine.
 const SIZES: Sizes = Sizes {
@@ -31,7 +32,11 @@ static TURNS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
 
 /// Keeps what it is told at the end of each round.
 #[derive(Default)]
-struct Quiet(Mutex<Vec<Report>>);
+struct Quiet {
+    rounds: Mutex<Vec<Report>>,
+    /// A server of this folder is killed behind each point that was measured.
+    kills_in: Option<PathBuf>,
+}
 
 impl Observer for Quiet {
     fn skipped(&self, title: &str, reason: &str) {
@@ -40,12 +45,16 @@ impl Observer for Quiet {
 
     fn turn(&self, _: &str, _: usize, _: usize) {}
 
-    fn measured(&self, _: Point, _: &Sample) {}
+    fn measured(&self, _: Point, _: &Sample) {
+        if let Some(dir) = &self.kills_in {
+            kill_process(Pid::from_raw(processes_of(dir)[0]).expect("a process"), Signal::KILL).expect("it is ours");
+        }
+    }
 
     fn failed(&self, _: Option<Point>, _: &anyhow::Error) {}
 
     fn round_ended(&self, report: &Report) {
-        self.0.lock().expect("nobody panics").push(report.clone());
+        self.rounds.lock().expect("nobody panics").push(report.clone());
     }
 }
 
@@ -160,8 +169,24 @@ async fn each_round_ends_with_the_whole_report_of_the_rounds_so_far() {
     let observer = Quiet::default();
     measure_rounds(SystemName::EchoStream, &[Point::Append1], 2, dir().path(), &observer).await;
     let measured = |report: &Report| (report.rounds, report.points[0].contenders[0].rounds.iter().map(Option::is_some).collect());
-    let told: Vec<(usize, Vec<bool>)> = observer.0.into_inner().expect("nobody panics").iter().map(measured).collect();
+    let told: Vec<(usize, Vec<bool>)> = observer.rounds.into_inner().expect("nobody panics").iter().map(measured).collect();
     assert_eq!(told, [(1, vec![true]), (2, vec![true, true])]);
+}
+
+/// The other two go on, and may be faster then.
+#[tokio::test]
+async fn a_point_fails_where_a_server_has_ended() {
+    let _turn = TURNS.acquire().await;
+    if let Err(reason) = SystemName::Cairn.contender(None).version() {
+        assert!(std::env::var_os("CI").is_none(), "{reason}");
+        return println!("Cairn: skipped, {reason}");
+    }
+    let dir = dir();
+    let observer = Quiet { kills_in: Some(dir.path().to_owned()), ..Quiet::default() };
+    let report = measure_rounds(SystemName::Cairn, &[Point::Append1, Point::Append16], 1, dir.path(), &observer).await;
+    let [whole, short] = [0, 1].map(|place| report.points[place].contenders[0].failed.as_deref());
+    assert_eq!(whole, None);
+    assert!(short.is_some_and(|reason| reason.contains("ended (signal: 9")), "{short:?}");
 }
 
 #[tokio::test]
