@@ -8,10 +8,11 @@ use cairn_actor::adapter::Format;
 use cairn_actor::behavior::{PersistFailure, PersistRejected};
 use cairn_actor::codec::{Cbor, Versioned};
 use cairn_actor::format::Codec;
+use cairn_actor::recovery::RecoveryFailure;
 use cairn_actor::retention::Retention;
 use cairn_actor::signal::Signal;
 use cairn_actor::{ActorKind, ActorRef, ActorSystem, AskError, Behavior, Context, Effect, ReplyTo};
-use cairn_client::{Error, NewEvent};
+use cairn_client::{Error, NewEvent, PersistenceId};
 use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
@@ -88,7 +89,7 @@ impl Persisting {
     pub(crate) async fn stop(self) -> Result<(), Error> {
         self.actors.iter().for_each(ActorRef::stop);
         futures::future::join_all(self.actors.iter().map(ActorRef::stopped)).await;
-        self.failure.get().map_or(Ok(()), |message| Err(Error::Unknown { message: message.clone() }))
+        check(&self.failure)
     }
 
     /// Measures them once, and stops them.
@@ -124,34 +125,37 @@ pub(crate) async fn measure_recover(
     events_each: usize,
     payload_bytes: usize,
 ) -> Result<Measured, Error> {
-    let (first, payload) = (spawn_all(run, &counters(FirstFailure::default()), prefix, actors)?, payload(payload_bytes));
-    futures::stream::iter(first.iter().map(Ok::<_, Error>))
-        .try_for_each_concurrent(ACTORS_IN_FLIGHT, |actor| async {
-            let mut left = events_each;
-            while left > 0 {
-                let batch = left.min(FILL_BATCH);
-                left -= batch;
-                add(actor, payload.clone(), batch).await?;
+    with_counters(|kind| async move {
+        let (first, payload) = (spawn_all(run, &kind, prefix, actors)?, payload(payload_bytes));
+        futures::stream::iter(first.iter().map(Ok::<_, Error>))
+            .try_for_each_concurrent(ACTORS_IN_FLIGHT, |actor| async {
+                let mut left = events_each;
+                while left > 0 {
+                    let batch = left.min(FILL_BATCH);
+                    left -= batch;
+                    add(actor, payload.clone(), batch).await?;
+                }
+                Ok(())
+            })
+            .await?;
+        first.iter().for_each(ActorRef::stop);
+        let meter = Meter::start(run.warm_up, run.duration);
+        let load = async {
+            while !meter.is_over() {
+                let begun = Instant::now();
+                let recovering = spawn_all(run, &kind, prefix, actors)?;
+                let counts = futures::future::try_join_all(recovering.iter().map(|actor| add(actor, Bytes::new(), 0))).await?;
+                assert!(counts.iter().all(|count| *count == events_each as u64), "an actor recovers every event");
+                meter.done(begun, (actors * events_each) as u64);
+                recovering.iter().for_each(ActorRef::stop);
+                // Else their end would count for the next recovery.
+                futures::future::join_all(recovering.iter().map(ActorRef::stopped)).await;
             }
             Ok(())
-        })
-        .await?;
-    first.iter().for_each(ActorRef::stop);
-    let meter = Meter::start(run.warm_up, run.duration);
-    let load = async {
-        while !meter.is_over() {
-            let begun = Instant::now();
-            let recovering = spawn_all(run, &counters(FirstFailure::default()), prefix, actors)?;
-            let counts = futures::future::try_join_all(recovering.iter().map(|actor| add(actor, Bytes::new(), 0))).await?;
-            assert!(counts.iter().all(|count| *count == events_each as u64), "an actor recovers every event");
-            meter.done(begun, (actors * events_each) as u64);
-            recovering.iter().for_each(ActorRef::stop);
-            // Else their end would count for the next recovery.
-            futures::future::join_all(recovering.iter().map(ActorRef::stopped)).await;
-        }
-        Ok(())
-    };
-    measure(run, &meter, load).await
+        };
+        measure(run, &meter, load).await
+    })
+    .await
 }
 
 /// Measures how much of this process's memory an actor takes that has nothing to do, right after its last write: it gives some back
@@ -167,15 +171,32 @@ pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> 
         })
         .await
     };
-    let first = spawn_all(run, &counters(FirstFailure::default()), &format!("{prefix}-first"), IDLE_ACTORS_BEFORE)?;
-    start(&first, &Meter::start(Duration::ZERO, Duration::ZERO)).await?;
-    let before = run.gauge.own_memory_bytes();
-    // Each is started once: those before were the warm-up, and the time ends with the last one.
-    let meter = Meter::start(Duration::ZERO, run.duration);
-    let idle = spawn_all(run, &counters(FirstFailure::default()), prefix, actors)?;
-    let measured = measure(run, &meter, start(&idle, &meter)).await?;
-    let taken = run.gauge.own_memory_bytes().saturating_sub(before);
-    Ok(Measured { idle_actor_bytes: Some(taken / actors as u64), ..measured })
+    with_counters(|kind| async move {
+        let first = spawn_all(run, &kind, &format!("{prefix}-first"), IDLE_ACTORS_BEFORE)?;
+        start(&first, &Meter::start(Duration::ZERO, Duration::ZERO)).await?;
+        let before = run.gauge.own_memory_bytes();
+        // Each is started once: those before were the warm-up, and the time ends with the last one.
+        let meter = Meter::start(Duration::ZERO, run.duration);
+        let idle = spawn_all(run, &kind, prefix, actors)?;
+        let measured = measure(run, &meter, start(&idle, &meter)).await?;
+        let taken = run.gauge.own_memory_bytes().saturating_sub(before);
+        Ok(Measured { idle_actor_bytes: Some(taken / actors as u64), ..measured })
+    })
+    .await
+}
+
+/// Does work with actors. What one of them has failed at is told first: who has asked it only hears that no answer came.
+async fn with_counters<Work>(work: impl FnOnce(ActorKind<Counter>) -> Work) -> Result<Measured, Error>
+where
+    Work: Future<Output = Result<Measured, Error>>,
+{
+    let failure = FirstFailure::default();
+    let measured = work(counters(failure.clone())).await;
+    check(&failure).and(measured)
+}
+
+fn check(failure: &FirstFailure) -> Result<(), Error> {
+    failure.get().map_or(Ok(()), |message| Err(Error::Unknown { message: message.clone() }))
 }
 
 fn counters(failure: FirstFailure) -> ActorKind<Counter> {
@@ -250,6 +271,10 @@ impl Behavior for Counter {
         }
     }
 
+    fn recovery_failed(&mut self, failure: &RecoveryFailure, _: &PersistenceId) {
+        self.failure.get_or_init(|| format!("an actor's recovery has failed: {failure}"));
+    }
+
     fn on_persist_rejected(&mut self, rejected: &PersistRejected<Added>, _: &u64, _: &mut Context<Self>) -> Effect<Self> {
         self.failure.get_or_init(|| format!("an actor's events were rejected: {}", rejected.error));
         Effect::none()
@@ -296,6 +321,20 @@ mod tests {
         assert!(save.contains("SnapshotNotSaved"), "{save}");
         assert!(deletion.contains("EventsNotDeleted"), "{deletion}");
         assert!(write.contains("an actor's"), "{write}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_the_actors_of_a_recovery_fail_at_is_told_with_its_cause() {
+        for (takes_claims, told) in [(true, "an actor's"), (false, "an actor's recovery has failed")] {
+            let cluster = MemoryCairn::new();
+            cluster.inject(move |command| match command {
+                Asked::Claim(_) if takes_claims => Fault::None,
+                _ => Fault::Refuse(Box::new(Refusal::Forgotten.into())),
+            });
+            let measured = measure_recover(&crate::tests::run_on(&cluster.client()), "past", 1, 3, 1).await;
+            let failure = measured.err().expect("nothing is there to recover").to_string();
+            assert!(failure.contains(told), "{failure}");
+        }
     }
 
     #[tokio::test]
