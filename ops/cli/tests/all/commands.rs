@@ -298,6 +298,17 @@ fn endpoints_that_are_not_of_one_cluster_are_warned_of_and_fail_a_check() {
 }
 
 #[test]
+fn a_check_asks_a_silent_endpoint_once() {
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let cluster = Cluster::dev(&temporary.path().join("cluster"), &["--nodes", "1"]);
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let endpoints = format!("{},{}", silent.local_addr().expect("is bound"), cluster.endpoints);
+    cluster.run(&["--endpoints", &endpoints, "cluster", "status", "--check"]);
+    silent.set_nonblocking(true).expect("is a socket");
+    assert_eq!(silent.incoming().map_while(Result::ok).count(), 1);
+}
+
+#[test]
 fn endpoints_may_have_spaces_and_a_wrong_one_is_told_while_those_before_it_answer() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::dev(&temporary.path().join("cluster"), &["--nodes", "1"]);
