@@ -8,6 +8,8 @@
 //! - A change is said to be made only when it is committed, and no joint membership is left behind it.
 //! - A change is forwarded to the leader once and never further; what may have happened, or was half made, is unknown.
 
+mod forwarded;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -18,22 +20,18 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, PreconditionFailed, RaftError};
 use openraft::raft::Precondition;
 use tokio::time::Instant;
-use tonic::{Code, Status};
 
 use super::handed_over::step_down_unless_succeeded;
 use super::{Group, unless_own};
 use crate::error::MembersError;
 use crate::identity::NodeInfo;
 use crate::limits::{CAUGHT_UP_ENTRIES, MEMBERS_CHANGE_MAX};
-use crate::peers::NOT_NOW;
-use crate::proto;
-use crate::proto::change_members_request::Change as WireChange;
 use crate::status::{self, GroupMembers, GroupStatus, Replication, Role, is_majority};
 use crate::type_config::{Ballot, RaftLogId, Types};
-use crate::wire::{put_node, take_node};
+use forwarded::{put_change, take_members_error};
 
-/// What a node answers that does not lead: a code that no transport makes up.
-const NOT_LEADER: Code = Code::NotFound;
+pub(crate) use forwarded::{put_members_error, take_change};
+
 type WriteError = RaftError<Types, ClientWriteError<Types>>;
 
 /// How often progress is looked at.
@@ -153,13 +151,11 @@ impl Group {
         }
         let Some(leader) = self.leader_elsewhere() else { return Err(MembersError::NotLeader { leader: None }) };
         let message = put_change(self.shard(), change);
-        self.inner.peers.change_members(&leader, message, MEMBERS_CHANGE_MAX).await.map_err(|status| match status.code() {
-            Code::FailedPrecondition => refused(status.message()),
-            NOT_NOW => MembersError::Busy { reason: status.message().to_owned() },
-            NOT_LEADER | Code::PermissionDenied => MembersError::NotLeader { leader: Some(leader) },
-            // Also unavailable: a connection that broke may have carried the change before.
-            _ => MembersError::Unknown { reason: status.message().to_owned() },
-        })
+        self.inner
+            .peers
+            .change_members(&leader, message, MEMBERS_CHANGE_MAX)
+            .await
+            .map_err(|status| take_members_error(&status, leader))
     }
 
     /// Makes a change as the leader. One that was begun goes on when its caller goes away: it is in the log.
@@ -562,41 +558,5 @@ fn members_error(error: WriteError, own: NodeId) -> MembersError {
         )) => MembersError::Busy { reason: error.to_string() },
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => refused(error.to_string()),
         RaftError::APIError(error) => MembersError::Unknown { reason: error.to_string() },
-    }
-}
-
-fn put_change(shard: cairn_machine::ShardId, change: Change) -> proto::ChangeMembersRequest {
-    let change = match change {
-        Change::AddLearner(node) => WireChange::AddLearner(put_node(&node)),
-        Change::Promote(ids) => WireChange::Promote(proto::NodeIds { node_ids: ids.into_iter().map(|id| id.0).collect() }),
-        Change::Remove(id) => WireChange::Remove(id.0),
-        Change::Replace { old, new } => WireChange::Replace(proto::Replace { old: old.0, new: Some(put_node(&new)) }),
-        Change::TransferLeader(to) => WireChange::TransferLeader(to.0),
-        Change::ConfirmCaughtUp(id) => WireChange::ConfirmCaughtUp(id.0),
-        Change::ConfirmRemovable(id) => WireChange::ConfirmRemovable(id.0),
-    };
-    proto::ChangeMembersRequest { shard: u32::from(shard.0), change: Some(change) }
-}
-
-pub(crate) fn take_change(request: proto::ChangeMembersRequest) -> Result<Change, Status> {
-    Ok(match request.change.ok_or_else(|| Status::invalid_argument("change is missing"))? {
-        WireChange::AddLearner(node) => Change::AddLearner(take_node(Some(node))?),
-        WireChange::Promote(ids) => Change::Promote(ids.node_ids.into_iter().map(NodeId).collect()),
-        WireChange::Remove(id) => Change::Remove(NodeId(id)),
-        WireChange::Replace(replace) => Change::Replace { old: NodeId(replace.old), new: take_node(replace.new)? },
-        WireChange::TransferLeader(to) => Change::TransferLeader(NodeId(to)),
-        WireChange::ConfirmCaughtUp(id) => Change::ConfirmCaughtUp(NodeId(id)),
-        WireChange::ConfirmRemovable(id) => Change::ConfirmRemovable(NodeId(id)),
-    })
-}
-
-/// What a forwarded change comes back as.
-pub(crate) fn put_members_error(error: &MembersError) -> Status {
-    let text = error.to_string();
-    match error {
-        MembersError::Refused { .. } => Status::failed_precondition(text),
-        MembersError::Busy { .. } => Status::new(NOT_NOW, text),
-        MembersError::NotLeader { .. } => Status::new(NOT_LEADER, text),
-        MembersError::Stopped | MembersError::Unknown { .. } => Status::unknown(text),
     }
 }
