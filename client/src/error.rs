@@ -91,7 +91,7 @@ pub enum Error {
         /// For people.
         message: String,
     },
-    /// Stored data is damaged on the node that was asked.
+    /// Stored data is damaged on the node that was asked, or less than what a stream had found there or elsewhere before it broke.
     #[error("damaged: {message}")]
     Damaged {
         /// For people.

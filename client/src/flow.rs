@@ -52,6 +52,13 @@ pub(crate) trait Cursor: Send + Sync + 'static {
     fn broken(&mut self) {}
 }
 
+/// A stream that was opened anew cannot come to the end of the state in which it began: nothing that was committed is ever taken back.
+pub(crate) fn shorter_history(found: std::fmt::Arguments<'_>) -> Error {
+    Error::Damaged {
+        message: format!("replicas differ, or the cluster has gone back to a copy: {found} before the connection broke"),
+    }
+}
+
 /// A cursor with its open stream.
 struct Running<C: Cursor> {
     cursor: C,

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use crate::attempt::Failed;
 use crate::cairn::Cairn;
 use crate::error::Error;
-use crate::flow::{Cursor, Flow, Messages, stream_of};
+use crate::flow::{Cursor, Flow, Messages, shorter_history, stream_of};
 use crate::journal::Journal;
 use crate::limits::FOLLOW_SILENCE_MAX;
 use crate::node::Node;
@@ -287,8 +287,11 @@ impl<T: InShard> Cursor for ShardCursor<T> {
     }
 
     fn take(&mut self, message: v1::FollowShardResponse) -> Result<Vec<T>, Error> {
-        if self.state_to.is_none() {
-            self.state_to = message.state_to.map(position).transpose()?;
+        if let Some(now) = message.state_to.map(position).transpose()? {
+            let first = *self.state_to.get_or_insert(now);
+            if now < first {
+                return Err(shorter_history(format_args!("the shard ends at position {now}, and had {first}")));
+            }
         }
         let mut followed_to = position(message.followed_to)?;
         self.is_done = message.end && self.request.current;

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use crate::attempt::Failed;
 use crate::cairn::Cairn;
 use crate::error::Error;
-use crate::flow::{Cursor, Flow, Messages, stream_of};
+use crate::flow::{Cursor, Flow, Messages, shorter_history, stream_of};
 use crate::journal::Journal;
 use crate::node::Node;
 use crate::pipeline::RequestKind;
@@ -183,6 +183,9 @@ impl ReplayCursor {
         if from > last || self.request.max == 0 {
             // Nothing is left but to hear so.
             return Ok(());
+        }
+        if state.end.highest < last {
+            return Err(shorter_history(format_args!("the journal ends at {}, and had {last}", state.end.highest)));
         }
         if self.hidden_to(state) >= from {
             let message = format!("the connection broke, and events from {from} on were deleted before it was there again");

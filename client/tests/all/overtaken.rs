@@ -1,8 +1,13 @@
-//! Followers that a deletion overtakes within an atomic write.
+//! Followers that a deletion overtakes within an atomic write, and readers under which the cluster goes back to a copy.
 
+use std::sync::{Arc, Mutex};
+
+use cairn_client::Connector;
 use cairn_client::memory::MemoryCairn;
-use cairn_client::{Deletion, Journal, NewEvent, Position, SequenceNumber};
-use futures::StreamExt;
+use cairn_client::{Cairn, Deletion, Error, Journal, NewEvent, Position, SequenceNumber, ShardId};
+use futures::{Stream, StreamExt, TryStreamExt};
+
+use crate::reading::written;
 
 /// How far a journal is deleted while its long write is read, and the numbers that a follower sees after 1.
 fn deletions() -> [(u64, Vec<u64>); 4] {
@@ -58,4 +63,35 @@ async fn a_follower_of_a_shard_sees_none_either_with_a_tag_or_without() {
             assert_eq!(follow.followed_to().0, 1_002);
         }
     }
+}
+
+/// Reads one of 2,000 events; the stream breaks, and goes on at a cluster that has half of them.
+async fn fails_in_a_shorter_history<T, S: Stream<Item = Result<T, Error>> + Unpin>(read: impl FnOnce(&Cairn, ShardId) -> S) {
+    let [before, copy] = [MemoryCairn::new(), MemoryCairn::new()];
+    let slice = written(&before.client(), "account", 2_000).await.journal().slice();
+    written(&copy.client(), "account", 1_000).await;
+    before.break_streams_after(Some(1));
+    let reached = Arc::new(Mutex::new(before.clone()));
+    let connector = {
+        let reached = Arc::clone(&reached);
+        move |address: String| reached.lock().unwrap().connect(address)
+    };
+    let cairn = before.builder().connector(connector).build().unwrap();
+    let mut stream = read(&cairn, slice.shard(cairn.shards().await.unwrap()));
+    stream.try_next().await.unwrap().unwrap();
+    *reached.lock().unwrap() = copy.clone();
+    before.break_connections();
+    let rest: Vec<_> = stream.map_ok(drop).collect().await;
+    assert!(matches!(rest.last(), Some(Err(Error::Damaged { .. }))), "{:?}", rest.last());
+    assert!(rest.len() < 999, "what the copy has is handed out");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_that_goes_on_in_a_shorter_history_does_not_look_whole() {
+    fails_in_a_shorter_history(|cairn, _| cairn.journal("account").unwrap().replay(..).start()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn nor_does_a_follow_of_what_a_shard_has() {
+    fails_in_a_shorter_history(|cairn, shard| cairn.follow_shard(shard, Position(0)).current().start()).await;
 }
