@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use crate::begun::Begun;
 use crate::core::Core;
-use crate::disk::{DiskState, DiskWatch};
+use crate::disk::{DiskState, DiskWatch, OwnDisk};
 use crate::failed::Failed;
 use crate::known_peers;
 use crate::monitor::Monitor;
@@ -37,7 +37,7 @@ pub(crate) struct Background<'a> {
     pub parts: &'a Parts,
     pub dir: &'a Path,
     pub readiness: watch::Sender<Vec<NotReady>>,
-    pub disk: watch::Sender<DiskState>,
+    pub disk: OwnDisk,
     pub failed: &'a watch::Sender<Option<Failed>>,
 }
 
@@ -50,16 +50,7 @@ impl Background<'_> {
     fn tasks(self) -> Vec<BoxFuture<'static, ()>> {
         let Self { core, parts, dir, failed, .. } = self;
         let (settings, groups, own, fs) = (&core.settings, &core.groups, core.identity.node_id, &parts.fs);
-        let disk_watch = DiskWatch {
-            settings: settings.disk.clone(),
-            fs: Arc::clone(fs),
-            dir: dir.to_owned(),
-            own,
-            groups: Arc::clone(groups),
-            peers: Arc::clone(&core.peers),
-            metrics: core.metrics.clone(),
-            state: self.disk,
-        };
+        let disk_watch = DiskWatch { disk: self.disk, own, groups: Arc::clone(groups), peers: Arc::clone(&core.peers) };
         let mut tasks = vec![disk_watch.run().boxed()];
         if settings.raft.spread_leaders {
             tasks.push(spread_leaders(Arc::clone(groups), core.disk.clone()).boxed());

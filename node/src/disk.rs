@@ -9,22 +9,19 @@
 //! - Followers know whose disks are nearly full, too: one that comes to lead takes no write that its predecessor has refused for that.
 //! - Between the two marks nothing changes: no flapping.
 
+mod own;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::{NodeId, ShardId};
 use cairn_raft::{FailedHandOvers, Fitness, Group, Groups, Hello, MembersError, NodeInfo, Peers, is_majority};
-use cairn_storage::fs::{DiskSpace, Fs};
-use cairn_storage::log::LAST_NAME;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::metrics::Metrics;
-use crate::open::{log_dir, tables_dir};
-use crate::settings::DiskSettings;
+pub(crate) use own::OwnDisk;
 
 /// A follower is given up here after so many times [`Group::silent_max`]: answers wait for disks, and one that is nearly full is slow.
 /// Who is given up too early costs writes, who is given up late some bytes of what is reserved.
@@ -40,8 +37,6 @@ const ANOTHER_IS_TO_LEAD: &str = "the disk is nearly full: another node is to le
 /// What is known of the disks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiskState {
-    /// Whether they were looked at yet.
-    pub is_known: bool,
     /// Free bytes of this node's disk; none before the first look, and for a disk without an end.
     pub free_bytes: Option<u64>,
     /// Its size in bytes.
@@ -88,7 +83,8 @@ impl DiskState {
     }
 }
 
-/// Whether the disk of a node that answers so is nearly full, where those of these were. One that does not serve may not have looked yet.
+/// Whether the disk of a node that answers so is nearly full, where those of these were. One that does not serve may not have looked
+/// yet, if it is of an earlier version.
 pub(crate) fn is_believed_full(hello: &Hello, before: &BTreeSet<NodeId>) -> bool {
     hello.disk_nearly_full || !hello.serves && before.contains(&hello.node.node_id)
 }
@@ -98,14 +94,10 @@ type Successors = BTreeMap<NodeId, Fitness>;
 
 /// Watches the disks for as long as the node runs.
 pub(crate) struct DiskWatch {
-    pub settings: DiskSettings,
-    pub fs: Arc<dyn Fs>,
-    pub dir: PathBuf,
+    pub disk: OwnDisk,
     pub own: NodeId,
     pub groups: Arc<Groups>,
     pub peers: Arc<Peers>,
-    pub metrics: Metrics,
-    pub state: watch::Sender<DiskState>,
 }
 
 impl DiskWatch {
@@ -119,7 +111,7 @@ impl DiskWatch {
         let mut members = Members::default();
         loop {
             self.look(&mut members, &full).await;
-            tokio::time::sleep(self.interval()).await;
+            tokio::time::sleep(self.disk.interval()).await;
         }
     }
 
@@ -129,7 +121,7 @@ impl DiskWatch {
             let mut failures = FailedHandOvers::default();
             while let Some(successors) = { full.borrow_and_update().clone() } {
                 for successor in self.hand_over(&successors, &failures).await {
-                    failures.note(successor, self.interval(), Instant::now());
+                    failures.note(successor, self.disk.interval(), Instant::now());
                 }
                 // Not by a timer of its own: one who has stopped since the last look would be handed the shard in vain.
                 full.changed().await.expect("the looks go on as long as this does");
@@ -137,78 +129,21 @@ impl DiskWatch {
         }
     }
 
-    fn interval(&self) -> Duration {
-        Duration::from_millis(self.settings.check_interval_ms)
-    }
-
-    /// A disk that does not say is believed to be as it was: the others' disks change all the same.
-    async fn space(&self) -> DiskSpace {
-        self.least_space().await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "look how full the disk is");
-            let known = self.state.borrow();
-            DiskSpace { total: known.total_bytes.unwrap_or(u64::MAX), available: known.free_bytes.unwrap_or(u64::MAX) }
-        })
-    }
-
-    /// Log and tables may be links to disks of their own, or no folders at all, as in memory.
-    async fn least_space(&self) -> std::io::Result<DiskSpace> {
-        let mut least = self.fs.free_bytes(&self.dir).await?;
-        for path in [log_dir(&self.dir).join(LAST_NAME), tables_dir(&self.dir)] {
-            match self.fs.free_bytes(&path).await {
-                Ok(space) if space.available < least.available => least = space,
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-                Ok(_) | Err(_) => {}
-            }
-        }
-        Ok(least)
-    }
-
     async fn look(&self, members: &mut Members, full: &watch::Sender<Option<Successors>>) {
-        let nearly_full_before = self.state.borrow().nearly_full;
-        let space = self.space().await;
-        let nearly_full = is_nearly_full(&self.settings, nearly_full_before, space);
-        let groups = self.groups.all();
-        groups.iter().for_each(|group| group.tables().set_room_short(nearly_full));
-        // From the upper mark on: a follower that is behind is given up before writes are.
-        let is_short = space.available < self.settings.writable_above_bytes;
-        groups.iter().for_each(|group| group.set_room_short(is_short));
-        self.groups.set_disk_nearly_full(nearly_full);
         // Before the others are asked: one of them may be silent.
-        self.tell(DiskState {
-            is_known: true,
-            free_bytes: (space.available != u64::MAX).then_some(space.available),
-            total_bytes: (space.total != u64::MAX).then_some(space.total),
-            nearly_full,
-            ..self.known()
-        });
-        if nearly_full != nearly_full_before {
-            tracing::warn!(nearly_full, free_bytes = space.available, "the disk's state has changed");
-        }
-        self.metrics.disk_free(space.available);
+        let nearly_full = self.disk.look(&self.groups).await;
+        let groups = self.groups.all();
         let others_nearly_full = members.nearly_full(&self.peers, &groups).await;
         members.note_led(&groups);
         let read_only = groups.iter().filter(|group| group.is_leader());
         let has_room = |group: &Group| has_roomy_quorum(group, self.own, &others_nearly_full, members.led_for(group.shard()));
         let read_only = read_only.filter(|group| nearly_full || !has_room(group)).map(Group::shard);
-        let before = self.known();
+        let before = self.disk.known();
         let since = |shard| before.read_only.get(&shard).copied().unwrap_or_else(Instant::now);
         let read_only = read_only.map(|shard| (shard, since(shard))).collect();
         let successors = nearly_full.then(|| Fitness::of_each(&members.greeted));
-        self.tell(DiskState { read_only, others_nearly_full, ..before });
+        self.disk.tell(DiskState { read_only, others_nearly_full, ..before });
         full.send_replace(successors);
-    }
-
-    fn known(&self) -> DiskState {
-        self.state.borrow().clone()
-    }
-
-    fn tell(&self, state: DiskState) {
-        self.metrics.read_only.set(if state.refuses_writes() { 1.0 } else { 0.0 });
-        self.state.send_if_modified(|known| {
-            let changed = *known != state;
-            *known = state;
-            changed
-        });
     }
 
     /// Leads nothing here that somebody fit for it could lead; gives who has not taken over, and has cost a shard its leader for nothing.
@@ -216,7 +151,7 @@ impl DiskWatch {
     /// Where writes wait for it, it is tried at each look. Deletions are the way out else, and need a leader: where too few disks have room it
     /// stays, and where too few of those answer here, which the successor may yet reach, who has failed is left alone for longer and longer.
     async fn hand_over(&self, successors: &Successors, failures: &FailedHandOvers) -> Vec<NodeId> {
-        let known = self.known();
+        let known = self.disk.known();
         if !known.nearly_full {
             return Vec::new();
         }
@@ -244,11 +179,6 @@ async fn is_handed_over_in_vain(group: &Group, successor: NodeId) -> bool {
         Err(error) => tracing::warn!(shard = %group.shard(), %successor, %error, "hand over from a full disk"),
     }
     matches!(handed_over, Err(MembersError::Unknown { .. }))
-}
-
-fn is_nearly_full(settings: &DiskSettings, before: bool, space: DiskSpace) -> bool {
-    let mark = if before { settings.writable_above_bytes } else { settings.read_only_below_bytes };
-    space.available < mark
 }
 
 /// Whether most voters of a shard have room, be they heard of or not.
@@ -356,23 +286,6 @@ pub(crate) mod tests {
             disk_nearly_full: false,
             has_moved: false,
             heartbeat: None,
-        }
-    }
-
-    #[test]
-    fn a_disk_is_nearly_full_from_one_mark_and_roomy_again_from_the_other() {
-        let settings = DiskSettings { read_only_below_bytes: 100, writable_above_bytes: 200, check_interval_ms: 1 };
-        let space = |available| DiskSpace { total: 1000, available };
-        for (before, available, expected) in [
-            (false, 100, false),
-            (false, 99, true),
-            (true, 99, true),
-            (true, 150, true),
-            (true, 199, true),
-            (true, 200, false),
-            (false, 150, false),
-        ] {
-            assert_eq!(is_nearly_full(&settings, before, space(available)), expected, "{before} {available}");
         }
     }
 

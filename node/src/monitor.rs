@@ -207,17 +207,10 @@ impl Monitor {
             tokio::select! {
                 biased;
                 () = self.core.draining.cancelled(), if !self.is_draining_seen() => {}
-                () = self.has_news() => {}
+                () = self.news.notified() => {}
                 () = tokio::time::sleep(LOOK_INTERVAL) => {}
             }
         }
-    }
-
-    /// Not before the first look at the disk: a node must not hurry to say that it is ready where that is nearly full.
-    async fn has_news(&self) {
-        // Who looks at it ends only with the node.
-        let _ = self.core.disk.clone().wait_for(|disk| disk.is_known).await;
-        self.news.notified().await;
     }
 
     async fn keep_up(&self) {

@@ -28,6 +28,7 @@ use crate::background::Background;
 use crate::begun::{Begun, Undo};
 use crate::connector::{CONNECT_MAX, NetworkConnector};
 use crate::core::Core;
+use crate::disk::{DiskState, OwnDisk};
 use crate::failed::{DigestError, Failed, StartError};
 use crate::metrics::Metrics;
 use crate::network::{Guard, GuardSettings, Network, Secured};
@@ -291,6 +292,9 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
     }
     let peers = Peers::new(identity, Arc::new(NetworkConnector(peer_network)));
     let recovery = Recovery::default();
+    let (state, disk) = watch::channel(DiskState::default());
+    let own_disk =
+        OwnDisk { settings: settings.disk.clone(), fs: Arc::clone(&parts.fs), dir: dir.clone(), metrics: metrics.clone(), state };
     let opening = open::Opening {
         settings: &settings,
         parts: &parts,
@@ -301,12 +305,12 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
         begun: &begun,
         addresses: &addresses,
         recovery: &recovery,
+        disk: &own_disk,
     };
     let opening = open::open(opening, ports.peer, random);
     let groups = recovery.told_during(opening, &readiness_sender).await?;
     metrics.recovery_duration.set(started.elapsed().as_secs_f64());
 
-    let (disk_sender, disk) = watch::channel(crate::disk::DiskState::default());
     let core = Arc::new(Core {
         shards: open::shards(&groups, &settings, &parts, &metrics, &begun),
         admission: Admission::new(settings.limits.in_flight_commands_max, settings.limits.in_flight_bytes_max),
@@ -330,14 +334,8 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
         started,
         settings,
     });
-    let background = Background {
-        core: &core,
-        parts: &parts,
-        dir: &dir,
-        readiness: readiness_sender,
-        disk: disk_sender,
-        failed: &begun.failed,
-    };
+    let background =
+        Background { core: &core, parts: &parts, dir: &dir, readiness: readiness_sender, disk: own_disk, failed: &begun.failed };
     background.spawn(&begun);
     server::spawn(ports.client, Arc::clone(&core), readiness, &begun);
     groups.set_serves(true);

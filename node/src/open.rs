@@ -23,6 +23,7 @@ use tracing::Instrument;
 use crate::background;
 use crate::begun::Begun;
 use crate::core::Shard;
+use crate::disk::OwnDisk;
 use crate::failed::{Failed, StartError};
 use crate::failure;
 use crate::known_peers;
@@ -48,6 +49,7 @@ pub(crate) struct Opening<'a> {
     pub begun: &'a Begun,
     pub addresses: &'a Addresses,
     pub recovery: &'a Recovery,
+    pub disk: &'a OwnDisk,
 }
 
 /// Opens everything, drawing what it needs from `random`. Peers are answered from early on, since a node that lost its tables may
@@ -75,6 +77,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: Std
     let shards: Vec<ShardId> = (0..settings.cluster.shards).map(ShardId).collect();
     let logs: Vec<ShardLog> = shards.iter().map(|shard| log.shard(*shard)).collect();
     let groups = Arc::clone(begun.groups.get_or_init(|| Arc::new(Groups::new(card(&opening), &logs))));
+    opening.disk.look(&groups).await;
     serve_peers(peer_port, &groups, begun);
     background::release_log_pins(settings, &log, &groups, begun);
 
@@ -106,6 +109,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: Std
             return Err(StartError::Failed(failed));
         }
         never = cairn_raft::make_way(&groups, Duration::from_millis(settings.raft.heartbeat_interval_ms)) => match never {},
+        never = opening.disk.keep_looking(&groups) => match never {},
     };
     Ok(groups)
 }
@@ -168,6 +172,7 @@ async fn open_shard(
         install_free_bytes_min: (settings.disk.read_only_below_bytes / 2).max(defaults.install_free_bytes_min),
         // Follows, and the reads of the highest number and the replays that wait for one.
         subscriptions_max: settings.limits.follows_max + settings.limits.in_flight_commands_max + settings.limits.replays_max,
+        is_room_short: opening.disk.known().nearly_full,
         flush_turns: turns.flush,
         position_turns: turns.position,
         hash_seed: seeds.hash,

@@ -85,7 +85,7 @@ pub struct Hello {
     pub applies_behind: bool,
     /// The shards in which it is unsound: it has lost what it acknowledged or is ahead of a leader, and takes no part in them.
     pub unsound_shards: Vec<ShardId>,
-    /// Whether it has found its disk nearly full; it looks for the first time when it begins to serve.
+    /// Whether it has found its disk nearly full; one of an earlier version looks for the first time when it begins to serve.
     pub disk_nearly_full: bool,
     /// Whether it has another client address than the members know, who send clients there. Known once it is [held against](Self::held_against) them.
     pub has_moved: bool,

@@ -214,8 +214,10 @@ impl Tables {
             is_room_short: AtomicBool::new(false),
             settings,
         });
-        flushing::start(&inner);
-        Ok(Self { inner })
+        let tables = Self { inner };
+        tables.set_room_short(tables.inner.settings.is_room_short);
+        flushing::start(&tables.inner);
+        Ok(tables)
     }
 
     /// The shard whose tables these are.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+use cairn_api::v1::{Failure, Reason};
 use cairn_node::{DuplexNetwork, EmbeddedError, EngineFactory, LogOpening, LogRunner, Node, Parts, StartError, StorageSettings};
 use cairn_storage::blocking::{Blocking, Job};
 use cairn_storage::fs::{Fs, MemoryFs};
@@ -14,7 +15,8 @@ use futures::FutureExt;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::common::{self, Cluster, Disk, client_of, eventually, founder_settings, payloads};
+use crate::common::{self, Cluster, Disk, client_of, eventually, founder_settings, payloads, write_request};
+use crate::operating::{FULL, set_room};
 
 /// Enough that those whose cores hang would take long one after the other.
 const SHARDS: u16 = 16;
@@ -136,6 +138,46 @@ async fn a_start_that_fails_leaves_no_voter_and_no_writer_behind() {
     node.shutdown().await;
 }
 
+/// Parts of a node of a cluster, whose second shard never says that it cannot be opened.
+fn with_a_shard_that_never_opens(cluster: &Cluster, fs: MemoryFs, tables: MemoryDisk) -> Parts {
+    let (torn, fs) = (Torn::new(tables), Arc::new(fs));
+    Parts {
+        network: Arc::new(cluster.network.clone()),
+        fs: fs.clone(),
+        log_fs: fs,
+        engine: torn.clone(),
+        blocking: torn,
+        ..Parts::memory().expect("randomness")
+    }
+}
+
+#[tokio::test]
+async fn a_disk_that_fills_while_one_shard_opens_does_not_count_as_roomy_in_another() {
+    let mut cluster = Cluster::of_calm_founders(3, 2).await;
+    let opening = cluster.follower(0).await;
+    let Disk::Memory { fs, tables } = cluster.members[&opening].disk.clone() else { unreachable!("as it was made") };
+    cluster.kill(opening);
+    let fs = fs.duplicate();
+    let parts = with_a_shard_that_never_opens(&cluster, fs.clone(), tables);
+    let watching = async {
+        // A journal of the shard that opens.
+        cluster.write("a", 1, b"x").await;
+        cluster.until_known_to_have_all(opening, 0).await;
+        set_room(&cluster, cluster.follower(0).await, FULL);
+        fs.limit_growth(Some(100 << 20));
+        eventually("the leader has no quorum with room", async || {
+            let refused = cluster.journal(cluster.leader(0).await).write(write_request("a", 1, b"x")).await.err()?;
+            (Failure::from_status(&refused)?.reason() == Reason::ReadOnly).then_some(())
+        })
+        .await;
+    };
+    tokio::select! {
+        biased;
+        started = Node::start(cluster.members[&opening].settings.clone(), parts) => panic!("{:?}", started.err()),
+        () = watching => {}
+    }
+}
+
 #[tokio::test]
 async fn an_older_copy_that_is_found_while_another_shard_opens_ends_the_start_and_is_condemned() {
     // A journal of the shard that opens.
@@ -145,23 +187,14 @@ async fn an_older_copy_that_is_found_while_another_shard_opens_ends_the_start_an
     let old = cluster.follower(0).await;
     eventually("it has the event", async || (cluster.payloads(old, JOURNAL).await.len() == 1).then_some(())).await;
     let Disk::Memory { fs, tables } = cluster.members[&old].disk.clone() else { unreachable!("as it was made") };
-    let copy = Arc::new(fs.duplicate());
+    let copy = fs.duplicate();
     for number in 2..=10 {
         cluster.write(JOURNAL, number, b"more").await;
     }
     cluster.until_known_to_have_all(old, 0).await;
     cluster.kill(old);
 
-    let (torn, settings) = (Torn::new(tables), cluster.members[&old].settings.clone());
-    let parts = Parts {
-        network: Arc::new(cluster.network.clone()),
-        fs: copy.clone(),
-        log_fs: copy.clone(),
-        engine: torn.clone(),
-        blocking: torn.clone(),
-        ..Parts::memory().expect("randomness")
-    };
-    // The other shard never says that it cannot be opened.
+    let (settings, parts) = (cluster.members[&old].settings.clone(), with_a_shard_that_never_opens(&cluster, copy, tables));
     let refused = tokio::time::timeout(common::WAIT_MAX, Node::start(settings.clone(), parts.clone())).await.expect("it ends");
     assert!(matches!(&refused, Err(error @ StartError::Failed(_)) if error.is_damage()), "{:?}", refused.err());
     let refused = Node::start(settings, parts).await;

@@ -13,7 +13,7 @@ use crate::common::{self, Cluster, Disk, eventually, founder_settings, get, http
 use crate::membership::{add, at_last};
 
 /// Free bytes of a disk that is nearly full, and of one that is not.
-const FULL: u64 = 1024;
+pub const FULL: u64 = 1024;
 const ROOMY: u64 = 1 << 40;
 
 async fn cluster_of_three() -> Cluster {
@@ -28,7 +28,7 @@ async fn cluster_of_three_with(change: impl Fn(&mut Settings)) -> Cluster {
     Cluster::of_founders_with(3, 1, |_| Disk::memory(), change).await
 }
 
-fn set_room(cluster: &Cluster, id: u64, bytes: u64) {
+pub fn set_room(cluster: &Cluster, id: u64, bytes: u64) {
     cluster.members[&id].room.store(bytes, Ordering::Relaxed);
 }
 
@@ -68,6 +68,7 @@ async fn a_node_that_applies_its_log_again_says_how_far_it_is() {
     // Each journal is looked up in the tables as its event is applied: the node goes on by as many as the test lets pass.
     let allowed = Arc::clone(&cluster.members[&1].jobs_allowed);
     allowed.forget_permits(Semaphore::MAX_PERMITS);
+    set_room(&cluster, 1, ROOMY);
     let network = cluster.network.clone();
     let watching = async {
         eventually("it is in the middle", async || {
@@ -81,7 +82,7 @@ async fn a_node_that_applies_its_log_again_says_how_far_it_is() {
         })
         .await;
         let metrics = http_over(network.connect(&http_address(1)).await.expect("it listens"), &get("/metrics")).await;
-        assert!(!metrics.contains("cairn_disk_free_bytes 0"), "nobody has looked yet: that is no alarm");
+        assert!(metrics.contains(&format!("cairn_disk_free_bytes {ROOMY}\n")), "the disk is looked at first");
         allowed.add_permits(Semaphore::MAX_PERMITS / 2);
     };
     tokio::join!(cluster.start(1), watching);

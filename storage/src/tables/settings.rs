@@ -41,6 +41,8 @@ pub struct TablesSettings {
     /// What the installation of a checkpoint leaves free on the disk at least, in bytes: the log and flushes go on beside it, and a full
     /// disk stops the node.
     pub install_free_bytes_min: u64,
+    /// Whether the disk is nearly full when they open: removals that wait trim no chunks then. Later [they are told](super::Tables::set_room_short).
+    pub is_room_short: bool,
     /// Seeds the hash maps, so that nobody outside can choose what collides, and draws the sizes of memtables.
     pub hash_seed: u64,
     /// What decides commands. Replicas that do not have the same diverge.
@@ -64,6 +66,7 @@ impl Default for TablesSettings {
             flush_turns: Arc::new(Semaphore::new(1)),
             position_turns: Arc::new(Semaphore::new(JOBS_MAX)),
             install_free_bytes_min: 64 * 1024 * 1024,
+            is_room_short: false,
             hash_seed: 0,
             rules: Arc::new(CairnRules),
             applied: None,

@@ -129,7 +129,7 @@ fn after_a_power_cut_some_disks_are_as_stuck_or_full_as_before_and_the_others_ar
             let report = Simulation::new(seed).nodes(1).run(move |cluster| async move {
                 cluster.begin(fault).await;
                 cluster.restart(cluster.cut_power(WHO).await).await;
-                // A node that has just started has not looked at its disk yet.
+                // A node that has just started may not have looked at its disk yet.
                 sleep(2 * SECOND).await;
                 tracing::info!(target: "world", "is whole: {}", takes_writes(&cluster).await);
                 Ok(())

@@ -10,6 +10,7 @@ use crate::engine::Compaction;
 use crate::keys::Family;
 use crate::memory_engine::MemoryDisk;
 use crate::tables::TablesSettings;
+use crate::tables::flushing::RUNS_MAX;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -78,6 +79,22 @@ async fn on_a_disk_that_is_nearly_full_nothing_is_trimmed_and_the_smallest_delet
     remove_to(&mut world, 20).await;
     sleep(MINUTE * 60).await;
     assert_eq!(disk.sweeps(), sweeps + 2, "one in vain, and one that is done");
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_waits_at_a_start_is_trimmed_unless_the_disk_is_nearly_full() {
+    for (is_room_short, first) in [(false, 19), (true, 1)] {
+        let (mut world, disk) = world_of_one_chunk().await;
+        // Nothing is removed beside so many.
+        disk.set_runs(RUNS_MAX + 1);
+        world.apply(vec![delete("a", 18, true)]).await;
+        world.flush().await;
+        world.settings.is_room_short = is_room_short;
+        world.restart().await;
+        disk.set_runs(1);
+        world.reclaimed().await;
+        assert_eq!(world.chunk_beginnings(), [first]);
+    }
 }
 
 #[tokio::test]
