@@ -34,7 +34,7 @@ pub(super) async fn check_room(
         let then: BTreeSet<_> = now.iter().copied().filter(|voter| Some(*voter) != leaves).chain(comes).collect();
         if let Some(full) = disks.in_the_way(shard.id, &now, &then) {
             return Err(unsafe_change(format!(
-                "the disk of node {full} is nearly full, and shard {} would take no more writes: give that node room first",
+                "the disk of node {full} is nearly full, and shard {} would take no more writes: give that node room first, or wait until all others serve",
                 shard.id
             )));
         }
@@ -54,11 +54,12 @@ impl Disks {
     fn in_the_way(&self, shard: ShardId, now: &BTreeSet<NodeId>, then: &BTreeSet<NodeId>) -> Option<NodeId> {
         let sound = |voter: &NodeId| self.greeted.get(voter).filter(|hello| hello.is_sound_in(shard));
         let is_full = |voter: &NodeId| sound(voter).map(|hello| is_believed_full(hello, &self.nearly_full_before));
-        let has_roomy_majority = |voters: &BTreeSet<NodeId>| {
-            is_majority(voters.iter().filter(|voter| is_full(voter) == Some(false)).count(), voters.len())
-        };
-        let full = then.iter().copied().find(|voter| is_full(voter) == Some(true));
-        full.filter(|_| has_roomy_majority(now) && !has_roomy_majority(then))
+        let has_room = |voter: &NodeId| is_full(voter) == Some(false);
+        // One that does not serve may fetch this shard's tables for hours, or not: what is the worse is assumed.
+        let is_relied_on = |voter: &NodeId| has_room(voter) && sound(voter).is_some_and(|hello| hello.serves);
+        let takes_writes = is_majority(now.iter().filter(|voter| has_room(voter)).count(), now.len());
+        let will_take_writes = is_majority(then.iter().filter(|voter| is_relied_on(voter)).count(), then.len());
+        then.iter().copied().find(|voter| is_full(voter) == Some(true)).filter(|_| takes_writes && !will_take_writes)
     }
 }
 
@@ -67,15 +68,25 @@ mod tests {
     use super::*;
     use crate::disk::tests::fit;
 
-    #[test]
-    fn an_unsound_voter_has_no_room_to_offer_in_its_shard_and_has_in_others() {
+    /// Who is in the way of a removal in two shards, where of five voters node 1 is nearly full and node 2 says this.
+    fn in_the_way_beside(second: impl FnOnce(Hello) -> Hello) -> [Option<NodeId>; 2] {
         let voters = [1, 2, 3, 4, 5].map(NodeId);
-        let [full, unsound, .., leaves] = voters;
+        let [full, other, .., leaves] = voters;
         let mut greeted = BTreeMap::from(voters.map(|voter| (voter, fit(voter))));
         greeted.insert(full, Hello { disk_nearly_full: true, ..fit(full) });
-        greeted.insert(unsound, Hello { unsound_shards: vec![ShardId(1)], ..fit(unsound) });
+        greeted.insert(other, second(fit(other)));
         let disks = Disks { greeted, nearly_full_before: BTreeSet::new() };
         let (now, then) = (BTreeSet::from(voters), voters.into_iter().filter(|voter| *voter != leaves).collect());
-        assert_eq!([0, 1].map(|shard| disks.in_the_way(ShardId(shard), &now, &then)), [None, Some(full)]);
+        [0, 1].map(|shard| disks.in_the_way(ShardId(shard), &now, &then))
+    }
+
+    #[test]
+    fn an_unsound_voter_has_no_room_to_offer_in_its_shard_and_has_in_others() {
+        assert_eq!(in_the_way_beside(|fit| Hello { unsound_shards: vec![ShardId(1)], ..fit }), [None, Some(NodeId(1))]);
+    }
+
+    #[test]
+    fn the_room_of_a_voter_that_still_opens_is_not_relied_on() {
+        assert_eq!(in_the_way_beside(|fit| Hello { serves: false, ..fit }), [Some(NodeId(1)); 2]);
     }
 }
