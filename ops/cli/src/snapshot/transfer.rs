@@ -12,7 +12,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use anyhow::Context;
-use cairn_client::{Cairn, Deletion, Error, Listing, NewSnapshot, Snapshot};
+use cairn_client::{Cairn, Deletion, Error, Journal, Listing, NewSnapshot, Snapshot};
 use cairn_machine::limits::SNAPSHOT_BYTES_MAX;
 use cairn_machine::{Criteria, Event, PersistenceId, SequenceNumber, WriteOutcome, WriterId};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -109,28 +109,44 @@ pub(super) async fn export_file(file: &Path, prefix: &str, from: &FromNode, shar
 /// Writes the snapshots of all journals with a prefix, of each the newest first.
 async fn export(source: &Source, prefix: &str, out: impl Write, progress: impl Fn(u64)) -> anyhow::Result<Counts> {
     let (mut journals, mut out, mut counts) = (source.journals(prefix), BufWriter::new(out), Counts::default());
-    while let Some(Listing { persistence_id, known, snapshots, .. }) = journals.next().await? {
-        if known.highest.0 > 0 && known.deleted_to >= known.highest {
-            write_line(
-                &mut out,
-                &EmptiedText { persistence_id: persistence_id.as_str().to_owned(), deleted_to: known.highest.0 },
-            )?;
-            counts.emptied_journals += 1;
-        }
-        let journal = source.journal(&persistence_id);
-        // One at a time: a load that was begun ahead would pass its deadline while others are written.
-        let mut up_to = (snapshots > 0).then_some(SequenceNumber::MAX);
-        while let Some(sequence_number_max) = up_to
-            && let Some(snapshot) = journal.load_snapshot(Criteria { sequence_number_max, ..Criteria::LATEST }).await?
-        {
-            up_to = snapshot.info.sequence_number.0.checked_sub(1).map(SequenceNumber);
-            write_line(&mut out, &Text::from(snapshot))?;
-            counts.snapshots += 1;
-            progress(counts.snapshots);
-        }
+    while let Some(listing) = journals.next().await? {
+        export_journal(&source.journal(&listing.persistence_id), &listing, &mut out, &mut counts, &progress).await?;
     }
     out.flush()?;
     Ok(counts)
+}
+
+/// Writes the lines of one journal, which may have changed since it was listed.
+async fn export_journal(
+    journal: &Journal,
+    listing: &Listing,
+    out: &mut impl Write,
+    counts: &mut Counts,
+    progress: impl Fn(u64),
+) -> anyhow::Result<()> {
+    let load = |sequence_number_max| journal.load_snapshot(Criteria { sequence_number_max, ..Criteria::LATEST });
+    let mut next = if listing.snapshots > 0 { load(SequenceNumber::MAX).await? } else { None };
+    // Its snapshots have gone, and perhaps its events with them: without a line, those that were exported before would pass for all of its past.
+    let known =
+        if listing.snapshots > 0 && next.is_none() { journal.highest_acknowledged().await? } else { listing.known.clone() };
+    if known.highest.0 > 0 && known.deleted_to >= known.highest {
+        write_line(
+            out,
+            &EmptiedText { persistence_id: listing.persistence_id.as_str().to_owned(), deleted_to: known.highest.0 },
+        )?;
+        counts.emptied_journals += 1;
+    }
+    // One at a time: a load that was begun ahead would pass its deadline while others are written.
+    while let Some(snapshot) = next.take() {
+        let below = snapshot.info.sequence_number.0.checked_sub(1);
+        write_line(out, &Text::from(snapshot))?;
+        counts.snapshots += 1;
+        progress(counts.snapshots);
+        if let Some(below) = below {
+            next = load(SequenceNumber(below)).await?;
+        }
+    }
+    Ok(())
 }
 
 fn write_line(out: &mut impl Write, text: &impl Serialize) -> io::Result<()> {
@@ -297,6 +313,21 @@ mod tests {
                 assert_eq!((known.highest.0, known.removed_to.0), expected, "{name}");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_journal_that_is_erased_between_its_listing_and_its_turn_is_told_as_emptied() {
+        let cairn = MemoryCairn::new().client();
+        import(example().as_bytes(), &cairn).await.expect("is saved");
+        let listed = Source::cluster(cairn.clone()).journals("").next().await;
+        let listing = listed.expect("is read").expect("it has a snapshot");
+        let journal = cairn.journal_of(listing.persistence_id.clone());
+        journal.claim().await.expect("nobody else is there").append("an event").await.expect("is stored");
+        journal.delete_to(SequenceNumber::MAX, Deletion::Permanent).await.expect("is deleted");
+        journal.delete_snapshots(Criteria::LATEST).await.expect("is deleted");
+        let mut counts = Counts::default();
+        export_journal(&journal, &listing, &mut io::sink(), &mut counts, drop).await.expect("is exported");
+        assert_eq!(counts, Counts { snapshots: 0, emptied_journals: 1 });
     }
 
     #[tokio::test]
