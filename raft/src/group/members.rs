@@ -498,13 +498,17 @@ impl Group {
         if status.role != Role::Leader {
             return Err(MembersError::NotLeader { leader: self.leader_elsewhere() });
         }
-        let others = voters.iter().filter_map(|id| status.replication.get(id));
-        let heard: Vec<_> = others.filter(|follower| follower.silent.is_some_and(|silent| silent < silent_max)).collect();
-        let healthy = heard.len() + usize::from(voters.contains(&me));
+        let heard_of =
+            |id| status.replication.get(id).filter(|follower| follower.silent.is_some_and(|silent| silent < silent_max));
+        let silent = Vec::from_iter(voters.iter().filter(|id| **id != me && heard_of(*id).is_none()).map(ToString::to_string));
+        let healthy = all - silent.len();
         if !is_majority(healthy, all) {
-            return Err(refused(format!("only {healthy} of the {all} voters that would be left answer: the shard would stop")));
+            return Err(refused(format!(
+                "only {healthy} of the {all} voters that would be left answer: the shard would stop without node(s) {}",
+                silent.join(", ")
+            )));
         }
-        let caught_up = healthy - heard.iter().filter(|follower| is_far_behind(follower, &status)).count();
+        let caught_up = healthy - voters.iter().filter_map(heard_of).filter(|follower| is_far_behind(follower, &status)).count();
         if !is_majority(caught_up, all) {
             let reason = format!("only {caught_up} of the {all} voters that would be left have caught up");
             return Err(MembersError::Busy { reason });

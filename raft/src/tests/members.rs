@@ -452,7 +452,10 @@ async fn a_change_behind_one_that_was_left_half_done_does_not_stop_the_shard() {
     world.nodes[(leader + 2) % 3].kill();
     let group = until_silent(&world, lost).await;
     let removed = group.remove(new.node_id).await;
-    assert!(matches!(removed, Err(MembersError::Refused { .. })), "{removed:?}");
+    assert!(
+        matches!(&removed, Err(MembersError::Refused { reason }) if reason.ends_with(&format!("node(s) {lost}"))),
+        "{removed:?}"
+    );
     world.write("a", 2).await;
 }
 
