@@ -2,17 +2,31 @@
 //!
 //! A server binds its port a moment after it was found free, and again after each restart. Meanwhile nobody else may take it: so the
 //! ports lie below those that the system lends to outgoing connections, which a busy test run opens by the hundred, and each process
-//! looks for them at a place of its own.
+//! takes them from blocks that are its own for as long as it runs.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 /// Below 32768, where Linux begins to lend ports to outgoing connections, and above the names that most services have.
-const PORTS: Range<u16> = 10_000..32_768;
-/// How far apart processes begin that were started one after the other: more than one cluster takes.
-const PROCESS_STEP: u32 = 32;
+const PORTS: Range<u16> = 10_016..32_768;
+/// Ports of a block: more than one cluster takes.
+const BLOCK_PORTS: u16 = 32;
+
+/// The blocks of a process, each held by a UDP socket at its first number: that stands in no server's way, and goes with the process.
+struct Blocks(BTreeMap<u16, UdpSocket>);
+
+impl Blocks {
+    /// Takes the block of a port, unless another process has it.
+    fn take(&mut self, port: u16) -> bool {
+        let first = port - port % BLOCK_PORTS;
+        self.0.contains_key(&first)
+            || UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).map(|held| self.0.insert(first, held)).is_ok()
+    }
+}
 
 /// So many ports that are free on 127.0.0.1. Calls of one process never get the same ones until all have been handed out.
 ///
@@ -20,12 +34,16 @@ const PROCESS_STEP: u32 = 32;
 /// If there are not so many.
 pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
     static TRIED: AtomicU32 = AtomicU32::new(0);
-    let first = std::process::id().wrapping_mul(PROCESS_STEP);
+    static BLOCKS: Mutex<Blocks> = Mutex::new(Blocks(BTreeMap::new()));
+    let mut blocks = BLOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+    // Not all at the same place: the ports of one that has ended may be those of a cluster that is started again.
+    let first = std::process::id().wrapping_mul(BLOCK_PORTS.into());
     let ports = PORTS.map(|_| {
         let place = first.wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed)) % PORTS.len() as u32;
         PORTS.start + place as u16
     });
-    let free: Vec<_> = ports.filter(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()).take(count).collect();
+    let free: Vec<_> =
+        ports.filter(|port| blocks.take(*port) && TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()).take(count).collect();
     if free.len() < count {
         return Err(io::Error::new(io::ErrorKind::AddrInUse, format!("{} free ports on 127.0.0.1, not {count}", free.len())));
     }
@@ -43,6 +61,13 @@ mod tests {
         let ports: Vec<_> = (0..8).flat_map(|_| free_ports(27).expect("free ports")).collect();
         assert_eq!(ports.iter().collect::<BTreeSet<_>>().len(), 8 * 27);
         assert!(ports.iter().all(|port| PORTS.contains(port)), "{ports:?}");
+    }
+
+    /// As while the server that is to have it is down.
+    #[test]
+    fn a_port_that_nobody_listens_at_is_not_for_another_process() {
+        let port = free_ports(1).expect("a free port")[0];
+        assert!(!Blocks(BTreeMap::new()).take(port));
     }
 
     #[test]
