@@ -4,7 +4,7 @@
 //! - A node id that was ever used is never given to another node.
 //! - No change is begun that would leave the new voters without a quorum that answers and has nearly everything, and nobody silent becomes a voter or leader.
 //! - A change begins with members that are not changing: openraft makes it to those that the change before aimed at, and others vote still.
-//! - A change of the voters is made to the members that it was checked against, or not at all.
+//! - A change is made to the members that it was checked against, or not at all.
 //! - A change is said to be made only when it is committed, and no joint membership is left behind it.
 //! - A change is forwarded to the leader once and never further; what may have happened, or was half made, is unknown.
 
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_machine::NodeId;
-use futures::{FutureExt, TryFutureExt};
+use futures::FutureExt;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, PreconditionFailed, RaftError};
@@ -190,6 +190,11 @@ impl Group {
         status::members(&self.inner.raft.metrics().borrow_watched().membership_config)
     }
 
+    /// The entry that has brought them.
+    fn members_at(&self) -> Option<RaftLogId> {
+        *self.inner.raft.metrics().borrow_watched().membership_config.log_id()
+    }
+
     /// The members when they are not changing: a change that was left half done is brought to its end before.
     async fn settled_members(&self) -> Result<Settled, MembersError> {
         loop {
@@ -214,9 +219,7 @@ impl Group {
         if self.has_known(node.node_id) {
             return Err(refused(format!("node id {} was used before; a node id is never given again", node.node_id)));
         }
-        self.check_votes()?;
-        let added = self.life().scope(self.inner.raft.add_learner(node.node_id.0, node, false));
-        self.unless_begun(at, added.map_ok(|added| Some(added.log_id))).await
+        self.change_members(ChangeMembers::AddNodes(BTreeMap::from([(node.node_id.0, node)])), at).await
     }
 
     async fn promote_here(&self, ids: BTreeSet<NodeId>) -> Result<(), MembersError> {
@@ -231,7 +234,7 @@ impl Group {
         let voters = members.voters.iter().map(|node| node.node_id);
         self.check_quorum(&voters.chain(ids.iter().copied()).collect()).await?;
         let raft_ids = ids.iter().map(|id| id.0).collect();
-        self.change_voters(ChangeMembers::AddVoterIds(raft_ids), at).await
+        self.change_members(ChangeMembers::AddVoterIds(raft_ids), at).await
     }
 
     async fn remove_here(&self, id: NodeId) -> Result<(), MembersError> {
@@ -240,7 +243,7 @@ impl Group {
             self.check_was_member(id)?;
             return self.settle().await;
         }
-        self.change_voters(removal(&members, id), at).await
+        self.change_members(removal(&members, id), at).await
     }
 
     /// The members, if they could go on without a node.
@@ -278,12 +281,12 @@ impl Group {
         }
         if !members.is_voter(old) {
             // Its successor follows already, as it does.
-            return self.change_voters(removal(&members, old), at).await;
+            return self.change_members(removal(&members, old), at).await;
         }
         let voters = members.voters.iter().map(|node| node.node_id).filter(|voter| *voter != old);
         self.check_quorum(&voters.chain([new_id]).collect()).await?;
         let swap = vec![ChangeMembers::AddVoterIds(BTreeSet::from([new_id.0])), removal(&members, old)];
-        self.change_voters(ChangeMembers::Batch(swap), at).await
+        self.change_members(ChangeMembers::Batch(swap), at).await
     }
 
     /// Hands leadership over and waits until somebody else has it.
@@ -327,25 +330,39 @@ impl Group {
     }
 
     /// Changes the members that an entry has brought, unless others have come since.
-    async fn change_voters(&self, change: ChangeMembers<u64, NodeInfo>, at: Option<RaftLogId>) -> Result<(), MembersError> {
+    async fn change_members(&self, change: ChangeMembers<u64, NodeInfo>, at: Option<RaftLogId>) -> Result<(), MembersError> {
         self.check_votes()?;
-        self.unless_begun(at, self.take_both_steps(change, at)).await
+        let made = match self.life().scope(self.inner.raft.change_membership_if(change, false, still(at))).await {
+            Ok(made) => made,
+            Err(error) => return self.outcome_after(error, at).await,
+        };
+        // On several threads the core's answer can overtake its metrics, by which the next step goes.
+        while self.members_at() < Some(made.log_id) {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+        Ok(())
     }
 
-    /// The upkeep, or the next change, may leave the joint membership before this one does: the change is made all the same. Gives the
-    /// entry of the last step, or the joint one where another has taken that.
-    async fn take_both_steps(
-        &self,
-        change: ChangeMembers<u64, NodeInfo>,
-        at: Option<RaftLogId>,
-    ) -> Result<Option<RaftLogId>, WriteError> {
-        let changed = self.life().scope(self.inner.raft.change_membership_if(change, false, still(at))).await;
-        if let Some(joint) = changed.as_ref().err().and_then(overtaken_at).filter(|expected| *expected != at)
-            && self.wait_left(joint).await
+    /// What has become of a change of which a step has failed. That it was not made is said only where none of its steps can be in the
+    /// log: openraft tells the failure of the second one as that of the whole, and the joint membership of the first may be committed.
+    async fn outcome_after(&self, error: WriteError, before: Option<RaftLogId>) -> Result<(), MembersError> {
+        if let Some(ClientWriteError::PreconditionFailed(PreconditionFailed::LastMembershipLogIdMismatch { expected, .. })) =
+            error.api_error()
         {
-            return Ok(joint);
+            if *expected == before {
+                return Err(MembersError::Busy { reason: "another change of the members has come first".to_owned() });
+            }
+            // The upkeep, or the next change, has taken the second step: the change is made all the same.
+            if self.wait_left(*expected).await {
+                return Ok(());
+            }
         }
-        changed.map(|changed| Some(changed.log_id))
+        match members_error(error, self.node_id()) {
+            error @ (MembersError::NotLeader { .. } | MembersError::Busy { .. }) if self.members_at() != before => {
+                Err(MembersError::Unknown { reason: format!("the members have changed, and then: {error}") })
+            }
+            error => Err(error),
+        }
     }
 
     /// Waits until a committed joint membership is left for good; false if this node does not lead until then.
@@ -358,33 +375,6 @@ impl Group {
                 return is_left;
             }
             tokio::time::sleep(LOOK_INTERVAL).await;
-        }
-    }
-
-    /// Makes a change, and says that it was not made only if no other membership came into the log meanwhile. openraft tells the
-    /// failure of the second step as that of the whole, and the joint membership of the first one may be committed.
-    async fn unless_begun(
-        &self,
-        before: Option<RaftLogId>,
-        change: impl Future<Output = Result<Option<RaftLogId>, WriteError>>,
-    ) -> Result<(), MembersError> {
-        let members_at = || *self.inner.raft.metrics().borrow_watched().membership_config.log_id();
-        let changed = change.await;
-        if changed.as_ref().err().and_then(overtaken_at) == Some(before) {
-            return Err(MembersError::Busy { reason: "another change of the members has come first".to_owned() });
-        }
-        match changed.map_err(|error| members_error(error, self.node_id())) {
-            Ok(made_at) => {
-                // On several threads the core's answer can overtake its metrics, by which the next step goes.
-                while members_at() < made_at {
-                    tokio::time::sleep(LOOK_INTERVAL).await;
-                }
-                Ok(())
-            }
-            Err(error @ (MembersError::NotLeader { .. } | MembersError::Busy { .. })) if members_at() != before => {
-                Err(MembersError::Unknown { reason: format!("the members have changed, and then: {error}") })
-            }
-            Err(error) => Err(error),
         }
     }
 
@@ -413,7 +403,7 @@ impl Group {
     /// The members are as they should be: waits until that is for good, and leaves a joint membership that somebody left behind.
     async fn settle(&self) -> Result<(), MembersError> {
         match self.standing() {
-            Standing::Joint(at) => self.change_voters(leave_joint(), at).await,
+            Standing::Joint(at) => self.change_members(leave_joint(), at).await,
             Standing::Uncommitted => Err(MembersError::Busy { reason: "the change before is not committed yet".to_owned() }),
             Standing::Committed(_) => Ok(()),
         }
@@ -540,14 +530,6 @@ pub(crate) fn leave_joint() -> ChangeMembers<u64, NodeInfo> {
 /// That the members are still those which an entry has brought.
 pub(super) fn still(at: Option<RaftLogId>) -> [Precondition<Types>; 1] {
     [Precondition::LastMembershipLogId { last_membership_log_id: at }]
-}
-
-/// The entry of the members that a step was meant for, if it was not taken as others had come since.
-fn overtaken_at(error: &WriteError) -> Option<Option<RaftLogId>> {
-    match error.api_error()? {
-        ClientWriteError::PreconditionFailed(PreconditionFailed::LastMembershipLogIdMismatch { expected, .. }) => Some(*expected),
-        _ => None,
-    }
 }
 
 fn members_error(error: WriteError, own: NodeId) -> MembersError {

@@ -459,7 +459,31 @@ async fn a_change_behind_one_that_was_left_half_done_does_not_stop_the_shard() {
     world.write("a", 2).await;
 }
 
-/// On several threads a change can stand still between its checks and its first step, for as long as another one takes.
+/// A change that has made its checks, and asks for its first step when it is polled again. On several threads it can stand still there
+/// for as long as another one takes.
+fn checked(group: &Group, change: proto::change_members_request::Change) -> impl Future<Output = Result<(), MembersError>> {
+    let change = take_change(proto::ChangeMembersRequest { shard: 0, change: Some(change) }).expect("a change");
+    let mut change = Box::pin(group.make_change(change));
+    // A task that has used its budget up gets as far as the core's channel.
+    while tokio::task::consume_budget().now_or_never().is_some() {}
+    assert!(change.as_mut().now_or_never().is_none());
+    change
+}
+
+#[tokio::test]
+async fn of_two_nodes_that_ask_for_one_node_id_at_once_one_is_told_that_it_was_added() {
+    let mut world = World::born_calm(3).await;
+    let added = stranger(&mut world, 4).await;
+    let (first, group) = (world.nodes[added].info.clone(), world.nodes[world.leader().await].group());
+    let second = NodeInfo { birth_id: Uuid::from_u128(5), ..first.clone() };
+    let late = checked(group, proto::change_members_request::Change::AddLearner(crate::wire::put_node(&second)));
+    group.add_learner(first.clone()).await.expect("it is added");
+    let late = tokio::time::timeout(PATIENCE, late).await.expect("it ends");
+    assert!(matches!(late, Err(MembersError::Busy { .. })), "{late:?}");
+    let again = group.add_learner(second).await;
+    assert!(matches!(again, Err(MembersError::Refused { .. })), "{again:?}");
+}
+
 #[tokio::test]
 async fn of_two_removals_that_were_checked_against_the_same_members_one_is_made() {
     let mut world = World::born_calm(4).await;
@@ -468,12 +492,7 @@ async fn of_two_removals_that_were_checked_against_the_same_members_one_is_made(
     let group = until_silent(&world, world.nodes[dead].info.node_id).await;
     let others = world.nodes.iter().filter(|node| node.is_running()).map(|node| node.info.node_id);
     let others = Vec::from_iter(others.filter(|id| *id != group.node_id()));
-    let remove = Some(proto::change_members_request::Change::Remove(others[0].0));
-    let late = take_change(proto::ChangeMembersRequest { shard: 0, change: remove }).expect("a change");
-    let mut late = std::pin::pin!(group.make_change(late));
-    // A task that has used its budget up gets as far as the core's channel.
-    while tokio::task::consume_budget().now_or_never().is_some() {}
-    assert!(late.as_mut().now_or_never().is_none());
+    let late = checked(&group, proto::change_members_request::Change::Remove(others[0].0));
     group.remove(others[1]).await.expect("two of the three that are left live");
     let late = tokio::time::timeout(PATIENCE, late).await.expect("it is not begun: it could never be committed");
     assert!(matches!(late, Err(MembersError::Busy { .. })), "{late:?}");
