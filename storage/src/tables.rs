@@ -20,6 +20,7 @@ mod error;
 mod flushing;
 mod generations;
 mod head_cache;
+mod install_turn;
 mod joining;
 mod journal_cache;
 mod mass_deletion;
@@ -47,6 +48,7 @@ use crate::keys::meta::{Membership, Meta};
 use crate::memtable::Seeded;
 use crate::reads::Reads;
 use applying::{Loaded, Plan, plan};
+pub(crate) use install_turn::InstallTurn;
 use joining::Joining;
 use mass_deletion::MassDeletion;
 use observers::Observers;
@@ -131,8 +133,8 @@ pub(crate) struct Inner {
     reads: ReadQueue,
     /// What applies read of it.
     look_ups: Reads,
-    /// One checkpoint is installed at a time.
-    pub(crate) install_turn: Arc<Semaphore>,
+    /// Somebody holds the [`InstallTurn`].
+    is_installing: watch::Sender<bool>,
     /// An installation has ended, and may have left its generation.
     is_generation_left: AtomicBool,
     wake_flusher: Arc<Notify>,
@@ -196,7 +198,7 @@ impl Tables {
             state: RwLock::new(state),
             apply_turn: Arc::new(Semaphore::new(1)),
             flush_turn: Arc::new(Semaphore::new(1)),
-            install_turn: Arc::new(Semaphore::new(1)),
+            is_installing: watch::Sender::new(false),
             is_generation_left: AtomicBool::new(false),
             wake_flusher: Arc::new(Notify::new()),
             progress: watch::Sender::new(progress),
@@ -233,9 +235,7 @@ impl Tables {
 
     /// Waits until no checkpoint is being installed: one that was given up has its turn for as long as the engine works on it.
     pub async fn install_ended(&self) {
-        drop(self.inner.install_turn.acquire().await);
-        // The flusher may have taken this for the next installation, and left it what is to be dropped.
-        self.inner.leave_generation();
+        self.inner.is_installing.subscribe().wait_for(|is_installing| !is_installing).await.expect("the tables hold its sender");
     }
 
     /// What they took on disk when they were opened, or a checkpoint was switched in, in bytes.
@@ -411,12 +411,6 @@ impl Inner {
     /// Nothing is flushed, and no generation is dropped by others, while this is held.
     pub(crate) async fn flush_turn(&self) -> OwnedSemaphorePermit {
         Arc::clone(&self.flush_turn).acquire_owned().await.expect("it is never closed")
-    }
-
-    /// Leaves a generation that may not be current to the flusher.
-    pub(crate) fn leave_generation(&self) {
-        self.is_generation_left.store(true, Ordering::Release);
-        self.wake_flusher.notify_one();
     }
 
     /// Replaces the whole state by that of another generation. Blocks; both turns are held.

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use cairn_machine::{DecodeError, JournalId, Position, SequenceNumber, ShardState, StoredWrite};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::frame::{FrameKind, Link};
 use super::record::Record;
@@ -17,7 +16,7 @@ use crate::engine::{EngineError, Manner, RunRow, Table};
 use crate::entry::EntryId;
 use crate::keys::chunk;
 use crate::keys::meta::{self, Membership, Meta};
-use crate::tables::{Generation, Inner, Tables, TablesError, chunk_rows, drop_others, make_current};
+use crate::tables::{Generation, Inner, InstallTurn, Tables, TablesError, chunk_rows, drop_others, make_current};
 
 /// Rows are ingested when they reach this many bytes at least,
 const RUN_BYTES_MIN: u64 = 16 * 1024 * 1024;
@@ -88,17 +87,8 @@ pub struct CompleteCheckpoint {
 /// A generation that is being made, and the turn to do so. It is wherever somebody works on it; once nobody does, the flusher drops it unless
 /// it is current.
 struct NextGeneration {
-    inner: Arc<Inner>,
+    turn: InstallTurn,
     generation: Generation,
-    turn: Option<OwnedSemaphorePermit>,
-}
-
-impl Drop for NextGeneration {
-    fn drop(&mut self) {
-        // First: while somebody has the turn nothing is dropped.
-        self.turn = None;
-        self.inner.leave_generation();
-    }
 }
 
 impl CompleteCheckpoint {
@@ -122,19 +112,18 @@ impl Tables {
     /// [`TablesError::TooMany`] while another installation is under way; [`CheckpointError::NoRoom`]; [`TablesError::Broken`].
     pub async fn begin_install(&self, bytes: u64) -> Result<CheckpointInstall, CheckpointError> {
         let inner = Arc::clone(&self.inner);
-        let turn = Arc::clone(&inner.install_turn).try_acquire_owned();
-        let turn = Some(turn.map_err(|_| TablesError::TooMany { what: "installations of checkpoints" })?);
+        let turn = InstallTurn::take(&inner)?;
         let flush_turn = inner.flush_turn().await;
         // After a switch that failed the next generation may be the current one.
         inner.check()?;
         let current = Generation { shard: inner.shard, number: inner.state().generation };
         let generation = Generation { number: current.number + 1, ..current };
-        let next = NextGeneration { inner: Arc::clone(&inner), generation, turn };
+        let next = NextGeneration { turn, generation };
         let begun = inner.blocking.run(move || {
             let _turn = flush_turn;
-            drop_others(&*next.inner.engine, current)?;
-            check_room(&next.inner, bytes)?;
-            let table = next.inner.engine.open(&generation.table_name()).map_err(TablesError::from)?;
+            drop_others(&*next.turn.inner.engine, current)?;
+            check_room(&next.turn.inner, bytes)?;
+            let table = next.turn.inner.engine.open(&generation.table_name()).map_err(TablesError::from)?;
             Ok::<_, CheckpointError>(Builder::new(next, table, CheckpointInstall::run_bytes(bytes)))
         });
         let builder = Some(begun.await.map_err(|error| error.noted(&inner))?);
@@ -279,7 +268,7 @@ impl Builder {
 
     fn add_record(&mut self, record: Record) -> Result<(), CheckpointError> {
         match record {
-            Record::Opening { shard } if shard != self.next.inner.shard => Err(refused(format!("it is of shard {shard}"))),
+            Record::Opening { shard } if shard != self.next.turn.inner.shard => Err(refused(format!("it is of shard {shard}"))),
             Record::Opening { .. } => Ok(()),
             Record::Meta(found) => {
                 self.meta = Some(found);
@@ -361,14 +350,14 @@ impl Builder {
     }
 
     fn ingest(&mut self) -> Result<(), CheckpointError> {
-        check_room(&self.next.inner, std::mem::take(&mut self.rows_bytes) as u64)?;
+        check_room(&self.next.turn.inner, std::mem::take(&mut self.rows_bytes) as u64)?;
         let rows = std::mem::take(&mut self.rows);
         self.table.ingest_in(Manner::Gentle, &mut rows.into_iter()).map_err(|error| self.not_ingested(error))
     }
 
     /// Several checkpoints may each find room, and fill the disk together. That has harmed no generation but theirs.
     fn not_ingested(&self, error: EngineError) -> CheckpointError {
-        match check_room(&self.next.inner, 0) {
+        match check_room(&self.next.turn.inner, 0) {
             Err(no_room @ CheckpointError::NoRoom { .. }) => no_room,
             _ => TablesError::from(error).into(),
         }

@@ -212,6 +212,22 @@ async fn an_installation_that_is_given_up_leaves_nothing_where_somebody_waits_fo
     only_the_current_generation(&*engine).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_installation_that_is_given_up_leaves_nothing_where_the_next_one_is_given_up_before_it_begins() {
+    let (engine, tables) = empty_tables().await;
+    let install = tables.begin_install(0).await.expect("begins");
+    let flushing = tables.inner.flush_turn().await;
+    drop(install);
+    // The flusher is first in the queue for its turn.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let mut next = Box::pin(tables.begin_install(0));
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut next).await.is_err(), "it waits for the flush");
+    drop(flushing);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    drop(next);
+    only_the_current_generation(&*engine).await;
+}
+
 #[tokio::test]
 async fn a_crash_at_any_ingestion_of_an_installation_leaves_the_old_state_or_the_new_one() {
     let world = furnished(Place::memory(), small(4_000)).await;

@@ -269,8 +269,8 @@ impl Inner {
             return;
         }
         let turn = self.flush_turn().await;
-        // Who installs the next one has dropped it, or waits for the turn to do so.
-        let is_installing = self.install_turn.available_permits() == 0;
+        // Who installs the next one drops it, or calls again on giving up.
+        let is_installing = *self.is_installing.borrow();
         // A switch that failed leaves both.
         if is_installing || self.check().is_err() {
             return;
