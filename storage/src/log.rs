@@ -20,6 +20,7 @@
 //! - A segment is given back when no live entry is in it, and that fact is durable; the oldest first.
 
 mod copy;
+mod durable;
 mod entry;
 mod error;
 mod frame;

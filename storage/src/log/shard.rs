@@ -148,12 +148,7 @@ impl ShardLog {
                 return Err(this.misplaced(text));
             }
             shard.index.truncate(last_kept);
-            let durable = lowest.map(|id| id.index);
-            shard.durable.send_if_modified(|now| {
-                let lower = *now > durable;
-                *now = (*now).min(durable);
-                lower
-            });
+            shard.durable.lower(lowest.map(|id| id.index));
             Ok(Operation::Truncate { shard: this.shard, last_kept })
         })
     }
@@ -232,12 +227,12 @@ impl ShardLog {
 
     /// The last index known to be synced. Everything up to it is on disk.
     pub fn durable_index(&self) -> Option<u64> {
-        *self.shared.lock().shard(self.shard).durable.borrow()
+        self.shared.lock().shard(self.shard).durable.get()
     }
 
-    /// Follows [`Self::durable_index`]. It goes back when unsynced or synced entries are truncated. Who follows it when the log ends finds it closed.
+    /// Follows [`Self::durable_index`]. It goes back when unsynced or synced entries are truncated. It is closed once the log has ended.
     pub fn durable(&self) -> watch::Receiver<Option<u64>> {
-        self.shared.lock().shard(self.shard).durable.subscribe()
+        self.shared.lock().shard(self.shard).durable.follow()
     }
 
     /// Makes a change in memory now, and gives what waits until it is durable.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use cairn_machine::ShardId;
 use tokio::sync::{Notify, oneshot, watch};
 
+use super::durable::DurableIndex;
 use super::entry::LogEntry;
 use super::error::LogError;
 use super::index::{Place, ShardIndex};
@@ -103,7 +104,7 @@ pub(super) struct ShardState {
     pub committed_waits: bool,
     /// The index of a committed entry that was noted in a frame which is synced.
     pub committed_on_disk: Option<u64>,
-    pub durable: watch::Sender<Option<u64>>,
+    pub durable: DurableIndex,
 }
 
 pub(super) struct Segment {
@@ -312,22 +313,7 @@ impl State {
 
 impl ShardState {
     pub fn new(index: ShardIndex, vote: Option<Bytes>, committed: Option<EntryId>) -> Self {
-        let durable = watch::Sender::new(index.last_stored());
+        let durable = DurableIndex::new(index.last_stored());
         Self { index, vote, committed, committed_waits: false, committed_on_disk: committed.map(|id| id.index), durable }
-    }
-
-    /// Tells whoever follows the durable index that it rises no more.
-    pub fn end_durable(&mut self) {
-        let durable = *self.durable.borrow();
-        self.durable = watch::Sender::new(durable);
-    }
-
-    /// Raises the durable index to `index`, if it is higher.
-    pub fn raise_durable(&self, index: Option<u64>) {
-        self.durable.send_if_modified(|durable| {
-            let higher = *durable < index;
-            *durable = (*durable).max(index);
-            higher
-        });
     }
 }

@@ -300,7 +300,7 @@ impl WritingLoop {
                             durable = Some(index);
                         }
                     }
-                    shard.raise_durable(durable);
+                    shard.durable.raise(durable);
                 }
                 Effect::Copied { shard, copies } => {
                     let index = &mut state.shard(*shard).index;
@@ -308,7 +308,7 @@ impl WritingLoop {
                         index.replace(*at, *before, place(*span));
                     }
                 }
-                Effect::Purged { shard, up_to } => state.shard(*shard).raise_durable(Some(up_to.index)),
+                Effect::Purged { shard, up_to } => state.shard(*shard).durable.raise(Some(up_to.index)),
                 Effect::Truncated { .. } | Effect::Voted { .. } => {}
             }
         }
@@ -457,7 +457,7 @@ impl WritingLoop {
         }
         self.shared.fail(cause);
         // Last: who fails for this is not to be taken for the cause.
-        self.shared.lock().shards.values_mut().for_each(|shard| shard.end_durable());
+        self.shared.lock().shards.values_mut().for_each(|shard| shard.durable.end());
     }
 }
 

@@ -47,6 +47,7 @@ async fn who_waits_for_an_entry_to_be_durable_hears_that_the_log_has_ended_witho
     append(&a, entries(1, 1..2, 30)).await.expect_err("its sync fails");
     let heard = tokio::time::timeout(DEADLINE, durable.wait_for(|durable| *durable == Some(1))).await;
     assert!(heard.expect("it is told").is_err());
+    assert!(a.durable().has_changed().is_err(), "so is who comes later");
     assert_eq!(a.durable_index(), Some(0));
 }
 
