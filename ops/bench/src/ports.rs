@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 /// Below 32768, where Linux begins to lend ports to outgoing connections, and above the names that most services have.
@@ -16,15 +15,33 @@ const PORTS: Range<u16> = 10_016..32_768;
 /// Ports of a block: more than one cluster takes.
 const BLOCK_PORTS: u16 = 32;
 
-/// The blocks of a process, each held by a UDP socket at its first number: that stands in no server's way, and goes with the process.
-struct Blocks(BTreeMap<u16, UdpSocket>);
+/// The ports of a process.
+struct Ports {
+    /// How many were tried.
+    tried: u32,
+    /// Each block is held by a UDP socket at its first number: that stands in no server's way, and goes with the process.
+    blocks: BTreeMap<u16, UdpSocket>,
+}
 
-impl Blocks {
+impl Ports {
+    const fn new() -> Self {
+        Self { tried: 0, blocks: BTreeMap::new() }
+    }
+
+    /// Tries the next port; none if another process has it, or its block.
+    fn try_next(&mut self) -> Option<u16> {
+        // Not all at the same place: the ports of one that has ended may be those of a cluster that is started again.
+        let first = std::process::id().wrapping_mul(BLOCK_PORTS.into());
+        let port = PORTS.start + (first.wrapping_add(self.tried) % PORTS.len() as u32) as u16;
+        self.tried = self.tried.wrapping_add(1);
+        (self.take_block(port) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()).then_some(port)
+    }
+
     /// Takes the block of a port, unless another process has it.
-    fn take(&mut self, port: u16) -> bool {
+    fn take_block(&mut self, port: u16) -> bool {
         let first = port - port % BLOCK_PORTS;
-        self.0.contains_key(&first)
-            || UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).map(|held| self.0.insert(first, held)).is_ok()
+        self.blocks.contains_key(&first)
+            || UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).map(|held| self.blocks.insert(first, held)).is_ok()
     }
 }
 
@@ -33,17 +50,9 @@ impl Blocks {
 /// # Errors
 /// If there are not so many.
 pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
-    static TRIED: AtomicU32 = AtomicU32::new(0);
-    static BLOCKS: Mutex<Blocks> = Mutex::new(Blocks(BTreeMap::new()));
-    let mut blocks = BLOCKS.lock().unwrap_or_else(PoisonError::into_inner);
-    // Not all at the same place: the ports of one that has ended may be those of a cluster that is started again.
-    let first = std::process::id().wrapping_mul(BLOCK_PORTS.into());
-    let ports = PORTS.map(|_| {
-        let place = first.wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed)) % PORTS.len() as u32;
-        PORTS.start + place as u16
-    });
-    let free: Vec<_> =
-        ports.filter(|port| blocks.take(*port) && TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()).take(count).collect();
+    static OWN: Mutex<Ports> = Mutex::new(Ports::new());
+    let mut own = OWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let free: Vec<_> = PORTS.filter_map(|_| own.try_next()).take(count).collect();
     if free.len() < count {
         return Err(io::Error::new(io::ErrorKind::AddrInUse, format!("{} free ports on 127.0.0.1, not {count}", free.len())));
     }
@@ -67,7 +76,7 @@ mod tests {
     #[test]
     fn a_port_that_nobody_listens_at_is_not_for_another_process() {
         let port = free_ports(1).expect("a free port")[0];
-        assert!(!Blocks(BTreeMap::new()).take(port));
+        assert!(!Ports::new().take_block(port));
     }
 
     #[test]
