@@ -30,10 +30,13 @@ pub(super) const REMOVED_FOR_STEP: u64 = 16 * 1024;
 const STEP_BYTES: usize = 1024 * 1024;
 /// What is read at one time to look journals up, in bytes: flushes wait for that.
 const LOOK_UP_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// What looking up one journal counts for at least. One removed event pays for as much.
+/// What looking up one journal counts for at least.
 const LOOK_UP_BYTES: usize = 16 * 1024;
-/// Removed events that pay for as much where the write turns out to be kept: it takes longer than to store several.
-const REMOVED_FOR_VAIN_LOOK_UP: u64 = 8;
+/// Such look-ups that one removed event pays for. More than its own: its record costs too, and a round that is no faster than the writes
+/// never ends.
+const LOOK_UPS_FOR_REMOVED: u64 = 2;
+/// What one counts for where the write turns out to be kept: it takes longer than to store several.
+const LOOK_UPS_FOR_VAIN_ONE: u64 = 16;
 /// Journals that are remembered from step to step.
 const REMEMBERED_MAX: usize = 64 * 1024;
 
@@ -132,7 +135,7 @@ impl Joining {
 
     /// Looks up the journals of these writes where too little is known, pays for it, and tells what that took.
     fn look_up_all(&mut self, table: &dyn Table, writes: &[WriteRef]) -> Result<usize, TablesError> {
-        let mut read_bytes = 0;
+        let (mut read_bytes, mut look_ups) = (0, 0);
         for write in writes.iter().filter(|write| !write.is_removed()) {
             if self.kept.get(&write.journal).is_some_and(|kept| kept.tells_of(write)) {
                 continue;
@@ -142,10 +145,11 @@ impl Joining {
             let (kept, chunk_bytes) = look_up(table, write)?;
             self.kept.insert(write.journal, kept);
             let bytes = chunk_bytes.max(LOOK_UP_BYTES);
-            let price = if write.first < kept.from { 1 } else { REMOVED_FOR_VAIN_LOOK_UP };
-            self.paid += (bytes / LOOK_UP_BYTES) as u64 * price;
+            let price = if write.first < kept.from { 1 } else { LOOK_UPS_FOR_VAIN_ONE };
+            look_ups += (bytes / LOOK_UP_BYTES) as u64 * price;
             read_bytes += bytes;
         }
+        self.paid += look_ups.div_ceil(LOOK_UPS_FOR_REMOVED);
         Ok(read_bytes)
     }
 
@@ -215,15 +219,15 @@ mod tests {
     use crate::tables::tests::world::{Place, World, delete, small};
 
     #[tokio::test]
-    async fn short_journals_that_are_removed_pay_for_their_own_joining() {
+    async fn journals_of_one_event_that_are_removed_pay_for_more_than_their_own_joining() {
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;
         for name in (0..100).map(|journal| journal.to_string()) {
-            world.append(&name, 2).await;
-            world.apply(vec![delete(&name, 2, true)]).await;
+            world.append(&name, 1).await;
+            world.apply(vec![delete(&name, 1, true)]).await;
         }
         world.flush().await;
         let mut joining = Joining::default();
         joining.step(&*world.tables().inner.table()).expect("joins");
-        assert!((100..=200).contains(&joining.paid), "200 events pay for {}", joining.paid);
+        assert!((50..=70).contains(&joining.paid), "100 events pay for {}", joining.paid);
     }
 }
