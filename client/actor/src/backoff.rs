@@ -14,7 +14,7 @@ pub struct Backoff {
     pub first: Duration,
     /// At most, before jitter.
     pub longest: Duration,
-    /// At most this share of the time is added, by chance.
+    /// At most this share of the time is added, by chance: from 0 to 1. More counts as 1, anything else as 0.
     pub jitter: f64,
 }
 
@@ -25,7 +25,8 @@ impl Backoff {
         let doubled = self.first.saturating_mul(2_u32.saturating_pow(tries_before));
         // 53 bits: all that a fraction of this kind holds.
         let fraction = (random >> 11) as f64 / (1_u64 << 53) as f64;
-        let seconds = doubled.min(self.longest).as_secs_f64() * (1.0 + self.jitter.clamp(0.0, 1.0) * fraction);
+        let jitter = if self.jitter > 0.0 { self.jitter.min(1.0) } else { 0.0 };
+        let seconds = doubled.min(self.longest).as_secs_f64() * (1.0 + jitter * fraction);
         Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX).max(DELAY_MIN)
     }
 }
@@ -48,5 +49,11 @@ mod tests {
     fn jitter_adds_its_share_at_most() {
         assert!(BACKOFF.delay(0, u64::MAX) <= Duration::from_millis(120));
         assert!(BACKOFF.delay(0, u64::MAX) > Duration::from_millis(119));
+    }
+
+    #[test]
+    fn a_jitter_that_is_no_share_leaves_the_delay_within_its_bounds() {
+        let delay_ms = |jitter| Backoff { jitter, ..BACKOFF }.delay(0, 1 << 63).as_millis();
+        assert_eq!([f64::NAN, -1.0, f64::INFINITY].map(delay_ms), [100, 100, 150]);
     }
 }
