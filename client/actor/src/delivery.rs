@@ -42,6 +42,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+/// Between ticks at least: a paused clock would never leave one that is due at once.
+const TICK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// Between ticks at most: so short that a clock comes to the next one, whatever the interval.
 const TICK_INTERVAL_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
@@ -402,7 +404,7 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
     /// Half an interval between ticks: at the first one after an interval has passed a message is overdue.
     fn schedule(&mut self, now: Instant) {
         if self.next_tick.is_none() && !self.is_recovering && !self.waiting.is_empty() {
-            self.next_tick = Some(now + (self.settings.redeliver_interval / 2).min(TICK_INTERVAL_MAX));
+            self.next_tick = Some(now + (self.settings.redeliver_interval / 2).clamp(TICK_INTERVAL_MIN, TICK_INTERVAL_MAX));
         }
     }
 

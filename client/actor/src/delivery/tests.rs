@@ -119,6 +119,13 @@ fn an_interval_of_the_longest_duration_sends_nothing_again() {
 }
 
 #[test]
+fn time_passes_between_ticks_however_short_the_interval_is() {
+    let mut actor = Actor::new(DeliverySettings { redeliver_interval: Duration::from_nanos(1), ..settings() });
+    actor.deliver("message");
+    assert_eq!(actor.delivery.next_tick(), Some(actor.now + Duration::from_millis(1)));
+}
+
+#[test]
 fn a_tick_that_comes_early_does_nothing_and_one_that_comes_late_moves_those_after_it() {
     let mut actor = Actor::new(settings());
     actor.deliver("1");
