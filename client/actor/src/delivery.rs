@@ -86,7 +86,8 @@ pub struct DeliverySettings {
     /// Which messages those are; the ones with the least ids by default.
     pub burst_order: BurstOrder,
     /// After how many attempts without confirmation there is a warning; 5 by default. Counted from 0 after a restart. It comes with the next
-    /// attempt: none, if it is above [`redeliveries_max`](Self::redeliveries_max).
+    /// attempt: none, if it is above [`redeliveries_max`](Self::redeliveries_max). With 0, as in Akka, only what is first sent after a
+    /// recovery is warned of.
     ///
     /// Akka: `at-least-once-delivery.warn-after-number-of-unconfirmed-attempts`, `warnAfterNumberOfUnconfirmedAttempts`,
     /// `UnconfirmedDeliveryAttemptsToWarn`.

@@ -71,6 +71,9 @@ pub struct Outbox<C, D, M> {
 
 impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
     /// An outbox of an actor, which sends with `send`: it must not wait.
+    ///
+    /// # Panics
+    /// As [`Delivery::new`].
     pub fn new(
         persistence_id: PersistenceId,
         settings: DeliverySettings,
