@@ -80,9 +80,9 @@ impl MemoryCairn {
     /// Makes another node the leader of every shard.
     ///
     /// # Panics
-    /// If there is no such node.
+    /// If there is no such node; they count from 0.
     pub fn lead(&self, node: u16) {
-        self.world.lead(Some(node));
+        self.world.lead(Some(self.world.existing(node)));
     }
 
     /// Leaves the shards without a leader: nothing is carried out, and no read is linearizable.
@@ -92,13 +92,19 @@ impl MemoryCairn {
 
     /// Takes a node off the network: its connections break, and new ones are refused. Nobody is elected in its place, and the leader goes on
     /// without any other.
+    ///
+    /// # Panics
+    /// If there is no such node; they count from 0.
     pub fn stop(&self, node: u16) {
-        self.world.stop(node);
+        self.world.stop(self.world.existing(node));
     }
 
     /// Brings a node back to the network.
+    ///
+    /// # Panics
+    /// If there is no such node; they count from 0.
     pub fn start(&self, node: u16) {
-        self.world.start(node);
+        self.world.start(self.world.existing(node));
     }
 
     /// Breaks every connection; new ones can be made.

@@ -121,8 +121,13 @@ impl World {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The same number, if it is that of a node.
+    pub(super) fn existing(&self, node: u16) -> u16 {
+        assert!(node < self.nodes, "no such node: {node}; there are {}, counted from 0", self.nodes);
+        node
+    }
+
     pub(super) fn lead(&self, node: Option<u16>) {
-        assert!(node.is_none_or(|node| node < self.nodes), "no such node: {node:?}");
         let mut state = self.lock();
         state.leader = node;
         state.term += 1;

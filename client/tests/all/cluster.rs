@@ -368,3 +368,9 @@ async fn a_rule_for_faults_may_put_another_one_in_its_place() {
     });
     assert_eq!(writer.append("1").await.unwrap().first.0, 1);
 }
+
+#[test]
+#[should_panic(expected = "no such node: 3; there are 3, counted from 0")]
+fn an_outage_of_a_node_that_the_cluster_in_memory_does_not_have_fails_the_test() {
+    MemoryCairn::with_nodes(3).stop(3);
+}
