@@ -25,7 +25,17 @@ use crate::actor_ref::{StopReason, TellError};
 use crate::kind::MailboxOverflow;
 
 /// A queue that held more than so many gives its memory back when it is empty.
-pub(crate) const QUEUE_KEPT: usize = 16;
+const QUEUE_KEPT: usize = 16;
+
+/// Takes the first of a queue; with the last one goes the memory of a queue that was long.
+#[inline]
+pub(crate) fn take_first<T>(queue: &mut VecDeque<T>) -> Option<T> {
+    let first = queue.pop_front()?;
+    if queue.is_empty() && queue.capacity() > QUEUE_KEPT {
+        *queue = VecDeque::new();
+    }
+    Some(first)
+}
 
 /// Starts the actor of a mailbox that is at rest.
 pub(crate) trait Starter<C>: Send + Sync {
@@ -241,13 +251,10 @@ impl<C> Mailbox<C> {
     /// The next command, or what is asked for when there is none.
     pub(crate) fn poll_take(&self, cx: &mut Context<'_>) -> Poll<Taken<Queued<C>>> {
         let mut state = self.lock();
-        if let Some(command) = state.returned.pop_front() {
+        if let Some(command) = take_first(&mut state.returned) {
             return Poll::Ready(Taken::Command(Queued { command, is_piped: false }));
         }
-        if let Some(queued) = state.queue.pop_front() {
-            if state.queue.is_empty() && state.queue.capacity() > QUEUE_KEPT {
-                state.queue = VecDeque::new();
-            }
+        if let Some(queued) = take_first(&mut state.queue) {
             drop(state);
             self.room.add_permits(1);
             return Poll::Ready(Taken::Command(queued));
@@ -528,6 +535,14 @@ mod tests {
         assert!(!waits.is_finished());
         mailbox.clear();
         tokio::time::timeout(std::time::Duration::from_secs(1), waits).await.expect("it is woken").unwrap();
+    }
+
+    #[test]
+    fn many_commands_that_were_given_back_take_no_memory_once_they_are_taken_again() {
+        let mailbox = woken();
+        mailbox.give_back(["stashed"; 100]);
+        assert_eq!(std::iter::from_fn(|| take(&mailbox)).count(), 101);
+        assert_eq!(mailbox.lock().returned.capacity(), 0);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use crate::mailbox::{Mailbox, Queued, Taken};
+use crate::mailbox::{Mailbox, Queued, Taken, take_first};
 use crate::timers::Timers;
 
 /// The place of a command among those that came to an incarnation, from 1.
@@ -72,7 +72,7 @@ impl<C> Stashed<C> {
     }
 
     fn take_brought(&mut self) -> Option<Brought<C>> {
-        self.front.pop_front().inspect(|brought| self.handled = brought.arrival)
+        take_first(&mut self.front).inspect(|brought| self.handled = brought.arrival)
     }
 
     /// A new command is handled now.
@@ -200,5 +200,19 @@ impl<C> Drop for Stash<C> {
             self.stashed.bring_back(usize::MAX);
             self.mailbox.give_back(std::iter::from_fn(|| self.stashed.take()));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_commands_that_were_put_aside_take_no_memory_once_they_are_handled() {
+        let mut stashed = Stashed::new();
+        (0..100).for_each(|command| stashed.put_aside(command));
+        stashed.bring_back(usize::MAX);
+        assert!(std::iter::from_fn(|| stashed.take()).eq(0..100));
+        assert_eq!((stashed.front.capacity(), stashed.aside.capacity()), (0, 0));
     }
 }

@@ -10,7 +10,7 @@ use cairn_machine::prefetch;
 use super::encoding::Numbers;
 use crate::behavior::{Behavior, FailedAtomicWrite, PersistOutcome, PersistRejected};
 use crate::effect::{EachHandler, Few, Handler};
-use crate::mailbox::QUEUE_KEPT;
+use crate::mailbox::take_first;
 use crate::writing::WriteFailure;
 
 /// All that is pending. Those that wait for the write in flight come first, then those that wait for the next one; between them
@@ -141,11 +141,7 @@ impl<B: Behavior> Pending<B> {
     }
 
     pub(super) fn pop(&mut self) -> Option<Entry<B>> {
-        let entry = self.entries.pop_front()?;
-        if self.entries.is_empty() && self.entries.capacity() > QUEUE_KEPT {
-            self.entries = VecDeque::new();
-        }
-        Some(entry)
+        take_first(&mut self.entries)
     }
 
     /// Gives memory back that is kept for what may come.
