@@ -27,6 +27,8 @@ use held_back::HeldBack;
 /// lost for so long, also where nothing is written: the nodes that are left cannot know what comes, and say so within ten seconds.
 ///
 /// What is deleted before it is read is passed over. The beginning of an atomic write is handed out only when its end is here, too.
+///
+/// While its stream is open it keeps the memory that its largest message took: a page of events, or one event that is larger.
 #[derive(derive_more::Debug)]
 #[debug("Follow {{ .. }}")]
 pub struct Follow {

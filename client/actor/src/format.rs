@@ -65,6 +65,8 @@ pub trait Codec<T>: Send + Sync + 'static {
     /// Akka: `SnapshotAdapter.toJournal`
     fn encode(&self, value: &T) -> Result<Payload, FormatError>;
 
+    /// What is kept of the bytes is to be copied: they share their memory with all that came in one message, of other journals too.
+    ///
     /// # Errors
     /// [`FormatError`] if these are no bytes of such a value, or of a version that is not known.
     ///

@@ -18,7 +18,7 @@ use crate::system::parse_persistence_id;
 /// Names of actors that nobody refers to are looked for when there are twice as many names as after the last look, and this many.
 const LOOK_FROM: usize = 1024;
 
-/// The actors of one kind in this process. Cheap to clone.
+/// The actors of one kind in this process. Cheap to clone. To drop the last one stops no actor: [`stop_all`](Self::stop_all) does.
 ///
 /// Akka: `ClusterSharding` of one process, `EntityRef`
 #[derive(derive_more::Debug)]
