@@ -8,7 +8,7 @@
 //! - Positions stay dense: a stretch has as many as its events had.
 //! - Only writes that are gone as a whole are joined, as the durable head of their journal says. Where that is missing, or the write that tells
 //!   where one of several events ends, all stays listed, and whoever reads finds the damage.
-//! - Each step gets on, also where it finds damage.
+//! - Each step gets on, also where it finds damage, and each round comes to an end, however fast others write.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -32,8 +32,8 @@ const STEP_BYTES: usize = 1024 * 1024;
 const LOOK_UP_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// What looking up one journal counts for at least.
 const LOOK_UP_BYTES: usize = 16 * 1024;
-/// Such look-ups that one removed event pays for. More than its own: its record costs too, and a round that is no faster than the writes
-/// never ends.
+/// Such look-ups that one removed event pays for. More than its own: its record costs too, and rounds that are no faster than the writes
+/// fall ever further behind.
 const LOOK_UPS_FOR_REMOVED: u64 = 2;
 /// What one counts for where the write turns out to be kept: it takes longer than to store several.
 const LOOK_UPS_FOR_VAIN_ONE: u64 = 16;
@@ -63,6 +63,9 @@ impl Kept {
 pub(crate) struct Joining {
     /// The key behind the last record that was looked at; empty: a round begins.
     next: Bytes,
+    /// Where the round ends: the next position as of its first flush. Live writes are dear to pass, so that it would not catch up with the
+    /// newest one, and never come back to those that it has passed alive.
+    end: Option<Position>,
     /// Of journals that were met in this round, where what is kept begins.
     kept: HashMap<JournalId, Kept, Seeded>,
     /// Events removed since the tables were opened.
@@ -79,8 +82,9 @@ impl Joining {
         Self { next: position::key(Position(seed % newest.0.max(1))), ..Self::default() }
     }
 
-    /// Takes note of a removal of so many numbers.
+    /// Takes note of a flush that removes so many numbers.
     pub(crate) fn add_removed(&mut self, numbers: u64, next_position: Position) {
+        self.end.get_or_insert(next_position);
         // Numbers may have gaps, and an event is removed once.
         self.removed = self.removed.saturating_add(numbers).min(next_position.0);
     }
@@ -96,7 +100,8 @@ impl Joining {
     /// [`TablesError::Damaged`]: what it looked at stays as it is, and the next step goes on behind it.
     pub(crate) fn step(&mut self, table: &dyn Table) -> Result<u64, TablesError> {
         let start = position::key(Position(0)).max(self.next.clone());
-        let mut rows = table.scan(Scan::ascending(&start, &Family::Position.end(), usize::MAX, STEP_BYTES))?;
+        let end = self.end.map_or_else(|| Bytes::copy_from_slice(&Family::Position.end()), position::key);
+        let mut rows = table.scan(Scan::ascending(&start, &end, usize::MAX, STEP_BYTES))?;
         if rows.is_empty() {
             let (removed, paid) = (self.removed, self.paid.max(self.removed_before));
             *self = Self { removed, paid, removed_before: removed, ..Self::default() };

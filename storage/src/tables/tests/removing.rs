@@ -185,6 +185,23 @@ async fn a_round_through_positions_settles_what_was_owed_before_it_however_much_
 }
 
 #[tokio::test]
+async fn writes_that_a_round_has_passed_alive_are_met_again_though_more_comes_before_each_step() {
+    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    let mut joining = Joining::default();
+    for number in 1..=4 {
+        world.write("a", &[event(number, &[])]).await;
+    }
+    for next_position in 6..=8 {
+        world.append("b", 1).await;
+        world.flush().await;
+        joining.add_removed(0, Position(next_position));
+        joining.step(&*world.tables().inner.table()).expect("joins");
+        world.apply(vec![delete("a", 4, true)]).await;
+    }
+    assert_eq!(listed(&world)[0], (true, 4));
+}
+
+#[tokio::test]
 async fn positions_behind_damage_are_joined_and_it_is_told_once_a_round() {
     let mut world = World::new(Place::memory(), small(1_000_000)).await;
     world.write("a", &[event(1, &[]), event(2, &[])]).await;
