@@ -137,6 +137,10 @@ impl Table for MeasuredTable {
         Ok(self.real.scan_keys(Scan::ascending(&start, to, 1, usize::MAX))?.pop())
     }
 
+    fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError> {
+        self.real.value_bytes(key)
+    }
+
     fn view(&self) -> Box<dyn TableView> {
         self.real.view()
     }

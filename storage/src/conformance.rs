@@ -203,7 +203,9 @@ fn large_and_empty_values_round_trip(place: &impl Reopen) {
     let table = engine.open("t").expect("opens");
     for (index, value) in values.iter().enumerate() {
         assert_eq!(table.get(format!("k{index}").as_bytes()).expect("reads").as_ref(), Some(value));
+        assert_eq!(table.value_bytes(format!("k{index}").as_bytes()), Ok(Some(value.len() as u64)));
     }
+    assert_eq!(table.value_bytes(b"k"), Ok(None));
     let rows = table.scan(Scan::ascending(b"k", b"l", 99, usize::MAX)).expect("scans");
     assert_eq!(rows.into_iter().map(|(_, value)| value).collect::<Vec<_>>(), values);
 }

@@ -6,7 +6,7 @@
 //! - An ingestion is seen and survives as a whole or not at all, and is durable when it returns.
 //! - Ingestions of one table are seen and survive in the order in which they were made.
 //! - Every error is final: the state on disk is not known any more, so the node stops. Only a table that a checkpoint was being installed
-//!   into is dropped instead, where the disk is full.
+//!   into is dropped instead, where the disk is full; and a size that cannot be told is done without.
 
 use std::sync::Arc;
 
@@ -181,6 +181,12 @@ pub trait Table: TableView {
     /// # Errors
     /// The node stops.
     fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError>;
+
+    /// How long the value at a key is, in bytes. An engine that keeps large values apart need not read it.
+    ///
+    /// # Errors
+    /// As [`TableView::get`], but nothing depends on the answer: the node goes on.
+    fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError>;
 
     /// The table as it is now; later ingestions are not seen. Holding it keeps files: read it and let it go.
     fn view(&self) -> Box<dyn TableView>;

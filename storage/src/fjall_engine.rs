@@ -459,6 +459,10 @@ impl Table for FjallTable {
         seeking::lowest_key(&self.keyspace, from, to).map_err(self.shared.failed("seek"))
     }
 
+    fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError> {
+        Ok(self.keyspace.size_of(key).map_err(self.shared.failed("get a size"))?.map(u64::from))
+    }
+
     fn view(&self) -> Box<dyn TableView> {
         let (keyspace, shared) = (self.keyspace.clone(), Arc::clone(&self.shared));
         Box::new(FjallView { _viewed: Arc::clone(&shared.viewed), keyspace, snapshot: self.database.snapshot(), shared })

@@ -220,6 +220,10 @@ impl Table for MemoryTable {
         Ok(self.scan_keys(Scan::ascending(from, to, 1, usize::MAX))?.pop())
     }
 
+    fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError> {
+        Ok(self.read().get(key).map(|value| value.len() as u64))
+    }
+
     fn view(&self) -> Box<dyn TableView> {
         Box::new(MemoryView(self.rows()))
     }

@@ -145,8 +145,6 @@ pub(crate) struct Memtable {
     pub(crate) snapshot_chunks: BTreeMap<(JournalId, SaveId, u32), Bytes>,
     /// Saves whose chunks of before go, with how many there were; chunks that are in `snapshot_chunks` came later.
     pub(crate) dropped_saves: BTreeMap<(JournalId, SaveId), u32>,
-    /// How many of their chunks lie below it and are taken to be full: all but one of each, as our client sends them.
-    pub(crate) full_chunks_dropped: u64,
     /// Journals whose events up to a number were removed.
     pub(crate) removals: BTreeMap<JournalId, Removal>,
     /// How many numbers these removals took.
@@ -167,7 +165,6 @@ impl Memtable {
             snapshots: BTreeMap::new(),
             snapshot_chunks: BTreeMap::new(),
             dropped_saves: BTreeMap::new(),
-            full_chunks_dropped: 0,
             removals: BTreeMap::new(),
             numbers_removed: 0,
             bytes: 0,
@@ -299,7 +296,6 @@ impl Memtable {
         for key in &here {
             self.snapshot_chunks.remove(key);
         }
-        self.full_chunks_dropped += u64::from(chunks).saturating_sub(here.len() as u64 + 1);
         let dropped = self.dropped_saves.entry((journal, save_id)).or_default();
         *dropped = chunks.max(*dropped);
     }

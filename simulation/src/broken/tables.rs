@@ -165,6 +165,7 @@ impl Table for BrokenTable {
             fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
             fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
             fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError>;
+            fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError>;
             fn compacted_bytes(&self) -> u64;
             fn rows_removed_estimate(&self) -> Result<u64, EngineError>;
             fn check(&self) -> Result<(), EngineError>;

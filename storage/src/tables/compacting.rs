@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Inner;
@@ -14,6 +15,7 @@ use super::flushing::FailOnPanic;
 use super::mass_deletion::{MassDeletion, Span};
 use crate::blocking::BlockingExt;
 use crate::engine::{Compaction, EngineError, Table};
+use crate::keys::chunk;
 
 /// A compaction waits at most this many times the idle time for an idle engine.
 const COMPACT_WAITS_MAX: u32 = 10;
@@ -25,11 +27,13 @@ const COMPACT_SHORT_REST: u32 = 4;
 const COMPACT_DOUBLINGS_MAX: u32 = 10;
 /// A compaction writes every key anew, with the values that are kept beside keys. It waits until so many rows are removed that this is at
 /// most so many bytes for each: however large a table is, its work stays in proportion. A tenth of all rows always suffices, as no row is
-/// larger there than some 600 bytes. How large the values were that are kept apart an engine learns only in a merge.
+/// larger there than some 600 bytes.
 pub(crate) const COMPACTED_BYTES_FOR_EACH_REMOVED_MAX: u64 = 6 * 1024;
+/// Of the rows that one run removes so many are looked up for their size at most: flushes wait for that.
+const WEIGHED_ROWS_MAX: usize = 64;
 /// After a mass deletion, as many for each of its events, of which one row may hold thousands: one event of 64 always suffices.
 const COMPACTED_BYTES_FOR_EACH_EVENT_MAX: u64 = 40 * 1024;
-/// Few rows may be many bytes, as those of snapshots: it is also due when merges have found this part of a table without a key, so many bytes at
+/// Values may have been replaced, or removed before a restart: it is also due when merges have found this part of a table without a key, so many bytes at
 /// least, and more than it writes anew. It leaves less than a quarter.
 const KEYLESS_PART_OF_TABLE: u64 = 3;
 const KEYLESS_BYTES_MIN: u64 = 8 * 1024 * 1024;
@@ -55,6 +59,19 @@ impl Inner {
         self.is_room_short.load(Ordering::Acquire)
             || self.compactions_postponed.load(Ordering::Relaxed) == 0 && self.mass_deletion_over().is_some_and(hurries)
     }
+}
+
+/// For how many more rows these count where they are larger than a chunk of many writes: no merge may ever come that finds how large
+/// they were. Of many rows it is told by a sample. Blocks; to be asked before they are removed.
+pub(super) fn rows_for_large_values<'a>(table: &dyn Table, keys: impl Iterator<Item = &'a Bytes> + Clone) -> u64 {
+    let stride = keys.clone().count().div_ceil(WEIGHED_ROWS_MAX).max(1);
+    let beyond = |key: &Bytes| Ok(table.value_bytes(key)?.unwrap_or(0).saturating_sub(chunk::BYTES_MAX as u64));
+    let bytes = keys.step_by(stride).map(beyond).sum::<Result<u64, EngineError>>().unwrap_or_else(|error| {
+        // An estimate is no reason to end a node whose tables may be the last that can be read.
+        tracing::error!(%error, "the size of a removed row cannot be read");
+        0
+    });
+    bytes * stride as u64 / COMPACTED_BYTES_FOR_EACH_REMOVED_MAX
 }
 
 /// Lets the engine give space back if enough rows were removed, once it is idle.
@@ -197,6 +214,27 @@ fn rest_after(inner: &Inner, outcome: Result<Compaction, EngineError>, took: Dur
         Err(error) => {
             inner.fail(error.into());
             None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::Engine;
+    use crate::memory_engine::{MemoryDisk, MemoryEngine};
+
+    #[test]
+    fn many_removed_rows_are_weighed_by_a_sample_and_chunks_of_many_writes_count_for_no_more() {
+        const ROWS: u16 = 4 * WEIGHED_ROWS_MAX as u16;
+        for (more_rows, disk) in [0, 3].map(|more_rows| (more_rows, MemoryDisk::new())) {
+            let table = MemoryEngine::open(disk.clone()).open("t").expect("opens");
+            let value = Bytes::from(vec![7; chunk::BYTES_MAX + (more_rows * COMPACTED_BYTES_FOR_EACH_REMOVED_MAX) as usize]);
+            let keys = Vec::from_iter((0..ROWS).map(|row| Bytes::copy_from_slice(&row.to_be_bytes())));
+            table.ingest(&mut keys.iter().map(|key| (key.clone(), Some(value.clone())))).expect("ingests");
+            let reads = disk.reads();
+            assert_eq!(rows_for_large_values(&*table, keys.iter()), u64::from(ROWS) * more_rows);
+            assert_eq!(disk.reads() - reads, WEIGHED_ROWS_MAX as u64);
         }
     }
 }

@@ -328,7 +328,8 @@ struct Written {
 
 fn write(frozen: &Frozen, table: &dyn crate::engine::Table) -> Result<Written, TablesError> {
     let run = Run::new(frozen, table)?;
+    let rows_removed = run.rows_removed(table);
     table.ingest(&mut run.rows())?;
     let (numbers_removed, next_position) = (frozen.memtable.numbers_removed, frozen.meta.shard.next_position);
-    Ok(Written { removals: run.removals(), rows_removed: run.rows_removed(), numbers_removed, next_position })
+    Ok(Written { removals: run.removals(), rows_removed, numbers_removed, next_position })
 }

@@ -11,12 +11,13 @@ use std::ops::Range;
 use bytes::Bytes;
 use cairn_machine::{JournalId, SequenceNumber, StoredWrite};
 
+use super::compacting::rows_for_large_values;
 use super::error::TablesError;
 use super::joining::Joining;
 use super::run::chunk_rows;
 use crate::engine::{Scan, Table};
 use crate::keys::chunk::ChunkKey;
-use crate::keys::{self, chunk, removal, tag};
+use crate::keys::{self, Family, chunk, removal, tag};
 use crate::memtable::Removal;
 
 /// What one step reads of chunks in order to trim them, or to find their tags, in bytes: flushes wait for that.
@@ -149,8 +150,10 @@ pub(crate) fn step(
         step.finished.push(journal);
         step.begun = None;
     }
+    let removed_chunks = rows.iter().filter(|(key, value)| value.is_none() && key.starts_with(&Family::Chunk.start()));
     // What says that a journal is to be removed is gone as soon as it came.
-    step.rows_removed = (rows.len() - step.finished.len()) as u64;
+    step.rows_removed =
+        (rows.len() - step.finished.len()) as u64 + rows_for_large_values(table, removed_chunks.map(|(key, _)| key));
     table.ingest(&mut rows.into_iter())?;
     Ok(step)
 }
@@ -211,7 +214,6 @@ mod tests {
     use cairn_machine::View;
 
     use super::*;
-    use crate::keys::Family;
     use crate::memory_engine::MemoryDisk;
     use crate::tables::tests::world::{Place, World, event, id, small};
 

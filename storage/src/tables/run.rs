@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cairn_machine::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use cairn_machine::{JournalId, PersistenceId, Position, StoredWrite, prefetch};
 
-use super::compacting::COMPACTED_BYTES_FOR_EACH_REMOVED_MAX;
+use super::compacting::rows_for_large_values;
 use super::error::TablesError;
 use super::state::Frozen;
-use crate::engine::{RunRow, Scan, TableView};
+use crate::engine::{RunRow, Scan, Table, TableView};
 use crate::keys::chunk::ChunkKey;
 use crate::keys::tag::Tagged;
 use crate::keys::{self, beginning, chunk, head, meta, name, position, removal, snapshot, snapshot_chunk, tag};
@@ -53,12 +52,11 @@ impl<'a> Run<'a> {
         removals.map(|(journal, removal)| (*journal, *removal)).collect()
     }
 
-    /// How many rows it removes. A full chunk of a snapshot counts as the rows whose bytes it has: no merge may ever come that finds how large it was.
-    pub(crate) fn rows_removed(&self) -> u64 {
-        const FULL_CHUNK_ROWS: u64 = SNAPSHOT_CHUNK_BYTES_MAX as u64 / COMPACTED_BYTES_FOR_EACH_REMOVED_MAX;
-        let chunks = self.snapshot_chunks.values().filter(|value| value.is_none()).count();
+    /// How many rows it removes, a large one counted as many. Blocks; to be asked before it is ingested.
+    pub(crate) fn rows_removed(&self, table: &dyn Table) -> u64 {
+        let chunks = self.snapshot_chunks.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key);
         let snapshots = self.frozen.memtable.snapshots.values().filter(|value| value.is_none()).count();
-        (chunks + snapshots) as u64 + self.frozen.memtable.full_chunks_dropped * FULL_CHUNK_ROWS
+        (chunks.clone().count() + snapshots) as u64 + rows_for_large_values(table, chunks)
     }
 
     /// The rows.

@@ -53,6 +53,10 @@ impl Table for Interrupted {
         self.real()?.seek(from, to)
     }
 
+    fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError> {
+        self.real()?.value_bytes(key)
+    }
+
     fn view(&self) -> Box<dyn TableView> {
         if self.is_readable {
             self.real.view()
@@ -106,6 +110,17 @@ async fn a_checkpoint_asks_the_engine_nothing_where_consensus_runs() {
     let act: Act = Box::new(|| assert_eq!(std::thread::current().name(), Some("engine-0")));
     tables.inner.state_mut().table = Arc::new(Interrupted { real, act: Mutex::new(Some(act)), is_readable: true });
     tables.checkpoint().await.expect("is there");
+}
+
+#[tokio::test]
+async fn a_snapshot_whose_size_cannot_be_read_is_removed_all_the_same() {
+    let mut world = world().await;
+    world.apply(vec![save("a", 1, 1, 0, SnapshotData::Inline(Bytes::new()))]).await;
+    world.flush().await;
+    world.apply(vec![save("a", 1, 2, 1, SnapshotData::Inline(Bytes::new()))]).await;
+    let real = world.tables().inner.table();
+    world.tables().inner.state_mut().table = Arc::new(Interrupted { real, act: Mutex::default(), is_readable: false });
+    world.flush().await;
 }
 
 /// A shard of which the newest events are in memory alone.

@@ -74,10 +74,40 @@ async fn what_was_removed_before_a_restart_is_given_back_after_it() {
     until_half_is_given_back(&world, full).await;
 }
 
+/// As a node has them, but that it need not be idle for long.
+fn eager() -> TablesSettings {
+    TablesSettings { compact_idle: Duration::from_millis(10), ..TablesSettings::default() }
+}
+
+#[tokio::test]
+async fn a_few_large_events_give_their_space_back_though_nothing_more_is_written() {
+    let (mut world, full) = world_of_large_events(eager(), 12, 512 * 1024).await;
+    world.apply((0..8).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
+    world.flush().await;
+    until_half_is_given_back(&world, full).await;
+}
+
+#[tokio::test]
+async fn so_do_a_few_snapshots_of_one_chunk_that_are_replaced() {
+    let mut world = World::new(Place::fjall(), eager()).await;
+    let saves = |which: u64, bytes: usize| {
+        let inline = SnapshotData::Inline(vec![7; bytes].into());
+        (0..8).map(|journal| save(&format!("j{journal}"), 1, which.into(), which - 1, inline.clone())).collect()
+    };
+    world.apply((0..8).map(|journal| write(&format!("j{journal}"), &[event(1, &[])])).collect()).await;
+    world.apply(saves(1, SNAPSHOT_CHUNK_BYTES_MAX)).await;
+    world.flush().await;
+    let full = world.tables().statistics().await.disk_bytes;
+    assert!(full >= 8 * SNAPSHOT_CHUNK_BYTES_MAX as u64, "{full}");
+    world.apply(saves(2, 0)).await;
+    world.flush().await;
+    until_half_is_given_back(&world, full).await;
+}
+
 #[tokio::test]
 async fn few_rows_of_many_bytes_are_given_back_once_merges_have_found_them() {
     let settings =
-        TablesSettings { compact_after_rows_removed: 1_000, compact_idle: Duration::from_millis(10), ..small(1 << 26) };
+        TablesSettings { compact_after_rows_removed: u64::MAX, compact_idle: Duration::from_millis(10), ..small(1 << 26) };
     let (mut world, full) = world_of_large_events(settings, 30, 512 * 1024).await;
     world.apply((0..20).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
     until_merges_have_half_given_back(&mut world, full).await;
@@ -114,8 +144,7 @@ async fn until_merges_have_half_given_back(world: &mut World, full: u64) {
 #[tokio::test]
 async fn a_large_snapshot_that_is_replaced_gives_its_space_back_though_nothing_more_is_written() {
     const CHUNKS: u32 = 8;
-    let settings = TablesSettings { compact_after_rows_removed: 256, compact_idle: Duration::from_millis(10), ..small(1 << 26) };
-    let mut world = World::new(Place::fjall(), settings).await;
+    let mut world = World::new(Place::fjall(), eager()).await;
     let chunk = |index| {
         let bytes = vec![7; SNAPSHOT_CHUNK_BYTES_MAX];
         Command::SnapshotChunk(SnapshotChunk {
