@@ -19,7 +19,9 @@ use tonic::{Request, Status, Streaming};
 
 use crate::entry::ballot_of;
 use crate::group::Group;
-use crate::limits::{CHECKPOINT_FINISH_MAX, CHECKPOINT_FRAME_MAX, CHECKPOINT_FRAMES_QUEUED_MAX};
+use crate::limits::{
+    CHECKPOINT_FINISH_MAX, CHECKPOINT_FRAME_MAX, CHECKPOINT_FRAMES_QUEUED_MAX, PEER_MESSAGE_BYTES_MAX, shared_travel_time,
+};
 use crate::log_store::raft_log_id;
 use crate::peers::{NOT_NOW, PeerLink};
 use crate::proto;
@@ -83,6 +85,7 @@ pub(crate) async fn send(
     link: &PeerLink,
     request: impl FnOnce(ReceiverStream<proto::CheckpointPart>) -> Request<ReceiverStream<proto::CheckpointPart>>,
     shard: ShardId,
+    shards: u16,
     ballot: &Ballot,
     handle: CheckpointHandle,
 ) -> Result<Ballot, Status> {
@@ -92,9 +95,10 @@ pub(crate) async fn send(
     let checkpoint = tables.checkpoint().await.map_err(|error| tables_failed(&error))?;
     let (parts, stream) = mpsc::channel(CHECKPOINT_FRAMES_QUEUED_MAX);
     let head = put_head(shard, ballot, &checkpoint)?;
-    let time_max = finish_max(&head);
+    // What is queued has yet to travel, and so have a frame that is encoded and one that is on its way.
+    let time_max = finish_max(&head).max(travel_max(shards) * (CHECKPOINT_FRAMES_QUEUED_MAX as u32 + 2));
     let reading = async {
-        match put_parts(head, checkpoint, &parts, |part| part).await {
+        match put_parts(head, checkpoint, shards, &parts, |part| part).await {
             // Where the other side has ended the call its answer says why.
             Err(status) if !parts.is_closed() => return Err(status),
             _ => drop(parts),
@@ -119,7 +123,7 @@ pub(crate) fn serve(group: &Group, index_min: u64) -> Result<Parts, Status> {
     if tables.applied().is_none_or(|id| id.index < index_min) {
         return Err(Status::failed_precondition(format!("index {index_min} is not applied here")));
     }
-    let (shard, log) = (group.shard(), group.log().clone());
+    let (shard, shards, log) = (group.shard(), group.settings().shards, group.log().clone());
     let (parts, stream) = mpsc::channel(CHECKPOINT_FRAMES_QUEUED_MAX);
     tokio::spawn(async move {
         let reading = async {
@@ -127,7 +131,7 @@ pub(crate) fn serve(group: &Group, index_min: u64) -> Result<Parts, Status> {
             // Behind the checkpoint: what was applied until then was committed under this vote, or a lower one. Without any, nothing is raised.
             let vote = ballot_of(&log.state());
             let head = put_head(shard, &vote.unwrap_or_else(|| Ballot::new(0, 0)), &checkpoint)?;
-            put_parts(head, checkpoint, &parts, Ok).await
+            put_parts(head, checkpoint, shards, &parts, Ok).await
         };
         if let Err(status) = reading.await {
             let _ = parts.try_send(Err(status));
@@ -140,12 +144,13 @@ pub(crate) fn serve(group: &Group, index_min: u64) -> Result<Parts, Status> {
 async fn put_parts<T>(
     head: proto::CheckpointHead,
     checkpoint: Checkpoint,
+    shards: u16,
     parts: &mpsc::Sender<T>,
     wrap: impl Fn(proto::CheckpointPart) -> T,
 ) -> Result<(), Status> {
     let wrap = |part| wrap(proto::CheckpointPart { part: Some(part) });
     let mut source = Frames::of(checkpoint);
-    let (mut frames, time_max) = (0, frame_max(&head));
+    let (mut frames, time_max) = (0, frame_max(&head).max(travel_max(shards)));
     put_part(wrap(Part::Head(head)), parts, time_max).await?;
     while let Some(frame) = source.next().await.map_err(|error| tables_failed(&error))? {
         frames += 1;
@@ -158,6 +163,11 @@ async fn put_parts<T>(
 fn frame_max(head: &proto::CheckpointHead) -> Duration {
     let times = CheckpointInstall::run_bytes(head.disk_bytes).div_ceil(CheckpointInstall::run_bytes(0));
     CHECKPOINT_FRAME_MAX.saturating_mul(u32::try_from(times).unwrap_or(u32::MAX))
+}
+
+/// How long the largest frame may travel while so many shards send theirs: it holds one row at least, however large that is.
+fn travel_max(shards: u16) -> Duration {
+    shared_travel_time(PEER_MESSAGE_BYTES_MAX, shards)
 }
 
 /// How long its end may take, at which what is left of it is written.
@@ -180,7 +190,7 @@ pub(crate) async fn receive(
     head: proto::CheckpointHead,
     parts: &mut Streaming<proto::CheckpointPart>,
 ) -> Result<Ballot, Status> {
-    let installed = take_frames(group.tables(), &head, parts).await?;
+    let installed = take_frames(group.tables(), &head, group.settings().shards, parts).await?;
     let meta = meta_of(&installed, &head)?;
     // Only now, as the transfer may have taken long. openraft panics over a checkpoint of a later term that ends below what is committed here.
     group.divergence().compare_with_leader(&ballot, meta.last_log_id);
@@ -212,13 +222,14 @@ pub(crate) async fn take_head(
 async fn take_frames(
     tables: &Tables,
     head: &proto::CheckpointHead,
+    shards: u16,
     parts: &mut Streaming<proto::CheckpointPart>,
 ) -> Result<CompleteCheckpoint, Status> {
     let begun = tables.begin_install(head.disk_bytes).await;
     let mut install = begun.map_err(|error| not_installed(&error))?;
     let (mut frames, time_max) = (0_u64, frame_max(head));
     loop {
-        match next_part(parts, time_max).await? {
+        match next_part(parts, time_max.max(travel_max(shards))).await? {
             Part::Frame(frame) => {
                 write_frame(&mut install, frame, time_max).await?;
                 frames += 1;

@@ -49,11 +49,12 @@ pub(crate) const STREAM_OPEN_MAX: Duration = Duration::from_millis(1_000);
 pub(crate) const STREAM_STALL_MAX: Duration = Duration::from_millis(1_000);
 /// The slowest link between nodes that is waited for, in bytes a second: 8 Mbit/s.
 const LINK_BYTES_PER_SECOND_MIN: usize = 1024 * 1024;
-/// One frame of a checkpoint travels and is written within this time; one of a very large checkpoint within a multiple.
+/// One frame of a checkpoint travels and is written within this time; one of a very large checkpoint within a multiple, and one
+/// of many shards may travel for longer.
 pub(crate) const CHECKPOINT_FRAME_MAX: Duration = Duration::from_secs(20);
 /// A peer that is asked for a checkpoint flushes first, behind its merges: the last time that it is asked it has this long to begin.
 pub(crate) const CHECKPOINT_FLUSH_MAX: Duration = Duration::from_secs(120);
-/// A follower has this long to switch to a checkpoint that it received whole.
+/// A follower has this long to switch to a checkpoint that it received whole. Its sender waits longer where many shards share a link.
 pub(crate) const CHECKPOINT_FINISH_MAX: Duration = Duration::from_secs(120);
 /// Frames of a checkpoint on their way at once.
 pub(crate) const CHECKPOINT_FRAMES_QUEUED_MAX: usize = 4;

@@ -400,7 +400,7 @@ impl NetSnapshot<Types> for PeerNetwork {
         let transfer = async {
             let (receivers, node_id) = (&self.shared.replicating.receivers, self.node.node_id.0);
             let sending = receivers.send(node_id, last.map_or(0, |last| last.index + 1));
-            let sent = checkpoint::send(&link, message, self.shared.shard, &vote, snapshot.snapshot).await;
+            let sent = checkpoint::send(&link, message, self.shared.shard, self.shared.shards, &vote, snapshot.snapshot).await;
             if sent.as_ref().is_ok_and(|ballot| *ballot == vote) {
                 receivers.arrived(node_id);
             }

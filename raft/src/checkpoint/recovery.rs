@@ -155,7 +155,7 @@ impl Fetch<'_> {
         };
         raise_vote(self.settings, self.log, offer.ballot).await?;
         let begun = Instant::now();
-        let taken = offer.take(self.tables).await;
+        let taken = offer.take(self.tables, self.settings.shards).await;
         // What there is no room for does not begin to travel.
         if !taken.as_ref().is_err_and(is_no_room) {
             self.transfers += 1;
@@ -227,8 +227,8 @@ async fn ask(
 
 impl Offer {
     /// Makes it the current state of `tables`.
-    async fn take(mut self, tables: &Tables) -> Result<EntryId, Status> {
-        let installed = take_frames(tables, &self.head, &mut self.parts).await?;
+    async fn take(mut self, tables: &Tables, shards: u16) -> Result<EntryId, Status> {
+        let installed = take_frames(tables, &self.head, shards, &mut self.parts).await?;
         meta_of(&installed, &self.head)?;
         tables.switch(installed).await.map_err(|error| Status::internal(error.to_string()))?;
         Ok(self.applied)

@@ -69,6 +69,26 @@ async fn checkpoints_that_nobody_reads_hold_up_nothing_else_that_comes_from_thei
     asking.peers().hello(&asked.info.peer_address, &[]).await.expect("it answers");
 }
 
+/// Each takes more than [`CHECKPOINT_FRAME_MAX`] there.
+#[tokio::test(start_paused = true)]
+async fn more_large_rows_than_are_queued_come_over_their_shards_share_of_a_slow_link() {
+    const SHARDS: u16 = 16;
+    let mut world = World::founders(1, 1);
+    let mut receiver = Node::new(2, world.nodes[0].cluster_id);
+    for node in [&mut world.nodes[0], &mut receiver] {
+        (node.log_settings.segment_bytes, node.settings.shards) = (8 << 20, SHARDS);
+    }
+    world.start_all_here().await;
+    for number in 1..=8 {
+        world.write_bytes("a", number, vec![b'x'; 4_000_000].into()).await;
+    }
+    receiver.start_here(&world.network).await;
+    let [from, to] = [&world.nodes[0], &receiver].map(|node| &node.info.peer_address);
+    world.network.throttle(from, to, Some(1_200_000 / u32::from(SHARDS)));
+    send(&world, &receiver, pending()).await.expect("it is waited for");
+    assert_eq!(receiver.events("a").await.len(), 8);
+}
+
 /// The disk has no room for so long. Twelve seconds later the first transfer breaks off, by an outage of a tenth of one.
 async fn fetches_again(recovery_deadline: Duration, full_for: Duration) {
     let (world, log) = with_tables_to_fetch().await;

@@ -222,7 +222,7 @@ impl Node {
     /// As openraft calls another node.
     pub async fn network_to(&self, other: &NodeInfo) -> PeerNetwork {
         let mut networks = PeerNetworks {
-            shards: 1,
+            shards: self.settings.shards,
             peers: self.peers().clone(),
             shard: SHARD,
             replicating: Arc::new(Replicating::new(
