@@ -36,6 +36,7 @@ pub(crate) struct Metrics {
     /// Without labels: so it is not served before it is known, where 0 would raise an alarm.
     disk_free: GaugeVec,
     pub read_only: Gauge,
+    pub journals_to_reclaim: Gauge,
     pub corruption: IntCounter,
     pub scrubs: IntCounter,
 }
@@ -101,6 +102,8 @@ impl Metrics {
                 "cairn_read_only",
                 "1 while the node takes no writes as its disk is nearly full, or too many of a shard's that it leads.",
             ),
+            journals_to_reclaim: node
+                .gauge("cairn_journals_to_reclaim", "Journals that wait for their removed rows to be taken out."),
             corruption: node
                 .counter("cairn_corruption_detected_total", "Damage that was found in stored data, and replicas that differ."),
             scrubs: node.counter("cairn_scrubs_total", "Passes that have compared all files of the tables with their checksums."),

@@ -311,7 +311,7 @@ impl Monitor {
     }
 
     async fn upkeep(&self, damages_counted: &mut u64) {
-        let mut damages = 0;
+        let (mut damages, mut journals_to_reclaim) = (0, 0);
         for (shard, heard) in self.core.shards.iter().zip(self.heard.iter()) {
             // Without a quorum nobody could make its tables good, and what can still be read of them may be all there is.
             if heard.probed().lacks.is_some() {
@@ -320,7 +320,9 @@ impl Monitor {
             let statistics = shard.tables().statistics().await;
             shard.group.note_tables_bytes(statistics.disk_bytes);
             damages += statistics.damages + shard.group.replicas_that_differ().len() as u64;
+            journals_to_reclaim += statistics.journals_to_reclaim;
         }
+        self.core.metrics.journals_to_reclaim.set(journals_to_reclaim as f64);
         // On top of what was found when the engine was opened.
         self.core.metrics.corruption.inc_by(damages - *damages_counted);
         *damages_counted = damages;

@@ -227,6 +227,7 @@ async fn metrics_carry_the_names_that_dashboards_use() {
         "cairn_scrubs_total",
         "cairn_uptime_seconds",
         "cairn_disk_free_bytes",
+        "cairn_journals_to_reclaim",
         "cairn_read_only 0",
         "cairn_corruption_detected_total 0",
         "cairn_grpc_requests_total{code=\"Ok\",method=\"Journal/Write\"}",
