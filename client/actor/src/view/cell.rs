@@ -57,6 +57,8 @@ pub(super) struct Cell<V: View> {
     next_update: Option<(Update, Waiting)>,
     /// When the last awaited update of all events began: it has done, or tried, what was asked for before.
     awaited_began: Option<Instant>,
+    /// The same of the last one that has succeeded: all is applied that was stored before.
+    complete_at: Option<Instant>,
     /// The snapshots in whose place events are replayed.
     unusable: Unusables,
     has_applied: bool,
@@ -149,6 +151,7 @@ impl<V: View> Cell<V> {
             not_pushed: None,
             next_update: None,
             awaited_began: None,
+            complete_at: None,
             unusable: Unusables::default(),
             has_applied: false,
             is_feed_new: true,
@@ -274,6 +277,10 @@ impl<V: View> Cell<V> {
             // In an outage each takes long, and thousands would wait for their turn.
             Input::Letter(Letter::Update { asked, reply_to, .. })
                 if reply_to.is_given_up() && Some(asked) < self.awaited_began => {}
+            // One replay serves all who have asked before it: one for each would be too slow for a view that is read much.
+            Input::Letter(Letter::Update { update: Update::AWAITED, asked, reply_to }) if Some(asked) < self.complete_at => {
+                reply_to.send(Ok(self.context.last_sequence_number));
+            }
             Input::Letter(Letter::Update { update, reply_to, .. }) => self.update(update, vec![reply_to]),
             Input::Signal(signal) => {
                 if let Signal::SnapshotSaved { number, .. } = signal {
@@ -337,11 +344,15 @@ impl<V: View> Cell<V> {
 
     fn on_over(&mut self) {
         let Feed::Update(running) = &self.feed else { return };
+        let is_complete = running.update == Update::AWAITED;
         if running.update.max > 0 && !self.has_applied && self.is_snapshot_needed(..) {
             return;
         }
         let last = self.context.last_sequence_number;
         self.is_outage_told = false;
+        if is_complete {
+            self.complete_at = self.awaited_began;
+        }
         self.end_update(&Ok(last));
         if self.next_update.is_none() && matches!(self.kind.auto_update, AutoUpdate::Pushed { .. }) {
             self.follow();

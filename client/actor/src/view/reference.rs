@@ -89,6 +89,7 @@ impl<M> ViewRef<M> {
 
     /// Updates the view, and gives the number of the event that was applied last. With [`Update::AWAITED`] all events are applied that
     /// were stored before, and what is sent after it sees them; one that is not awaited may be answered by an update that is under way.
+    /// One replay answers all such awaited ones that were asked for before it began.
     ///
     /// Akka: `Update` as a message
     ///

@@ -327,7 +327,7 @@ async fn an_update_that_falls_into_another_is_done_after_it_if_it_is_awaited_and
     };
     let (_, (second, third, ())) = tokio::join!(update(&view, no_wait), late);
     assert_eq!((second, third), (Ok(2), Ok(2)));
-    assert_eq!(world.store.replays().len(), 3, "each that is awaited is done, one after the other");
+    assert_eq!(world.store.replays().len(), 2, "one more for both that are awaited");
     world.expect(&["b-2", "said after it"]).await;
 }
 

@@ -52,3 +52,33 @@ async fn updates_that_are_given_up_in_an_outage_do_not_pile_up_and_the_last_one_
     assert_eq!(state(&view).await, ["a", "b"]);
     assert_eq!(world.store.replays().len(), 4 + 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn awaited_updates_that_come_faster_than_replays_are_all_answered_in_time_with_what_was_stored_before() {
+    let mut world = World::new(&["a"]).await;
+    let view = world.view(AutoUpdate::Off);
+    world.expect(&["a-1 at start"]).await;
+    world.store.next(vec![Trouble::Delay(seconds(1)); 100]);
+    let mut updates = Vec::new();
+    for stored in 2..100 {
+        world.persist(&["b"]).await;
+        let view = view.clone();
+        updates.push((stored, tokio::spawn(async move { view.update(seconds(3), Update::AWAITED).await })));
+        sleep(seconds(1) / 4).await;
+    }
+    for (stored, update) in updates {
+        assert!(update.await.unwrap().expect("in time").0 >= stored);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_awaited_update_that_fails_answers_for_no_other() {
+    let mut world = World::new(&["a"]).await;
+    let view = world.spawn(&world.kind().update_idle(seconds(30)).auto_update(AutoUpdate::Off));
+    world.expect(&["a-1 at start"]).await;
+    world.persist(&["b"]).await;
+    world.store.next(vec![Trouble::HangAfter(0); 2]);
+    let [_, second, third] =
+        futures::future::join_all([(); 3].map(|()| update(&view, Update::AWAITED))).await.try_into().unwrap();
+    assert_eq!((second.is_err(), third), (true, Ok(2)));
+}
