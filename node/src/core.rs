@@ -20,7 +20,7 @@ use crate::failure::{self, RETRY_LATER, RETRY_SOON};
 use crate::metrics::Metrics;
 use crate::process::Process;
 use crate::proposer::{Proposer, Submission, Taken};
-use crate::service::{Pipelined, Place, Places};
+use crate::service::{Pipelined, Place, Places, Turns};
 use crate::settings::Settings;
 
 /// A node that has lost its leader sends elsewhere who may ask any node after this time: it may be cut off, while the rest could answer.
@@ -81,6 +81,7 @@ pub(crate) struct Core {
     /// For those that wait for one before they take a place among the replays.
     pub waiting_replays: Places,
     pub follows: Places,
+    pub follow_turns: Turns,
     pub disk: watch::Receiver<DiskState>,
     pub readiness: watch::Receiver<Vec<NotReady>>,
     pub process: Arc<dyn Process>,

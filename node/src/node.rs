@@ -34,7 +34,7 @@ use crate::metrics::Metrics;
 use crate::network::{Guard, GuardSettings, Network, Secured};
 use crate::parts::Parts;
 use crate::recovery::Recovery;
-use crate::service::Places;
+use crate::service::{Places, Turns};
 use crate::settings::Settings;
 use crate::{condemned, identity, open, server};
 
@@ -320,6 +320,7 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
         waiting_reads: Places::new(settings.limits.in_flight_commands_max),
         waiting_replays: Places::new(settings.limits.replays_max),
         follows: Places::new(settings.limits.follows_max),
+        follow_turns: Turns::new(),
         identity,
         own: groups.card().node.clone(),
         groups: Arc::clone(&groups),

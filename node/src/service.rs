@@ -23,12 +23,14 @@ mod replay;
 mod short;
 mod snapshots;
 mod stream;
+mod turns;
 
 pub(crate) use cluster::ClusterService;
 pub(crate) use journal::JournalService;
 pub(crate) use pipeline::Pipelined;
 pub(crate) use snapshots::SnapshotsService;
 pub(crate) use stream::{Place, Places};
+pub(crate) use turns::Turns;
 
 /// Counts a call and turns its outcome into gRPC's form.
 fn answered<T>(core: &Core, method: &'static str, outcome: Result<T, Failure>) -> Result<Response<T>, Status> {
