@@ -41,7 +41,7 @@ pub use ids::{
 };
 pub use memory::{Beginning, JournalSummary, MemoryStore};
 pub use newest::Newest;
-pub use prefetch::prefetch;
+pub use prefetch::{prefetch, prefetch_at};
 pub use reply::{ClaimReply, DeleteReply, DeleteSnapshotsReply, Refusal, Reply, SaveReply, TooMany, WriteOutcome, WriteReply};
 pub use slice::{SLICES, Slice};
 pub use view::View;

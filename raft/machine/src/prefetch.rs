@@ -14,9 +14,16 @@ const PREFETCHED_BYTES_MAX: usize = 1024;
 /// Asks for the memory of a value, and does not wait for it; not for what it points to.
 #[inline]
 pub fn prefetch<T: ?Sized>(value: &T) {
-    let first = std::ptr::from_ref(value).cast::<u8>();
-    let bytes = first.addr() % CACHE_LINE_BYTES + size_of_val(value).min(PREFETCHED_BYTES_MAX);
-    (0..bytes).step_by(CACHE_LINE_BYTES).for_each(|offset| prefetch_line(first.wrapping_add(offset)));
+    prefetch_at(std::ptr::from_ref(value).cast(), size_of_val(value));
+}
+
+/// Asks for so many bytes from an address on, which need not be valid: nothing is read.
+#[inline]
+pub fn prefetch_at(first: *const u8, bytes: usize) {
+    let Some(last) = bytes.min(PREFETCHED_BYTES_MAX).checked_sub(1) else { return };
+    // By its size alone, though a line may be named twice: for most types no loop is left then.
+    (0..last.div_ceil(CACHE_LINE_BYTES)).for_each(|line| prefetch_line(first.wrapping_add(line * CACHE_LINE_BYTES)));
+    prefetch_line(first.wrapping_add(last));
 }
 
 #[cfg(target_arch = "x86_64")]
