@@ -12,6 +12,7 @@
 //! - A command waits for a silent node no longer than that node may lead: if others say that it leads nothing, its pipeline ends.
 
 mod body;
+mod caller;
 mod frame;
 mod waiting;
 
@@ -24,8 +25,8 @@ use std::time::Duration;
 
 use cairn_api::MESSAGE_BYTES_MAX;
 use cairn_api::v1::pipeline_response::response;
+use futures::Stream;
 use futures::future::BoxFuture;
-use futures::{FutureExt, Stream};
 use http::uri::PathAndQuery;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
@@ -36,6 +37,7 @@ use crate::connector::Calls;
 use crate::limits::{
     PIPELINE_MESSAGE_BYTES_TARGET, PIPELINE_MESSAGE_REQUESTS_MAX, PIPELINE_WAITING_MAX, PIPELINE_WATCH_INTERVAL, SILENCE_DOUBTED,
 };
+use caller::Call;
 use frame::{Frame, PipelineCodec};
 use waiting::Waiting;
 
@@ -79,29 +81,20 @@ pub(crate) trait Hears: Send + Sync {
 
     /// Whether it has given up all of them.
     fn is_gone(&self) -> bool;
+
+    /// Asks for the memory beside its own that an answer is about to need.
+    fn prefetch(&self) {}
 }
 
 /// Who waits for an answer.
-pub(crate) enum Waiter {
-    Once(oneshot::Sender<Answer>),
-    Ticket(Arc<dyn Hears>, u64),
+pub(crate) struct Waiter {
+    pub(crate) hears: Arc<dyn Hears>,
+    pub(crate) ticket: u64,
 }
 
 impl Waiter {
-    /// Whether nobody waits any more.
-    pub(crate) fn is_gone(&self) -> bool {
-        match self {
-            Self::Once(sender) => sender.is_closed(),
-            Self::Ticket(hears, _) => hears.is_gone(),
-        }
-    }
-
     fn answer(self, answer: Answer) {
-        match self {
-            // A caller that went away does not want it.
-            Self::Once(sender) => drop(sender.send(answer)),
-            Self::Ticket(hears, ticket) => hears.hear(ticket, answer),
-        }
+        self.hears.hear(self.ticket, answer);
     }
 }
 
@@ -152,11 +145,11 @@ impl Pipeline {
 
     /// Submits a request at once, and gives what waits for its answer.
     pub(crate) fn call(&self, kind: RequestKind, body: Body) -> impl Future<Output = Answer> + Unpin + use<> {
-        let (sender, answer) = oneshot::channel();
-        if let Err(refused) = self.submit(Submission { kind, body, waiter: Waiter::Once(sender) }) {
+        let (call, waiter) = Call::new();
+        if let Err(refused) = self.submit(Submission { kind, body, waiter }) {
             refused.waiter.answer(Err(Failed::NotSent("the connection is closed".to_owned())));
         }
-        answer.map(|answer| answer.unwrap_or_else(|_| Err(Failed::Lost("the connection ended".to_owned()))))
+        call
     }
 }
 
@@ -224,6 +217,7 @@ async fn converse(calls: Calls, outbound: Outbound, waiting: &Mutex<Waiting>, pa
     loop {
         match watch.over(answers.message()).await {
             Ok(Ok(Some(message))) => {
+                lock(waiting).prefetch(message.responses.iter().map(|response| response.request_id));
                 for response in message.responses {
                     let Ok(waiter) = lock(waiting).take(response.request_id) else {
                         return Failed::Lost(format!("an answer to request {} which is not there", response.request_id));
@@ -427,7 +421,7 @@ fn gather(spilled: &mut VecDeque<Submission>, waiting: &Mutex<Waiting>) -> Optio
     }
     let now = Instant::now();
     while let Some(submission) = spilled.pop_front() {
-        if submission.waiter.is_gone() {
+        if submission.waiter.hears.is_gone() {
             continue;
         }
         if !frame.is_empty() && frame.encoded_len() + submission.body.len() > PIPELINE_MESSAGE_BYTES_TARGET {
@@ -453,26 +447,26 @@ impl Drop for Outbound {
 mod tests {
     use std::sync::atomic::AtomicUsize;
 
-    use futures::StreamExt;
+    use futures::{FutureExt, StreamExt};
 
     use super::*;
 
     #[tokio::test]
     async fn a_request_that_nobody_waits_for_any_more_does_not_leave() {
         let (queue, submissions) = mpsc::unbounded_channel();
-        let submit = |sender| {
-            let submission = Submission { kind: RequestKind::Write, body: Vec::new().into(), waiter: Waiter::Once(sender) };
+        let submit = |waiter| {
+            let submission = Submission { kind: RequestKind::Write, body: Vec::new().into(), waiter };
             assert!(queue.send(submission).is_ok());
         };
         let unsent = Arc::new(Mutex::new(Unsent { submissions, spilled: VecDeque::new() }));
         let (_ended, end) = oneshot::channel();
         let waiting = Arc::new(Mutex::new(Waiting::default()));
         let mut outbound = Outbound { unsent, waiting: waiting.clone(), end: Some(end), was_polled: false };
-        submit(oneshot::channel().0);
+        submit(Call::new().1);
         assert!(outbound.next().now_or_never().is_none(), "there is no message without a request");
-        let (sender, _answer) = oneshot::channel();
-        submit(oneshot::channel().0);
-        submit(sender);
+        let (_call, waiter) = Call::new();
+        submit(Call::new().1);
+        submit(waiter);
         assert!(outbound.next().now_or_never().flatten().is_some());
         assert_eq!(lock(&waiting).count(), 1);
     }
@@ -526,7 +520,7 @@ mod tests {
             let taken = std::thread::scope(|scope| {
                 let submitting = scope.spawn(|| {
                     let submit = |ticket| {
-                        let waiter = Waiter::Ticket(heard.clone(), ticket);
+                        let waiter = Waiter { hears: heard.clone(), ticket };
                         pipeline.submit(Submission { kind: RequestKind::Highest, body: Vec::new().into(), waiter })
                     };
                     has_begun.store(true, Ordering::Release);

@@ -398,7 +398,7 @@ impl Core {
 
     fn send(self: &Arc<Self>, state: &mut State, ticket: u64, body: Bytes) {
         let Some((_, pipeline)) = &state.route else { return state.window.hold() };
-        let waiter = Waiter::Ticket(self.clone(), ticket);
+        let waiter = Waiter { hears: self.clone(), ticket };
         match pipeline.submit(Submission { kind: RequestKind::Write, body: body.into(), waiter }) {
             Ok(()) => state.window.sent(ticket),
             // The pipeline has ended, and answers those that it took; this one it did not take.

@@ -3,6 +3,7 @@
 //! Invariant: a request id is in use from the moment when its request goes into a message until its answer comes, also when
 //! nobody waits for that any more.
 
+use cairn_machine::prefetch;
 use tokio::time::Instant;
 
 use super::Waiter;
@@ -45,6 +46,13 @@ impl Waiting {
         Ok(place.waiter)
     }
 
+    /// Asks for the memory of those who wait for these requests, all at once.
+    pub(super) fn prefetch(&self, request_ids: impl Iterator<Item = u64> + Clone) {
+        let waiters = request_ids.filter_map(|id| self.places.get(usize::try_from(id).ok()?)?.as_ref()?.waiter.as_ref());
+        waiters.clone().for_each(|waiter| prefetch(&*waiter.hears));
+        waiters.for_each(|waiter| waiter.hears.prefetch());
+    }
+
     /// How many requests have no answer.
     pub(super) fn count(&self) -> usize {
         self.places.len() - self.free.len()
@@ -52,7 +60,7 @@ impl Waiting {
 
     /// Whether somebody waits for the answer to a request which only a leader carries out, and which left before a moment.
     pub(super) fn has_one_for_leader_before(&self, moment: Instant) -> bool {
-        let waits = |place: &Place| place.waiter.as_ref().is_some_and(|waiter| !waiter.is_gone());
+        let waits = |place: &Place| place.waiter.as_ref().is_some_and(|waiter| !waiter.hears.is_gone());
         self.places.iter().flatten().any(|place| place.is_for_leader && place.since < moment && waits(place))
     }
 
