@@ -16,13 +16,12 @@ use bytes::Bytes;
 use cairn_client::Payload;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use smallvec::SmallVec;
 
 pub use versioned::Versioned;
 
 use crate::format::{Codec, FormatError, Refusal};
 
-/// Room for a value that is being written, in bytes: most events fit, and need one allocation, of their size. Those are read with as much, too.
+/// Room for a value that is being written, in bytes: most events fit, and are kept in no more than their size. Those are read with as much, too.
 const WRITTEN_BYTES: usize = 512;
 
 /// Values of a type as plain bytes: what a [`Codec`] is made of.
@@ -90,9 +89,9 @@ impl<T: Serialize + DeserializeOwned> Encoding<T> for Cbor {
     }
 
     fn write(&self, value: &T) -> Result<Bytes, Refusal> {
-        let mut bytes = SmallVec::<[u8; WRITTEN_BYTES]>::new();
+        let mut bytes = Vec::with_capacity(WRITTEN_BYTES);
         ciborium::into_writer(value, &mut bytes)?;
-        Ok(if bytes.spilled() { bytes.into_vec() } else { bytes.to_vec() }.into())
+        Ok(if bytes.len() > WRITTEN_BYTES { bytes.into() } else { Bytes::copy_from_slice(&bytes) })
     }
 
     fn read(&self, mut bytes: &[u8]) -> Result<T, Refusal> {
