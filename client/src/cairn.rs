@@ -296,7 +296,8 @@ pub(crate) fn check_address(what: &str, address: &str) -> Result<(), Error> {
 }
 
 /// So far from now, or as good as never.
-pub(crate) fn deadline_in(time: Duration) -> Instant {
+#[must_use]
+pub fn deadline_in(time: Duration) -> Instant {
     let now = Instant::now();
     now.checked_add(time).unwrap_or_else(|| now + FAR)
 }

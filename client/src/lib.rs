@@ -41,6 +41,7 @@ mod save_order;
 mod shard_map;
 mod silence;
 mod snapshot;
+mod wait_timer;
 mod write;
 mod writer;
 
@@ -69,3 +70,7 @@ pub use replay::{Replay, ReplayEnd, ReplayRequest};
 pub use snapshot::{NewSnapshot, Snapshot, Transfer};
 pub use write::{Appended, NewEvent, ReturnedWrite, Write, check_atomic_write};
 pub use writer::{JournalWriter, Submitted};
+
+// The actor layer waits for answers too.
+#[doc(hidden)]
+pub use {cairn::deadline_in, wait_timer::answer_by};

@@ -16,7 +16,8 @@ use tokio::time::Instant;
 use crate::error::Error;
 use crate::node::Node;
 use crate::pipeline::{Answer, Body, RequestKind};
-use crate::router::{Effect, Router, Target, until_doubted};
+use crate::router::{Effect, Router, Target, doubted_at};
+use crate::wait_timer::answer_by;
 use crate::write::too_early;
 
 /// See the module.
@@ -44,10 +45,10 @@ impl Request {
             self.body.prefetch();
             submitted.poll_unpin(context)
         });
-        let failed = match until_doubted(self.deadline, &mut answer).await {
-            Ok(Ok(kind)) => return self.answered(kind, *may_be_applied),
-            Ok(Err(failed)) => Some(failed),
-            Err(_) => None,
+        let failed = match answer_by(doubted_at(self.deadline), &mut answer).await {
+            Some(Ok(kind)) => return self.answered(kind, *may_be_applied),
+            Some(Err(failed)) => Some(failed),
+            None => None,
         };
         let first = async move {
             let tried = match failed {

@@ -12,7 +12,7 @@ use futures::{FutureExt, StreamExt};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::{Instant, Timeout};
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
@@ -91,9 +91,9 @@ pub(crate) fn final_error(failure: &Failure, may_be_applied: bool) -> Error {
     }
 }
 
-/// Waits for a try until there is reason to ask whether its node still leads, or until its deadline.
-pub(crate) fn until_doubted<F: Future + Unpin>(deadline: Instant, attempt: &mut F) -> Timeout<&mut F> {
-    tokio::time::timeout_at(deadline.min(deadline_in(SILENCE_DOUBTED)), attempt)
+/// When there is reason to ask whether the node of a try that says nothing from now on still leads; at its deadline at the latest.
+pub(crate) fn doubted_at(deadline: Instant) -> Instant {
+    deadline.min(deadline_in(SILENCE_DOUBTED))
 }
 
 /// Whether a name may have led to somebody else: another member answers there, or a node that is none yet, or somebody refuses to, as a node
@@ -192,7 +192,7 @@ impl Router {
         let node = self.locate(target, deadline).await?;
         let deadline = deadline.min(deadline_in(attempt_timeout));
         let mut attempt = std::pin::pin!(attempt(node.clone()));
-        let tried = match until_doubted(deadline, &mut attempt).await {
+        let tried = match tokio::time::timeout_at(doubted_at(deadline), &mut attempt).await {
             Ok(tried) => tried,
             Err(_) => self.wait_in_doubt(target, node.address(), deadline, attempt).await,
         };
@@ -216,7 +216,7 @@ impl Router {
         if retry.wait(failed, deadline).await { Ok(()) } else { Err(failed.at_the_deadline(*may_be_applied)) }
     }
 
-    /// Waits on for a try that is [doubted](until_doubted), as long as the node that was asked may be the one to answer it.
+    /// Waits on for a try that is [doubted](doubted_at), as long as the node that was asked may be the one to answer it.
     pub(crate) async fn wait_in_doubt<T>(
         self: &Arc<Self>,
         target: &Target,
@@ -236,7 +236,7 @@ impl Router {
                 Ok(true) => return Err(Failed::Lost(format!("{address} says nothing, and another node leads by now"))),
                 Ok(false) | Err(_) => return Err(Failed::Lost(self.obstacle(&format!("no answer from {address} in time")))),
             }
-            if let Ok(result) = until_doubted(deadline, &mut attempt).await {
+            if let Ok(result) = tokio::time::timeout_at(doubted_at(deadline), &mut attempt).await {
                 return result;
             }
         }

@@ -20,11 +20,11 @@ use tokio::time::Instant;
 use crate::attempt::Failed;
 use crate::error::Error;
 use crate::journal::Journal;
-use crate::lazy_timer::LazyTimer;
 use crate::node::Node;
 use crate::pipeline::{Answer, Hears, Pipeline, RequestKind, Submission, Waiter};
 use crate::retry::Retry;
 use crate::router::Target;
+use crate::wait_timer::WaitTimer;
 use crate::write::{Appended, Heading, NewEvent, appended, encode_write, reply_to_write};
 use window::{Entry, Lasts, Outcome, Place, Problem, Receipt, Step, Window};
 
@@ -48,8 +48,6 @@ pub struct JournalWriter {
     core: Arc<Core>,
     /// The name under which it will begin anew: the same in each try, so that one that got through is known.
     resuming: WriterId,
-    /// For the writes that it waits for itself, one after the other.
-    timer: LazyTimer,
 }
 
 struct Core {
@@ -86,7 +84,7 @@ impl JournalWriter {
         let state = Mutex::new(State { window, route: None, recovering: None, runtime: None, retry: None });
         let resuming = journal.new_writer_id();
         let core = Arc::new(Core { journal, highest, floor, target, state, is_abandoned: AtomicBool::new(false) });
-        Self { core, resuming, timer: LazyTimer::default() }
+        Self { core, resuming }
     }
 
     /// The journal.
@@ -138,7 +136,7 @@ impl JournalWriter {
         let place = self.place();
         async move {
             let submitted = self.submit_one(place, event.into()).await?;
-            Ok(self.receipt(submitted).await?.first)
+            submitted.await
         }
     }
 
@@ -153,7 +151,7 @@ impl JournalWriter {
         let place = self.place();
         async move {
             let submitted = self.submit_atomic(place, events.into_iter().map(Into::into).collect()).await?;
-            Ok(self.receipt(submitted).await?.first)
+            submitted.await
         }
     }
 
@@ -190,8 +188,8 @@ impl JournalWriter {
             if atomic_writes.is_empty() {
                 return Ok(Vec::new());
             }
-            let submitted = self.submit_many(place, atomic_writes).await?;
-            let receipt = self.receipt(submitted).await?;
+            let mut submitted = self.submit_many(place, atomic_writes).await?;
+            let receipt = poll_fn(|context| submitted.poll_receipt(context)).await?;
             Ok(std::iter::once(receipt.first).chain(receipt.rest).collect())
         }
     }
@@ -224,14 +222,6 @@ impl JournalWriter {
         let claimed = journal.claim_after(self.writer_id(), self.epoch(), *highest, &self.resuming).await?;
         *self = journal.claimed_writer(&self.resuming, &claimed, covered);
         Ok(claimed.highest)
-    }
-
-    /// Waits for the outcome of every atomic write of a request.
-    async fn receipt(&mut self, mut submitted: Submitted) -> Result<Receipt, Error> {
-        submitted.timer = std::mem::take(&mut self.timer);
-        let receipt = poll_fn(|context| submitted.poll_receipt(context)).await;
-        self.timer = std::mem::take(&mut submitted.timer);
-        receipt
     }
 
     /// Taken at the call, not at its first poll: in a `join!` a failure may be told in between, which the caller has not seen.
@@ -300,7 +290,7 @@ pub struct Submitted {
     outcome: oneshot::Receiver<Result<Receipt, Error>>,
     deadline: Instant,
     /// Set when the outcome is not there at once.
-    timer: LazyTimer,
+    timer: WaitTimer,
     is_told: bool,
 }
 
@@ -393,7 +383,7 @@ impl Core {
         }
         self.go_on_here(&mut state);
         drop(state);
-        Ok(Submitted { core: self.clone(), ticket, outcome, deadline, timer: LazyTimer::default(), is_told: false })
+        Ok(Submitted { core: self.clone(), ticket, outcome, deadline, timer: WaitTimer::default(), is_told: false })
     }
 
     fn send(self: &Arc<Self>, state: &mut State, ticket: u64, body: Bytes) {

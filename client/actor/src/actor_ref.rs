@@ -7,8 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::PersistenceId;
+use cairn_client::{PersistenceId, answer_by, deadline_in};
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
 use crate::mailbox::{Asked, Mailbox};
 
@@ -130,14 +131,22 @@ impl<C> ActorRef<C> {
     /// Outside of a runtime with timers, which keeps the deadline. There, [tell](Self::try_tell) a command with a [new place](ReplyTo::new) for its answer.
     pub async fn ask<R>(&self, deadline: Duration, command: impl FnOnce(ReplyTo<R>) -> C) -> Result<R, AskError> {
         let (reply_to, answer) = ReplyTo::new();
-        let asked = async {
-            self.tell(command(reply_to)).await.map_err(|error| match error {
-                TellError::Full(_) => AskError::Full,
-                TellError::Stopped(_) => AskError::Stopped,
-            })?;
-            answer.await.map_err(|_| AskError::NoAnswer)
-        };
-        tokio::time::timeout(deadline, asked).await.unwrap_or(Err(AskError::TimedOut))
+        let deadline = deadline_in(deadline);
+        // In a box: it is seldom needed, and thousands ask at once.
+        let told = self.try_tell(command(reply_to)).map_err(|refused| Box::pin(self.tell_by(deadline, refused.into_command())));
+        if let Err(telling) = told {
+            telling.await?;
+        }
+        answer_by(deadline, answer).await.ok_or(AskError::TimedOut)?.map_err(|_| AskError::NoAnswer)
+    }
+
+    async fn tell_by(&self, deadline: Instant, command: C) -> Result<(), AskError> {
+        match timeout_at(deadline, self.tell(command)).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(TellError::Full(_))) => Err(AskError::Full),
+            Ok(Err(TellError::Stopped(_))) => Err(AskError::Stopped),
+            Err(_) => Err(AskError::TimedOut),
+        }
     }
 
     /// Asks the actor to stop when it has handled what it was sent before; it takes nothing more. One that can be woken again

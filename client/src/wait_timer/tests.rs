@@ -1,0 +1,98 @@
+use std::future::pending;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::poll;
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::{sleep, timeout};
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+fn runtime() -> Runtime {
+    Builder::new_current_thread().enable_time().start_paused(true).build().expect("starts")
+}
+
+fn never_within(time: Duration) -> impl Future<Output = Option<()>> + Unpin {
+    Box::pin(answer_by(Instant::now() + time, pending()))
+}
+
+/// On a task that nothing else wakes.
+async fn time_of(wait: impl Future<Output = Option<()>> + Send + 'static) -> Duration {
+    let begun = Instant::now();
+    assert_eq!(timeout(100 * SECOND, tokio::spawn(wait)).await.expect("it is woken").expect("no panic"), None);
+    begun.elapsed()
+}
+
+fn listening(woken: &Arc<Woken>) -> WaitTimer {
+    let (mut timer, waker) = (WaitTimer::default(), Waker::from(Arc::clone(woken)));
+    assert!(timer.poll_until(Instant::now() + SECOND, &mut Context::from_waker(&waker)).is_pending());
+    timer
+}
+
+fn bell_of(timer: &WaitTimer) -> Weak<Bell> {
+    let State::Shared(listener) = &timer.0 else { panic!("it has a timer of its own") };
+    Arc::downgrade(&listener.bell)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_ends_at_its_deadline_whenever_it_begins_and_however_long_it_is() {
+    let times = [0, 1, 100, 249, 250, 251, 3_000].map(Duration::from_millis);
+    let wait = async |begin, time| {
+        sleep(begin).await;
+        assert_eq!(time_of(never_within(time)).await, time, "from {begin:?} on");
+    };
+    futures::future::join_all(times.iter().flat_map(|begin| times.map(|time| wait(*begin, time)))).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_that_goes_to_another_task_wakes_that() {
+    let mut wait = never_within(SECOND);
+    assert!(poll!(&mut wait).is_pending());
+    assert_eq!(time_of(wait).await, SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_that_is_moved_before_the_bell_is_kept() {
+    let (mut timer, deadline) = (listening(&Arc::default()), Instant::now() + RINGS_AFTER / 2);
+    assert_eq!(time_of(poll_fn(move |context| timer.poll_until(deadline, context).map(|()| None))).await, RINGS_AFTER / 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn waits_share_a_bell_until_it_rings_and_leave_nothing_behind() {
+    let woken = Arc::default();
+    let (over, unpolled) = (listening(&woken), listening(&Arc::default()));
+    let bell = bell_of(&over);
+    assert!(bell.ptr_eq(&bell_of(&unpolled)));
+    drop(over);
+    assert_eq!(Arc::strong_count(&woken), 1);
+    sleep(2 * RINGS_AFTER).await;
+    assert!(!bell.ptr_eq(&bell_of(&listening(&woken))));
+    drop(unpolled);
+    assert_eq!(bell.strong_count(), 0);
+}
+
+#[test]
+fn a_wait_does_not_hang_on_a_runtime_that_stands_still_on_its_thread() {
+    let (still, running) = (runtime(), runtime());
+    let _waits = still.block_on(async { listening(&Arc::default()) });
+    assert_eq!(running.block_on(async { time_of(never_within(50 * SECOND)).await }), 50 * SECOND);
+}
+
+#[test]
+fn a_runtime_that_ends_wakes_its_waits_and_leaves_no_bell() {
+    let woken = Arc::default();
+    let _waits = runtime().block_on(async { listening(&woken) });
+    assert!(woken.0.load(Ordering::Relaxed));
+    let bell = runtime().block_on(async { bell_of(&listening(&woken)) });
+    assert_eq!(bell.strong_count(), 0);
+}
