@@ -4,7 +4,7 @@
 //! Then an older snapshot is all that may help, and the search goes on. Actors and views search alike.
 //!
 //! A store that is away says nothing about a snapshot: the search fails, and is worth another try. A store that has one and cannot read
-//! it says that the snapshot is lost, at least there: all events are as good as it was.
+//! it says that the snapshot is lost, at least there: all events are as good as it was, or, where the first one is deleted, an older snapshot.
 
 use std::ops::RangeBounds;
 use std::sync::Arc;
@@ -40,8 +40,8 @@ impl<S> Default for Found<S> {
 pub(crate) enum Unusable {
     /// It becomes no state, or is not accepted. It stands for the events up to the number: for none, if it is of another journal.
     Refused { number: SequenceNumber, reason: String },
-    /// The store has it, and cannot read it, so that not even its number is known.
-    Damaged(Error),
+    /// The store has it, and cannot read it. Its number is known only where older ones were looked for.
+    Damaged { error: Error, number: Option<SequenceNumber> },
 }
 
 /// Snapshots that cannot be used, the newest first: the events that they stand for must be there.
@@ -55,7 +55,10 @@ impl Unusables {
 
     /// Whether one of them may stand for events behind this number.
     pub(crate) fn may_be_above(&self, last: SequenceNumber) -> bool {
-        self.0.iter().any(|unusable| !matches!(unusable, Unusable::Refused { number, .. } if *number <= last))
+        self.0.iter().any(|unusable| match *unusable {
+            Unusable::Refused { number, .. } => number > last,
+            Unusable::Damaged { number, .. } => number.is_none_or(|number| number > last),
+        })
     }
 
     /// One that holds what a state would lack, where no events have these numbers. Before the first event that is replayed deletions have
@@ -64,7 +67,7 @@ impl Unusables {
         let is_needed = |unusable: &&Unusable| match unusable {
             // One of nothing stands for no events.
             Unusable::Refused { number, .. } => number.0 > 0 && (is_before_first || missing.contains(&number.0)),
-            Unusable::Damaged(_) => is_before_first,
+            Unusable::Damaged { number, .. } => is_before_first || number.is_some_and(|number| missing.contains(&number.0)),
         };
         self.0.iter().find(is_needed).cloned()
     }
@@ -140,7 +143,11 @@ pub(crate) struct Search<'a, S> {
 impl<S: 'static> Search<'_, S> {
     /// Loads the newest snapshot within the bounds.
     pub(crate) async fn newest(&self) -> Result<Newest, SearchFailure> {
-        let loading = self.store.load(self.snapshots, self.criteria);
+        self.load(self.criteria).await
+    }
+
+    async fn load(&self, criteria: Criteria) -> Result<Newest, SearchFailure> {
+        let loading = self.store.load(self.snapshots, criteria);
         match self.time_limit.keep(loading).await.map_err(SearchFailure::TimedOut)? {
             Ok(snapshot) => Ok(snapshot.into()),
             Err(error @ Error::Damaged { .. }) => Ok(Newest::Damaged(error)),
@@ -161,10 +168,12 @@ impl<S: 'static> Search<'_, S> {
             let snapshot = match next {
                 Newest::Loaded(snapshot) => snapshot,
                 Newest::Damaged(error) => {
-                    // Those before it cannot be asked for, as nobody knows its number.
-                    tracing::warn!(?persistence_id, ?snapshots, %error, "a snapshot is damaged: all events are replayed");
-                    unusable.0.push(Unusable::Damaged(error));
-                    break;
+                    tracing::warn!(?persistence_id, ?snapshots, %error, "a snapshot is damaged: more events are replayed");
+                    let number = if self.has_first_event().await? { None } else { Some(self.number_of_damaged().await?) };
+                    unusable.0.push(Unusable::Damaged { error, number });
+                    let Some(number) = number else { break };
+                    next = self.go_below(number).await?;
+                    continue;
                 }
                 Newest::None => break,
             };
@@ -176,13 +185,38 @@ impl<S: 'static> Search<'_, S> {
             };
             tracing::warn!(?persistence_id, ?snapshots, %number, reason, "a snapshot cannot be used: more events are replayed");
             unusable.0.push(Unusable::Refused { number: stands_for, reason });
-            if number.0 == 0 || tried == TRIED_MAX && self.has_first_event().await? {
+            if tried == TRIED_MAX && self.has_first_event().await? {
                 break;
             }
-            self.criteria.sequence_number_max = SequenceNumber(number.0 - 1);
-            next = self.newest().await?;
+            next = self.go_below(number).await?;
         }
         Ok(Found { taken: None, unusable })
+    }
+
+    /// Lowers the bounds, and loads the newest snapshot that is left.
+    async fn go_below(&mut self, number: SequenceNumber) -> Result<Newest, SearchFailure> {
+        if number <= self.criteria.sequence_number_min {
+            return Ok(Newest::None);
+        }
+        self.criteria.sequence_number_max = SequenceNumber(number.0 - 1);
+        self.newest().await
+    }
+
+    /// The number of the newest snapshot within the bounds, which a store does not tell of a damaged one: the greatest lower bound with which
+    /// there is any, found by halving. Of one above the journal's highest number, the number after that.
+    async fn number_of_damaged(&self) -> Result<SequenceNumber, SearchFailure> {
+        let highest = self.time_limit.keep(self.store.highest(self.journal)).await.map_err(SearchFailure::TimedOut)?;
+        let mut most = self.criteria.sequence_number_max.0.min(highest.map_err(SearchFailure::Store)?.0 + 1);
+        let mut least = self.criteria.sequence_number_min.0;
+        while least < most {
+            let middle = most - (most - least) / 2;
+            match self.load(Criteria { sequence_number_min: SequenceNumber(middle), ..self.criteria }).await? {
+                Newest::None => most = middle - 1,
+                Newest::Damaged(_) => least = middle,
+                Newest::Loaded(snapshot) => return Ok(snapshot.info.sequence_number),
+            }
+        }
+        Ok(SequenceNumber(least))
     }
 
     /// Whether the journal has its first event still.

@@ -70,7 +70,7 @@ impl From<Unusable> for RecoveryFailure {
     fn from(unusable: Unusable) -> Self {
         match unusable {
             Unusable::Refused { number: snapshot, reason } => Self::SnapshotNeeded { snapshot, reason },
-            Unusable::Damaged(error) => Self::Store(error),
+            Unusable::Damaged { error, .. } => Self::Store(error),
         }
     }
 }
@@ -114,7 +114,7 @@ impl Recovery {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryFailure {
-    /// The store failed; also if a snapshot is damaged there, and not all events before it are there any more.
+    /// The store failed; also if a snapshot is damaged there, and neither events nor older snapshots make up for it.
     #[error(transparent)]
     Store(#[from] Error),
     /// Nothing to go on with came for so long: neither the claim with a snapshot that can be used, if there is any, nor the next event.
@@ -280,7 +280,8 @@ pub(crate) async fn recover<B: Behavior>(
             context.last_sequence_number = number;
             context.last_snapshot_number = number;
         }
-        if !unusable.is_empty() && !is_replayed_from_first {
+        let begins_elsewhere = if is_replayed_from_first { replay.last.0 > 0 } else { !unusable.is_empty() };
+        if begins_elsewhere {
             let more = system.store().replay(&persistence_id, replay.last.0 + 1..=recovery.to.0, max);
             events = replay.filtered(more);
         }

@@ -160,7 +160,7 @@ impl Default for Update {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UpdateFailure {
-    /// The store failed; also if a snapshot is damaged there, and not all events before it are there any more.
+    /// The store failed; also if a snapshot is damaged there, and neither events nor older snapshots make up for it.
     #[error(transparent)]
     Store(#[from] Error),
     /// Nothing came for so long.
@@ -229,7 +229,7 @@ impl From<Unusable> for UpdateFailure {
     fn from(unusable: Unusable) -> Self {
         match unusable {
             Unusable::Refused { number: snapshot, reason } => Self::SnapshotNeeded { snapshot, reason },
-            Unusable::Damaged(error) => Self::Store(error),
+            Unusable::Damaged { error, .. } => Self::Store(error),
         }
     }
 }

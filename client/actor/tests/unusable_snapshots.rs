@@ -19,7 +19,7 @@ use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_actor::view::{AutoUpdate, View, ViewContext, ViewKind};
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{Cairn, Deletion, Error, NewEvent, NewSnapshot, Payload, PersistenceId, SequenceNumber, WriterId};
-use common::meddled::unavailable;
+use common::meddled::{Meddled, damaged, unavailable};
 use common::{Notes, Scripted, Tell, make, persist, scripted, state, system};
 use tokio::time::Instant;
 
@@ -68,6 +68,7 @@ impl Warnings {
 /// A journal of four events, and an actor's store of it that goes wrong on request.
 struct World {
     notes: Notes,
+    cairn: Cairn,
     store: FaultyStore<Cairn>,
 }
 
@@ -78,7 +79,7 @@ impl World {
         for event in ["a", "b", "c", "d"] {
             writer.append(NewEvent::from(event)).await.unwrap();
         }
-        Self { notes: Notes::default(), store: FaultyStore::new(cairn) }
+        Self { notes: Notes::default(), store: FaultyStore::new(cairn.clone()), cairn }
     }
 
     /// A snapshot of these events as one, which is read if its manifest is `text`.
@@ -103,10 +104,6 @@ impl World {
 
 fn id() -> PersistenceId {
     PersistenceId::new("actor").unwrap()
-}
-
-fn damaged() -> Error {
-    Error::Damaged { message: "a chunk is missing".to_owned() }
 }
 
 #[tokio::test(start_paused = true)]
@@ -208,7 +205,7 @@ async fn snapshot_that_is_damaged_is_warned_of_and_all_events_are_replayed() {
     assert_eq!(world.notes.all(), ["recovered a b c d at 4"]);
     let lines = warnings.lines();
     assert!(
-        matches!(&lines[..], [line] if line.contains("a snapshot is damaged: all events are replayed")
+        matches!(&lines[..], [line] if line.contains("a snapshot is damaged: more events are replayed")
             && line.contains("persistence_id=\"actor\"") && line.contains("a chunk is missing")),
         "{lines:?}"
     );
@@ -235,6 +232,32 @@ async fn damaged_snapshot_whose_events_are_gone_fails_the_recovery_until_it_read
         assert_eq!(state(&actor).await.unwrap(), ["to-4"]);
         assert_eq!(world.notes.all(), [format!("recovery failed: {}", damaged()), "recovered to-4 at 4".to_owned()]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_snapshots_give_way_to_the_newest_one_that_reads_unless_events_after_that_are_gone() {
+    let check = async |damaged_numbers: &[u64], deleted, expected: Option<&[&str]>| {
+        let world = World::new().await;
+        for number in (1..=damaged_numbers[0]).filter(|number| *number < 4 || damaged_numbers.contains(number)) {
+            world.save(number, "text").await;
+        }
+        world.delete_to(deleted).await;
+        let store = Meddled::new(world.cairn.clone());
+        store.damage_snapshots(damaged_numbers);
+        let actor = system(store, 1).spawn(&world.kind().supervision(Supervision::STOP), "actor").unwrap();
+        match expected {
+            Some(expected) => assert_eq!(state(&actor).await.unwrap(), expected),
+            None => assert_eq!(actor.recovered().await, Err(StopReason::Failed(damaged().to_string()))),
+        }
+    };
+    check(&[2], 1, Some(&["to-1", "b", "c", "d"])).await;
+    check(&[3], 1, Some(&["to-2", "c", "d"])).await;
+    check(&[4], 3, Some(&["to-3", "d"])).await;
+    check(&[4, 3, 1], 1, Some(&["to-2", "c", "d"])).await;
+    check(&[4, 3], 3, None).await;
+    check(&[4], 4, None).await;
+    check(&[2, 1], 1, None).await;
+    check(&[9], 1, None).await;
 }
 
 #[tokio::test(start_paused = true)]

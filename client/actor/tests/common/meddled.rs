@@ -43,6 +43,8 @@ struct Shared {
     highest: Mutex<Option<SequenceNumber>>,
     /// Of which payload no event is admitted.
     refused: Mutex<Option<&'static str>>,
+    /// The numbers of the snapshots that cannot be read.
+    damaged: Mutex<Vec<u64>>,
     /// What becomes of the events of a recovery.
     events: Mutex<Box<dyn Fn(Events) -> Events + Send>>,
 }
@@ -67,6 +69,10 @@ pub fn unavailable() -> Error {
     Error::Unavailable { message: "away".to_owned() }
 }
 
+pub fn damaged() -> Error {
+    Error::Damaged { message: "a chunk is missing".to_owned() }
+}
+
 impl Meddled {
     pub fn new(inner: Cairn) -> Self {
         let shared = Shared {
@@ -77,6 +83,7 @@ impl Meddled {
             recovering: Mutex::default(),
             highest: Mutex::default(),
             refused: Mutex::default(),
+            damaged: Mutex::default(),
             events: Mutex::new(Box::new(|events| events)),
         };
         Self { inner, shared: Arc::new(shared) }
@@ -120,6 +127,17 @@ impl Meddled {
     /// Admits no event with this payload from now on.
     pub fn refuse(&self, payload: &'static str) {
         *lock(&self.shared.refused) = Some(payload);
+    }
+
+    /// Fails whatever comes upon the snapshots at these numbers.
+    #[allow(dead_code, reason = "not every program has damaged snapshots")]
+    pub fn damage_snapshots(&self, numbers: &[u64]) {
+        *lock(&self.shared.damaged) = numbers.to_vec();
+    }
+
+    fn unless_damaged(&self, snapshot: Option<Snapshot>) -> Result<Option<Snapshot>, Error> {
+        let is_damaged = |snapshot: &Snapshot| lock(&self.shared.damaged).contains(&snapshot.info.sequence_number.0);
+        if snapshot.as_ref().is_some_and(is_damaged) { Err(damaged()) } else { Ok(snapshot) }
     }
 
     /// Makes recoveries claim that this is the highest number.
@@ -178,6 +196,7 @@ impl JournalStore for Meddled {
             // A recovery takes a moment.
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
             let mut recovered = meet(fate, self.inner.recover(request)).await?;
+            recovered.snapshot = self.unless_damaged(recovered.snapshot)?;
             let events = recovered.events.inspect(move |_| {
                 let _ = &counted;
             });
@@ -230,7 +249,8 @@ impl JournalStore for Meddled {
 
 impl SnapshotStore for Meddled {
     fn load(&self, persistence_id: &PersistenceId, criteria: Criteria) -> Answer<'_, Option<Snapshot>> {
-        self.inner.load(persistence_id, criteria)
+        let loading = self.inner.load(persistence_id, criteria);
+        Box::pin(async move { self.unless_damaged(loading.await?) })
     }
 
     fn save(&self, persistence_id: &PersistenceId, snapshot: NewSnapshot, claim: Option<&Claim>) -> Answer<'_, i64> {
