@@ -112,7 +112,7 @@ pub enum CallOutcome {
     Reached,
     /// The store was not reached, or is overloaded, or took too long.
     NotReached,
-    /// Nobody waited for the end.
+    /// Nobody waited for the end, or that says nothing of the store.
     Abandoned,
 }
 

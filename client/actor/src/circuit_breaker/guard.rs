@@ -25,6 +25,7 @@ pub(super) enum Access {
 
 /// A breaker that calls go through; its changes are logged, and can be watched. A call that its caller gives up counts as failed once it
 /// has taken the settings' `call_timeout`, and else for nothing: keep [`recovery_idle`](crate::ActorKind::recovery_idle) above that.
+/// Nor does a failure count where the store has answered another call in the second half of its wait: it has stood in a queue.
 ///
 /// Akka: `CircuitBreaker.withCircuitBreaker`.
 #[derive(Debug)]
@@ -43,6 +44,8 @@ struct Inner {
     random: StdRng,
     /// Why the first of the calls in a row has failed.
     first_cause: Option<String>,
+    /// When a call has last reached the store.
+    reached_at: Option<Instant>,
 }
 
 impl Guard {
@@ -52,7 +55,12 @@ impl Guard {
     /// As [`CircuitBreaker::new`].
     #[must_use]
     pub fn new(name: impl Into<Cow<'static, str>>, settings: CircuitBreakerSettings, seed: u64) -> Self {
-        let inner = Inner { breaker: CircuitBreaker::new(settings), random: StdRng::seed_from_u64(seed), first_cause: None };
+        let inner = Inner {
+            breaker: CircuitBreaker::new(settings),
+            random: StdRng::seed_from_u64(seed),
+            first_cause: None,
+            reached_at: None,
+        };
         let (told, states) = (Mutex::new(CircuitState::Closed), watch::Sender::new(CircuitState::Closed));
         Self { name: name.into(), settings, inner: Mutex::new(inner), told, states }
     }
@@ -122,9 +130,16 @@ impl Guard {
             .map_err(|open| Error::Unavailable { message: format!("{}: {open}", self.name) })
     }
 
-    fn settle(&self, permit: Permit, outcome: CallOutcome, cause: Option<&dyn Display>) {
-        self.change(|Inner { breaker, random, first_cause }, now| {
-            *first_cause = first_cause.take().or_else(|| cause.map(ToString::to_string));
+    fn settle(&self, permit: Permit, begun_at: Instant, mut outcome: CallOutcome, cause: Option<&dyn Display>) {
+        self.change(|Inner { breaker, random, first_cause, reached_at }, now| {
+            // A burst that has waited behind others fails in a row, between two answers of a store that is well.
+            let has_queued = reached_at.is_some_and(|reached_at| now - reached_at < (now - begun_at) / 2);
+            match outcome {
+                CallOutcome::Reached => *reached_at = Some(now),
+                CallOutcome::NotReached if has_queued => outcome = CallOutcome::Abandoned,
+                CallOutcome::NotReached => *first_cause = first_cause.take().or_else(|| cause.map(ToString::to_string)),
+                CallOutcome::Abandoned => {}
+            }
             breaker.settle(permit, outcome, now, || random.random());
         });
     }
@@ -169,7 +184,7 @@ struct Begun<'a> {
 impl Begun<'_> {
     fn end(&mut self, outcome: CallOutcome, cause: Option<&dyn Display>) {
         if let Some(permit) = self.permit.take() {
-            self.guard.settle(permit, outcome, cause);
+            self.guard.settle(permit, self.at, outcome, cause);
         }
     }
 }
@@ -205,6 +220,22 @@ mod tests {
         assert_eq!(guard.lock().first_cause, None);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_that_fails_opens_it_unless_the_store_has_answered_others_lately() {
+        let settings = CircuitBreakerSettings::journal();
+        for (answered_at_tenths, expected) in [(1, CircuitState::Open), (4, CircuitState::Open), (6, CircuitState::Closed)] {
+            let guard = Guard::new("test", settings, 1);
+            let call = |tenths| {
+                guard.call(Access::Write, async move {
+                    tokio::time::sleep(settings.call_timeout * tenths / 10).await;
+                    Ok(())
+                })
+            };
+            futures::future::join_all((0..settings.failures_max).map(|_| 20).chain([answered_at_tenths]).map(call)).await;
+            assert_eq!(guard.state(), expected, "with an answer after {answered_at_tenths} tenths of their time");
+        }
+    }
+
     #[tokio::test]
     #[expect(clippy::disallowed_methods, reason = "it is about several threads")]
     async fn whoever_has_borrowed_a_state_may_ask_the_breaker_while_it_opens() {
@@ -213,7 +244,7 @@ mod tests {
         let (states, permit) = (guard.watch(), guard.begin().expect("it is closed"));
         let (failing, asking, (open, is_open)) = (Arc::clone(&guard), Arc::clone(&guard), mpsc::channel());
         let borrowed = states.borrow();
-        tokio::task::spawn_blocking(move || failing.settle(permit, CallOutcome::NotReached, None));
+        tokio::task::spawn_blocking(move || failing.settle(permit, Instant::now(), CallOutcome::NotReached, None));
         tokio::task::spawn_blocking(move || {
             while asking.state() == CircuitState::Closed {}
             open.send(())
