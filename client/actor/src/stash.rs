@@ -49,10 +49,19 @@ impl<C> Stashed<C> {
 
     /// Brings back so many of those that were put aside first.
     pub(crate) fn bring_back(&mut self, count: usize) {
-        for (arrival, command) in self.aside.drain(..count.min(self.aside.len())) {
-            let place = self.front.partition_point(|other| other.arrival <= arrival);
-            self.front.insert(place, Brought { arrival, command, is_of_outbox: false });
+        let mut coming = self.aside.drain(..count.min(self.aside.len())).peekable();
+        // The queue is turned to each place, so that nothing has to make way, and back at the end. So many have not gone round.
+        let mut ahead = self.front.len();
+        let first_place = coming.peek().map_or(0, |(first, _)| self.front.partition_point(|other| other.arrival <= *first));
+        self.front.rotate_left(first_place);
+        ahead -= first_place;
+        for (arrival, command) in coming {
+            let passed = self.front.iter().take(ahead).take_while(|other| other.arrival <= arrival).count();
+            self.front.rotate_left(passed);
+            ahead -= passed;
+            self.front.push_back(Brought { arrival, command, is_of_outbox: false });
         }
+        self.front.rotate_left(ahead);
         if self.aside.is_empty() {
             self.aside = VecDeque::new();
         }
@@ -206,6 +215,21 @@ impl<C> Drop for Stash<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_is_brought_back_stands_behind_all_that_came_no_later() {
+        // Each of five arrivals may be among those that wait, and among those that are aside.
+        for (choice, count) in (0..1 << 10).flat_map(|choice| [0, 1, 2, usize::MAX].map(|count| (choice, count))) {
+            let chosen = |side: u64| (0..5).filter(move |at| choice >> (5 * side + at) & 1 == 1).map(move |at| (at, side));
+            let mut stashed = Stashed::new();
+            stashed.front.extend(chosen(0).map(|command| Brought { arrival: Arrival(command.0), command, is_of_outbox: false }));
+            stashed.aside.extend(chosen(1).map(|command| (Arrival(command.0), command)));
+            stashed.bring_back(count);
+            let mut expected = Vec::from_iter(chosen(0).chain(chosen(1).take(count)));
+            expected.sort_unstable();
+            assert_eq!(Vec::from_iter(std::iter::from_fn(|| stashed.take())), expected);
+        }
+    }
 
     #[test]
     fn many_commands_that_were_put_aside_take_no_memory_once_they_are_handled() {
