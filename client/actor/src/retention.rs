@@ -122,6 +122,7 @@ impl<S, E> Retention<S, E> {
     }
 
     /// A snapshot, too, whenever this holds of the state after an event, the event and its number. Nothing is deleted after one.
+    /// So that they do not pile up, add it to [`snapshot_every`](Self::snapshot_every), whose cycles delete them with their own.
     /// It is not asked of an event that adapters store as none: that has no number.
     ///
     /// Akka: `EventSourcedBehavior.snapshotWhen`, `shouldSnapshot`.
