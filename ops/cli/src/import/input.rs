@@ -141,7 +141,10 @@ struct Open {
 
 impl Open {
     /// What is too much is said at once, so that a file that never changes its `write` is not read into memory.
-    fn push(&mut self, event: Event) -> Result<(), Invalid> {
+    fn push(&mut self, mut event: Event) -> Result<(), Invalid> {
+        // As they are stored: by that size requests are filled, and memory is counted.
+        event.tags.sort_unstable();
+        event.tags.dedup();
         self.bytes += check_atomic_write(std::slice::from_ref(&event))?;
         self.events.push(event);
         check_size("events of an atomic write", self.events.len(), ATOMIC_WRITE_EVENTS_MAX)?;
@@ -255,6 +258,13 @@ mod tests {
         let text = [line("a", 1, 1), line("a", 3, 3), line("a", 4, 4), line("a", 2, 1)].concat();
         let error = read(&text).await.expect_err("other writes of its journal are between them");
         assert!(matches!(error, InputError::Apart { line: 4, .. }), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_tag_that_a_line_repeats_is_sent_once() {
+        let text = line("a", 1, 1).replace("{}", r#"{},"tags":["x","y","x"]"#);
+        let write = InputWrites::new(text.as_bytes()).next().await.expect("is valid").expect("there is one");
+        assert_eq!(write.events[0].tags, ["x", "y"]);
     }
 
     #[tokio::test]
