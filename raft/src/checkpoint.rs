@@ -150,7 +150,7 @@ async fn put_parts<T>(
 ) -> Result<(), Status> {
     let wrap = |part| wrap(proto::CheckpointPart { part: Some(part) });
     let mut source = Frames::of(checkpoint);
-    let (mut frames, time_max) = (0, frame_max(&head).max(travel_max(shards)));
+    let (mut frames, time_max) = (0, part_max(&head, shards));
     put_part(wrap(Part::Head(head)), parts, time_max).await?;
     while let Some(frame) = source.next().await.map_err(|error| tables_failed(&error))? {
         frames += 1;
@@ -168,6 +168,11 @@ fn frame_max(head: &proto::CheckpointHead) -> Duration {
 /// How long the largest frame may travel while so many shards send theirs: it holds one row at least, however large that is.
 fn travel_max(shards: u16) -> Duration {
     shared_travel_time(PEER_MESSAGE_BYTES_MAX, shards)
+}
+
+/// How long either side waits for the other one to give or take the next part.
+fn part_max(head: &proto::CheckpointHead, shards: u16) -> Duration {
+    frame_max(head).max(travel_max(shards))
 }
 
 /// How long its end may take, at which what is left of it is written.
@@ -227,11 +232,11 @@ async fn take_frames(
 ) -> Result<CompleteCheckpoint, Status> {
     let begun = tables.begin_install(head.disk_bytes).await;
     let mut install = begun.map_err(|error| not_installed(&error))?;
-    let (mut frames, time_max) = (0_u64, frame_max(head));
+    let mut frames = 0_u64;
     loop {
-        match next_part(parts, time_max.max(travel_max(shards))).await? {
+        match next_part(parts, part_max(head, shards)).await? {
             Part::Frame(frame) => {
-                write_frame(&mut install, frame, time_max).await?;
+                write_frame(&mut install, frame, frame_max(head)).await?;
                 frames += 1;
             }
             Part::End(sent) if sent == frames => break,
