@@ -10,6 +10,7 @@ use super::after;
 use super::queue::Size;
 use crate::engine::{Order, Scan, Table};
 use crate::keys::{self, snapshot, snapshot_chunk};
+use crate::memtable::Memtable;
 use crate::tables::{Inner, Tables, TablesError};
 
 /// Rows of one read of the engine, at most.
@@ -101,13 +102,14 @@ impl Inner {
         limit: usize,
         size: Size,
     ) -> Result<Vec<SnapshotRecord>, TablesError> {
-        let (from, to) = (criteria.sequence_number_min, criteria.sequence_number_max);
         // Every save and every deletion changes it.
         let version = |head: Option<Head>| head.map(|head| (head.saves, head.snapshots));
         loop {
             let frozen_to = self.state().frozen_to();
             let head = self.head(persistence_id).await?;
-            let Some((journal, overlay, table)) = self.snapshot_sources(head.as_ref(), from, to) else { return Ok(Vec::new()) };
+            let Some((journal, overlay, table)) = self.snapshot_sources(head.as_ref(), &criteria, order, limit) else {
+                return Ok(Vec::new());
+            };
             let found = self.reads.run(size, move || merged(&*table, journal, overlay, &criteria, order, limit)).await?;
             // Else the engine may have been ahead of the overlay: the two together are no state that the journal ever had.
             let is_none_frozen = self.state().frozen_to() == frozen_to;
@@ -121,16 +123,13 @@ impl Inner {
     fn snapshot_sources(
         &self,
         head: Option<&Head>,
-        from: SequenceNumber,
-        to: SequenceNumber,
+        criteria: &Criteria,
+        order: Order,
+        limit: usize,
     ) -> Option<(JournalId, Overlay, Arc<dyn Table>)> {
-        let head = head.filter(|head| head.snapshots > 0 && from <= to)?;
+        let head = head.filter(|head| head.snapshots > 0 && criteria.sequence_number_min <= criteria.sequence_number_max)?;
         let state = self.state();
-        let mut overlay = Overlay::new();
-        for memtable in state.memtables().rev() {
-            let changed = memtable.snapshots.range((head.journal, from)..=(head.journal, to));
-            overlay.extend(changed.map(|((_, number), record)| (*number, record.clone())));
-        }
+        let overlay = overlay(state.memtables(), head.journal, criteria, order, limit);
         Some((head.journal, overlay, Arc::clone(&state.table)))
     }
 
@@ -170,6 +169,31 @@ impl Inner {
         };
         Ok(found.is_some_and(|found| found.save_id == record.save_id))
     }
+}
+
+/// What memtables, newest first, know of a journal's snapshots: all of it as far as the first `limit` that match. It is copied on the thread
+/// of consensus, and they may have thousands more.
+fn overlay<'a>(
+    memtables: impl Iterator<Item = &'a Memtable>,
+    journal: JournalId,
+    criteria: &Criteria,
+    order: Order,
+    limit: usize,
+) -> Overlay {
+    let (mut from, mut to) = (criteria.sequence_number_min, criteria.sequence_number_max);
+    let mut overlay = Overlay::new();
+    for memtable in memtables {
+        let (mut changed, mut matched) = (memtable.snapshots.range((journal, from)..=(journal, to)), 0);
+        while let Some((&(_, number), record)) = if order == Order::Ascending { changed.next() } else { changed.next_back() } {
+            let newest = overlay.entry(number).or_insert_with(|| record.clone());
+            matched += usize::from(newest.as_ref().is_some_and(|record| criteria.matches(number, record.timestamp)));
+            if matched >= limit {
+                (from, to) = if order == Order::Ascending { (from, number) } else { (number, to) };
+                break;
+            }
+        }
+    }
+    overlay
 }
 
 /// Snapshots of engine and memory together, those that match, at most `limit`. Blocks.
@@ -238,4 +262,65 @@ fn pop_before(overlay: &mut Overlay, number: SequenceNumber, order: Order) -> Op
         Order::Descending => *overlay.last_key_value()?.0 > number,
     };
     if is_before { pop_first(overlay, order) } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_machine::{Payload, SaveId, SaveNumber, WriterId};
+    use proptest::collection::{btree_map, vec};
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::memtable::Seeded;
+
+    const JOURNAL: JournalId = JournalId(1);
+
+    /// With snapshots at these numbers and of these times; none: deleted.
+    fn memtable(changes: impl IntoIterator<Item = (u64, Option<i64>)>) -> Memtable {
+        let mut memtable = Memtable::new(Seeded(7));
+        for (number, timestamp) in changes {
+            let record = timestamp.map(|timestamp| SnapshotRecord {
+                journal: JOURNAL,
+                sequence_number: SequenceNumber(number),
+                timestamp,
+                save_id: SaveId(Default::default()),
+                save_number: SaveNumber(1),
+                writer: WriterId::default(),
+                payload: Payload::default(),
+                metadata: None,
+                chunks: 0,
+                bytes_total: 0,
+            });
+            memtable.snapshots.insert((JOURNAL, SequenceNumber(number)), record);
+        }
+        memtable
+    }
+
+    #[test]
+    fn of_many_snapshots_in_memory_those_are_copied_that_are_asked_for() {
+        let memtables = [50..100, 0..50].map(|numbers| memtable(numbers.map(|number| (number, Some(1)))));
+        let copied = overlay(memtables.iter(), JOURNAL, &Criteria::LATEST, Order::Descending, 1);
+        assert_eq!(Vec::from_iter(copied.into_keys()), [SequenceNumber(99)]);
+    }
+
+    proptest! {
+        #[test]
+        fn nothing_that_memory_knows_is_left_out_before_the_last_snapshot_that_is_asked_for(
+            changes in vec(btree_map(0..12u64, proptest::option::of(0..4i64), 0..12), 1..4),
+            order in prop_oneof![Just(Order::Ascending), Just(Order::Descending)],
+            limit in 1..4usize,
+        ) {
+            let criteria = Criteria { timestamp_min: 1, ..Criteria::LATEST };
+            let memtables = Vec::from_iter(changes.into_iter().map(memtable));
+            let all = memtables.iter().rev().flat_map(|memtable| memtable.snapshots.clone());
+            let mut all: Overlay = all.map(|((_, number), record)| (number, record)).collect();
+            let mut copied = overlay(memtables.iter(), JOURNAL, &criteria, order, limit);
+            let pop = if order == Order::Ascending { Overlay::pop_first } else { Overlay::pop_last };
+            let mut matched = 0;
+            while matched < limit && let Some(known) = pop(&mut all) {
+                matched += usize::from(known.1.as_ref().is_some_and(|record| record.timestamp >= 1));
+                prop_assert_eq!(pop(&mut copied), Some(known));
+            }
+        }
+    }
 }
