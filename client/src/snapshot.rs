@@ -266,8 +266,8 @@ impl Journal {
     /// made beside this call may be among them, and what is saved after that stays, however often the deletion is tried. Returns how many were
     /// deleted by the last try.
     ///
-    /// A shard does nothing else while it deletes. Of journals that have thousands of snapshots clean up a few at a time: a hundred at once may
-    /// hold its nodes up for long enough to cost them an election.
+    /// A shard does nothing else while it deletes, and spreads large deletions out where it knows their size: of journals that were written to
+    /// lately. Of others that have thousands of snapshots clean up a few at a time: dozens at once may cost its nodes an election.
     ///
     /// # Errors
     /// See [`Error`].

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::Failure;
-use cairn_machine::{Batch, NodeId, Reply, ShardId};
+use cairn_machine::{Batch, NodeId, PersistenceId, Reply, ShardId};
 use cairn_raft::{Founders, Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, PeerService, Peers, Timing};
 use cairn_storage::blocking::BlockingExt;
 use cairn_storage::log::{Log, LogSettings, ShardLog};
@@ -281,6 +281,10 @@ impl Target for GroupTarget {
 
     fn check_term(&self, term: u64) -> Result<(), Failure> {
         if term == self.0.term() { Ok(()) } else { Err(failure::not_leader(self.0.leader_elsewhere())) }
+    }
+
+    fn snapshots_known(&self, persistence_id: &PersistenceId) -> Option<u32> {
+        self.0.tables().snapshots_known(persistence_id)
     }
 }
 

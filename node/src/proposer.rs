@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
-use cairn_machine::{Batch, Command, PersistenceId, Refusal, Reply, WriteOutcome};
+use cairn_machine::{Batch, Command, DeleteSnapshots, PersistenceId, Refusal, Reply, WriteOutcome};
 use cairn_raft::Intake;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesOrdered, FuturesUnordered};
@@ -39,6 +39,10 @@ mod tests;
 
 /// A command above this size in bytes is a large one: of these a batch holds a few, or one of any size.
 const LARGE_BYTES: usize = BATCH_BYTES_TARGET / 4;
+/// To delete a snapshot takes every replica about as long as to store a write of so many bytes, and it does nothing else within a batch.
+const DELETED_SNAPSHOT_BYTES: usize = 512;
+/// How many snapshots a journal is taken to have where that is not known.
+const SNAPSHOTS_GUESSED: u32 = 64;
 
 /// A command that has waited so long for a batch is refused. Our client gives a try 5 s and then sends the same again: behind a longer queue it
 /// would hear no answer at all, and every write would be proposed once for each try.
@@ -55,6 +59,9 @@ pub(crate) trait Target: Send + Sync + 'static {
 
     /// Whether what was taken in in this term may be proposed still: an early no, for what waits.
     fn check_term(&self, term: u64) -> Result<(), Failure>;
+
+    /// How many snapshots a journal has, if that can be told at once.
+    fn snapshots_known(&self, persistence_id: &PersistenceId) -> Option<u32>;
 }
 
 /// How a proposer works.
@@ -130,6 +137,16 @@ impl Ticket {
     /// Of a request whose answer is one outcome.
     pub(crate) fn of_one_outcome(request_id: u64) -> Self {
         Self { request_id, outcomes: 1 }
+    }
+}
+
+impl Item {
+    /// What it counts for in a batch, in bytes: a deletion of a few bytes may be the work of thousands of writes.
+    fn weight(&self, target: &dyn Target) -> usize {
+        let Command::DeleteSnapshots(DeleteSnapshots { persistence_id, criteria, .. }) = &self.command else { return self.bytes };
+        let numbers = criteria.sequence_number_max.0.saturating_sub(criteria.sequence_number_min.0).saturating_add(1);
+        let deleted_max = numbers.min(target.snapshots_known(persistence_id).unwrap_or(SNAPSHOTS_GUESSED).into());
+        self.bytes + deleted_max as usize * DELETED_SNAPSHOT_BYTES
     }
 }
 
@@ -227,13 +244,13 @@ struct Gathered {
 
 impl Gathered {
     /// Takes from what waits as much of one term as a batch may hold; the rest stays in its order.
-    fn from_waiting(waiting: &mut VecDeque<Submission>, term: u64) -> Self {
+    fn from_waiting(waiting: &mut VecDeque<Submission>, term: u64, target: &dyn Target) -> Self {
         let (mut batch, mut left) = (Self::default(), Vec::new());
         while !batch.is_full
             && waiting.front().is_some_and(|first| first.taken.intake.term() == term)
             && let Some(mut submission) = waiting.pop_front()
         {
-            batch.take(&mut submission);
+            batch.take(&mut submission, target);
             if !submission.items.is_empty() {
                 left.push(submission);
             }
@@ -242,13 +259,13 @@ impl Gathered {
         batch
     }
 
-    fn take(&mut self, submission: &mut Submission) {
+    fn take(&mut self, submission: &mut Submission, target: &dyn Target) {
         let mut tickets = Vec::with_capacity(submission.items.len().min(BATCH_COMMANDS_MAX - self.commands.len()));
         let (mut bytes, mut left) = (0, Vec::new());
         while !self.is_full
             && let Some(item) = submission.items.pop_front()
         {
-            if self.makes_room(&item) {
+            if self.makes_room(item.command.persistence_id(), item.weight(target)) {
                 bytes += item.bytes;
                 tickets.push(item.ticket);
                 self.commands.push(item.command);
@@ -263,14 +280,13 @@ impl Gathered {
     }
 
     /// Whether the next command goes with the batch; it is counted then.
-    fn makes_room(&mut self, item: &Item) -> bool {
-        let journal = item.command.persistence_id();
+    fn makes_room(&mut self, journal: &PersistenceId, bytes: usize) -> bool {
         if !self.passed.is_empty() && self.passed.contains(journal) {
             return false;
         }
-        let is_large = item.bytes > LARGE_BYTES;
+        let is_large = bytes > LARGE_BYTES;
         let held = if is_large { &mut self.large_bytes } else { &mut self.small_bytes };
-        if *held > 0 && *held + item.bytes > BATCH_BYTES_TARGET {
+        if *held > 0 && *held + bytes > BATCH_BYTES_TARGET {
             if is_large {
                 self.passed.insert(journal.clone());
             } else {
@@ -278,7 +294,7 @@ impl Gathered {
             }
             return false;
         }
-        *held += item.bytes;
+        *held += bytes;
         self.is_full = self.commands.len() + 1 == BATCH_COMMANDS_MAX;
         true
     }
@@ -362,7 +378,7 @@ impl Gatherer {
     }
 
     fn propose(&mut self, term: u64) -> impl Future<Output = Proposed> + Send + use<> {
-        let Gathered { commands, parts, .. } = Gathered::from_waiting(&mut self.waiting, term);
+        let Gathered { commands, parts, .. } = Gathered::from_waiting(&mut self.waiting, term, &*self.target);
         #[expect(clippy::cast_precision_loss, reason = "at most 1024")]
         self.metrics.batch_commands.observe(commands.len() as f64);
         let mut reply = self.target.propose(term, Batch { moment: self.clock.now(), commands });

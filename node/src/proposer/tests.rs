@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairn_machine::{Claim, ClaimReply, PersistenceId, SequenceNumber, Timestamp, WriterEpoch, WriterId};
+use cairn_machine::{Claim, ClaimReply, Criteria, PersistenceId, SequenceNumber, Timestamp, WriterEpoch, WriterId};
 use cairn_raft::Intakes;
 
 use super::*;
@@ -39,6 +39,11 @@ impl Target for HeldTarget {
 
     fn check_term(&self, term: u64) -> Result<(), Failure> {
         if term == self.term.load(Ordering::Relaxed) { Ok(()) } else { Err(Failure::not_leader(None)) }
+    }
+
+    /// As many as its name ends with.
+    fn snapshots_known(&self, persistence_id: &PersistenceId) -> Option<u32> {
+        persistence_id.as_str().rsplit_once('-')?.1.parse().ok()
     }
 }
 
@@ -92,8 +97,15 @@ impl World {
 
     fn submit_sized(&self, commands: impl IntoIterator<Item = (u64, usize)>) {
         let items = commands.into_iter();
-        let items: VecDeque<_> =
-            items.map(|(number, bytes)| Item { ticket: Ticket::of_one_outcome(number), bytes, command: claim(number) }).collect();
+        self.submit_items(items.map(|(number, bytes)| Item {
+            ticket: Ticket::of_one_outcome(number),
+            bytes,
+            command: claim(number),
+        }));
+    }
+
+    fn submit_items(&self, items: impl Iterator<Item = Item>) {
+        let items: VecDeque<_> = items.collect();
         let bytes = items.iter().map(|item| item.bytes).sum();
         let admitted = self.admission.admit(items.len(), bytes).expect("there is room");
         self.proposer.submit(Submission::of_stream(
@@ -181,6 +193,23 @@ async fn neither_small_commands_nor_large_ones_wait_for_all_of_the_other_also_wh
         }
     }
     assert_eq!(answered, [0, 1, 1, 4, 5, 2, 2, 6, 3, 3, 7, 8]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletions_fill_a_batch_by_the_snapshots_that_they_may_take_and_writes_pass_the_large_ones() {
+    let narrow = Criteria { sequence_number_max: SequenceNumber(9), ..Criteria::LATEST };
+    for (snapshots, criteria, expected) in
+        [("3", Criteria::LATEST, 101), ("1000", Criteria::LATEST, 3), ("1000", narrow, 101), ("unknown", Criteria::LATEST, 31)]
+    {
+        let world = world(1);
+        world.submit_items((0..100).map(|number| {
+            let persistence_id = PersistenceId::new(format!("{number}-{snapshots}")).expect("valid");
+            let delete = DeleteSnapshots { persistence_id, criteria, saves_read: None, writer: WriterId::default(), epoch: None };
+            Item { ticket: Ticket::of_one_outcome(number), bytes: 10, command: Command::DeleteSnapshots(delete) }
+        }));
+        world.submit(100..101, 10);
+        assert_eq!(world.target.next().await.0.commands.len(), expected, "of {snapshots} snapshots each, within {criteria:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -38,6 +38,12 @@ impl Tables {
         self.inner.head(persistence_id).await.map_err(|error| self.inner.note(error))
     }
 
+    /// How many snapshots a journal has; none if only the engine could tell.
+    #[must_use]
+    pub fn snapshots_known(&self, persistence_id: &PersistenceId) -> Option<u32> {
+        self.inner.state().head(persistence_id).map(|head| head.snapshots)
+    }
+
     /// The newest position, and every change of it; 0 before the first event.
     #[must_use]
     pub fn newest_position(&self) -> tokio::sync::watch::Receiver<Position> {
