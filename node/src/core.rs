@@ -81,7 +81,7 @@ pub(crate) struct Core {
     /// For those that wait for one before they take a place among the replays.
     pub waiting_replays: Places,
     pub follows: Places,
-    pub follow_turns: Turns,
+    pub turns: Turns,
     pub disk: watch::Receiver<DiskState>,
     pub readiness: watch::Receiver<Vec<NotReady>>,
     pub process: Arc<dyn Process>,

@@ -320,7 +320,7 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
         waiting_reads: Places::new(settings.limits.in_flight_commands_max),
         waiting_replays: Places::new(settings.limits.replays_max),
         follows: Places::new(settings.limits.follows_max),
-        follow_turns: Turns::new(),
+        turns: Turns::new(),
         identity,
         own: groups.card().node.clone(),
         groups: Arc::clone(&groups),

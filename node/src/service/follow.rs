@@ -18,7 +18,7 @@ use cairn_api::{Follow, FollowShard};
 use cairn_machine::{PersistenceId, Position, SequenceNumber};
 use cairn_raft::ReadError;
 use cairn_storage::TablesError;
-use cairn_storage::tables::{PositionsRead, Replay as PageRead, Subscription};
+use cairn_storage::tables::{PositionsRead, Replay as PageRead};
 use tokio::time::Instant;
 
 use super::replay::{PAGE_BYTES_TARGET, PAGE_EVENTS_MAX};
@@ -67,7 +67,7 @@ async fn journal(core: &Core, shard: &Shard, follow: Follow, sink: &Sink<v1::Fol
     let mut followed_to = SequenceNumber(follow.from.0 - 1);
     let mut due = Due::AtOnce;
     loop {
-        let reached = journal_pages(core, shard, &follow.persistence_id, &subscription, followed_to, sink).await?;
+        let reached = journal_pages(core, shard, &follow.persistence_id, followed_to, sink).await?;
         if reached > followed_to {
             followed_to = reached;
             due = Due::next(core);
@@ -132,27 +132,20 @@ fn page_bytes(target: usize, unread: usize) -> usize {
     target.min(PAGES_BYTES_TARGET / unread)
 }
 
-/// Waits for the turn of a follower that is so many events behind, and gives how many its page may hold.
-async fn turn(core: &Core, behind: u64, events_max: usize) -> usize {
-    // Room for one more: a page that is full does not know that it is the last.
-    core.follow_turns.wait(behind.saturating_add(1).min(events_max as u64)).await
-}
-
 /// Sends what is there above a number, and gives how far that was.
 async fn journal_pages(
     core: &Core,
     shard: &Shard,
     persistence_id: &PersistenceId,
-    subscription: &Subscription,
     mut followed_to: SequenceNumber,
     sink: &Sink<v1::FollowResponse>,
 ) -> Result<SequenceNumber, End> {
     loop {
-        let behind = subscription.highest().0.saturating_sub(followed_to.0);
+        core.turns.follows.wait().await;
         let read = PageRead {
             from: SequenceNumber(followed_to.0 + 1),
             to: SequenceNumber::MAX,
-            events_max: turn(core, behind, PAGE_EVENTS_MAX).await,
+            events_max: PAGE_EVENTS_MAX,
             bytes_max: page_bytes(PAGE_BYTES_TARGET, sink.unread()),
             include_deleted: false,
             // Each page is of a state of its own: a deletion that overtakes a follower is passed over, and not an error.
@@ -170,7 +163,9 @@ async fn journal_pages(
             let cut_behind = page.events.last().filter(|_| page.is_cut);
             let write_goes_on_at = cut_behind.map(|last| Position(last.position.0 + 1).to_wire());
             let events = page.events.into_iter().map(Into::into).collect();
-            sink.send(v1::FollowResponse { events, followed_to: followed_to.to_wire(), write_goes_on_at }).await?;
+            let message = v1::FollowResponse { events, followed_to: followed_to.to_wire(), write_goes_on_at };
+            core.turns.follows.count(&message, message.events.len());
+            sink.send(message).await?;
         }
         if page.next.is_none() {
             return Ok(followed_to);
@@ -192,15 +187,7 @@ pub(super) async fn open_shard(
     Ok(produce(core, place, |sink| async move {
         let stopping = shared.stopping.clone();
         let due = Due::AtOnce;
-        let mut cursor = Cursor {
-            core: &shared,
-            shard: &shard,
-            follow: &follow,
-            end,
-            followed_to: follow.after,
-            page_events: SHARD_PAGE_EVENTS_MAX,
-            due,
-        };
+        let mut cursor = Cursor { core: &shared, shard: &shard, follow: &follow, end, followed_to: follow.after, due };
         tokio::select! {
             biased;
             () = stopping.cancelled() => Ok(()),
@@ -220,8 +207,6 @@ struct Cursor<'a> {
     /// The last position to show, inclusive; none = there is no end.
     end: Option<Position>,
     followed_to: Position,
-    /// The most that the next page asks for. It goes by the pages before: of many positions a follower may be shown few.
-    page_events: usize,
     due: Due,
 }
 
@@ -259,12 +244,13 @@ impl Cursor<'_> {
             if self.followed_to >= target {
                 return Ok(());
             }
-            let events_max = turn(self.core, target.0 - self.followed_to.0, self.page_events).await;
-            let (shown, next, is_at_end) = self.page(events_max, page_bytes(SHARD_PAGE_BYTES_TARGET, sink.unread())).await?;
-            let count = shown.events.len() + shown.beginnings.len();
-            self.page_events = (2 * count).clamp(self.page_events / 2, SHARD_PAGE_EVENTS_MAX);
-            let is_vain = count == 0;
+            self.core.turns.follows.wait().await;
+            let (shown, next, is_at_end) = self.page(page_bytes(SHARD_PAGE_BYTES_TARGET, sink.unread())).await?;
+            let is_vain = shown.events.is_empty() && shown.beginnings.is_empty();
             let reached = Position(next.0.saturating_sub(1));
+            // Those that are not shown may have been looked at all the same.
+            let passed = reached.0.saturating_sub(self.followed_to.0).min(SHARD_PAGE_EVENTS_MAX as u64);
+            self.core.turns.follows.count(&shown, passed as usize);
             self.followed_to = self.end.map_or(reached, |end| reached.min(end)).max(self.followed_to);
             self.core.metrics.replayed_events.inc_by(shown.events.len() as u64);
             if !is_vain || self.due.is_now() {
@@ -283,17 +269,17 @@ impl Cursor<'_> {
     }
 
     /// What is behind the cursor, where the next page begins, and whether there is none yet.
-    async fn page(&self, events_max: usize, bytes_max: usize) -> Result<(Shown, Position, bool), Failure> {
+    async fn page(&self, bytes_max: usize) -> Result<(Shown, Position, bool), Failure> {
         let failed = |error| failure::of_tables(&error);
         let (tables, from) = (self.shard.tables(), Position(self.followed_to.0 + 1));
         let to = self.end.unwrap_or(PositionsRead::ALL.to);
         if self.follow.beginnings {
-            let page = tables.read_beginnings(from, events_max, bytes_max).await.map_err(failed)?;
+            let page = tables.read_beginnings(from, SHARD_PAGE_EVENTS_MAX, bytes_max).await.map_err(failed)?;
             let beginnings = page.beginnings.into_iter().filter(|beginning| beginning.position <= to).map(Into::into).collect();
             return Ok((Shown { beginnings, ..Shown::default() }, page.next, page.is_at_end));
         }
         let (tag, slices) = (self.follow.tag.as_deref(), self.follow.slices);
-        let read = PositionsRead { from, to, events_max, bytes_max, include_deleted: false, slices };
+        let read = PositionsRead { from, to, events_max: SHARD_PAGE_EVENTS_MAX, bytes_max, include_deleted: false, slices };
         let page = tables.read_positions_into::<v1::EncodedShardEvents>(tag, read).await.map_err(failed)?;
         let write_goes_on_at = page.is_cut.then(|| page.next.to_wire());
         Ok((Shown { write_goes_on_at, ..page.events.into() }, page.next, page.is_at_end))
@@ -310,7 +296,6 @@ mod tests {
 
     use super::*;
     use crate::Node;
-    use crate::service::turns::ROUND_EVENTS;
 
     /// As where a checkpoint brings a shorter history under a follower.
     #[tokio::test]
@@ -322,9 +307,7 @@ mod tests {
             let place = core.follow_place(&shard).expect("is free");
             let mut answers = produce(node.core(), place, |sink| async move {
                 let (end, followed_to, due) = (Some(Position(1)), follow.after, Due::next(&core));
-                Cursor { core: &core, shard: &shard, follow: &follow, end, followed_to, page_events: SHARD_PAGE_EVENTS_MAX, due }
-                    .run(&sink)
-                    .await
+                Cursor { core: &core, shard: &shard, follow: &follow, end, followed_to, due }.run(&sink).await
             });
             let failed = loop {
                 match answers.next().await.expect("it fails") {
@@ -334,40 +317,6 @@ mod tests {
             };
             assert_eq!(failed.reason(), Reason::Damaged, "{failed:?}");
         }
-        node.shutdown().await;
-    }
-
-    /// The most events that were put into pages between two turns of another task, until they are so many.
-    async fn most_at_once(core: Arc<Core>, events: u64) -> u64 {
-        let (mut seen, mut most) = (0, 0);
-        while seen < events {
-            tokio::task::yield_now().await;
-            let now = core.metrics.replayed_events.get();
-            (seen, most) = (now, most.max(now - seen));
-        }
-        most
-    }
-
-    #[tokio::test]
-    async fn others_have_their_turn_between_the_pages_of_the_many_who_follow_one_commit() {
-        const EACH_KIND: u64 = 100;
-        const EVENTS: u64 = 500;
-        let node = Node::embedded(None).await.expect("starts");
-        let (core, deadline) = (node.core(), Instant::now() + Duration::from_secs(600));
-        for follower in 0..EACH_KIND {
-            let of_journal = Follow { persistence_id: PersistenceId::new("a").expect("is one"), from: SequenceNumber(1) };
-            tokio::spawn(open(core, of_journal, deadline).await.expect("opens").count());
-            let (shard, slices) = (core.shards[0].id, (follower % 2 == 0).then_some((0, 1_023)));
-            let of_shard = FollowShard { shard, after: Position(0), tag: None, slices, current: false, beginnings: false };
-            tokio::spawn(open_shard(core, of_shard, deadline).await.expect("opens").count());
-        }
-        let client = cairn_client::Cairn::builder().endpoints([node.addresses().client.clone()]).connector(node.connector());
-        let cairn = client.connect().await.expect("connects");
-        let mut writer = cairn.journal("a").expect("is one").claim().await.expect("claims");
-        let most = tokio::spawn(most_at_once(Arc::clone(core), 2 * EACH_KIND * EVENTS));
-        writer.append_all(["event"; EVENTS as usize]).await.expect("is stored");
-        let most = most.await.expect("all follow");
-        assert!(most <= 2 * u64::from(ROUND_EVENTS), "{most} events at once");
         node.shutdown().await;
     }
 

@@ -67,6 +67,7 @@ pub(super) async fn events<T>(
     let mut is_first = true;
     let expecting = if range.whole_writes { v1::EncodedEvents::expecting_whole_writes } else { v1::EncodedEvents::expecting };
     loop {
+        core.turns.replays.wait().await;
         let read = PageRead {
             from,
             to: range.to,
@@ -89,6 +90,7 @@ pub(super) async fn events<T>(
         };
         let message =
             v1::ReplayResponse { events: page.events, end: next.is_none().then_some(state), state: is_first.then_some(state) };
+        core.turns.replays.count(&message, message.events.len());
         outlet.put(wrap(message)).await?;
         core.metrics.replayed_events.inc_by(count);
         is_first = false;

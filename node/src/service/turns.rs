@@ -1,33 +1,94 @@
-//! Turns of followers to make their pages.
+//! Turns of readers to make their pages: of replays, follows and listings.
 //!
-//! One commit wakes all who follow it, and a page from memory is made without a wait. The runtime takes tasks as they come: heartbeats and
-//! appends would stand behind the pages of thousands, for longer than a leader's lease.
+//! One commit wakes all who follow it, one read index all who replay, and a page from memory is made without a wait. The runtime takes tasks as
+//! they come: heartbeats and appends would stand behind the pages of thousands, for longer than a leader's lease.
 //!
 //! Invariants
-//! - Pages of [`ROUND_EVENTS`] at most are begun before the runtime has come round to everybody else; first come, first served. How large
-//!   their events are does not count.
-//! - Nobody holds a turn while waiting for the engine, or for a reader.
+//! - Once pages of [`ROUND_BYTES`] are made none of their kind is begun before the runtime has come round to everybody else. Those who wait keep their order.
+//! - A page counts when it is made, as nobody knows its size before. Those from the engine may be begun together: its threads bring them one by one.
+//! - Nobody holds a turn while waiting for a reader, and only a listing while waiting for the engine.
 
-use tokio::sync::Semaphore;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// Events of the pages of one round: some milliseconds.
-pub(super) const ROUND_EVENTS: u32 = 8 * 1024;
-/// What a page counts for at least: it costs as much however few events it has.
-const PAGE_EVENTS_MIN: u32 = 16;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
-/// Of all followers of a node.
-pub(crate) struct Turns(Semaphore);
+/// What the pages of one round count for: a millisecond or two.
+const ROUND_BYTES: usize = 1024 * 1024;
+/// What a page counts for, however little it holds,
+const PAGE_BYTES: usize = 2 * 1024;
+/// and each of its events, however small it is.
+const EVENT_BYTES: usize = 128;
+/// So many of those who wait are woken for a round: as many as it has room for. One by one, each would wait for all other tasks.
+const FRONT_READERS_MAX: usize = ROUND_BYTES / PAGE_BYTES;
+/// Listings that are made at one time. Each goes through the memtables before it asks the engine, however little it then shows.
+const LISTINGS_MAX: usize = 4;
+
+/// Of all readers of a node.
+pub(crate) struct Turns {
+    pub(super) replays: Rounds,
+    /// Apart: else each page of an actor that recovers would wait behind all whom a commit has woken.
+    pub(super) follows: Rounds,
+    listings: Semaphore,
+}
 
 impl Turns {
     pub(crate) fn new() -> Self {
-        Self(Semaphore::new(ROUND_EVENTS as usize))
+        Self { replays: Rounds::new(), follows: Rounds::new(), listings: Semaphore::new(LISTINGS_MAX) }
     }
 
-    /// Waits until a page of so many events may be made; gives how many it may hold.
-    pub(super) async fn wait(&self, events: u64) -> usize {
-        let events = u32::try_from(events).unwrap_or(u32::MAX).clamp(PAGE_EVENTS_MIN, ROUND_EVENTS);
-        let turn = self.0.acquire_many(events).await.expect("it is never closed");
-        tokio::task::yield_now().await;
-        turn.num_permits()
+    /// Waits until a listing may be made, for as long as this is held.
+    pub(super) async fn of_listing(&self) -> SemaphorePermit<'_> {
+        self.listings.acquire().await.expect("it is never closed")
     }
 }
+
+/// In which readers of one kind make their pages.
+pub(super) struct Rounds {
+    /// The places of those who are woken for each round.
+    front: Semaphore,
+    /// In this round.
+    counted_bytes: AtomicUsize,
+    /// Whether somebody holds a [`Pause`].
+    is_paused: AtomicBool,
+    pause_ended: Notify,
+}
+
+impl Rounds {
+    fn new() -> Self {
+        let front = Semaphore::new(FRONT_READERS_MAX);
+        Self { front, counted_bytes: AtomicUsize::new(0), is_paused: AtomicBool::new(false), pause_ended: Notify::new() }
+    }
+
+    /// Waits until a page may be made.
+    pub(super) async fn wait(&self) {
+        let _place = self.front.acquire().await.expect("it is never closed");
+        while self.counted_bytes.fetch_add(PAGE_BYTES, Ordering::Relaxed) >= ROUND_BYTES {
+            let pause_ended = self.pause_ended.notified();
+            if self.is_paused.swap(true, Ordering::SeqCst) {
+                pause_ended.await;
+            } else {
+                let _pause = Pause(self);
+                tokio::task::yield_now().await;
+                self.counted_bytes.store(0, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Counts a message that was made by a look at so many events.
+    pub(super) fn count(&self, page: &impl prost::Message, events: usize) {
+        self.counted_bytes.fetch_add(page.encoded_len() + events * EVENT_BYTES, Ordering::Relaxed);
+    }
+}
+
+/// Between two rounds. The first who finds one full holds it, and may be given up meanwhile.
+struct Pause<'a>(&'a Rounds);
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        self.0.is_paused.store(false, Ordering::SeqCst);
+        self.0.pause_ended.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests;
