@@ -153,8 +153,8 @@ async fn a_snapshot_that_does_not_read_is_replaced_by_all_events() {
     assert_eq!(state(&view).await, ["a", "b", "c"]);
 }
 
-/// A journal of three events, with a view's snapshot of the first that reads and one of the second that does not.
-async fn with_an_older_snapshot() -> World {
+/// Of three events, with a snapshot of the first.
+async fn with_one_snapshot() -> World {
     let mut world = World::new(&["a"]).await;
     let view = world.view(None);
     tell(&view, Message::Do(|context| context.save_snapshot())).await;
@@ -162,6 +162,12 @@ async fn with_an_older_snapshot() -> World {
     world.expect(&["a-1 at start", "saved 1, 1"]).await;
     assert_eq!(view.stopped().await, StopReason::Done);
     world.persist(&["b", "c"]).await;
+    world
+}
+
+/// A journal of three events, with a view's snapshot of the first that reads and one of the second that does not.
+async fn with_an_older_snapshot() -> World {
+    let world = with_one_snapshot().await;
     save_unreadable(&world, 2).await;
     world.store.replays();
     world
@@ -302,8 +308,18 @@ async fn a_snapshot_that_is_damaged_is_replaced_by_all_events() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_snapshot_whose_events_are_gone_fails_the_view_until_it_reads() {
+async fn a_damaged_snapshot_whose_events_are_gone_gives_way_to_an_older_one() {
     let mut world = with_an_older_snapshot().await;
+    world.actor.journal().delete_to(SequenceNumber(1), Deletion::Permanent).await.unwrap();
+    world.store.fail_load(damaged());
+    let view = world.view(None);
+    world.expect(&["b-2 at start", "c-3 at start"]).await;
+    assert_eq!(state(&view).await, ["a", "b", "c"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_only_snapshot_that_is_damaged_and_whose_events_are_gone_fails_the_view_until_it_reads() {
+    let mut world = with_one_snapshot().await;
     world.actor.journal().delete_to(SequenceNumber(1), Deletion::Permanent).await.unwrap();
     world.store.fail_load(damaged());
     world.view(None);
