@@ -41,20 +41,24 @@ impl Failed {
         }
     }
 
+    /// Whether a node has answered that it has too much to do.
+    pub(crate) fn is_overload(&self) -> bool {
+        match self {
+            // Uploads of others end, or are given up.
+            Self::Answered(failure) if failure.reason() == Reason::TooMany => failure.too_many() == TooMany::Uploads,
+            Self::Answered(failure) => failure.reason() == Reason::Overloaded,
+            Self::NotSent(_) | Self::Lost(_) => false,
+        }
+    }
+
     /// Whether the same call may succeed at another time or place.
     pub(crate) fn is_worth_retrying(&self) -> bool {
         match self {
             Self::NotSent(_) | Self::Lost(_) => true,
-            // Uploads of others end, or are given up.
-            Self::Answered(failure) if failure.reason() == Reason::TooMany => failure.too_many() == TooMany::Uploads,
+            Self::Answered(_) if self.is_overload() => true,
             Self::Answered(failure) => matches!(
                 failure.reason(),
-                Reason::NotLeader
-                    | Reason::NoLeader
-                    | Reason::Overloaded
-                    | Reason::Unavailable
-                    | Reason::Behind
-                    | Reason::Unknown
+                Reason::NotLeader | Reason::NoLeader | Reason::Unavailable | Reason::Behind | Reason::Unknown
             ),
         }
     }

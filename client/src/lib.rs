@@ -19,6 +19,7 @@ mod admission;
 mod attempt;
 mod cairn;
 mod cluster;
+mod congestion;
 mod connector;
 mod error;
 mod flow;
@@ -54,6 +55,7 @@ pub use cairn_machine::{
     SequenceNumber, ShardId, Slice, StoredEvent, Timestamp, TooMany, WriteOutcome, WriteReply, WriterEpoch, WriterId,
 };
 pub use cluster::Cluster;
+pub use congestion::Congestion;
 pub use connector::{Connecting, Connector, Io};
 pub use error::Error;
 // The actor layer has streams that make reads of their own.

@@ -18,6 +18,7 @@ use uuid::Uuid;
 
 use crate::attempt::Failed;
 use crate::cairn::deadline_in;
+use crate::congestion::Congestion;
 use crate::connector::{Address, Connector};
 use crate::error::Error;
 use crate::limits::{
@@ -211,6 +212,9 @@ impl Router {
         *may_be_applied |= effect == Effect::Command && !failed.is_not_applied();
         if let Some(failure) = failed.final_answer() {
             return Err(final_error(failure, *may_be_applied));
+        }
+        if failed.is_overload() {
+            Congestion::note();
         }
         let retry = retry.get_or_insert_with(|| Retry::new(self.random_u64()));
         if retry.wait(failed, deadline).await { Ok(()) } else { Err(failed.at_the_deadline(*may_be_applied)) }

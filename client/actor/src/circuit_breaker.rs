@@ -3,8 +3,8 @@
 //! [`CircuitBreaker`] is the state machine, pure, with time and chance handed in. [`Guard`] runs calls through one, and [`GuardedStore`]
 //! puts some before the journals of a store and some before its snapshots: one each, or one each a shard.
 //!
-//! What counts as a failure is only what says that the store is out of reach or overloaded. A conflict, a fenced writer, a full disk
-//! are answers: whoever gets them has reached the store.
+//! What counts as a failure is only what says that the store is out of reach. A conflict, a fenced writer, a full disk
+//! are answers: whoever gets them has reached the store. A call that fails for too much work, at a node or in the client, counts for nothing.
 //!
 //! Invariants
 //! - While it is open no call is begun. While it is half-open one is at a time.
@@ -110,7 +110,7 @@ pub struct CircuitOpen {
 pub enum CallOutcome {
     /// The store was reached.
     Reached,
-    /// The store was not reached, or is overloaded, or took too long.
+    /// The store was not reached, or has not answered in time.
     NotReached,
     /// Nobody waited for the end, or that says nothing of the store.
     Abandoned,

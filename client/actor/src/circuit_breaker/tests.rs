@@ -365,6 +365,52 @@ async fn an_unknown_outcome_counts_and_stays_unknown() {
     assert_eq!(store.journals()[0].state(), CircuitState::Open);
 }
 
+fn overloaded() -> Fault {
+    Fault::Refuse(Box::new(cairn_client::v1::Failure::overloaded("proposals", Duration::ZERO)))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_says_it_is_overloaded_opens_no_breaker_whether_the_client_or_the_breaker_gives_up_first() {
+    for deadline in [settings().call_timeout * 3 / 4, settings().call_timeout * 3] {
+        let memory = MemoryCairn::new();
+        let store = GuardedStore::with_settings(memory.client().with_deadline(deadline), settings(), settings(), 1);
+        memory.inject(|_| overloaded());
+        store.write(&write(1)).await.unwrap_err();
+        store.recover(recovery(Some(WriterId::new("writer").unwrap()), None)).await.unwrap_err();
+        store.save(&persistence_id(), NewSnapshot::default(), None).await.unwrap_err();
+        assert_eq!((store.journals()[0].failures(), store.snapshots()[0].failures()), (0, 0), "{deadline:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_was_overloaded_and_has_fallen_silent_is_out_of_reach() {
+    let memory = MemoryCairn::new();
+    let (store, mut first) = (guarded(&memory), Some(overloaded()));
+    memory.inject(move |_| first.take().unwrap_or(Fault::Silence));
+    store.write(&write(1)).await.unwrap_err();
+    assert_eq!(store.journals()[0].failures(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_a_crowd_before_a_silent_node_those_count_that_have_left_the_client() {
+    let memory = MemoryCairn::new();
+    memory.inject(|_| Fault::Silence);
+    let client = memory.builder().in_flight_bytes_max(8 * 1024 * 1024).connect().await.unwrap();
+    let patient = CircuitBreakerSettings { failures_max: 100, ..settings() };
+    let store = GuardedStore::with_settings(client, patient, patient, 1);
+    let payload = cairn_client::Payload { bytes: vec![7; 3 * 1024 * 1024].into(), ..Default::default() };
+    let mut large = write(1);
+    large.atomic_writes[0][0].payload = payload.clone();
+    futures::future::join_all((0..10).map(|_| store.write(&large))).await;
+    assert_eq!(store.journals()[0].failures(), 2, "there is room for two");
+
+    let names = (0..).map(|number| PersistenceId::new(format!("account-{number}")).unwrap());
+    let of_one_shard: Vec<_> = names.filter(|name| cairn_client::Slice::of(name).number() < 64).take(6).collect();
+    let snapshot = NewSnapshot { payload, ..NewSnapshot::default() };
+    futures::future::join_all(of_one_shard.iter().cycle().take(12).map(|name| store.save(name, snapshot.clone(), None))).await;
+    assert_eq!(store.snapshots()[0].failures(), 4, "four uploads to a shard, and one of a journal");
+}
+
 /// A call that never ends, through a breaker that allows it a second.
 async fn timed_out(access: Access) -> (Error, Duration, u32) {
     let guard = Guard::new("test", settings(), 0);
