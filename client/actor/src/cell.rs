@@ -82,7 +82,7 @@ pub(crate) struct Cell<B: Behavior> {
     /// Ends when a write has been in flight for too long.
     patience: LazyTimer,
     maintenance: Maintenance<B::State>,
-    /// In a box, and from the first save on: most actors keep no room for it.
+    /// In a box, and from when it is needed: most actors keep no room for it.
     retention: Option<Box<RetentionCycle>>,
     /// Whether events before the last one are being removed, of a kind without history.
     is_removing_history: bool,
@@ -156,7 +156,7 @@ impl<B: Behavior> Cell<B> {
                 });
             }
         };
-        let Restored { state, claim, highest, replayed, is_partial } = restored;
+        let Restored { state, claim, highest, replayed, is_partial, retention } = restored;
         context.is_recovering = false;
         let persistence_id = mailbox.persistence_id().clone();
         let stores = Stores { store: system.store().clone(), persistence_id, claim: Some(claim) };
@@ -167,7 +167,7 @@ impl<B: Behavior> Cell<B> {
             state,
             is_partial,
             numbered: context.last_sequence_number,
-            retention: None,
+            retention,
             is_removing_history: false,
             context,
             stores,

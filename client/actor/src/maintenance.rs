@@ -49,7 +49,7 @@ pub(crate) struct Stores {
 pub(crate) enum Origin {
     /// An effect.
     Actor,
-    /// The retention, for a snapshot after which nothing is deleted.
+    /// The retention, for a snapshot that is no part of a cycle.
     Alone,
     /// A cycle of retention.
     Cycle,

@@ -28,6 +28,7 @@ use crate::kind::{ActorKind, History};
 use crate::mailbox::Mailbox;
 use crate::newest_snapshot::{Found, Newest, Search, SearchFailure, TimeLimit, Unusable, Unusables};
 use crate::outbox::Redelivery;
+use crate::retention::RetentionCycle;
 use crate::signal::SnapshotError;
 use crate::store::{Claim, Events, RecoverRequest, Recovered, Store, count_for_store, is_outage, is_superseded};
 use crate::system::ActorSystem;
@@ -205,6 +206,8 @@ pub(crate) struct Restored<S> {
     pub(crate) replayed: u64,
     /// Whether the state lacks what events or a snapshot hold, as the recovery was bounded.
     pub(crate) is_partial: bool,
+    /// None where the retention need know of no snapshot but the one that the state came from.
+    pub(crate) retention: Option<Box<RetentionCycle>>,
 }
 
 /// Ends when an actor that does not get its journal soon has been stopped, and has nothing left to do. Its claim is tried on through an outage,
@@ -302,7 +305,25 @@ pub(crate) async fn recover<B: Behavior>(
     let may_lack_newer =
         recovery.replays() && replay.count_unfiltered.is_some_and(|count| count.load(Ordering::Relaxed) >= recovery.max);
     let is_partial = may_lack_snapshot || may_lack_newer || replay.last < highest && recovery.is_short_of(highest);
-    Ok(Restored { state, claim, highest, replayed: replay.count, is_partial })
+    let retention = find_kept(system.store(), kind, &persistence_id, context.last_snapshot_number).await;
+    Ok(Restored { state, claim, highest, replayed: replay.count, is_partial, retention })
+}
+
+/// The snapshots that earlier incarnations have left, for a retention that counts them: an entity that rests often may never save as many
+/// as it keeps. Where the store does not tell, less is deleted.
+async fn find_kept<B: Behavior>(
+    store: &Arc<dyn Store>,
+    kind: &ActorKind<B>,
+    persistence_id: &PersistenceId,
+    recovered: SequenceNumber,
+) -> Option<Box<RetentionCycle>> {
+    let count = kind.shared().retention.kept_below_recovered().filter(|_| recovered.0 > 0)?;
+    let listing = TimeLimit::of(kind.shared().recovery_idle).keep(store.numbers_below(persistence_id, recovered, count));
+    let listed = listing.await.map_err(RecoveryFailure::TimedOut).and_then(|listed| Ok(listed?));
+    let older = listed
+        .inspect_err(|error| tracing::warn!(?persistence_id, %error, "older snapshots are not known: more are kept"))
+        .ok()?;
+    Some(Box::new(RetentionCycle::after_all(older.into_iter().rev().chain([recovered]))))
 }
 
 /// Claims and reads. A snapshot that the store cannot read fails all of it: then again without one, and with what was wrong with it.

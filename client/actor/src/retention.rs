@@ -7,6 +7,7 @@
 //!   events after the oldest of them, however far apart they are: one atomic write may pass several numbers at which one was due, and leaves
 //!   one.
 //! - One cycle of snapshot and deletions at a time; one that falls into another is left out. Nothing is tried again before the next.
+//! - Where snapshots are [counted](Retention::keeping) none is left out: a cycle is deletions alone, and takes all that has become superfluous.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -22,7 +23,7 @@ pub enum SnapshotDue {
     /// None.
     #[default]
     No,
-    /// One, after which nothing is deleted.
+    /// One that is no part of a cycle: nothing is deleted after it, unless snapshots are [counted](Retention::keeping).
     Alone,
     /// One, after which the retention deletes what it makes superfluous.
     WithRetention,
@@ -42,24 +43,22 @@ pub enum SnapshotDue {
 ///
 /// Akka: `RetentionCriteria`, `SnapshotCountRetentionCriteria`, `EventSourcedBehavior.withRetention`.
 pub struct Retention<S, E> {
-    every: Option<Every>,
+    /// In events.
+    every: Option<u64>,
+    keep: Keep,
+    deletes_events: bool,
     when: Vec<Predicate<S, E>>,
     waits_for_saves: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Every {
-    events: u64,
-    keep: u64,
-    deletes_events: bool,
-}
-
-impl Every {
-    /// The last number that the snapshots which are kept make superfluous; none if there is nothing below them yet.
-    fn superfluous_to(self, saved: SequenceNumber) -> Option<SequenceNumber> {
-        let kept = self.keep.saturating_mul(self.events);
-        saved.0.checked_sub(kept).filter(|to| *to > 0).map(SequenceNumber)
-    }
+/// Which snapshots stay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Keep {
+    All,
+    /// So many of the regular ones, and all between them (contract 3.7).
+    Regular(u64),
+    /// So many, whoever has asked for them.
+    Newest(u64),
 }
 
 impl<S, E> Clone for Retention<S, E> {
@@ -79,6 +78,8 @@ impl<S, E> fmt::Debug for Retention<S, E> {
         formatter
             .debug_struct("Retention")
             .field("every", &self.every)
+            .field("keep", &self.keep)
+            .field("deletes_events", &self.deletes_events)
             .field("when", &self.when.len())
             .field("waits_for_saves", &self.waits_for_saves)
             .finish()
@@ -91,7 +92,7 @@ impl<S, E> Retention<S, E> {
     /// Akka: `RetentionCriteria.disabled`.
     #[must_use]
     pub fn disabled() -> Self {
-        Self { every: None, when: Vec::new(), waits_for_saves: true }
+        Self { every: None, keep: Keep::All, deletes_events: false, when: Vec::new(), waits_for_saves: true }
     }
 
     /// A snapshot at every number that so many divide, of which so many are kept. Cairn takes 10,000 of a journal at most, and the oldest
@@ -105,7 +106,31 @@ impl<S, E> Retention<S, E> {
     pub fn snapshot_every(events: u64, keep: u64) -> Self {
         assert!(events > 0, "a snapshot covers events");
         assert!(keep > 0, "the newest snapshot is kept");
-        Self { every: Some(Every { events, keep, deletes_events: false }), ..Self::disabled() }
+        Self { every: Some(events), keep: Keep::Regular(keep), ..Self::disabled() }
+    }
+
+    /// Behind each save, keeps the newest so many snapshots and deletes the others, whether a [predicate](Self::snapshot_when), a number or
+    /// an [effect](crate::Effect::save_snapshot) has asked for them. It takes the place of what [`snapshot_every`](Self::snapshot_every) was
+    /// told to keep, and has its limit. With more than two, a recovery [asks](crate::store::SnapshotStore::numbers_below) which older ones there are.
+    ///
+    /// With [`deleting_events`](Self::deleting_events) keep two at least: an only snapshot that does not read is the loss of the state.
+    ///
+    /// ```
+    /// # use cairn_actor::retention::Retention;
+    /// let last_three_days = Retention::<u64, &str>::disabled().snapshot_when(|_, event, _| *event == "day closed").keeping(3);
+    /// ```
+    ///
+    /// # Panics
+    /// If they are 0.
+    #[must_use]
+    pub fn keeping(self, snapshots: u64) -> Self {
+        assert!(snapshots > 0, "the newest snapshot is kept");
+        Self { keep: Keep::Newest(snapshots), ..self }
+    }
+
+    /// How many snapshots stay, at the first save of an incarnation, below the one that it came back from, if they must be looked for.
+    pub(crate) fn kept_below_recovered(&self) -> Option<u64> {
+        if let Keep::Newest(snapshots @ 3..) = self.keep { Some(snapshots - 2) } else { None }
     }
 
     /// Deletes the events, too, that the snapshots which are kept make superfluous.
@@ -113,16 +138,15 @@ impl<S, E> Retention<S, E> {
     /// Akka: `SnapshotCountRetentionCriteria.withDeleteEventsOnSnapshot`.
     ///
     /// # Panics
-    /// Without [`snapshot_every`](Self::snapshot_every): there is nothing that events could be deleted behind.
+    /// Without [`snapshot_every`](Self::snapshot_every) or [`keeping`](Self::keeping) before it: there is nothing that events could be deleted behind.
     #[must_use]
-    pub fn deleting_events(mut self) -> Self {
-        let every = self.every.as_mut().expect("events are deleted behind snapshots that are taken regularly");
-        every.deletes_events = true;
-        self
+    pub fn deleting_events(self) -> Self {
+        assert!(self.keep != Keep::All, "events are deleted behind snapshots of which some are kept: say first how many");
+        Self { deletes_events: true, ..self }
     }
 
-    /// A snapshot, too, whenever this holds of the state after an event, the event and its number. Nothing is deleted after one.
-    /// So that they do not pile up, add it to [`snapshot_every`](Self::snapshot_every), whose cycles delete them with their own.
+    /// A snapshot, too, whenever this holds of the state after an event, the event and its number. By itself it deletes nothing.
+    /// So that they do not pile up, say how many to [keep](Self::keeping), or add it to [`snapshot_every`](Self::snapshot_every), whose cycles delete them with their own.
     /// It is not asked of an event that adapters store as none: that has no number.
     ///
     /// Akka: `EventSourcedBehavior.snapshotWhen`, `shouldSnapshot`.
@@ -147,14 +171,14 @@ impl<S, E> Retention<S, E> {
     /// Whether events are ever deleted: together with snapshots that may fail to read, this loses them.
     #[must_use]
     pub fn deletes_events(&self) -> bool {
-        self.every.is_some_and(|every| every.deletes_events)
+        self.deletes_events
     }
 
     /// Whether one event makes a snapshot due. Of those of an atomic write the greatest counts, once, after all of them.
     #[must_use]
     pub fn due(&self, state: &S, event: &E, number: SequenceNumber) -> SnapshotDue {
-        if self.every.is_some_and(|every| number.0.is_multiple_of(every.events)) {
-            return SnapshotDue::WithRetention;
+        if self.every.is_some_and(|every| number.0.is_multiple_of(every)) {
+            return if matches!(self.keep, Keep::Regular(_)) { SnapshotDue::WithRetention } else { SnapshotDue::Alone };
         }
         if self.when.iter().any(|predicate| predicate(state, event, number)) { SnapshotDue::Alone } else { SnapshotDue::No }
     }
@@ -162,7 +186,7 @@ impl<S, E> Retention<S, E> {
     /// Whether a recovery that replayed so many events makes a snapshot due: the next one shall be shorter.
     #[must_use]
     pub fn due_after_recovery(&self, replayed: u64) -> SnapshotDue {
-        if self.every.is_some_and(|every| replayed >= every.events) { SnapshotDue::Alone } else { SnapshotDue::No }
+        if self.every.is_some_and(|every| replayed >= every) { SnapshotDue::Alone } else { SnapshotDue::No }
     }
 }
 
@@ -186,8 +210,14 @@ pub enum RetentionStep {
 #[derive(Clone, Debug)]
 pub struct RetentionCycle {
     is_running: bool,
-    /// The snapshots that are kept, the newest last: the one before the first cycle, and those that cycles have saved.
+    /// The snapshots that are kept, the newest last: those before the first cycle, and those that have been saved since, and count.
     kept: VecDeque<SequenceNumber>,
+    /// Whether one was counted since the last cycle began.
+    is_behind: bool,
+    /// Of the one that was counted last.
+    newest_timestamp: Option<i64>,
+    /// The actor's own deletions of snapshots that have not ended: they may take the one behind which a cycle would delete.
+    discounts_awaited: usize,
     /// Cycles have deleted the snapshots below this. They are not asked for again: a store may go through all that it has deleted there.
     deleted_below: SequenceNumber,
 }
@@ -202,7 +232,20 @@ impl RetentionCycle {
     /// The cycles of an actor whose newest snapshot is at this number; 0 = it has none, and needs all events to come back.
     #[must_use]
     pub fn after(newest: SequenceNumber) -> Self {
-        Self { is_running: false, kept: VecDeque::from([newest]), deleted_below: SequenceNumber(0) }
+        Self::after_all([newest])
+    }
+
+    /// The same where the snapshots before the newest are known too: all of them, ascending.
+    #[must_use]
+    pub fn after_all(snapshots: impl IntoIterator<Item = SequenceNumber>) -> Self {
+        Self {
+            is_running: false,
+            kept: snapshots.into_iter().collect(),
+            is_behind: false,
+            newest_timestamp: None,
+            discounts_awaited: 0,
+            deleted_below: SequenceNumber(0),
+        }
     }
 
     /// Keeps a new snapshot, and no more than so many. Gives the oldest of them.
@@ -225,14 +268,60 @@ impl RetentionCycle {
 
     /// The snapshot of the cycle is saved. Not to be told of snapshots that stand alone.
     pub fn snapshot_saved<S, E>(&mut self, retention: &Retention<S, E>, number: SequenceNumber) -> RetentionStep {
-        let Some(every) = retention.every else { return self.end() };
-        let oldest = self.keep(number, every.keep);
+        let (Some(every), Keep::Regular(keep)) = (retention.every, retention.keep) else { return self.end() };
+        let oldest = self.keep(number, keep);
+        self.delete_before(retention, oldest, SequenceNumber(number.0.saturating_sub(keep.saturating_mul(every))))
+    }
+
+    /// A snapshot is saved that is no part of a cycle.
+    pub fn count<S, E>(&mut self, retention: &Retention<S, E>, number: SequenceNumber, timestamp: i64) {
+        self.newest_timestamp = Some(timestamp);
+        // One at the same number has replaced the last.
+        if let Keep::Newest(keep) = retention.keep
+            && self.kept.back() != Some(&number)
+        {
+            self.keep(number, keep);
+            self.is_behind = true;
+        }
+    }
+
+    /// The actor itself asks for a deletion of snapshots: nothing [catches up](Self::catch_up) until that is [told](Self::discount).
+    pub fn await_discount(&mut self) {
+        self.discounts_awaited += 1;
+    }
+
+    /// The actor itself has deleted snapshots, or may have: they count no more. Bounds in time that spare the newest one, which
+    /// is all that a deletion relies on, are taken to spare all: who deletes by age behind each save would else never have enough of them.
+    pub fn discount<S, E>(&mut self, retention: &Retention<S, E>, criteria: Criteria) {
+        self.discounts_awaited = self.discounts_awaited.saturating_sub(1);
+        if let Keep::Newest(_) = retention.keep {
+            self.kept.retain(|number| !criteria.matches(*number, self.newest_timestamp.unwrap_or(i64::MAX)));
+        }
+    }
+
+    /// Begins a cycle for what [counted](Self::count) snapshots have made superfluous, unless one is running.
+    pub fn catch_up<S, E>(&mut self, retention: &Retention<S, E>) -> RetentionStep {
+        let has_all = retention.keep == Keep::Newest(self.kept.len() as u64);
+        if self.is_running || self.discounts_awaited > 0 || !has_all || !std::mem::take(&mut self.is_behind) {
+            return RetentionStep::Done;
+        }
+        self.is_running = true;
+        self.delete_before(retention, self.kept[0], SequenceNumber::MAX)
+    }
+
+    /// The first deletion of a cycle: of what the oldest snapshot that is kept makes superfluous, up to a number at most.
+    fn delete_before<S, E>(
+        &mut self,
+        retention: &Retention<S, E>,
+        oldest: SequenceNumber,
+        to_max: SequenceNumber,
+    ) -> RetentionStep {
         // The events up to the oldest snapshot that is kept are in it; the snapshot itself is not to be deleted.
-        let spared = if every.deletes_events { oldest } else { SequenceNumber(oldest.0.saturating_sub(1)) };
-        match every.superfluous_to(number).map(|to| to.min(spared)).filter(|to| to.0 > 0) {
-            Some(to) if every.deletes_events => RetentionStep::DeleteEvents { to },
-            Some(to) => self.delete_snapshots_to(to),
-            None => self.end(),
+        let spared = if retention.deletes_events { oldest } else { SequenceNumber(oldest.0.saturating_sub(1)) };
+        match spared.min(to_max) {
+            SequenceNumber(0) => self.end(),
+            to if retention.deletes_events => RetentionStep::DeleteEvents { to },
+            to => self.delete_snapshots_to(to),
         }
     }
 

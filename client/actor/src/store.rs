@@ -197,6 +197,22 @@ pub trait SnapshotStore: Send + Sync + 'static {
     /// `withMinTimestamp`: the fields of a [`Criteria`]
     fn load(&self, persistence_id: &PersistenceId, criteria: Criteria) -> Answer<'_, Option<Snapshot>>;
 
+    /// The numbers of the newest snapshots below a number, descending, at most `max` of them. By default each is loaded for that: a store that
+    /// can list them does so, and a store around another one asks that.
+    fn numbers_below(&self, persistence_id: &PersistenceId, number: SequenceNumber, max: u64) -> Answer<'_, Vec<SequenceNumber>> {
+        let persistence_id = persistence_id.clone();
+        Box::pin(async move {
+            let mut numbers = Vec::new();
+            while (numbers.len() as u64) < max
+                && let Some(criteria) = below(numbers.last().copied().unwrap_or(number))
+                && let Some(snapshot) = self.load(&persistence_id, criteria).await?
+            {
+                numbers.push(snapshot.info.sequence_number);
+            }
+            Ok(numbers)
+        })
+    }
+
     /// Saves one, replacing one at the same number. Gives its timestamp: the caller's, or else the store's.
     ///
     /// Akka: `saveAsync`, `SaveAsync`, `Saved`, `SnapshotMetadata`, `SnapshotMetadata.Timestamp`; `Snapshot.Data` is its payload;
@@ -218,6 +234,11 @@ pub trait SnapshotStore: Send + Sync + 'static {
     ///
     /// Akka: `deleteAsync(persistenceId, criteria)`, `Delete(pid, criteria)`, `DeleteAsync`
     fn delete_matching(&self, persistence_id: &PersistenceId, criteria: Criteria, claim: Option<&Claim>) -> Answer<'_, ()>;
+}
+
+/// The snapshots below a number, if there can be any.
+fn below(number: SequenceNumber) -> Option<Criteria> {
+    Some(Criteria { sequence_number_max: SequenceNumber(number.0.checked_sub(1)?), ..Criteria::LATEST })
 }
 
 /// Journal and snapshots in one.

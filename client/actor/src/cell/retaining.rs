@@ -1,6 +1,6 @@
 //! Snapshots and deletions: those that effects ask for, and those of retention.
 
-use cairn_client::{Deletion, Payload, SequenceNumber};
+use cairn_client::{Criteria, Deletion, Payload, SequenceNumber};
 
 use super::Cell;
 use crate::behavior::Behavior;
@@ -34,18 +34,19 @@ impl<B: Behavior> Cell<B> {
         if will_be_told && self.kind.shared().retention.waits_for_saves() { Save::IsWaitedFor } else { Save::HoldsNothingUp }
     }
 
-    /// Made before the first save of the incarnation, when its newest snapshot is the one that it came back from.
+    /// Made before the first save or deletion of the incarnation, when its newest snapshot is the one that it came back from.
     fn cycle(&mut self) -> &mut RetentionCycle {
         self.retention.get_or_insert_with(|| Box::new(RetentionCycle::after(self.context.last_snapshot_number)))
     }
 
     pub(super) fn maintain(&mut self, maintain: Maintain) {
+        let cycle = self.cycle();
+        if matches!(maintain, Maintain::DeleteSnapshot(_) | Maintain::DeleteSnapshots(_)) {
+            cycle.await_discount();
+        }
         let (origin, stores) = (Origin::Actor, self.stores.clone());
         match maintain {
-            Maintain::SaveSnapshot => {
-                self.cycle();
-                self.save_snapshot(origin);
-            }
+            Maintain::SaveSnapshot => self.save_snapshot(origin),
             Maintain::LoadSnapshot(criteria) => {
                 self.maintenance.load(stores, criteria, self.kind.shared().snapshots.clone());
             }
@@ -101,9 +102,30 @@ impl<B: Behavior> Cell<B> {
             self.context.last_snapshot_number = *number;
         }
         match origin {
-            Origin::Actor | Origin::Alone => {}
+            Origin::Actor | Origin::Alone => self.count_snapshots(signal),
             Origin::Cycle => self.go_on_retaining(signal),
             Origin::History => self.go_on_removing_history(signal),
+        }
+        if let Some(cycle) = &mut self.retention {
+            let step = cycle.catch_up(&self.kind.shared().retention);
+            self.take_step(step);
+        }
+    }
+
+    fn count_snapshots(&mut self, signal: &Signal<B::State>) {
+        let (Some(cycle), retention) = (&mut self.retention, &self.kind.shared().retention) else { return };
+        match *signal {
+            Signal::SnapshotSaved { number, timestamp } => cycle.count(retention, number, timestamp),
+            Signal::SnapshotDeleted { number } | Signal::SnapshotNotDeleted { number, .. } => {
+                cycle.discount(
+                    retention,
+                    Criteria { sequence_number_min: number, sequence_number_max: number, ..Criteria::LATEST },
+                );
+            }
+            Signal::SnapshotsDeleted { criteria } | Signal::SnapshotsNotDeleted { criteria, .. } => {
+                cycle.discount(retention, criteria);
+            }
+            _ => {}
         }
     }
 
@@ -132,6 +154,10 @@ impl<B: Behavior> Cell<B> {
             Signal::SnapshotsDeleted { criteria } => cycle.snapshots_deleted(criteria.sequence_number_max),
             _ => cycle.end(),
         };
+        self.take_step(step);
+    }
+
+    fn take_step(&mut self, step: RetentionStep) {
         match step {
             RetentionStep::DeleteEvents { to } => self.delete_events(Origin::Cycle, to, Deletion::Permanent),
             RetentionStep::DeleteSnapshots(criteria) => {

@@ -162,6 +162,10 @@ impl<S: SnapshotStore> SnapshotStore for GuardedStore<S> {
         Box::pin(self.snapshot(persistence_id).call(Access::Read, self.store.load(persistence_id, criteria)))
     }
 
+    fn numbers_below(&self, persistence_id: &PersistenceId, number: SequenceNumber, max: u64) -> Answer<'_, Vec<SequenceNumber>> {
+        Box::pin(self.snapshot(persistence_id).call(Access::Read, self.store.numbers_below(persistence_id, number, max)))
+    }
+
     fn save(&self, persistence_id: &PersistenceId, snapshot: NewSnapshot, claim: Option<&Claim>) -> Answer<'_, i64> {
         Box::pin(self.snapshot(persistence_id).call(Access::Write, self.store.save(persistence_id, snapshot, claim)))
     }

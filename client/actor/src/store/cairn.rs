@@ -8,7 +8,7 @@ use cairn_client::{
 };
 use futures::StreamExt;
 
-use super::{Answer, Claim, Events, JournalStore, OwnedAnswer, RecoverRequest, Recovered, SnapshotStore};
+use super::{Answer, Claim, Events, JournalStore, OwnedAnswer, RecoverRequest, Recovered, SnapshotStore, below};
 
 /// The journal in the name of a claim, if there is one.
 fn claimed(cairn: &Cairn, persistence_id: &PersistenceId, claim: Option<&Claim>) -> Journal {
@@ -86,6 +86,15 @@ impl SnapshotStore for Cairn {
     fn load(&self, persistence_id: &PersistenceId, criteria: Criteria) -> Answer<'_, Option<Snapshot>> {
         let journal = self.journal_of(persistence_id.clone());
         Box::pin(async move { journal.load_snapshot(criteria).await })
+    }
+
+    fn numbers_below(&self, persistence_id: &PersistenceId, number: SequenceNumber, max: u64) -> Answer<'_, Vec<SequenceNumber>> {
+        let journal = self.journal_of(persistence_id.clone());
+        Box::pin(async move {
+            let Some(criteria) = below(number) else { return Ok(Vec::new()) };
+            let newest_first = journal.snapshots(criteria).await?.into_iter().rev();
+            Ok(newest_first.take(usize::try_from(max).unwrap_or(usize::MAX)).map(|snapshot| snapshot.sequence_number).collect())
+        })
     }
 
     fn save(&self, persistence_id: &PersistenceId, snapshot: NewSnapshot, claim: Option<&Claim>) -> Answer<'_, i64> {

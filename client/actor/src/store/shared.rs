@@ -52,6 +52,10 @@ impl<S: SnapshotStore + ?Sized> SnapshotStore for Arc<S> {
         (**self).load(persistence_id, criteria)
     }
 
+    fn numbers_below(&self, persistence_id: &PersistenceId, number: SequenceNumber, max: u64) -> Answer<'_, Vec<SequenceNumber>> {
+        (**self).numbers_below(persistence_id, number, max)
+    }
+
     fn save(&self, persistence_id: &PersistenceId, snapshot: NewSnapshot, claim: Option<&Claim>) -> Answer<'_, i64> {
         (**self).save(persistence_id, snapshot, claim)
     }

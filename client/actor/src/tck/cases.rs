@@ -217,6 +217,7 @@ macro_rules! store_tests {
             snapshots the_newest_snapshot_is_given [];
             snapshots the_newest_snapshot_up_to_a_number_is_given [ManySnapshots];
             snapshots the_newest_snapshot_up_to_a_number_and_a_time_is_given [ManySnapshots];
+            snapshots the_numbers_of_the_snapshots_below_one_are_told_from_the_newest_on [ManySnapshots];
             snapshots no_snapshot_is_given_below_a_lower_bound [];
             snapshots one_snapshot_is_deleted_by_its_number_whatever_its_time_is [ManySnapshots];
             snapshots one_snapshot_is_deleted_by_its_number_and_its_exact_time [ManySnapshots];

@@ -105,6 +105,17 @@ pub(super) async fn the_newest_snapshot_up_to_a_number_and_a_time_is_given(exami
     loads(&sample, up_to_time(13, saved[2].timestamp), Some(&saved[2])).await
 }
 
+pub(super) async fn the_numbers_of_the_snapshots_below_one_are_told_from_the_newest_on(examined: &Examined<'_>) -> Verdict {
+    let (sample, _) = five_snapshots(examined).await?;
+    for (number, max, expected) in
+        [(15, 2, &[14, 13][..]), (13, 9, &[12, 11]), (99, 1, &[15]), (11, 9, &[]), (0, 9, &[]), (15, 0, &[])]
+    {
+        let told = settled(|| sample.store.numbers_below(&sample.persistence_id, SequenceNumber(number), max)).await?;
+        same(&format!("at most {max} below {number}"), &told, &expected.iter().copied().map(SequenceNumber).collect())?;
+    }
+    Ok(())
+}
+
 pub(super) async fn no_snapshot_is_given_below_a_lower_bound(examined: &Examined<'_>) -> Verdict {
     let (sample, saved) = five_snapshots(examined).await?;
     let from = |number| Criteria { sequence_number_min: SequenceNumber(number), ..Criteria::LATEST };

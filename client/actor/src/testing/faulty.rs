@@ -50,7 +50,7 @@ pub enum Call {
     Highest,
     /// [`JournalStore::delete_to`].
     DeleteTo,
-    /// [`SnapshotStore::load`].
+    /// [`SnapshotStore::load`] and [`SnapshotStore::numbers_below`].
     Load,
     /// [`SnapshotStore::save`].
     Save,
@@ -312,6 +312,10 @@ impl<S: JournalStore> JournalStore for FaultyStore<S> {
 impl<S: SnapshotStore> SnapshotStore for FaultyStore<S> {
     fn load(&self, persistence_id: &PersistenceId, criteria: Criteria) -> Answer<'_, Option<Snapshot>> {
         self.call(Call::Load, persistence_id, move |name| self.inner.load(name, criteria))
+    }
+
+    fn numbers_below(&self, persistence_id: &PersistenceId, number: SequenceNumber, max: u64) -> Answer<'_, Vec<SequenceNumber>> {
+        self.call(Call::Load, persistence_id, move |name| self.inner.numbers_below(name, number, max))
     }
 
     fn save(&self, persistence_id: &PersistenceId, snapshot: NewSnapshot, claim: Option<&Claim>) -> Answer<'_, i64> {

@@ -234,3 +234,106 @@ async fn a_save_by_hand_does_not_make_retention_forget_the_snapshot_that_the_act
     }
     assert_eq!(world.snapshots().await, [2, 3, 20]);
 }
+
+fn after_each_closing(keep: u64) -> Retention<Vec<String>, String> {
+    Retention::disabled().snapshot_when(|_, event, _| event == "closed").keeping(keep)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_newest_snapshots_of_a_predicate_are_kept_however_short_the_incarnations_are() {
+    for (keep, deletes_events) in [1, 2, 3, 5].into_iter().flat_map(|keep| [(keep, false), (keep, true)]) {
+        let (world, retention) = (World::new(), after_each_closing(keep as u64));
+        let retention = if deletes_events { retention.deleting_events() } else { retention };
+        let (mut saved, mut highest) = (Vec::new(), 0);
+        for closings in [1, 1, 1, 1, 1, 1, 7, 1, 2] {
+            let actor = world.spawn(retention.clone());
+            assert_eq!(state(&actor).await.unwrap().len() as u64, highest);
+            for event in (0..closings).flat_map(|day| std::iter::repeat_n("paid", day).chain(["closed"])) {
+                persist(&actor, event).await.unwrap();
+                highest += 1;
+                saved.extend((event == "closed").then_some(highest));
+            }
+            actor.stop();
+            actor.stopped().await;
+            let kept = &saved[saved.len().saturating_sub(keep)..];
+            assert_eq!(world.snapshots().await, kept, "{retention:?}");
+            let deleted = if deletes_events && kept.len() == keep { kept[0] } else { 0 };
+            let events = world.cairn.journal("actor").unwrap().replay(..).start().collect_all().await.unwrap();
+            assert_eq!(events.len() as u64, highest - deleted, "{retention:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_counted_snapshot_is_left_out_and_one_deletion_takes_what_became_superfluous_during_the_last() {
+    let world = World::new();
+    let actor = world.spawn(Retention::snapshot_every(1, 9).keeping(2).saving_in_background());
+    world.persist_in_one_write(&actor, &["a"; 8]).await;
+    sleep(9 * SAVE_TIME).await;
+    assert_eq!(world.snapshots().await, [7, 8]);
+    assert_eq!([Call::Save, Call::DeleteMatching].map(|call| world.store.calls(call)), [8, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_fails_of_a_retention_that_counts_leaves_more_until_the_next_save() {
+    for (call, left) in [(Call::Load, vec![2, 3, 4, 5]), (Call::Save, vec![2, 3, 4]), (Call::DeleteMatching, vec![2, 3, 4, 5])] {
+        let world = World::new();
+        for number in 1..=6 {
+            if number == 5 {
+                world.store.next(call, Fault::Fail(Error::Unavailable { message: "away".to_owned() }));
+            }
+            let actor = world.spawn(after_each_closing(3));
+            persist(&actor, "closed").await.unwrap();
+            actor.stop();
+            actor.stopped().await;
+            assert!(number != 5 || world.snapshots().await == left, "{call:?}: {:?}", world.notes.all());
+        }
+        assert_eq!(world.snapshots().await.len(), 3, "{call:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshots_by_hand_count_once_a_number_and_no_more_when_they_are_deleted() {
+    let world = World::new();
+    let actor = world.spawn(Retention::disabled().keeping(2));
+    let save = || Effect::persist("a".to_owned()).then(|_, _| Effect::save_snapshot());
+    for (effect, left) in [
+        (save(), &[1][..]),
+        (save(), &[1, 2]),
+        (Effect::save_snapshot(), &[1, 2]),
+        (Effect::delete_snapshot(SequenceNumber(2)), &[1]),
+        (save(), &[1, 3]),
+        (save(), &[3, 4]),
+    ] {
+        make(&actor, |_, _| effect).await;
+        sleep(2 * SAVE_TIME).await;
+        assert_eq!(world.snapshots().await, left);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_deleted_behind_a_counted_snapshot_that_the_actor_is_about_to_delete() {
+    let world = World::new();
+    let actor = world.spawn(after_each_closing(1).deleting_events().saving_in_background());
+    for _ in 0..2 {
+        sleep(2 * SAVE_TIME).await;
+        persist(&actor, "closed").await.unwrap();
+    }
+    make(&actor, |_, _| Effect::delete_snapshot(SequenceNumber(2))).await;
+    sleep(2 * SAVE_TIME).await;
+    actor.stop();
+    let again = system(world.cairn.clone(), 2).spawn(&scripted(&world.notes), "actor").unwrap();
+    assert_eq!(state(&again).await.unwrap(), ["closed"; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletions_by_age_do_not_keep_a_retention_from_counting() {
+    let world = World::new();
+    let actor = world.spawn(after_each_closing(2));
+    for _ in 0..5 {
+        persist(&actor, "closed").await.unwrap();
+        make(&actor, |_, _| Effect::delete_snapshots(Criteria { timestamp_max: 1, ..Criteria::LATEST })).await;
+        sleep(SAVE_TIME).await;
+    }
+    assert_eq!(world.snapshots().await, [4, 5]);
+}
