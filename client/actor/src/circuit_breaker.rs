@@ -16,7 +16,10 @@ mod store;
 
 use std::time::Duration;
 
+use cairn_client::Error;
 use tokio::time::Instant;
+
+use crate::store::is_outage;
 
 pub use guard::Guard;
 pub use store::GuardedStore;
@@ -114,6 +117,13 @@ pub enum CallOutcome {
     NotReached,
     /// Nobody waited for the end, or that says nothing of the store.
     Abandoned,
+}
+
+impl CallOutcome {
+    /// What the end of a call says by itself.
+    pub(crate) fn of<T>(result: &Result<T, Error>) -> Self {
+        if result.as_ref().is_err_and(is_outage) { Self::NotReached } else { Self::Reached }
+    }
 }
 
 /// A call that may be begun; to be settled once it has ended.

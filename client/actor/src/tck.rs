@@ -2,7 +2,7 @@
 //!
 //! A [`Subject`] is a store with what it can do and hooks around each case; [`examine`] runs one [`Case`], [`run`] many, and
 //! [`store_tests!`](crate::store_tests) makes a test of each. A case is a claim: its name says what holds of a store that passes.
-//! Queries, slices, the replay filter and the circuit breaker are no store's work: this crate's own tests hold them (contract 7.17 to 7.20).
+//! A store that has queries hands in its [`ReadSide`], too.
 //!
 //! ```
 //! use cairn_actor::store::Store;
@@ -33,7 +33,10 @@ mod cases;
 mod dropping;
 mod durable_state;
 mod journal;
+mod layers;
 mod performance;
+mod queries;
+mod read_side;
 mod report;
 mod sample;
 mod saver;
@@ -42,7 +45,8 @@ mod steps;
 mod subject;
 mod violation;
 
-pub use cases::{Case, case_named, cases, durable_state_cases, journal_cases, performance_cases, snapshot_cases};
+pub use cases::{Case, case_named, cases, durable_state_cases, journal_cases, performance_cases, query_cases, snapshot_cases};
+pub use read_side::ReadSide;
 pub use report::{CaseReport, Measured, Outcome, Report};
 pub use subject::{Capability, Effort, Hook, Subject};
 pub use violation::{Verdict, Violation};
@@ -81,6 +85,7 @@ fn lacks_hook(subject: &dyn Subject, needed: Capability) -> bool {
         Capability::Steps => subject.steps().is_empty(),
         Capability::Metered => subject.sent_bytes().is_none(),
         Capability::Actors => subject.actors().is_none(),
+        Capability::Queries => subject.read_side().is_none(),
         _ => false,
     }
 }

@@ -13,8 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_actor::ActorSystem;
+use cairn_actor::query::ReadJournal;
 use cairn_actor::store::Store;
-use cairn_actor::tck::{self, Capability, Effort, Hook, Subject};
+use cairn_actor::tck::{self, Capability, Effort, Hook, ReadSide, Subject};
 use cairn_client::{Cairn, Payload};
 use cairn_node::Node;
 use metered::Metered;
@@ -78,6 +79,10 @@ impl Subject for Embedded {
 
     fn actors(&self) -> Option<ActorSystem> {
         Some(ActorSystem::new(self.first.clone()))
+    }
+
+    fn read_side(&self) -> Option<Box<dyn ReadSide + '_>> {
+        Some(Box::new(ReadJournal::new(self.second.clone())))
     }
 
     fn can(&self, _: Capability) -> bool {

@@ -8,8 +8,9 @@ mod told;
 use std::cell::Cell;
 
 use cairn_actor::ActorSystem;
+use cairn_actor::query::ReadJournal;
 use cairn_actor::store::Store;
-use cairn_actor::tck::{self, Capability, Case, Effort, Hook, Subject};
+use cairn_actor::tck::{self, Capability, Case, Effort, Hook, ReadSide, Subject};
 use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::{Cairn, Payload};
 use metered::Metered;
@@ -68,6 +69,10 @@ impl Subject for InMemory {
 
     fn actors(&self) -> Option<ActorSystem> {
         Some(ActorSystem::new(self.first.clone()))
+    }
+
+    fn read_side(&self) -> Option<Box<dyn ReadSide + '_>> {
+        Some(Box::new(ReadJournal::new(self.second.clone())))
     }
 
     fn can(&self, _: Capability) -> bool {

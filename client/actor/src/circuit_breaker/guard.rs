@@ -12,7 +12,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::{CallOutcome, CircuitBreaker, CircuitBreakerSettings, CircuitState, Permit};
-use crate::store::is_outage;
 
 /// What a call does in the store: whether one that took too long may have changed something there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,10 +118,7 @@ impl Guard {
                 })
             })
         };
-        match &result {
-            Err(error) if is_outage(error) => begun.end(CallOutcome::NotReached, Some(error)),
-            _ => begun.end(CallOutcome::Reached, None),
-        }
+        begun.end(CallOutcome::of(&result), result.as_ref().err().map(|error| error as &dyn Display));
         result
     }
 

@@ -5,7 +5,7 @@ use futures::future::LocalBoxFuture;
 use super::sample::Examined;
 use super::subject::Capability;
 use super::violation::Verdict;
-use super::{beyond, dropping, durable_state, journal, performance, saver, snapshots, steps};
+use super::{beyond, dropping, durable_state, journal, layers, performance, queries, saver, snapshots, steps};
 
 /// One claim about a store.
 #[derive(Clone, Copy)]
@@ -27,6 +27,8 @@ enum Group {
     beyond,
     dropping,
     steps,
+    layers,
+    queries,
     snapshots,
     saver,
     durable_state,
@@ -45,7 +47,8 @@ impl Case {
         let of_kind: &[Capability] = match self.group {
             Group::snapshots | Group::saver => &[Capability::Snapshots],
             Group::durable_state => &[Capability::Actors, Capability::Duplicates, Capability::Serialization],
-            Group::journal | Group::beyond | Group::dropping | Group::steps | Group::performance => &[],
+            Group::queries => &[Capability::Queries],
+            Group::journal | Group::beyond | Group::dropping | Group::steps | Group::layers | Group::performance => &[],
         };
         of_kind.iter().chain(self.needs).copied()
     }
@@ -66,7 +69,13 @@ pub fn cases() -> Vec<Case> {
 /// Akka: `JournalSpec`, `JournalSerializationSpec`.
 #[must_use]
 pub fn journal_cases() -> Vec<Case> {
-    of(|group| matches!(group, Group::journal | Group::beyond | Group::dropping | Group::steps))
+    of(|group| matches!(group, Group::journal | Group::beyond | Group::dropping | Group::steps | Group::layers))
+}
+
+/// The cases of a [read side](super::ReadSide).
+#[must_use]
+pub fn query_cases() -> Vec<Case> {
+    of(|group| group == Group::queries)
 }
 
 /// The cases of snapshot stores.
@@ -210,6 +219,13 @@ macro_rules! store_tests {
             dropping the_count_of_a_recovery_counts_stored_events_whatever_becomes_of_them [Actors];
             steps an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed [AtomicWrites, Duplicates, Steps];
             steps an_atomic_write_that_is_given_up_at_any_step_is_in_the_next_highest_number_or_never_there [AtomicWrites, Duplicates, Steps];
+            layers the_replay_filter_tells_writers_apart_by_what_is_replayed [];
+            layers a_breaker_opens_for_an_outage_alone_and_each_time_for_longer_below_its_maximum [Outage];
+            layers deliveries_that_are_replayed_go_out_at_once_and_all_again_within_one_and_a_half_intervals [];
+            queries a_journal_lies_in_the_slice_that_it_has_on_the_jvm [];
+            queries the_events_of_a_tag_come_once_and_in_order_and_each_offset_gives_the_rest [];
+            queries the_events_of_a_tag_and_their_offsets_are_the_same_whatever_is_broken_meanwhile [Disturbance];
+            queries current_queries_end_at_the_state_of_their_start [];
             snapshots a_name_without_snapshots_gives_none [];
             snapshots a_load_that_fails_is_an_error_and_not_no_snapshot [Outage];
             snapshots no_snapshot_is_given_when_all_are_newer_than_the_bound_in_time [];

@@ -10,6 +10,7 @@ use cairn_client::{
 };
 use futures::StreamExt;
 
+use super::read_side::ReadSide;
 use super::report::Measured;
 use super::subject::{Capability, Effort, Subject};
 use super::violation::{Verdict, Violation, holds, same};
@@ -62,6 +63,11 @@ impl<'a> Examined<'a> {
     /// Persistent actors on the store, for cases that need [`Capability::Actors`].
     pub(super) fn actors(&self) -> Result<ActorSystem, Violation> {
         self.subject.actors().ok_or_else(|| Violation::new("the subject gives no actors"))
+    }
+
+    /// The store's queries, for cases that need [`Capability::Queries`].
+    pub(super) fn read_side(&self) -> Result<Box<dyn ReadSide + 'a>, Violation> {
+        self.subject.read_side().ok_or_else(|| Violation::new("the subject has no read side"))
     }
 
     /// A journal of the case's own, not written yet.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_client::{Payload, PersistenceId, SequenceNumber};
 use futures::future::LocalBoxFuture;
 
+use super::read_side::ReadSide;
 use crate::ActorSystem;
 use crate::store::{Answer, Store};
 
@@ -66,6 +67,8 @@ pub enum Capability {
     Performance,
     /// Persistent actors and durable states are tried on it ([`Subject::actors`]).
     Actors,
+    /// Finds events by tag and by slice, and names its journals ([`Subject::read_side`]).
+    Queries,
 }
 
 /// How much is asked of the store.
@@ -134,7 +137,7 @@ pub trait Subject {
     }
 
     /// Whether it can do something; by default all but what hooks do to it. What a hook says nothing of is left out in any case:
-    /// [`Subject::unstorable`], [`Subject::sent_bytes`], [`Subject::actors`], [`Subject::steps`].
+    /// [`Subject::unstorable`], [`Subject::sent_bytes`], [`Subject::actors`], [`Subject::read_side`], [`Subject::steps`].
     ///
     /// Akka: `supportsSerialization` and the other questions; `CapabilityFlag.on`, `CapabilityFlag.off`
     fn can(&self, capability: Capability) -> bool {
@@ -143,6 +146,11 @@ pub trait Subject {
 
     /// Persistent actors on it, such as `Some(ActorSystem::new(store.clone()))`; none leaves out the cases that need them.
     fn actors(&self) -> Option<ActorSystem> {
+        None
+    }
+
+    /// Its queries, such as `Some(Box::new(ReadJournal::new(cairn.clone())))`; none leaves out their cases.
+    fn read_side(&self) -> Option<Box<dyn ReadSide + '_>> {
         None
     }
 

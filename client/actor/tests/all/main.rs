@@ -34,5 +34,6 @@ mod saving;
 mod signals;
 mod stopping;
 mod tck_catches;
+mod tck_catches_queries;
 mod tck_cluster;
 mod timers;

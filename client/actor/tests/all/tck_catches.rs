@@ -12,7 +12,7 @@ use cairn_actor::tck::{self, Capability, Effort, Hook, Outcome, Subject};
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{
     Cairn, Criteria, Deletion, Error, NewSnapshot, Payload, PersistenceId, Position, Refusal, SequenceNumber, Snapshot,
-    Timestamp, Write, WriteOutcome, WriteReply, WriterEpoch,
+    StoredEvent, Timestamp, Write, WriteOutcome, WriteReply, WriterEpoch, WriterId,
 };
 use futures::{FutureExt, StreamExt, TryStreamExt};
 
@@ -52,6 +52,10 @@ enum Bug {
     LosesMetadata,
     /// Tags are lost.
     LosesTags,
+    /// All events are of one writer.
+    LosesWriters,
+    /// A write that does not reach the store is called invalid.
+    RejectsInAnOutage,
     /// The first event that is followed is missing.
     FollowsLate,
     /// Who follows a journal goes on one event too far behind a break.
@@ -231,6 +235,12 @@ impl JournalStore for Buggy {
         if self.bug == Bug::TakesOneEventAtATime && write.atomic_writes.iter().any(|events| events.len() > 1) {
             return Box::pin(async { Err(Error::Invalid { message: "an atomic write has several events".to_owned() }) });
         }
+        if self.is_cut_off.load(Ordering::Relaxed) {
+            let message = "out of reach".to_owned();
+            let error =
+                if self.bug == Bug::RejectsInAnOutage { Error::Invalid { message } } else { Error::Unavailable { message } };
+            return Box::pin(async { Err(error) });
+        }
         if self.bug == Bug::WritesSlowly {
             return tokio::time::sleep(Duration::from_millis(200)).then(|()| JournalStore::write(&self.inner, write)).boxed();
         }
@@ -305,6 +315,7 @@ impl JournalStore for Buggy {
         }
         let events = self.inner.replay(&self.name(persistence_id), from..=to, max);
         match self.bug {
+            Bug::LosesWriters => events.map_ok(|stored| StoredEvent { writer: WriterId::default(), ..stored }).boxed(),
             Bug::EndsEarly => read_whole(events, 1),
             Bug::ReadsAhead => read_whole(events, 0),
             _ => events,
@@ -445,6 +456,9 @@ async fn each_bug_breaks_the_claim_that_it_must() {
         (Bug::LosesAdapterManifests, "a_state_comes_back_with_its_revision"),
         (Bug::LosesMetadata, "metadata_of_an_event_comes_back_as_it_was_written"),
         (Bug::LosesTags, "tags_are_kept_apart_from_the_payload"),
+        (Bug::LosesWriters, "the_replay_filter_tells_writers_apart_by_what_is_replayed"),
+        (Bug::RejectsInAnOutage, "a_breaker_opens_for_an_outage_alone_and_each_time_for_longer_below_its_maximum"),
+        (Bug::RecoversLess, "deliveries_that_are_replayed_go_out_at_once_and_all_again_within_one_and_a_half_intervals"),
         (Bug::FollowsLate, "a_replay_that_is_followed_shows_what_is_there_and_then_what_comes"),
         (Bug::SkipsWhenDisturbed, "events_that_come_are_shown_once_and_in_order_whatever_is_broken_meanwhile"),
         (Bug::DeletesLess, "a_deletion_takes_the_events_up_to_its_number_and_can_be_repeated"),

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_actor::ActorSystem;
+use cairn_actor::query::ReadJournal;
 use cairn_actor::store::{Answer, Store};
-use cairn_actor::tck::{self, Capability, Case, Effort, Hook, Outcome, Report, Subject};
+use cairn_actor::tck::{self, Capability, Case, Effort, Hook, Outcome, ReadSide, Report, Subject};
 use cairn_client::{Cairn, Payload, PersistenceId, SequenceNumber};
 use cairn_machine::NodeId;
 use cairn_node::{DuplexNetwork, Io, Listener, Network, Settings};
@@ -160,6 +161,10 @@ impl Subject for ThreeNodes {
 
     fn actors(&self) -> Option<ActorSystem> {
         Some(ActorSystem::new(self.first.clone()))
+    }
+
+    fn read_side(&self) -> Option<Box<dyn ReadSide + '_>> {
+        Some(Box::new(ReadJournal::new(self.second.clone())))
     }
 
     fn can(&self, _: Capability) -> bool {

@@ -1,0 +1,140 @@
+//! The test kit finds what is wrong with a read side: some with one bug each, and the claim that each of them breaks.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use cairn_actor::query::{Envelope, Envelopes, Names, Offset, ReadJournal};
+use cairn_actor::store::{Answer, Store};
+use cairn_actor::tck::{self, Capability, Hook, Outcome, ReadSide, Subject};
+use cairn_client::memory::MemoryCairn;
+use cairn_client::{Cairn, Error, PersistenceId, SequenceNumber};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Bug {
+    None,
+    /// A slice is that of a name's bytes in UTF-8.
+    HashesBytes,
+    /// An event has the offset of the one before it.
+    InclusiveOffsets,
+    /// A live query begins at the start, whatever its offset.
+    LiveIgnoresOffsets,
+    /// A live query from an offset ends when it has caught up.
+    ResumedEnds,
+    /// The first event behind a break comes so many times.
+    BehindABreak(usize),
+    /// This current query begins when it is first read.
+    BeginsLate(&'static str),
+}
+
+#[derive(Clone)]
+struct Buggy {
+    cairn: Cairn,
+    bug: Bug,
+    is_disturbed: Arc<AtomicBool>,
+}
+
+type Items<T> = BoxStream<'static, Result<T, Error>>;
+
+impl Buggy {
+    fn read(&self) -> ReadJournal {
+        ReadJournal::new(self.cairn.clone())
+    }
+
+    fn current<T: 'static>(
+        &self,
+        query: &'static str,
+        begin: impl Future<Output = Result<Items<T>, Error>> + Send + 'static,
+    ) -> Answer<'_, Items<T>> {
+        if self.bug == Bug::BeginsLate(query) { async { Ok(begin.try_flatten_stream().boxed()) }.boxed() } else { begin.boxed() }
+    }
+}
+
+impl Subject for Buggy {
+    fn store(&self) -> &dyn Store {
+        &self.cairn
+    }
+
+    fn read_side(&self) -> Option<Box<dyn ReadSide + '_>> {
+        Some(Box::new(self.clone()))
+    }
+
+    fn can(&self, _: Capability) -> bool {
+        true
+    }
+
+    fn disturb(&self) -> Hook<'_> {
+        Box::pin(async { self.is_disturbed.store(true, Ordering::Relaxed) })
+    }
+}
+
+impl ReadSide for Buggy {
+    fn events_by_tag<'a>(&'a self, tag: &'a str, offset: &'a Offset) -> Answer<'a, Envelopes> {
+        if self.bug == Bug::ResumedEnds && *offset != Offset::Start {
+            return self.current_events_by_tag(tag, offset);
+        }
+        let (this, mut before) = (self.clone(), offset.clone());
+        let shown = move |mut envelope: Envelope<_>| {
+            if this.bug == Bug::InclusiveOffsets {
+                std::mem::swap(&mut envelope.offset, &mut before);
+            }
+            let times = match this.bug {
+                Bug::BehindABreak(times) if this.is_disturbed.swap(false, Ordering::Relaxed) => times,
+                _ => 1,
+            };
+            stream::repeat(Ok(envelope)).take(times)
+        };
+        let offset = if self.bug == Bug::LiveIgnoresOffsets { &Offset::Start } else { offset };
+        Box::pin(async move { Ok(self.read().events_by_tag(tag, offset).await?.map_ok(shown).try_flatten().boxed()) })
+    }
+
+    fn current_events_by_tag<'a>(&'a self, tag: &'a str, offset: &'a Offset) -> Answer<'a, Envelopes> {
+        let (read, tag, offset) = (self.read(), tag.to_owned(), offset.clone());
+        self.current("tag", async move { read.current_events_by_tag(tag, &offset).await })
+    }
+
+    fn current_events_by_slices(&self, slices: RangeInclusive<u16>) -> Answer<'_, Envelopes> {
+        let (read, slice_of) = (self.read(), if self.bug == Bug::HashesBytes { slice_of_bytes } else { ReadJournal::slice_of });
+        let is_meant = move |envelope: &Envelope<_>| std::future::ready(slices.contains(&slice_of(&envelope.persistence_id)));
+        self.current("slices", async move { Ok(read.current_all_events(&Offset::Start).await?.try_filter(is_meant).boxed()) })
+    }
+
+    fn current_events_by_persistence_id<'a>(&'a self, name: &'a PersistenceId) -> Answer<'a, Envelopes> {
+        let (read, name) = (self.read(), name.clone());
+        self.current("journal", async move { read.current_events_by_persistence_id(&name, 1..=SequenceNumber::MAX.0).await })
+    }
+
+    fn current_persistence_ids(&self) -> Answer<'_, Names> {
+        let read = self.read();
+        self.current("names", async move { read.current_persistence_ids().await })
+    }
+}
+
+fn slice_of_bytes(name: &PersistenceId) -> u16 {
+    ReadJournal::slice_of(&PersistenceId::new(name.as_str().bytes().map(char::from).collect::<String>()).expect("a name"))
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_bug_of_a_read_side_breaks_the_claims_that_it_must_and_no_other() {
+    let calm = "the_events_of_a_tag_come_once_and_in_order_and_each_offset_gives_the_rest";
+    let disturbed = "the_events_of_a_tag_and_their_offsets_are_the_same_whatever_is_broken_meanwhile";
+    let late = ["tag", "slices", "journal", "names"]
+        .map(|query| (Bug::BeginsLate(query), vec!["current_queries_end_at_the_state_of_their_start"]));
+    let others = [
+        (Bug::None, vec![]),
+        (Bug::HashesBytes, vec!["a_journal_lies_in_the_slice_that_it_has_on_the_jvm"]),
+        (Bug::InclusiveOffsets, vec![calm, disturbed]),
+        (Bug::LiveIgnoresOffsets, vec![calm, disturbed]),
+        (Bug::ResumedEnds, vec![calm, disturbed]),
+        (Bug::BehindABreak(0), vec![disturbed]),
+        (Bug::BehindABreak(2), vec![disturbed]),
+    ];
+    for (bug, claims) in others.into_iter().chain(late) {
+        let subject = Buggy { cairn: MemoryCairn::new().client(), bug, is_disturbed: Arc::default() };
+        let report = tck::run(&subject, &tck::query_cases()).await;
+        let broken: Vec<_> = report.cases.iter().filter(|case| case.outcome != Outcome::Passed).map(|case| case.name).collect();
+        assert_eq!(broken, claims, "{bug:?}: {report}");
+    }
+}
