@@ -10,14 +10,15 @@ pub fn too_large() -> Payload {
     Payload { bytes: vec![0; 5 * 1024 * 1024].into(), ..Payload::default() }
 }
 
-/// What is asked of real nodes in a case: with `--release` all that the contract asks for, else a fifth of the events in the time that is meant
-/// for all. How long thousands of syncs in a row take is up to the machine: their mean stands in the report beside the bar. The contract lets one
+/// What is asked of real nodes in a case: with `--release` all that the contract asks for, else all its events, in two rounds that may take three
+/// times as long. How long thousands of syncs in a row take is up to the machine: their mean stands in the report beside the bar. The contract lets one
 /// actor's persists, one after the other, have more time where a cluster needs it (2.2, JP2). Without optimisation and beside other tests, three
-/// nodes were seen to need 19 s for those, and 2 s for the slowest of the other cases.
+/// nodes were seen to need 10 ms an event for those, and 1 ms in the slowest of the other cases.
 #[allow(dead_code, reason = "not every program has real nodes")]
 pub fn effort_of_nodes(case: &str, keep_files: bool) -> Effort {
     let whole = Effort::default();
-    let effort = if cfg!(debug_assertions) { Effort { events: 2_000, rounds: 2, ..whole } } else { whole };
+    let effort =
+        if cfg!(debug_assertions) { Effort { rounds: 2, round_time_max: 3 * whole.round_time_max, ..whole } } else { whole };
     let (in_a_row, others) = if cfg!(debug_assertions) { (12, 2) } else { (2, 1) };
     let times_as_long = match case {
         _ if !keep_files => 1,
@@ -25,7 +26,7 @@ pub fn effort_of_nodes(case: &str, keep_files: bool) -> Effort {
         _ if case.starts_with("events_persisted") && !case.contains("without_waiting") => others,
         _ => 1,
     };
-    Effort { round_time_max: whole.round_time_max * times_as_long, ..effort }
+    Effort { round_time_max: effort.round_time_max * times_as_long, ..effort }
 }
 
 /// Fails unless every case was run, and holds.
