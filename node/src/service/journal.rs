@@ -127,7 +127,7 @@ async fn list(core: &Core, list: List, deadline: tokio::time::Instant) -> Result
         try_join_all(core.shards.iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
     }
     let after = (!list.after.is_empty()).then(|| PersistenceId::new(list.after)).transpose()?;
-    let _turn = core.turns.of_listing().await;
+    let _turn = core.turns.of_listing(deadline).await?;
     let limit = list.limit as usize;
     let shard_limit = limit.min(2 * limit / core.shards.len() + SHARD_JOURNALS_SPARE);
     let mut journals = Vec::new();

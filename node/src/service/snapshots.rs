@@ -119,7 +119,7 @@ pub(super) async fn send_bytes<T>(
 async fn list(core: &Core, list: ListSnapshots, deadline: Instant) -> Result<v1::ListSnapshotsResponse, Failure> {
     let shard = core.shard_of(&list.persistence_id);
     let _place = core.fresh_replay_place(&list.persistence_id, list.freshness, deadline).await?;
-    let _turn = core.turns.of_listing().await;
+    let _turn = core.turns.of_listing(deadline).await?;
     let mut listed = SnapshotList::default();
     let mut from = Some(list.criteria.sequence_number_min);
     while let Some(start) = from {

@@ -10,7 +10,11 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use cairn_api::v1::Failure;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout_at};
+
+use crate::failure::RETRY_LATER;
 
 /// What the pages of one round count for: a millisecond or two.
 const ROUND_BYTES: usize = 1024 * 1024;
@@ -37,8 +41,10 @@ impl Turns {
     }
 
     /// Waits until a listing may be made, for as long as this is held.
-    pub(super) async fn of_listing(&self) -> SemaphorePermit<'_> {
-        self.listings.acquire().await.expect("it is never closed")
+    pub(super) async fn of_listing(&self, deadline: Instant) -> Result<SemaphorePermit<'_>, Failure> {
+        let turn =
+            timeout_at(deadline, self.listings.acquire()).await.map_err(|_| Failure::overloaded("listings", RETRY_LATER))?;
+        Ok(turn.expect("it is never closed"))
     }
 }
 

@@ -83,7 +83,8 @@ async fn others_have_their_turn_between_the_pages_of_the_many_who_replay_at_once
 #[tokio::test]
 async fn listings_of_journals_and_of_snapshots_wait_while_as_many_are_made_as_may_be() {
     let (node, writer) = node_with_writer().await;
-    let others = futures::future::join_all((0..LISTINGS_MAX).map(|_| node.core().turns.of_listing())).await;
+    let others =
+        futures::future::join_all((0..LISTINGS_MAX).map(|_| node.core().turns.of_listing(Instant::now() + PATIENCE))).await;
     let journals = tokio::spawn(client_of(&node).await.journals("").into_stream().count());
     let journal = writer.journal().clone();
     let snapshots = tokio::spawn(async move { journal.snapshots(Criteria::LATEST).await });
@@ -95,6 +96,14 @@ async fn listings_of_journals_and_of_snapshots_wait_while_as_many_are_made_as_ma
     assert_eq!(journals.await.expect("no panic"), 1);
     assert_eq!(snapshots.await.expect("no panic"), Ok(Vec::new()));
     node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_whose_turn_has_not_come_by_its_deadline_is_told_to_come_again() {
+    let (turns, deadline) = (Turns::new(), Instant::now() + PATIENCE);
+    let all = futures::future::join_all((0..=LISTINGS_MAX).map(|_| turns.of_listing(deadline))).await;
+    let refused: Vec<_> = all.iter().filter_map(|turn| turn.as_ref().err()).map(Failure::reason).collect();
+    assert_eq!(refused, [v1::Reason::Overloaded]);
 }
 
 #[tokio::test]
