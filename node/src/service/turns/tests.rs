@@ -15,7 +15,7 @@ use crate::Node;
 use crate::core::Core;
 use crate::service::{follow, replay};
 
-const READERS: usize = 60;
+const READERS: usize = 200;
 const READERS_IN_LINE: usize = 8 * FRONT_READERS_MAX;
 /// How many events, of how many bytes each.
 const WRITES: [(usize, usize); 2] = [(500, 1), (1, 256 * 1024)];
@@ -33,12 +33,13 @@ async fn node_with_writer() -> (Node, JournalWriter) {
 
 /// Looks on until all readers have such a write.
 async fn assert_read_in_turns(core: Arc<Core>, (events, bytes): (usize, usize)) {
+    let round_pages_max = ROUND_BYTES.div_ceil(PAGE_BYTES + events * (EVENT_BYTES + bytes));
     let mut seen = 0;
     while seen < READERS * events {
         tokio::task::yield_now().await;
         let at_once = core.metrics.replayed_events.get() as usize - seen;
         // Tasks that have yielded go on in any order: this one may be the first of a round, and the last of the next.
-        assert!(at_once * (EVENT_BYTES + bytes) <= 5 * ROUND_BYTES / 2, "{at_once} events of {bytes} bytes at once");
+        assert!(at_once <= 2 * round_pages_max * events, "{at_once} events of {bytes} bytes at once");
         seen += at_once;
     }
 }
