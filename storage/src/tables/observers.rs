@@ -34,8 +34,8 @@ pub struct Subscription {
 
 impl Subscription {
     /// The highest number as far as it is known here.
-    #[must_use]
-    pub fn highest(&self) -> SequenceNumber {
+    #[cfg(test)]
+    pub(crate) fn highest(&self) -> SequenceNumber {
         *self.highest.borrow()
     }
 
