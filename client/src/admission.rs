@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::congestion::Congestion;
 use crate::error::Error;
 use crate::limits::IN_FLIGHT_REQUEST_BYTES_MIN;
 
@@ -46,7 +45,7 @@ impl Admission {
         // While somebody waits none is free.
         match self.room.clone().try_acquire_many_owned(permits) {
             Ok(permit) => Ok(permit),
-            Err(_) => Box::pin(Congestion::during(self.wait(permits, deadline))).await,
+            Err(_) => Box::pin(self.wait(permits, deadline)).await,
         }
     }
 

@@ -17,7 +17,6 @@ use tokio::time::Instant;
 use crate::admission::Admission;
 use crate::attempt::Failed;
 use crate::cluster::Cluster;
-use crate::congestion::Congestion;
 use crate::connector::Connector;
 use crate::error::Error;
 use crate::follow::FollowShardRequest;
@@ -81,7 +80,7 @@ async fn within_half_of_the_time(
     turn: impl Future<Output = Result<OwnedSemaphorePermit, AcquireError>>,
     deadline: Instant,
 ) -> Result<OwnedSemaphorePermit, Error> {
-    match Congestion::during(tokio::time::timeout(deadline.saturating_duration_since(Instant::now()) / 2, turn)).await {
+    match tokio::time::timeout(deadline.saturating_duration_since(Instant::now()) / 2, turn).await {
         Ok(turn) => Ok(turn.expect("never closed")),
         Err(_) => Err(Error::Unavailable { message: "other snapshots were on their way all the time".to_owned() }),
     }

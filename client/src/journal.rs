@@ -20,6 +20,7 @@ use crate::recover::RecoverRequest;
 use crate::replay::ReplayRequest;
 use crate::request::Request;
 use crate::router::Target;
+use crate::signs_of_life::SignsOfLife;
 use crate::snapshot::Transfer;
 use crate::write::Write;
 use crate::writer::{JournalWriter, Knowledge};
@@ -108,6 +109,7 @@ impl Journal {
     }
 
     pub(crate) fn tell_transfer(&self, bytes: usize, bytes_total: u64) {
+        SignsOfLife::note();
         if let Some(transfers) = &self.transfers
             && bytes_total > SNAPSHOT_CHUNK_BYTES_MAX as u64
         {

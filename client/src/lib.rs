@@ -19,7 +19,6 @@ mod admission;
 mod attempt;
 mod cairn;
 mod cluster;
-mod congestion;
 mod connector;
 mod error;
 mod flow;
@@ -40,6 +39,7 @@ mod retry;
 mod router;
 mod save_order;
 mod shard_map;
+mod signs_of_life;
 mod silence;
 mod snapshot;
 mod wait_timer;
@@ -55,7 +55,6 @@ pub use cairn_machine::{
     SequenceNumber, ShardId, Slice, StoredEvent, Timestamp, TooMany, WriteOutcome, WriteReply, WriterEpoch, WriterId,
 };
 pub use cluster::Cluster;
-pub use congestion::Congestion;
 pub use connector::{Connecting, Connector, Io};
 pub use error::Error;
 // The actor layer has streams that make reads of their own.
@@ -69,6 +68,7 @@ pub use lazy_timer::LazyTimer;
 pub use listing::Journals;
 pub use recover::{RecoverRequest, Recovered};
 pub use replay::{Replay, ReplayEnd, ReplayRequest};
+pub use signs_of_life::SignsOfLife;
 pub use snapshot::{NewSnapshot, Snapshot, Transfer};
 pub use write::{Appended, NewEvent, ReturnedWrite, Write, check_atomic_write};
 pub use writer::{JournalWriter, Submitted};

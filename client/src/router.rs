@@ -18,7 +18,6 @@ use uuid::Uuid;
 
 use crate::attempt::Failed;
 use crate::cairn::deadline_in;
-use crate::congestion::Congestion;
 use crate::connector::{Address, Connector};
 use crate::error::Error;
 use crate::limits::{
@@ -29,6 +28,7 @@ use crate::node::Node;
 use crate::pipeline::IsDeposed;
 use crate::retry::Retry;
 use crate::shard_map::ShardMap;
+use crate::signs_of_life::SignsOfLife;
 
 /// Who can serve a call.
 #[derive(Clone, Debug)]
@@ -214,7 +214,7 @@ impl Router {
             return Err(final_error(failure, *may_be_applied));
         }
         if failed.is_overload() {
-            Congestion::note();
+            SignsOfLife::note();
         }
         let retry = retry.get_or_insert_with(|| Retry::new(self.random_u64()));
         if retry.wait(failed, deadline).await { Ok(()) } else { Err(failed.at_the_deadline(*may_be_applied)) }

@@ -15,7 +15,6 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::attempt::Failed;
-use crate::congestion::Congestion;
 use crate::error::Error;
 use crate::incoming::{Incoming, Incomplete};
 use crate::journal::Journal;
@@ -24,6 +23,7 @@ use crate::node::tries;
 use crate::pipeline::RequestKind;
 use crate::router::Effect;
 use crate::save_order::Place;
+use crate::signs_of_life::SignsOfLife;
 use withdrawal::Withdrawal;
 
 /// A state to be saved.
@@ -84,7 +84,7 @@ impl Journal {
         let place = self.client().save_order().place(self.persistence_id());
         // In a task of its own, which ends when the call is dropped: one that is kept and not polled would hold up those behind it.
         let mut saving = JoinSet::new();
-        saving.spawn(Congestion::passed_on(self.clone().save_in_turn(place, save, bytes, deadline)));
+        saving.spawn(SignsOfLife::passed_on(self.clone().save_in_turn(place, save, bytes, deadline)));
         let saved = saving.join_next().await.expect("there is one task");
         saved.unwrap_or_else(|ended| Err(Error::Unknown { message: ended.to_string() }))
     }
@@ -120,7 +120,7 @@ impl Journal {
         bytes: Bytes,
         deadline: Instant,
     ) -> Result<SaveReply, Error> {
-        Congestion::during(place.turn(deadline)).await?;
+        place.turn(deadline).await?;
         let is_large = matches!(save.data, SnapshotData::Uploaded { .. });
         let turn = if is_large { Some(self.client().upload_turn(self.persistence_id(), deadline).await?) } else { None };
         let HighestReply { highest, epoch, writer, saves, .. } = self.read_at_the_leader(deadline).await?;

@@ -4,7 +4,7 @@
 //! puts some before the journals of a store and some before its snapshots: one each, or one each a shard.
 //!
 //! What counts as a failure is only what says that the store is out of reach. A conflict, a fenced writer, a full disk
-//! are answers: whoever gets them has reached the store. A call that fails for too much work, at a node or in the client, counts for nothing.
+//! are answers: whoever gets them has reached the store. A call that fails while the store says that it is overloaded, or serves others, counts for nothing.
 //!
 //! Invariants
 //! - While it is open no call is begun. While it is half-open one is at a time.

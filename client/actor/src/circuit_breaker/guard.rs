@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::{Congestion, Error};
+use cairn_client::{Error, SignsOfLife};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -24,7 +24,7 @@ pub(super) enum Access {
 
 /// A breaker that calls go through; its changes are logged, and can be watched. A call that its caller gives up counts as failed once it
 /// has taken the settings' `call_timeout`, and else for nothing: keep [`recovery_idle`](crate::ActorKind::recovery_idle) above that.
-/// Nor does a failure count where, in the second half of its wait, [too much work](Congestion) has held the call up, or the store has answered another one.
+/// Nor does a failure count where, in the second half of its wait, the store has answered another call, or given any of them a [sign of life](SignsOfLife).
 ///
 /// Akka: `CircuitBreaker.withCircuitBreaker`.
 #[derive(Debug)]
@@ -32,6 +32,7 @@ pub struct Guard {
     name: Cow<'static, str>,
     settings: CircuitBreakerSettings,
     inner: Mutex<Inner>,
+    signs_of_life: SignsOfLife,
     /// What was told last; held through a change, so that changes are told in order.
     told: Mutex<CircuitState>,
     states: watch::Sender<CircuitState>,
@@ -61,7 +62,7 @@ impl Guard {
             reached_at: None,
         };
         let (told, states) = (Mutex::new(CircuitState::Closed), watch::Sender::new(CircuitState::Closed));
-        Self { name: name.into(), settings, inner: Mutex::new(inner), told, states }
+        Self { name: name.into(), settings, inner: Mutex::new(inner), signs_of_life: SignsOfLife::default(), told, states }
     }
 
     /// What it is called in logs and errors.
@@ -105,8 +106,8 @@ impl Guard {
         access: Access,
         call: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let mut begun = Begun { guard: self, permit: Some(self.begin()?), at: Instant::now(), congestion: Congestion::default() };
-        let call = begun.congestion.watch(call);
+        let mut begun = Begun { guard: self, permit: Some(self.begin()?), at: Instant::now() };
+        let call = self.signs_of_life.watch(call);
         let result = if call_timeout.is_zero() {
             call.await
         } else {
@@ -130,10 +131,12 @@ impl Guard {
     fn settle(&self, permit: Permit, begun_at: Instant, mut outcome: CallOutcome, cause: Option<&dyn Display>) {
         self.change(|Inner { breaker, random, first_cause, reached_at }, now| {
             // A burst that has waited behind others fails in a row, between two answers of a store that is well.
-            let has_queued = reached_at.is_some_and(|reached_at| reached_at > middle(begun_at, now));
+            let middle = Some(begun_at + (now - begun_at) / 2);
             match outcome {
                 CallOutcome::Reached => *reached_at = Some(now),
-                CallOutcome::NotReached if has_queued => outcome = CallOutcome::Abandoned,
+                CallOutcome::NotReached if *reached_at > middle || self.signs_of_life.last_at() >= middle => {
+                    outcome = CallOutcome::Abandoned
+                }
                 CallOutcome::NotReached => *first_cause = first_cause.take().or_else(|| cause.map(ToString::to_string)),
                 CallOutcome::Abandoned => {}
             }
@@ -171,29 +174,18 @@ impl Guard {
     }
 }
 
-/// Where the second half of a wait begins.
-fn middle(begun_at: Instant, ended_at: Instant) -> Instant {
-    begun_at + (ended_at - begun_at) / 2
-}
-
 /// A call that has begun: settled also if nobody waits for its end.
 struct Begun<'a> {
     guard: &'a Guard,
     permit: Option<Permit>,
     at: Instant,
-    congestion: Congestion,
 }
 
 impl Begun<'_> {
     fn end(&mut self, outcome: CallOutcome, cause: Option<&dyn Display>) {
         if let Some(permit) = self.permit.take() {
-            let is_excused = outcome == CallOutcome::NotReached && self.was_held_up();
-            self.guard.settle(permit, self.at, if is_excused { CallOutcome::Abandoned } else { outcome }, cause);
+            self.guard.settle(permit, self.at, outcome, cause);
         }
-    }
-
-    fn was_held_up(&self) -> bool {
-        self.congestion.seen_at().is_some_and(|seen_at| seen_at >= middle(self.at, Instant::now()))
     }
 }
 

@@ -392,23 +392,34 @@ async fn a_node_that_was_overloaded_and_has_fallen_silent_is_out_of_reach() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_crowd_before_a_silent_node_those_count_that_have_left_the_client() {
-    let memory = MemoryCairn::new();
-    memory.inject(|_| Fault::Silence);
-    let client = memory.builder().in_flight_bytes_max(8 * 1024 * 1024).connect().await.unwrap();
-    let patient = CircuitBreakerSettings { failures_max: 100, ..settings() };
-    let store = GuardedStore::with_settings(client, patient, patient, 1);
-    let payload = cairn_client::Payload { bytes: vec![7; 3 * 1024 * 1024].into(), ..Default::default() };
-    let mut large = write(1);
-    large.atomic_writes[0][0].payload = payload.clone();
-    futures::future::join_all((0..10).map(|_| store.write(&large))).await;
-    assert_eq!(store.journals()[0].failures(), 2, "there is room for two");
+async fn calls_that_keep_waiting_for_room_in_the_client_open_it_before_a_silent_node_and_not_before_an_overloaded_one() {
+    for (is_silent, expected) in [(true, CircuitState::Open), (false, CircuitState::Closed)] {
+        let memory = MemoryCairn::new();
+        memory.inject(move |_| if is_silent { Fault::Silence } else { overloaded() });
+        let client = memory.builder().in_flight_bytes_max(8 * 1024 * 1024).connect().await.unwrap();
+        let store = GuardedStore::with_settings(client, settings(), settings(), 1);
+        // There is room for two, and three failures open it.
+        let mut large = write(1);
+        large.atomic_writes[0][0].payload.bytes = vec![7; 3 * 1024 * 1024].into();
+        let write_later = async |tenths| {
+            tokio::time::sleep(settings().call_timeout * tenths / 10).await;
+            store.write(&large).await.unwrap_err();
+        };
+        futures::future::join_all((0..8).map(write_later)).await;
+        assert_eq!(store.journals()[0].state(), expected);
+    }
+}
 
-    let names = (0..).map(|number| PersistenceId::new(format!("account-{number}")).unwrap());
-    let of_one_shard: Vec<_> = names.filter(|name| cairn_client::Slice::of(name).number() < 64).take(6).collect();
-    let snapshot = NewSnapshot { payload, ..NewSnapshot::default() };
-    futures::future::join_all(of_one_shard.iter().cycle().take(12).map(|name| store.save(name, snapshot.clone(), None))).await;
-    assert_eq!(store.snapshots()[0].failures(), 4, "four uploads to a shard, and one of a journal");
+#[tokio::test(start_paused = true)]
+async fn the_chunks_of_a_snapshot_are_signs_of_life_on_either_way() {
+    let (client, name) = (MemoryCairn::new().client(), persistence_id());
+    let [saving, loading, recovering] = [(); 3].map(|()| cairn_client::SignsOfLife::default());
+    let mut snapshot = NewSnapshot::default();
+    snapshot.payload.bytes = vec![7; 1024 * 1024].into();
+    saving.watch(client.save(&name, snapshot, None)).await.unwrap();
+    loading.watch(client.load(&name, Criteria::LATEST)).await.unwrap();
+    recovering.watch(client.recover(recovery(None, Some(Criteria::LATEST)))).await.unwrap();
+    assert_eq!([saving, loading, recovering].map(|signs| signs.last_at().is_some()), [true; 3]);
 }
 
 /// A call that never ends, through a breaker that allows it a second.
