@@ -22,7 +22,7 @@ use crate::nodes::{Cluster, Disk, calm, client_address, eventually, founder_sett
 use crate::told;
 use crate::valves::{ANSWERED, APPLIED, CLIENT, SENT, Valves, Way};
 
-/// No case takes longer, however many leaders are killed in it; but those that wait for files, or for calm timers.
+/// No case takes longer, beside its timed rounds, however many leaders are killed in it; but those that wait for files, or for calm timers.
 const CASE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Behind a command that is [`ON_ONE_DISK`].
@@ -178,7 +178,8 @@ impl Subject for ThreeNodes {
     fn before<'a>(&'a self, case: &'a str) -> Hook<'a> {
         let effort = told::effort_of_nodes(case, self.folder.is_some());
         let is_slow = self.folder.is_some() || tck::case_named(case).needs.contains(&Capability::Steps);
-        self.effort.set(if is_slow { effort } else { Effort { case_time_max: CASE_TIME_MAX, ..effort } });
+        let case_time_max = CASE_TIME_MAX + told::time_of_rounds(case, effort);
+        self.effort.set(if is_slow { effort } else { Effort { case_time_max, ..effort } });
         Box::pin(std::future::ready(()))
     }
 

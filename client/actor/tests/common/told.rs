@@ -1,8 +1,9 @@
 //! What the kit has measured is shown, also by a test that passes (contract 7.21); and what it is told of Cairn.
 
 use std::io::Write;
+use std::time::Duration;
 
-use cairn_actor::tck::{Effort, Report};
+use cairn_actor::tck::{self, Effort, Report};
 use cairn_client::Payload;
 
 /// More than an atomic write may have, and more than metadata may have.
@@ -26,7 +27,15 @@ pub fn effort_of_nodes(case: &str, keep_files: bool) -> Effort {
         _ if case.starts_with("events_persisted") && !case.contains("without_waiting") => others,
         _ => 1,
     };
-    Effort { round_time_max: effort.round_time_max * times_as_long, ..effort }
+    let effort = Effort { round_time_max: effort.round_time_max * times_as_long, ..effort };
+    Effort { case_time_max: effort.case_time_max + time_of_rounds(case, effort), ..effort }
+}
+
+/// What the rounds of a case may take together, if it has some: no bound of the whole case may cut them short.
+#[allow(dead_code, reason = "not every program has real nodes")]
+pub fn time_of_rounds(case: &str, effort: Effort) -> Duration {
+    let has_rounds = tck::performance_cases().iter().any(|timed| timed.name == case);
+    if has_rounds { effort.round_time_max * effort.rounds } else { Duration::ZERO }
 }
 
 /// Fails unless every case was run, and holds.
