@@ -114,6 +114,9 @@ impl<S, E> Retention<S, E> {
     /// told to keep, and has its limit. With more than two, a recovery [asks](crate::store::SnapshotStore::numbers_below) which older ones there are.
     ///
     /// With [`deleting_events`](Self::deleting_events) keep two at least: an only snapshot that does not read is the loss of the state.
+    /// Snapshots that the actor deletes by their age may go on counting: fewer may then stand for the deleted events, the newest at least.
+    ///
+    /// A kind that recovers without its snapshots counts only those of one incarnation.
     ///
     /// ```
     /// # use cairn_actor::retention::Retention;
@@ -157,7 +160,8 @@ impl<S, E> Retention<S, E> {
     }
 
     /// Goes on with handlers and commands while a snapshot is saved. Without this they wait for it, as in Akka (contract 3.7); with it no
-    /// answer is later for a snapshot, but more of them are left out where the store is slow.
+    /// answer is later for a snapshot, but more of them are left out where the store is slow. Those that are [counted](Self::keeping) wait
+    /// then, as many as an actor may have open requests, and the next ones fail.
     #[must_use]
     pub fn saving_in_background(mut self) -> Self {
         self.waits_for_saves = false;

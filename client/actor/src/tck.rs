@@ -24,7 +24,8 @@
 //! ```
 //!
 //! Invariants
-//! - A case uses journals of its own: cases may run in any order, at the same time, and on a store that holds other things.
+//! - A case uses journals of its own: cases may run in any order, and on a store that holds other things. At the same time too, but for
+//!   those that meter, disturb, cut off or restart the whole subject.
 //! - What a store cannot do is said by the subject, and skipped by name; nothing is skipped silently.
 //! - Whoever is told that an outcome is unknown, or that nobody served the call, tries the same again: within a bound.
 

@@ -57,7 +57,7 @@ pub(super) async fn the_replay_filter_tells_writers_apart_by_what_is_replayed(ex
     Ok(())
 }
 
-/// What a breaker makes of one try of a write to a store that is out of reach.
+/// What a breaker makes of one try of a write to a store that is out of reach; of one that goes on for longer than [`CALL_TIMEOUT`], that alone.
 async fn tried_in_vain(sample: &Sample<'_>) -> Result<CallOutcome, Violation> {
     let write = sample.request(vec![vec![event(7, "b-7")]]);
     let late = |_| Err(Error::Unknown { message: "no answer in time".to_owned() });

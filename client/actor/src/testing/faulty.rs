@@ -39,6 +39,7 @@ use crate::store::{Answer, Claim, Events, JournalStore, RecoverRequest, Recovere
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Call {
     /// [`JournalStore::recover`]: all that an actor reads at its start, snapshot and events too, unless that snapshot cannot be used.
+    /// One that [keeps](crate::retention::Retention::keeping) more than two snapshots then lists the older ones, which is a [`Load`](Self::Load).
     Recover,
     /// [`JournalStore::write`].
     Write,
