@@ -17,7 +17,6 @@ use futures::{FutureExt, TryFutureExt, TryStreamExt};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore};
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 use tracing::Instrument;
 
 use crate::background;
@@ -84,12 +83,11 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Guard, mut random: Std
     // A page by position from a cold disk takes seconds: one thread is left to the look-ups that writes wait for.
     let turns = Turns { flush: Arc::new(Semaphore::new(1)), position: Arc::new(Semaphore::new(BLOCKING_THREADS - 1)) };
     let known_peers = known_peers::read(&*parts.fs, opening.dir).await;
-    let tick_origin = tick_origin(settings, parts, &mut random);
     let condemned = Arc::default();
     // Side by side: one shard that waits for a checkpoint must not keep the others closed.
     let opened = shards.iter().zip(logs).map(|(shard, shard_log)| {
         let engine = Arc::clone(&engine);
-        let seeds = ShardSeeds { hash: random.next_u64(), dice: random.random(), tick_origin };
+        let seeds = ShardSeeds { hash: random.next_u64(), dice: random.random() };
         let group_settings = group_settings(settings, *shard, &known_peers);
         let opened = open_shard(&opening, group_settings, shard_log, engine, turns.clone(), seeds);
         async {
@@ -142,14 +140,6 @@ struct Turns {
 struct ShardSeeds {
     hash: u64,
     dice: [u8; 32],
-    /// The same for all shards.
-    tick_origin: Instant,
-}
-
-/// Nodes that were started together tick at moments of their own.
-fn tick_origin(settings: &Settings, parts: &Parts, random: &mut StdRng) -> Instant {
-    let now = parts.pace.as_ref().map_or_else(Instant::now, |pace| pace.now());
-    now + Duration::from_millis(settings.raft.heartbeat_interval_ms).mul_f64(random.random())
 }
 
 async fn open_shard(
@@ -183,8 +173,7 @@ async fn open_shard(
     let tables = Tables::open(engine, shard, Arc::clone(&parts.blocking), Some(log.durable()), tables_settings).await?;
     opening.recovery.begin(&tables, &log);
     let (peers, pace) = (Arc::clone(&opening.peers), parts.pace.clone());
-    let ShardSeeds { dice: seed, tick_origin, .. } = seeds;
-    let parts = GroupParts { log, tables, peers, pace, tick_origin, seed };
+    let parts = GroupParts { log, tables, peers, pace, seed: seeds.dice };
     Ok(Group::start(group_settings, parts).await?)
 }
 

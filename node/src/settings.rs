@@ -225,7 +225,7 @@ pub struct TelemetrySettings {
     /// How log lines look. Default: text.
     pub format: LogFormat,
     /// Which log lines are written, as `tracing` filters are: `info`, or `info,cairn_raft=debug`. Default:
-    /// `info,openraft=error`, since openraft warns of every heartbeat that does not reach a node that is down. A release
+    /// `info,openraft=error`, since openraft warns of every append that does not reach a node that is down. A release
     /// build has no lines of the level `trace`.
     pub filter: String,
 }

@@ -56,9 +56,9 @@ impl Shard {
         let (blocking, durable) = (Arc::new(InlineBlocking), Some(shard_log.durable()));
         let tables = Tables::open(engine, SHARD, blocking, durable, TablesSettings::default()).await.expect("they open");
         let identity = Identity { cluster_id: Uuid::from_u128(1), node_id: NodeId(1), birth_id: Uuid::from_u128(2) };
-        let (pace, tick_origin, seed) = (None, Instant::now(), [7; 32]);
+        let (pace, seed) = (None, [7; 32]);
         let peers = Peers::new(identity, Arc::new(NoPeers));
-        let parts = GroupParts { log: shard_log, tables, peers, pace, tick_origin, seed };
+        let parts = GroupParts { log: shard_log, tables, peers, pace, seed };
         let group = Group::start(GroupSettings::new(SHARD), parts).await.expect("it starts");
         let node = NodeInfo { node_id: identity.node_id, birth_id: identity.birth_id, ..NodeInfo::default() };
         group.initialize(vec![node]).await.expect("it is born");

@@ -32,6 +32,8 @@ impl Acknowledged {
         let mut followers = self.followers.lock().expect("no one panics while holding it");
         match followers.get_mut(&follower) {
             Some((known, until)) if *known == ballot => *until = (*until).max(last),
+            // The stream of a term that is over may have a last answer.
+            Some((known, _)) if *known > ballot => {}
             Some(other) => *other = (ballot, last),
             None => {
                 followers.insert(follower, (ballot, last));
@@ -94,7 +96,8 @@ mod tests {
         assert_eq!(acknowledged.to(follower, &first), Some(log_id(1, 1, 9)), "answers may come late");
         assert_eq!(acknowledged.to(follower, &second), None);
         acknowledged.note(follower, second, log_id(3, 1, 8));
-        assert_eq!(acknowledged.to(follower, &second), Some(log_id(3, 1, 8)));
+        acknowledged.note(follower, first, log_id(1, 1, 10));
+        assert_eq!(acknowledged.to(follower, &second), Some(log_id(3, 1, 8)), "so may those of an earlier term");
         let reborn = Party { birth_id: Uuid::from_u128(3), ..follower };
         assert_eq!(acknowledged.to(reborn, &second), None, "a new birth has promised nothing");
     }

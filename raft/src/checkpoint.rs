@@ -204,7 +204,7 @@ pub(crate) async fn receive(
     let install = async {
         let response = group.life().scope(group.raft().install_full_snapshot(ballot, snapshot)).await;
         let response = response.map_err(|fatal| Status::new(NOT_NOW, fatal.to_string()))?;
-        // openraft drops a checkpoint whose entries it has taken already, and answers at once: they may not be synced yet.
+        // The answer counts for a quorum: we do not rely on what openraft waits for where it has taken these entries already, and drops the checkpoint.
         group.log().synced().await.map_err(|error| Status::new(NOT_NOW, error.to_string()))?;
         Ok(response.vote)
     };

@@ -44,6 +44,16 @@ impl Record {
         Self(batch.encode_behind(&[VERSION, KIND_BATCH]))
     }
 
+    /// Stands for one that is read from the log when its turn comes. No bytes decode to it.
+    pub fn left_in_log() -> Self {
+        Self(Bytes::new())
+    }
+
+    /// Whether it is [that](Self::left_in_log).
+    pub fn is_left_in_log(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Its size in bytes, with the header.
     pub fn len(&self) -> usize {
         self.0.len()

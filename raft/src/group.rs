@@ -37,12 +37,13 @@ use tonic::Status;
 
 use crate::acknowledged;
 use crate::divergence::Divergence;
-use crate::entry::{Record, ballot_of, is_superseded};
+use crate::entry::Record;
 use crate::error::{Fatal, MembersError, ProposeError};
 use crate::held_by_all::HeldByAll;
 use crate::identity::NodeInfo;
 use crate::intake::{Intake, Intakes};
 use crate::log_store::LogMeter;
+use crate::overdue::OverdueSync;
 use crate::peers::{Fitness, Hello, Peers};
 use crate::replicating::Replicating;
 use crate::runtime::Life;
@@ -91,6 +92,7 @@ struct Inner {
     purge_told_next: AtomicU64,
     replicating: Arc<Replicating>,
     heartbeats_heard: AtomicU64,
+    overdue_sync: OverdueSync,
     /// Room for proposals that are in flight.
     room: Arc<Semaphore>,
     intakes: Intakes,
@@ -259,7 +261,7 @@ impl Group {
             flushed: self.inner.tables.flushed().map(|id| id.index),
             purged: index(&metrics.purged),
             checkpoint: index(&metrics.snapshot),
-            members: status::members(stored),
+            members: status::members(stored, &metrics.committed_membership_config),
             replication: self.life().enter(|| status::replication(&metrics)),
             state_hash: match self.inner.tables.state_hash() {
                 (Some(applied), hash) => Some((applied.index, hash)),
@@ -312,11 +314,7 @@ impl Group {
     /// Ends the group on this node: the core and its tasks stop, the log and tables stay usable. Clean only after [`Self::hand_over`].
     pub async fn shutdown(&self) {
         self.inner.stop.cancel();
-        let raft = self.inner.raft.clone();
-        // On a task of its own: openraft takes a core whose end was waited for, and is not any more, for ended, and panics where it is
-        // asked why.
-        let ending = self.life().spawn(async move { raft.shutdown().await });
-        if let Err(error) = ending.await.and_then(|ended| ended) {
+        if let Err(error) = self.life().scope(self.inner.raft.try_shutdown()).await {
             tracing::warn!(shard = %self.shard(), %error, "a shard's core ended badly");
         }
     }
@@ -434,12 +432,13 @@ impl Group {
         self.inner.heartbeats_heard.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn hear_heartbeat(&self, ballot: &Ballot) {
+    pub(crate) fn hear_heartbeat(&self) {
         self.inner.heartbeats_heard.fetch_add(1, Ordering::Relaxed);
-        // That of a deposed leader puts no timer off: this node may have its own to send.
-        if !is_superseded(ballot, ballot_of(&self.inner.log.state())) {
-            self.life().enter(crate::runtime::heartbeat_heard);
-        }
+    }
+
+    /// Waits while the log's sync is [overdue](crate::overdue).
+    pub(crate) async fn overdue_sync_passed(&self) {
+        self.inner.overdue_sync.passed(&self.inner.log).await;
     }
 
     /// This member's log.

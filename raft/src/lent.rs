@@ -1,8 +1,7 @@
 //! A stream that is lent to somebody who may keep it for longer than it may be read.
 //!
-//! The transport holds the requests of a call until it has sent their end, and to a peer that takes nothing it sends nothing. openraft
-//! makes the requests of all append streams to a peer in one place: what a stream that was given up goes on to take is missing in the next
-//! one.
+//! The transport holds the requests of a call until it has sent their end, and to a peer that takes nothing it sends nothing. A stream that
+//! was given up may be in the middle of a read of the log: openraft lets no other one to that peer read meanwhile, and its core waits with a purge.
 //!
 //! Invariant: once the [`Lender`] is gone the stream is gone too, and whoever has it comes to its end.
 

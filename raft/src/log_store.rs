@@ -4,6 +4,7 @@
 //! - Votes, appends, truncations and purges of a shard go down one first-in first-out path, and each answers when it is on disk.
 //! - A read gives exactly the contiguous range that it was asked for, or an error that stops the node. Only what lies outside the log is
 //!   left out; a log that refused entries does not know what lies outside, and gives an error.
+//! - Batches wait in memory for their apply only as far as [`READ_AHEAD_BYTES_MAX`] goes.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -12,21 +13,24 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use cairn_storage::EntryId;
 use cairn_storage::log::{LogEntry, LogError, ShardLog};
 use cairn_storage::reads::Reads;
+use cairn_storage::{EntryId, Tables};
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{LogState, OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use tokio::sync::Notify;
 
-use crate::entry::{decode_ballot, decode_payload, encode_ballot, encode_payload};
+use crate::entry::{Record, decode_ballot, decode_payload, encode_ballot, encode_payload};
 use crate::limits::APPEND_BYTES_TARGET;
 use crate::trailing::Trailing;
 use crate::type_config::{Ballot, RaftEntry, RaftLogId, Types, log_id};
 
 /// One read of the log takes at most this many bytes where a whole range is wanted; more follow.
 const READ_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// openraft reads all that it will apply next before it applies any of it, whatever that weighs: a thousand entries, or more. Batches
+/// that lie further than this behind what is applied are [left in the log](Record::left_in_log), and read again in their turn.
+pub(crate) const READ_AHEAD_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 pub(crate) fn entry_id(id: &RaftLogId) -> EntryId {
     EntryId { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index }
@@ -40,14 +44,15 @@ pub(crate) fn raft_log_id(id: EntryId) -> RaftLogId {
 #[derive(Clone)]
 pub(crate) struct LogStore {
     log: ShardLog,
+    tables: Tables,
     meter: Arc<LogMeter>,
     trailing: Arc<Trailing>,
     reads: Reads,
 }
 
 impl LogStore {
-    pub fn new(log: ShardLog, meter: Arc<LogMeter>, trailing: Arc<Trailing>) -> Self {
-        Self { log, meter, trailing, reads: Reads::default() }
+    pub fn new(log: ShardLog, tables: Tables, meter: Arc<LogMeter>, trailing: Arc<Trailing>) -> Self {
+        Self { log, tables, meter, trailing, reads: Reads::default() }
     }
 
     /// What is read of it and of its clones; and votes, truncations and purges, which the core waits for as for a read.
@@ -60,6 +65,12 @@ impl LogStore {
         let _under_way = self.reads.begin();
         let read = self.log.read(range, bytes_max).await.map_err(failed)?;
         read.into_iter().map(decode).collect()
+    }
+
+    /// What the log holds of a range, entry by entry.
+    pub fn entries(&self, range: Range<u64>) -> impl Stream<Item = io::Result<RaftEntry>> + Unpin + use<> {
+        let chunks = self.clone().chunks(range);
+        Box::pin(chunks.map_ok(|chunk| futures::stream::iter(chunk.into_iter().map(Ok))).try_flatten())
     }
 
     /// What the log holds of a range, chunk by chunk: after a restart that may be all that there is.
@@ -116,8 +127,16 @@ impl RaftLogReader<Types> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let chunks = self.clone().chunks(bounds(range));
-        Box::pin(chunks.map_ok(|chunk| futures::stream::iter(chunk.into_iter().map(Ok))).try_flatten())
+        let unapplied = self.tables.applied().map_or(0, |id| id.index + 1);
+        let held_end = self.meter.index_after(unapplied, READ_AHEAD_BYTES_MAX).unwrap_or(u64::MAX);
+        self.entries(bounds(range)).map_ok(move |mut entry| {
+            if let EntryPayload::Normal(record) = &mut entry.payload
+                && entry.log_id.index >= held_end
+            {
+                *record = Record::left_in_log();
+            }
+            entry
+        })
     }
 
     async fn read_vote(&mut self) -> Result<Option<Ballot>, io::Error> {
@@ -128,8 +147,8 @@ impl RaftLogReader<Types> for LogStore {
     /// At least one entry, and as many as fit into one message to a follower; none if the first one has left the log.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, io::Error> {
         let mut entries = self.read(start..end, APPEND_BYTES_TARGET).await?;
-        // Nothing leaves the log that a follower is still to be sent. Who asks for it is a stream that openraft has closed, as its leader
-        // was deposed or its follower removed, and that the transport still reads: it ends by itself, where an error would end the node.
+        // Nothing leaves the log that a follower is still to be sent. Who has asked for it is a stream that openraft has closed meanwhile, as
+        // its leader was deposed: it ends by itself, where an error would end the node.
         if entries.first().is_some_and(|first| first.log_id.index != start) {
             entries.clear();
         }
@@ -303,6 +322,13 @@ impl LogMeter {
         let marks = self.marks.lock().expect("no one panics while holding it");
         let at = marks.marks.partition_point(|(marked, _)| *marked <= index);
         marks.marks.get(at.saturating_sub(1)).map_or(0, |(_, before)| marks.bytes_total - before)
+    }
+
+    /// The index that lies so many bytes behind another one, to within a mark; none if the log ends before.
+    fn index_after(&self, index: u64, bytes: u64) -> Option<u64> {
+        let marks = &self.marks.lock().expect("no one panics while holding it").marks;
+        let (_, before) = marks.get(marks.partition_point(|(marked, _)| *marked <= index).saturating_sub(1))?;
+        marks.get(marks.partition_point(|(_, marked)| *marked < before + bytes)).map(|(index, _)| *index)
     }
 
     /// The index from which on the log holds `bytes_max`, and up to a mark more; none if it holds less in all.

@@ -1,48 +1,51 @@
 //! openraft's calls to one peer, over the peer protocol.
 //!
 //! Invariants
-//! - The first request of an append stream is taken before anything is called: openraft's back-off sits there, and a transport
-//!   that connects first is retried in a hot loop.
+//! - A heartbeat is given up when the next one is due: openraft would wait for its end, and send no other meanwhile.
 //! - An append stream on which something is in flight and nothing comes back fails within twice [`STREAM_STALL_MAX`], and twice the time
 //!   that its largest request may take on the way beside those of all other shards: one that is given up too early is sent again, and never comes through.
 //!   One that holds more of the log than is kept for it fails within the first of these times.
 //! - A stream that ends early is an error, so that the next one waits for the back-off.
 //! - Of a peer's append streams one takes requests at a time: the last one.
+//! - Streams and heartbeats end when the core has [closed](crate::closing) them, whatever their peer does.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_machine::{NodeId, ShardId};
+use futures::future::Either;
 use futures::{Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
-use openraft::{EntryPayload, OptionalSend};
+use openraft::{AsyncRuntime, EntryPayload, OptionalSend};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
 use crate::checkpoint::{self, CheckpointHandle};
 use crate::identity::{NodeInfo, Party};
+use crate::in_flight::InFlight;
 use crate::lent::{Lender, lend};
 use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, STREAM_OPEN_MAX, STREAM_STALL_MAX, TERM_LEAP_MAX, shared_travel_time};
 use crate::log_store::LogFloor;
 use crate::peers::{NOT_NOW, PeerLink, Peers};
 use crate::proto;
 use crate::replicating::Replicating;
-use crate::runtime;
-use crate::send_times::SendTimes;
+use crate::runtime::{self, NodeRuntime};
 use crate::trailing::Answers;
 use crate::type_config::{Ballot, RaftEntry, Types};
-use crate::wire::{put_append, put_transfer, put_vote_request, take_append_result, take_ballot, take_log_id, take_vote_response};
+use crate::wire::{
+    AppendResult, put_append, put_transfer, put_vote_request, take_append_result, take_ballot, take_log_id, take_vote_response,
+};
 
 type BoxFuture<'a, T> = openraft::base::BoxFuture<'a, T>;
 type BoxStream<'a, T> = openraft::base::BoxStream<'a, T>;
-type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
+type Appended = Result<AppendResult, RPCError<Types>>;
 type Snapshot = openraft::alias::SnapshotOf<Types, CheckpointHandle>;
 
 /// A follower whose disk has no room for a checkpoint is sent the next one after this time.
@@ -137,15 +140,10 @@ impl PeerNetwork {
         Ok(response)
     }
 
-    /// openraft gives it up when the next one is due.
     async fn beat(&mut self, request: AppendEntriesRequest<Types>) -> Appended {
         let was_unanswered = std::mem::replace(&mut self.is_unanswered, true);
         self.check_may_speak(&request.vote)?;
         let (trailing, to) = (&self.shared.replicating.trailing_beats, self.node.node_id);
-        // One that has waited, in a pause or behind another one, says nothing of when the next ones are due.
-        if !trailing.trails(to) && !was_unanswered {
-            runtime::heartbeat_sent();
-        }
         let answer = trailing.send(to, self.send_beat(request)).await?;
         self.is_unanswered = false;
         if was_unanswered {
@@ -173,20 +171,50 @@ impl PeerNetwork {
         Ok(answer.append)
     }
 
+    /// The answers to the requests of a stream; to a heartbeat the one, if it comes within its `interval`.
+    async fn answers<S>(
+        &mut self,
+        first: AppendEntriesRequest<Types>,
+        rest: S,
+        interval: Duration,
+    ) -> Result<impl Stream<Item = Appended> + use<S>, RPCError<Types>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        if self.beats {
+            let answer = NodeRuntime::timeout(interval, self.beat(first)).await;
+            let answer = answer.map_err(|_| unreachable(&Status::deadline_exceeded("the next heartbeat is due")))??;
+            return Ok(Either::Left(futures::stream::iter([Ok(answer)])));
+        }
+        self.check_may_speak(&first.vote)?;
+        let session = self.open_append(first, rest).await.map_err(|status| unreachable(&status))?;
+        Ok(Either::Right(Box::pin(futures::stream::unfold(Some(session), |session| async move {
+            let mut session = session?;
+            match session.next().await {
+                Ok(Some(result)) => {
+                    let going_on = result.is_ok();
+                    Some((Ok(result), going_on.then_some(session)))
+                }
+                Ok(None) => None,
+                Err(status) => Some((Err(unreachable(&status)), None)),
+            }
+        }))))
+    }
+
     async fn open_append<S>(&self, first: AppendEntriesRequest<Types>, rest: S) -> Result<AppendSession, Status>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
         let link = self.link()?;
         link.check_open()?;
-        let times = Arc::new(SendTimes::default());
+        let in_flight = Arc::new(InFlight::default());
         let (shard, to, ballot) = (self.shared.shard, self.party(), first.vote);
         let (first_bytes, stored_index) = (entry_bytes(&first), first.prev_log_id.map_or(0, |id| id.index));
-        times.sent(first_bytes);
+        in_flight.sent(first_bytes);
         let replicating = self.shared.replicating.clone();
-        let rest = times.made(rest).take_while(move |request| std::future::ready(!replicating.silence.covers(&request.vote)));
+        let rest = rest.take_while(move |request| std::future::ready(!replicating.silence.covers(&request.vote)));
         let (rest, answers) = self.shared.replicating.trailing.stream(rest);
-        let rest = times.leaving(self.shared.replicating.commit_news.carried_by_entries(rest), entry_bytes);
+        let rest = in_flight.leaving(self.shared.replicating.commit_news.carried_by_entries(rest), entry_bytes);
         let (requests, lent) = lend({
             let replicating = self.shared.replicating.clone();
             futures::stream::once(async move { first }).chain(runtime::keep(rest)).map(move |request| {
@@ -209,9 +237,8 @@ impl PeerNetwork {
         Ok(AppendSession {
             _requests: requests,
             replies,
-            times,
+            in_flight,
             answers,
-            has_answered: false,
             shards: self.shared.shards,
             stored_index,
             to,
@@ -225,35 +252,22 @@ impl NetStreamAppend<Types> for PeerNetwork {
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Appended>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // Before anything is called: openraft's back-off waits in here.
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, Appended>);
             };
-            if self.beats {
-                let answer = self.beat(first).await?;
-                let stream = futures::stream::once(async move { Ok(answer) });
-                return Ok(Box::pin(stream) as BoxStream<'s, Appended>);
+            let (replicating, ballot, to) = (self.shared.replicating.clone(), first.vote, self.node.node_id);
+            let closed = Box::pin(async move { replicating.closing.closed(ballot, to).await });
+            let answers = std::pin::pin!(self.answers(first, input, option.hard_ttl()));
+            match futures::future::select(answers, closed).await {
+                Either::Left((answers, closed)) => Ok(answers?.take_until(closed).boxed()),
+                Either::Right(_) => Err(unreachable(&Status::cancelled("nothing is replicated to the peer any more"))),
             }
-            self.check_may_speak(&first.vote)?;
-            let session = self.open_append(first, input).await.map_err(|status| unreachable(&status))?;
-            let stream = futures::stream::unfold(Some(session), |session| async move {
-                let mut session = session?;
-                match session.next().await {
-                    Ok(Some(result)) => {
-                        let going_on = result.is_ok();
-                        Some((Ok(result), going_on.then_some(session)))
-                    }
-                    Ok(None) => None,
-                    Err(status) => Some((Err(unreachable(&status)), None)),
-                }
-            });
-            Ok(Box::pin(stream) as BoxStream<'s, Appended>)
         })
     }
 }
@@ -263,10 +277,8 @@ struct AppendSession {
     /// What openraft asks ends with the session, however long the transport holds it.
     _requests: Lender<proto::AppendRequest>,
     replies: Streaming<proto::AppendReply>,
-    times: Arc<SendTimes>,
+    in_flight: Arc<InFlight>,
     answers: Answers,
-    /// Whether an answer was given out that openraft may not have taken in yet.
-    has_answered: bool,
     /// How many shards share its link.
     shards: u16,
     /// Behind which entry it reads.
@@ -279,20 +291,16 @@ struct AppendSession {
 
 impl AppendSession {
     /// The next answer; none when everything was asked and answered.
-    async fn next(&mut self) -> Result<Option<StreamAppendResult<Types>>, Status> {
-        if std::mem::take(&mut self.has_answered) {
-            self.times.answered();
-        }
+    async fn next(&mut self) -> Result<Option<AppendResult>, Status> {
         let mut was_in_flight = false;
         loop {
-            let patience = STREAM_STALL_MAX + shared_travel_time(self.times.largest_bytes(), self.shards);
+            let patience = STREAM_STALL_MAX + shared_travel_time(self.in_flight.largest_bytes(), self.shards);
             let reply = tokio::time::timeout(patience, self.replies.message());
             match above_floor(&self.replicating.log_floor, self.stored_index, reply).await? {
                 Ok(Ok(Some(reply))) => {
-                    if !self.times.is_waiting() {
+                    if !self.in_flight.answered() {
                         return Err(Status::internal("the peer answers what it was not asked"));
                     }
-                    self.has_answered = true;
                     let result = take_append_result(&reply)?;
                     check_appended(&result, &self.ballot)?;
                     if let Ok(Some(stored)) = &result {
@@ -304,12 +312,12 @@ impl AppendSession {
                     return Ok(Some(result));
                 }
                 Ok(Ok(None)) if self.replicating.silence.covers(&self.ballot) => return Err(fallen_silent()),
-                Ok(Ok(None)) if self.times.has_ended() && !self.times.is_waiting() => return Ok(None),
+                Ok(Ok(None)) if self.in_flight.has_ended() && !self.in_flight.is_waiting() => return Ok(None),
                 Ok(Ok(None)) => return Err(Status::unavailable("the peer ended the append stream")),
                 Ok(Err(status)) => return Err(status),
                 // Something may have been sent just now: it has a whole turn to be answered.
                 Err(_) if was_in_flight => return Err(Status::unavailable("the peer does not answer appends")),
-                Err(_) => was_in_flight = self.times.is_waiting(),
+                Err(_) => was_in_flight = self.in_flight.is_waiting(),
             }
         }
     }
@@ -480,10 +488,10 @@ pub(crate) fn check_answered(answered: &Ballot, asked: &Ballot) -> Result<(), St
 }
 
 /// The same of the answer to an append, where it names a ballot.
-fn check_appended(result: &StreamAppendResult<Types>, asked: &Ballot) -> Result<(), Status> {
+fn check_appended(result: &AppendResult, asked: &Ballot) -> Result<(), Status> {
     match result {
-        Err(StreamAppendError::HigherVote(answered)) => check_answered(answered, asked),
-        Ok(_) | Err(StreamAppendError::Conflict(_)) => Ok(()),
+        Err(AppendError::HigherVote(answered)) => check_answered(answered, asked),
+        Ok(_) | Err(AppendError::Conflict { .. }) => Ok(()),
     }
 }
 

@@ -8,6 +8,7 @@ use tokio::sync::SetOnce;
 use tonic::Status;
 
 use crate::acknowledged::Acknowledged;
+use crate::closing::Closing;
 use crate::commit_news::CommitNews;
 use crate::divergence::Divergence;
 use crate::group::Silence;
@@ -26,6 +27,7 @@ pub(crate) struct Replicating {
     pub divergence: Divergence,
     /// What this node has acknowledged and does not hold any more.
     pub lost: SetOnce<String>,
+    pub closing: Closing,
     pub commit_news: CommitNews,
     pub trailing: Arc<Trailing>,
     pub trailing_beats: TrailingBeats,
@@ -41,6 +43,7 @@ impl Replicating {
             held_by_all: HeldByAll::default(),
             divergence: Divergence::new(log, tables),
             lost: SetOnce::new(),
+            closing: Closing::default(),
             commit_news: CommitNews::default(),
             trailing: Arc::new(Trailing::new(settings.trailing_max)),
             // A read waits no longer for a follower that trails than a commit does.

@@ -9,7 +9,6 @@
 //! - A task of a node that stands still is not polled until it goes on.
 //! - Without a [`Pace`] everything is tokio's own.
 
-use std::cell::Cell;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
@@ -29,18 +28,11 @@ use tokio_util::sync::CancellationToken;
 use crate::pace::Pace;
 
 mod instant;
-mod ticks;
 
 pub(crate) use instant::NodeInstant;
-pub(crate) use ticks::Ticks;
 
 tokio::task_local! {
     static LIFE: Life;
-}
-
-thread_local! {
-    /// See [`not_after`].
-    static LATEST: Cell<Option<NodeInstant>> = const { Cell::new(None) };
 }
 
 /// What consensus of one shard on one node lives by. Cheap to clone; all clones throw the same dice.
@@ -48,8 +40,6 @@ thread_local! {
 pub(crate) struct Life {
     /// None: the runtime's own time.
     pace: Option<Arc<dyn Pace>>,
-    /// None: whoever waits for a tick wakes when it wants to.
-    ticks: Option<Arc<Ticks>>,
     dice: Arc<Mutex<StdRng>>,
     /// One of its tasks has panicked. In an `Arc`, as a clone of the token itself takes a lock.
     panicked: Arc<CancellationToken>,
@@ -57,12 +47,7 @@ pub(crate) struct Life {
 
 impl Life {
     pub fn new(pace: Option<Arc<dyn Pace>>, seed: [u8; 32]) -> Self {
-        Self { pace, ticks: None, dice: Arc::new(Mutex::new(StdRng::from_seed(seed))), panicked: Arc::default() }
-    }
-
-    /// The same with these ticks.
-    pub fn with_ticks(self, ticks: Ticks) -> Self {
-        Self { ticks: Some(Arc::new(ticks)), ..self }
+        Self { pace, dice: Arc::new(Mutex::new(StdRng::from_seed(seed))), panicked: Arc::default() }
     }
 
     /// A future that lives by this, but does not stand still by itself.
@@ -75,7 +60,7 @@ impl Life {
         LIFE.sync_scope(self.clone(), call)
     }
 
-    /// Waits until one of its tasks has panicked: openraft waits for few of its own, and would go on without replicating, or ticking.
+    /// Waits until one of its tasks has panicked: openraft waits for few of its own, and would go on without replicating, or without its timers.
     pub async fn panicked(&self) {
         self.panicked.cancelled().await;
     }
@@ -141,46 +126,9 @@ pub(crate) fn sleep(duration: Duration) -> tokio::time::Sleep {
     }
 }
 
-/// A call for which it is no later than `latest` in the node's time, if that is given: for what openraft notes the time of by itself.
-pub(crate) fn not_after<T>(latest: Option<NodeInstant>, call: impl FnOnce() -> T) -> T {
-    struct Restore(Option<NodeInstant>);
-
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            LATEST.set(self.0);
-        }
-    }
-
-    let outer = LATEST.get();
-    let _restore = Restore(outer);
-    LATEST.set(outer.into_iter().chain(latest).min());
-    call()
-}
-
 /// What the pace of the task says, if it has one.
 fn paced<T>(ask: impl FnOnce(&dyn Pace) -> T) -> Option<T> {
     LIFE.try_with(|life| life.pace.as_deref().map(ask)).ok().flatten()
-}
-
-/// When the task wakes that waits for this.
-fn tick(deadline: NodeInstant) -> NodeInstant {
-    with_ticks(|ticks, now| NodeInstant(ticks.not_before(deadline.0, now))).unwrap_or(deadline)
-}
-
-/// The shard of this task sends a heartbeat.
-pub(crate) fn heartbeat_sent() {
-    with_ticks(|ticks, now| ticks.heartbeat_sent(now));
-}
-
-/// The shard of this task hears a heartbeat.
-pub(crate) fn heartbeat_heard() {
-    with_ticks(|ticks, now| ticks.heartbeat_heard(now));
-}
-
-/// Asks the ticks of the task's shard, if it has some, at the node's moment.
-fn with_ticks<T>(ask: impl FnOnce(&Ticks, Instant) -> T) -> Option<T> {
-    let now = <NodeInstant as openraft::Instant>::now().0;
-    LIFE.try_with(|life| life.ticks.as_deref().map(|ticks| ask(ticks, now))).ok().flatten()
 }
 
 /// When the node's instant comes on the runtime's clock.
@@ -228,7 +176,7 @@ impl AsyncRuntime for NodeRuntime {
     }
 
     fn sleep_until(deadline: NodeInstant) -> Self::Sleep {
-        tokio::time::sleep_until(arrival(tick(deadline)))
+        tokio::time::sleep_until(arrival(deadline))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {

@@ -41,8 +41,8 @@ use crate::proto::peer_server::{Peer, PeerServer};
 use crate::type_config::{Ballot, Types};
 use crate::unanswered;
 use crate::wire::{
-    append_result, put_append_result, put_ballot, put_log_id, put_vote_response, take_append, take_ballot, take_log_id,
-    take_shard, take_transfer, take_vote_request,
+    put_append_result, put_ballot, put_log_id, put_vote_response, take_append, take_ballot, take_log_id, take_shard,
+    take_transfer, take_vote_request,
 };
 
 type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -339,14 +339,13 @@ async fn answer_beat(service: &PeerService, from: Party, beat: proto::Beat) -> p
         let append = admit_append(&group, message, from, beat.applied_beyond_index)?;
         // Before the core accepts the ballot: then its leader has all of that.
         let applied = applied_state(group.tables());
-        let previous = append.prev_log_id;
-        let last = append.entries.last().map(|entry| entry.log_id).or(previous);
-        group.hear_heartbeat(&append.vote);
-        let response = group.life().scope(group.raft().append_entries(append)).await.map_err(|error| stopped(&error))?;
-        if response.is_success() {
+        group.hear_heartbeat();
+        let result = group.life().scope(group.raft().append_entries(append)).await.map_err(|error| stopped(&error))?;
+        if result.is_ok() {
             group.held_by_all().set_end(beat.held_by_all_end);
+            group.overdue_sync_passed().await;
         }
-        let append = Some(put_append_result(append_result(response, previous, last)));
+        let append = Some(put_append_result(result));
         Ok::<_, Status>(proto::BeatReply { ticket, append, held_end: group.held_end(), applied })
     };
     // Whoever sent it has given it up by then. A core that is stuck would take the place of all others' heartbeats for ever.

@@ -8,7 +8,7 @@ use cairn_machine::ShardId;
 ///
 /// A follower campaigns when it has not heard from the leader for `election_max` plus a draw between `election_min` and
 /// `election_max`: openraft lets the leader's lease, which is `election_max`, run out first. With the defaults a dead leader is
-/// replaced some 420 to 510 ms after its last sign of life; one whose connections have ended, right after its lease.
+/// replaced some 420 to 480 ms after its last sign of life; one whose connections have ended, right after its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// A leader gives a sign of life this often; whole milliseconds.

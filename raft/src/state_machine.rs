@@ -17,14 +17,14 @@ use cairn_machine::{Batch, NodeId, ShardId};
 use cairn_storage::keys::meta::Membership;
 use cairn_storage::tables::MembershipChange;
 use cairn_storage::{EntryId, Tables};
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 
 use crate::checkpoint::CheckpointHandle;
 use crate::entry::{MembersRecord, RecordError};
-use crate::log_store::{entry_id, raft_log_id};
-use crate::type_config::{CheckpointMeta, RaftLogId, Replies, StoredMembers, Types};
+use crate::log_store::{LogStore, entry_id, raft_log_id};
+use crate::type_config::{CheckpointMeta, RaftEntry, RaftLogId, Replies, StoredMembers, Types};
 
 type Snapshot = openraft::alias::SnapshotOf<Types, CheckpointHandle>;
 
@@ -32,14 +32,15 @@ type Snapshot = openraft::alias::SnapshotOf<Types, CheckpointHandle>;
 pub(crate) struct StateMachine {
     shard: ShardId,
     tables: Tables,
+    store: LogStore,
     shared: Arc<Shared>,
 }
 
 impl StateMachine {
     /// Over tables that are not lost.
-    pub fn new(tables: Tables) -> Result<Self, RecordError> {
+    pub fn new(tables: Tables, store: LogStore) -> Result<Self, RecordError> {
         let shared = Arc::new(Shared::read(&tables)?);
-        Ok(Self { shard: tables.shard(), tables, shared })
+        Ok(Self { shard: tables.shard(), tables, store, shared })
     }
 
     pub fn shared(&self) -> Arc<Shared> {
@@ -76,6 +77,13 @@ impl StateMachine {
     }
 }
 
+/// A committed entry, out of the log from some index before it on.
+async fn read_again(entries: impl Stream<Item = io::Result<RaftEntry>> + Unpin, id: RaftLogId) -> io::Result<RaftEntry> {
+    let mut from_it = entries.try_filter(|entry| std::future::ready(entry.log_id.index >= id.index));
+    let found = from_it.try_next().await?.filter(|entry| entry.log_id == id);
+    found.ok_or_else(|| failed(format_args!("log entry {} has gone before it was applied", entry_id(&id))))
+}
+
 fn failed(error: impl std::fmt::Display) -> io::Error {
     io::Error::other(error.to_string())
 }
@@ -93,9 +101,13 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut has_answered = false;
+        let (mut has_answered, mut rest_of_log) = (false, None);
         while let Some(entry) = entries.next().await {
-            let (entry, responder) = entry?;
+            let (mut entry, responder) = entry?;
+            if matches!(&entry.payload, EntryPayload::Normal(record) if record.is_left_in_log()) {
+                let rest = rest_of_log.get_or_insert_with(|| self.store.entries(entry.log_id.index..u64::MAX));
+                entry = read_again(rest, entry.log_id).await?;
+            }
             has_answered |= responder.is_some();
             self.apply_one((entry, responder)).await?;
         }

@@ -1,6 +1,6 @@
 //! What a shard's core looks like from outside.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -159,11 +159,24 @@ pub(crate) fn role(state: ServerState) -> Role {
     }
 }
 
-pub(crate) fn members(stored: &StoredMembers) -> GroupMembers {
-    let voters: std::collections::BTreeSet<u64> = stored.voter_ids().collect();
-    let (voting, learning): (Vec<_>, Vec<_>) = stored.nodes().partition(|(id, _)| voters.contains(id));
-    let plain = |nodes: Vec<(&u64, &NodeInfo)>| nodes.into_iter().map(|(_, node)| node.clone()).collect();
-    GroupMembers { voters: plain(voting), learners: plain(learning), changing: stored.get_joint_config().len() > 1 }
+/// The members by the newest membership in a log and the last one that is known to be committed.
+///
+/// openraft changes one voter in one entry, with no joint membership before it. Until that is committed another leader may cut it off: so it
+/// is told as a joint one is, with all who vote on either side.
+pub(crate) fn members(newest: &StoredMembers, committed: &StoredMembers) -> GroupMembers {
+    let sets = voter_sets(newest, committed);
+    let votes = |id: &u64| sets.iter().any(|voters| voters.contains(id));
+    let nodes: BTreeMap<_, _> = committed.nodes().filter(|(id, _)| votes(id)).chain(newest.nodes()).collect();
+    let (voters, learners) = nodes.into_values().cloned().partition(|node| votes(&node.node_id.0));
+    GroupMembers { voters, learners, changing: sets.len() > 1 }
+}
+
+/// The voters; those before a change too, while that may come to nothing.
+pub(crate) fn voter_sets<'a>(newest: &'a StoredMembers, committed: &'a StoredMembers) -> Vec<&'a BTreeSet<u64>> {
+    match (&committed.get_joint_config()[..], &newest.get_joint_config()[..]) {
+        ([before], [after]) if before != after => vec![before, after],
+        (_, sets) => sets.iter().collect(),
+    }
 }
 
 /// How far the others are, on the leader.

@@ -14,6 +14,7 @@ mod members;
 mod network;
 mod no_room;
 mod old_copy;
+mod one_voter;
 pub(crate) mod pace;
 mod returning;
 mod settling;

@@ -74,11 +74,6 @@ impl TrailingBeats {
         *self.state() = State { voters, followers: BTreeMap::new() };
     }
 
-    /// Whether the last heartbeat to a follower has paused: the next one may have been due for so long.
-    pub fn trails(&self, follower: NodeId) -> bool {
-        self.state().followers.get(&follower).is_some_and(|follower| follower.trails)
-    }
-
     /// Sends a heartbeat, after its pause if it has one, and notes how it goes.
     pub async fn send<T, E>(&self, to: NodeId, heartbeat: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         if let Some(pause) = self.begin_pause(to) {

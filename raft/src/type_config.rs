@@ -22,12 +22,12 @@ openraft::declare_raft_types!(
         AsyncRuntime = NodeRuntime,
 );
 
-pub(crate) type RaftPayload = EntryPayload<Record, u64, NodeInfo>;
+pub(crate) type RaftPayload = EntryPayload<Record, Members>;
 pub(crate) type RaftEntry = openraft::alias::EntryOf<Types>;
 pub(crate) type RaftLogId = LogId<LeaderId<u64, u64>>;
 pub(crate) type Ballot = Vote<LeaderId<u64, u64>>;
 pub(crate) type Members = Membership<u64, NodeInfo>;
-pub(crate) type StoredMembers = StoredMembership<LeaderId<u64, u64>, u64, NodeInfo>;
+pub(crate) type StoredMembers = StoredMembership<LeaderId<u64, u64>, Members>;
 pub(crate) type CheckpointMeta = openraft::alias::SnapshotMetaOf<Types>;
 
 /// A log id from its parts.

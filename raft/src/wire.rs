@@ -3,9 +3,7 @@
 //! Everything that comes from a peer is checked here: a message that lacks a part is refused, never guessed.
 
 use cairn_machine::{NodeId, ShardId};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
 use tonic::Status;
 use uuid::Uuid;
 
@@ -15,7 +13,7 @@ use crate::proto;
 use crate::type_config::{Ballot, RaftEntry, RaftLogId, Types, log_id};
 
 /// What a follower answers to one append.
-pub(crate) type AppendResult = Result<Option<RaftLogId>, StreamAppendError<Types>>;
+pub(crate) type AppendResult = openraft::raft::AppendResult<Types>;
 
 pub(crate) fn put_log_id(id: &RaftLogId) -> proto::LogId {
     proto::LogId { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index }
@@ -123,10 +121,11 @@ pub(crate) fn put_append_result(result: AppendResult) -> proto::AppendReply {
         Ok(stored) => {
             proto::AppendReply { outcome: Outcome::Stored.into(), log_id: stored.as_ref().map(put_log_id), ballot: None }
         }
-        Err(StreamAppendError::Conflict(at)) => {
+        // Its hint stays here: the leader finds where the logs part by halving.
+        Err(AppendError::Conflict { log_id: at, .. }) => {
             proto::AppendReply { outcome: Outcome::Conflict.into(), log_id: Some(put_log_id(&at)), ballot: None }
         }
-        Err(StreamAppendError::HigherVote(ballot)) => {
+        Err(AppendError::HigherVote(ballot)) => {
             proto::AppendReply { outcome: Outcome::HigherBallot.into(), log_id: None, ballot: Some(put_ballot(&ballot)) }
         }
     }
@@ -137,24 +136,9 @@ pub(crate) fn take_append_result(reply: &proto::AppendReply) -> Result<AppendRes
     let log_id = reply.log_id.as_ref().map(take_log_id);
     match reply.outcome() {
         Outcome::Stored => Ok(Ok(log_id)),
-        Outcome::Conflict => Ok(Err(StreamAppendError::Conflict(log_id.ok_or_else(|| missing("log id"))?))),
-        Outcome::HigherBallot => Ok(Err(StreamAppendError::HigherVote(take_ballot(reply.ballot.as_ref())?))),
+        Outcome::Conflict => Ok(Err(AppendError::Conflict { log_id: log_id.ok_or_else(|| missing("log id"))?, hint: None })),
+        Outcome::HigherBallot => Ok(Err(AppendError::HigherVote(take_ballot(reply.ballot.as_ref())?))),
         Outcome::Unspecified => Err(missing("outcome")),
-    }
-}
-
-/// What a follower answers to a lone append, in the form of the stream.
-pub(crate) fn append_result(
-    response: AppendEntriesResponse<Types>,
-    previous: Option<RaftLogId>,
-    last: Option<RaftLogId>,
-) -> AppendResult {
-    match response {
-        AppendEntriesResponse::Success => Ok(last),
-        AppendEntriesResponse::PartialSuccess(stored) => Ok(stored),
-        // Nothing before the first entry can conflict, so a conflict has a previous entry; without one nothing is stored.
-        AppendEntriesResponse::Conflict => previous.map_or(Ok(None), |id| Err(StreamAppendError::Conflict(id))),
-        AppendEntriesResponse::HigherVote(ballot) => Err(StreamAppendError::HigherVote(ballot)),
     }
 }
 
@@ -163,7 +147,7 @@ pub(crate) fn put_vote_request(shard: ShardId, request: &VoteRequest<Types>) -> 
         shard: u32::from(shard.0),
         ballot: Some(put_ballot(&request.vote)),
         last: request.last_log_id.as_ref().map(put_log_id),
-        leadership_transfer: request.leadership_transfer,
+        handed_over_by: request.leadership_transfer_from.as_ref().map(put_ballot),
     }
 }
 
@@ -173,7 +157,7 @@ pub(crate) fn take_vote_request(request: &proto::VoteRequest) -> Result<VoteRequ
         return Err(Status::invalid_argument("a candidate's ballot is not granted yet"));
     }
     let mut vote = VoteRequest::new(ballot, request.last.as_ref().map(take_log_id));
-    vote.leadership_transfer = request.leadership_transfer;
+    vote.leadership_transfer_from = request.handed_over_by.as_ref().map(|by| take_ballot(Some(by))).transpose()?;
     Ok(vote)
 }
 

@@ -5,7 +5,7 @@
 //! a leader step down (Ongaro, "Consensus: Bridging Theory and Practice", section 6.2); openraft steps down only for somebody. So it says
 //! nothing for a while, and goes on to lead if nobody was elected meanwhile.
 //!
-//! An answer that does not come is no sign of such links by itself: followers answer when what they have is synced, and heartbeats are given up
+//! An answer that does not come is no sign of such links by itself: followers do not answer while a sync is overdue, and heartbeats are given up
 //! when the next ones are due. An election would wait for the same disks and links. So the voters are asked who they are, which waits for no
 //! disk, before the leader falls silent. One whose own links stay slow makes way all the same: see [`slow_links`]; and so does one
 //! whose quorum comes and goes: see [`fickle`].

@@ -11,23 +11,22 @@
 mod forwarded;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_machine::NodeId;
-use futures::FutureExt;
-use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, PreconditionFailed, RaftError};
+use openraft::impls::ChangeMembers;
 use openraft::raft::Precondition;
 use tokio::time::Instant;
 
-use super::handed_over::step_down_unless_succeeded;
 use super::{Group, unless_own};
 use crate::error::MembersError;
 use crate::identity::NodeInfo;
 use crate::limits::{CAUGHT_UP_ENTRIES, MEMBERS_CHANGE_MAX};
 use crate::status::{self, GroupMembers, GroupStatus, Replication, Role, is_majority};
-use crate::type_config::{Ballot, RaftLogId, Types};
+use crate::type_config::{RaftLogId, StoredMembers, Types};
 use forwarded::{put_change, take_members_error};
 
 pub(crate) use forwarded::{put_members_error, take_change};
@@ -76,6 +75,7 @@ impl Group {
         self.life().scope(self.inner.raft.initialize(nodes)).await.map_err(|error| match error {
             RaftError::APIError(InitializeError::NotAllowed(_)) => refused("the shard is part of a cluster already"),
             RaftError::APIError(InitializeError::NotInMembers(_)) => refused("this node is not among the members"),
+            RaftError::APIError(InitializeError::InvalidMembership(error)) => refused(error.to_string()),
             RaftError::Fatal(_) => MembersError::Stopped,
         })
     }
@@ -187,7 +187,15 @@ impl Group {
 
     /// The members as they are now, not as the watch told last.
     fn members_now(&self) -> GroupMembers {
-        status::members(&self.inner.raft.metrics().borrow_watched().membership_config)
+        let (newest, committed) = self.memberships();
+        status::members(&newest, &committed)
+    }
+
+    /// The newest membership in the log, and the last one that is known to be committed.
+    fn memberships(&self) -> (Arc<StoredMembers>, Arc<StoredMembers>) {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.membership_config.clone(), metrics.committed_membership_config.clone())
     }
 
     /// The entry that has brought them.
@@ -198,10 +206,10 @@ impl Group {
     /// The members when they are not changing: a change that was left half done is brought to its end before.
     async fn settled_members(&self) -> Result<Settled, MembersError> {
         loop {
-            let stored = self.inner.raft.metrics().borrow_watched().membership_config.clone();
-            let members = status::members(&stored);
+            let (newest, committed) = self.memberships();
+            let members = status::members(&newest, &committed);
             if !members.changing {
-                return Ok(Settled { members, at: *stored.log_id() });
+                return Ok(Settled { members, at: *newest.log_id() });
             }
             self.settle().await?;
         }
@@ -306,10 +314,8 @@ impl Group {
         // No writes are taken until the successor has the whole log.
         self.inner.replicating.trailing.hurry();
         let term = self.inner.raft.metrics().borrow_watched().current_term;
+        self.stand_back(term, self.take_over_max());
         self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|_| MembersError::Stopped)?;
-        let step_down =
-            step_down_unless_succeeded(self.inner.raft.clone(), Ballot::new_committed(term, me.0), to, self.take_over_max());
-        self.life().spawn(self.inner.stop.clone().run_until_cancelled_owned(step_down).map(drop));
         let mut leadership = self.watch();
         let taken = leadership.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader.node_id != me || now.term > term));
         let reason = match tokio::time::timeout(deadline, taken).await {
@@ -322,11 +328,11 @@ impl Group {
         Err(MembersError::Unknown { reason })
     }
 
-    /// Whether a voter is one whatever becomes of a change that is on its way. Nobody else may be handed leadership: a leader that is left alone, and
-    /// waits for one that was removed to take over, takes nothing until it is started again.
+    /// Whether a voter is one whatever becomes of a change that is on its way. Nobody else may be handed leadership: one that leaves would
+    /// cost the shard a second election, or one in vain.
     pub(super) fn votes_on(&self, id: NodeId) -> bool {
-        let members = self.inner.raft.metrics().borrow_watched().membership_config.clone();
-        members.get_joint_config().iter().all(|voters| voters.contains(&id.0))
+        let (newest, committed) = self.memberships();
+        status::voter_sets(&newest, &committed).iter().all(|voters| voters.contains(&id.0))
     }
 
     /// Changes the members that an entry has brought, unless others have come since.
@@ -337,7 +343,7 @@ impl Group {
             Err(error) => return self.outcome_after(error, at).await,
         };
         // On several threads the core's answer can overtake its metrics, by which the next step goes.
-        while self.members_at() < Some(made.log_id) {
+        while *self.memberships().1.log_id() < Some(made.log_id) {
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
         Ok(())
@@ -378,7 +384,7 @@ impl Group {
         }
     }
 
-    /// A leader that was removed leads on until that is committed, and a little longer; openraft takes no other membership from it.
+    /// A leader that was removed leads on until that is committed, and a little longer: it begins no other change.
     fn check_votes(&self) -> Result<(), MembersError> {
         match self.members_now().is_voter(self.node_id()) {
             true => Ok(()),

@@ -3,10 +3,6 @@
 //! The core is asked a question that it answers between two pieces of work, and is given a minute. One that waits for a disk that hangs
 //! is not dead: a restart would wait for the same disk, and the shard goes on elsewhere meanwhile. So the log and the tables are asked
 //! too, and only a core that is silent beside a disk that works makes the node exit.
-//!
-//! Invariants
-//! - While a core is silent no ticks come in for it. It is the only reader of the channel that they wait in, and writes into it itself:
-//!   with a full one it would wait for itself.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -33,20 +29,18 @@ pub(super) async fn stopped(raft: RaftGroup, log: ShardLog, log_reads: Reads, ta
         runtime::sleep(ASK_INTERVAL).await;
         // One question at a time: those that nobody answers would pile up.
         let mut answer = pin!(raft.with_raft_state(|_| ()));
-        let mut silence = pin!(silence(&raft, &log, &log_reads, &tables));
+        let mut silence = pin!(silence(&log, &log_reads, &tables));
         tokio::select! {
             biased;
             answer = &mut answer => if answer.is_err() { std::future::pending().await },
             () = &mut silence => return format!("the core gives no sign of life for {SILENT_MAX:?} beside a disk that works"),
         }
-        raft.runtime_config().tick(true);
     }
 }
 
 /// Resolves when a core that does not answer meanwhile is dead.
-async fn silence(raft: &RaftGroup, log: &ShardLog, log_reads: &Reads, tables: &Tables) {
+async fn silence(log: &ShardLog, log_reads: &Reads, tables: &Tables) {
     runtime::sleep(ANSWER_MAX).await;
-    raft.runtime_config().tick(false);
     tracing::warn!(shard = %tables.shard(), "a shard's core is silent: it waits for the disk, or for ever");
     runtime::sleep(SILENT_MAX - ANSWER_MAX).await;
     // A flush of nothing asks no disk, and says nothing of a read that hangs.

@@ -12,7 +12,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal as RaftFatal;
 use openraft::{Config, Raft, ServerState, SnapshotPolicy};
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::lost_quorum::QuorumWatch;
@@ -23,10 +22,11 @@ use crate::intake::Intakes;
 use crate::limits::{APPEND_ENTRIES_MAX, PROPOSALS_IN_FLIGHT_MAX, READS_WAITING_MAX};
 use crate::log_store::{LogMeter, LogStore};
 use crate::network::PeerNetworks;
+use crate::overdue::OverdueSync;
 use crate::pace::Pace;
 use crate::peers::{Behind, Peers};
 use crate::replicating::Replicating;
-use crate::runtime::{Life, Ticks};
+use crate::runtime::Life;
 use crate::settings::GroupSettings;
 use crate::state_machine::StateMachine;
 use crate::status::{self, Leadership};
@@ -34,9 +34,7 @@ use crate::type_config::Types;
 
 /// Messages that wait for a shard's core.
 const CORE_QUEUE_MAX: u64 = 8192;
-/// What the core is told by its own helpers, and by itself: it would wait for itself if this were full. Ticks come for as long as it
-/// takes to see that it is silent (see [`pulse`]), some 700 of them; all else is bounded by what the core has begun. Room is taken as
-/// it is used.
+/// What the core is told by its own tasks: bounded by what it has begun. Room is taken as it is used.
 const NOTICES_MAX: u64 = 1 << 20;
 
 /// Followers that are back, and of which the core has not heard yet.
@@ -52,9 +50,6 @@ pub struct GroupParts {
     pub peers: Arc<Peers>,
     /// The node's time; none: the runtime's.
     pub pace: Option<Arc<dyn Pace>>,
-    /// From here the node's ticks are counted, in its time: the same for all its shards, another one for each node, or their
-    /// timers run out together.
-    pub tick_origin: Instant,
     /// Where randomness comes from, differently for each shard of each node: nodes that draw alike campaign together for ever.
     pub seed: [u8; 32],
 }
@@ -72,24 +67,26 @@ impl Group {
     }
 
     async fn open(settings: GroupSettings, parts: GroupParts) -> Result<Self, StartError> {
-        let GroupParts { log, tables, peers, pace, tick_origin, seed } = parts;
-        let life = Life::new(pace, seed).with_ticks(Ticks::new(tick_origin, settings.timing.heartbeat));
+        let GroupParts { log, tables, peers, pace, seed } = parts;
+        let life = Life::new(pace, seed);
         let shard = settings.shard;
         let broken = |reason: String| StartError::Broken { shard, reason };
         let config = config(&settings)?;
         checkpoint::make_good(&settings, &log, &tables, &peers).await?;
         let meter = Arc::new(LogMeter::of(&log, settings.upkeep_bytes));
-        let state_machine = StateMachine::new(tables.clone()).map_err(|error| broken(format!("members: {error}")))?;
-        let shared = state_machine.shared();
         let replicating = Arc::new(Replicating::new(&settings, log.clone(), tables.clone(), meter.clone()));
         let (returned, returns) = mpsc::channel(RETURNS_WAITING_MAX);
         let networks =
             PeerNetworks { peers: peers.clone(), shard, shards: settings.shards, replicating: replicating.clone(), returned };
-        let store = LogStore::new(log.clone(), meter.clone(), replicating.trailing.clone());
+        let store = LogStore::new(log.clone(), tables.clone(), meter.clone(), replicating.trailing.clone());
+        let state_machine =
+            StateMachine::new(tables.clone(), store.clone()).map_err(|error| broken(format!("members: {error}")))?;
+        let shared = state_machine.shared();
         let log_reads = store.reads();
         let id = peers.identity().node_id.0;
         let raft = life.scope(Raft::new(id, Arc::new(config), networks, store, state_machine)).await;
         let raft: RaftGroup = raft.map_err(|error| broken(error.to_string()))?;
+        replicating.closing.listen_to(raft.server_metrics());
         // It answers once it has told its state: before that it looks like one that never voted and knows no members.
         life.scope(raft.with_raft_state(|_| ())).await.map_err(|_| broken(core_failure(&raft)))?;
         let tables_bytes = tables.opened_bytes();
@@ -98,6 +95,7 @@ impl Group {
         let (leadership_sender, leadership) = watch::channel(leadership(&raft));
         let (failed_sender, failed) = watch::channel(None);
         let inner = Arc::new(Inner {
+            overdue_sync: OverdueSync::new(settings.timing.heartbeat / 2),
             settings,
             raft,
             log,
@@ -169,7 +167,7 @@ fn leadership(raft: &RaftGroup) -> Leadership {
         leader: metrics.current_leader.and_then(|id| members.get_node(&id).cloned()),
         // Whoever was removed keeps the last vote, which was for itself.
         is_leader: metrics.state == ServerState::Leader,
-        members: status::members(members),
+        members: status::members(members, &metrics.committed_membership_config),
     }
 }
 
@@ -196,15 +194,22 @@ async fn tell_voters(mut leadership: watch::Receiver<Leadership>, replicating: A
 
 /// Tells who leads until the core ends.
 async fn follow(raft: RaftGroup, stop: CancellationToken, sender: watch::Sender<Leadership>) {
-    let mut metrics = raft.server_metrics();
+    let (mut metrics, mut told_before) = (raft.server_metrics(), None);
     loop {
         tokio::select! {
             biased;
             () = stop.cancelled() => break,
             changed = metrics.changed() => if changed.is_err() { break },
         }
-        // Said once seen, so that a change in between is not missed.
-        drop(metrics.borrow_and_update());
+        // A follower's change with each append, as they say when it has last heard of its leader.
+        let told = {
+            let now = metrics.borrow_and_update();
+            let members_at = [&now.membership_config, &now.committed_membership_config].map(|members| *members.log_id());
+            Some((now.vote, now.state, now.current_leader, members_at))
+        };
+        if std::mem::replace(&mut told_before, told) == told {
+            continue;
+        }
         let now = leadership(&raft);
         sender.send_if_modified(|told| {
             let changed = *told != now;
@@ -223,7 +228,7 @@ async fn follow(raft: RaftGroup, stop: CancellationToken, sender: watch::Sender<
 async fn watch_for_failure(group: std::sync::Weak<Inner>, sender: watch::Sender<Option<Fatal>>) {
     let Some(inner) = group.upgrade() else { return };
     let (stop, shard, raft) = (inner.stop.clone(), inner.settings.shard, inner.raft.clone());
-    let mut metrics = raft.server_metrics();
+    let mut leadership = inner.leadership.clone();
     let mut tables = inner.tables.failed();
     let (replicating, mut outdated) = (Arc::clone(&inner.replicating), inner.outdated.subscribe());
     let pulse_stopped = pulse::stopped(raft.clone(), inner.log.clone(), inner.log_reads.clone(), inner.tables.clone());
@@ -242,7 +247,7 @@ async fn watch_for_failure(group: std::sync::Weak<Inner>, sender: watch::Sender<
             lost.clone()
         }
         Ok(outdated) = outdated.wait_for(Option::is_some) => outdated.clone().unwrap_or_default(),
-        () = async { while metrics.changed().await.is_ok() {} } => core_failure(&raft),
+        () = async { while leadership.changed().await.is_ok() {} } => core_failure(&raft),
         () = life.panicked() => "one of its tasks panicked".to_owned(),
         reason = pulse_stopped => reason,
     };
@@ -257,7 +262,7 @@ fn core_failure(raft: &RaftGroup) -> String {
     match &raft.metrics().borrow_watched().running_state {
         Err(RaftFatal::StorageError(error)) => error.to_string(),
         Err(RaftFatal::Panicked) | Ok(()) => "the core panicked".to_owned(),
-        Err(RaftFatal::Stopped) => "the core stopped".to_owned(),
+        Err(RaftFatal::Stopped) => "the core stopped, or what applies its entries".to_owned(),
     }
 }
 

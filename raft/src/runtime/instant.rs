@@ -11,8 +11,15 @@ pub(crate) struct NodeInstant(pub Instant);
 
 impl openraft::Instant for NodeInstant {
     fn now() -> Self {
-        let now = Self(super::paced(|pace| pace.now()).unwrap_or_else(Instant::now));
-        super::LATEST.get().map_or(now, |latest| latest.min(now))
+        Self(super::paced(|pace| pace.now()).unwrap_or_else(Instant::now))
+    }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(duration).map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(duration).map(Self)
     }
 }
 

@@ -37,7 +37,7 @@ async fn a_leader_that_was_cut_off_while_it_handed_over_deposes_nobody_when_it_i
     world.network.hold_calls(&successor.info.peer_address, &elected.info.peer_address);
     old.group().transfer_leader(successor.info.node_id).await.expect_err("nobody hears of it");
     let terms = || world.nodes.iter().map(|node| node.group().status().term).collect::<Vec<_>>();
-    assert!(elected.group().is_leader() && terms() == [term + 1; 3], "{:?}", terms());
+    assert!(elected.group().is_leader() && terms() == [term, term + 1, term + 1], "{:?}", terms());
     world.network.heal();
     world.write("a", 2).await;
     world.converge("a", &[1, 2]).await;

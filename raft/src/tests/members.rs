@@ -351,10 +351,11 @@ async fn a_hand_over_that_has_begun_is_not_said_to_have_changed_nothing() {
 #[tokio::test]
 async fn a_change_that_was_left_half_done_is_brought_to_its_end() {
     let mut world = World::born_calm(3).await;
-    let (_, group, info) = learner(&mut world, 4).await;
+    learner(&mut world, 4).await;
+    let (_, group, info) = learner(&mut world, 5).await;
     // Whoever would ask for the second step is gone.
-    ask_for_first_step(&world, group.raft().change_membership(ChangeMembers::AddVoterIds([info.node_id.0].into()), false));
-    until("it votes", || group.status().members.is_voter(info.node_id).then_some(())).await;
+    ask_for_first_step(&world, group.raft().change_membership(ChangeMembers::AddVoterIds([4, 5].into()), false));
+    until("they vote", || group.status().members.is_voter(info.node_id).then_some(())).await;
     until("the joint membership is left", || (!group.status().members.changing).then_some(())).await;
     let end = tokio::time::Instant::now() + PATIENCE;
     while let Err(error) = group.promote([info.node_id]).await {
@@ -362,7 +363,7 @@ async fn a_change_that_was_left_half_done_is_brought_to_its_end() {
         assert!(tokio::time::Instant::now() < end, "{error}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!(group.status().members.voters.len(), 4);
+    assert_eq!(group.status().members.voters.len(), 5);
 }
 
 #[tokio::test]
@@ -424,11 +425,12 @@ async fn half_make(world: &World, group: &Group, change: ChangeMembers<u64, Node
 
 #[tokio::test]
 async fn leadership_is_not_handed_to_a_voter_that_is_leaving() {
-    let world = without_upkeep().await;
-    let leader = world.leader().await;
+    let mut world = without_upkeep().await;
+    let (leader, ..) = learner(&mut world, 4).await;
     let [leaving, staying] = [1, 2].map(|step| (leader + step) % 3);
     let (group, id) = (world.nodes[leader].group(), world.nodes[leaving].info.node_id);
-    half_make(&world, group, ChangeMembers::RemoveVoters([id.0].into())).await;
+    let swap = vec![ChangeMembers::AddVoterIds([4].into()), ChangeMembers::RemoveVoters([id.0].into())];
+    half_make(&world, group, ChangeMembers::Batch(swap)).await;
     let refused = group.transfer_leader(id).await;
     assert!(matches!(&refused, Err(MembersError::Busy { reason }) if reason.contains("just changing")), "{refused:?}");
     world.write("a", 2).await;
@@ -500,23 +502,25 @@ async fn of_two_removals_that_were_checked_against_the_same_members_one_is_made(
     assert_stored(&group.propose(write("a", 1)).await.expect("the shard goes on"));
 }
 
-/// A promotion whose first step is committed. It asks for the second one when it is polled again.
-async fn between_its_steps(world: &World, group: &Group, id: NodeId) -> impl Future<Output = Result<(), MembersError>> + use<> {
-    let promote = proto::change_members_request::Change::Promote(proto::NodeIds { node_ids: vec![id.0] });
+/// The leader, and its promotion of two whose first step is committed; that of one has no second. It asks for that when it is polled again.
+async fn between_its_steps(world: &mut World) -> (usize, Group, impl Future<Output = Result<(), MembersError>> + Unpin + use<>) {
+    learner(world, 4).await;
+    let (index, group, _) = learner(world, 5).await;
+    until("both have caught up", || [4, 5].into_iter().try_for_each(|id| group.check_caught_up(NodeId(id))).ok()).await;
+    let promote = proto::change_members_request::Change::Promote(proto::NodeIds { node_ids: vec![4, 5] });
     let change = take_change(proto::ChangeMembersRequest { shard: 0, change: Some(promote) }).expect("a change");
     let leader = group.clone();
     let mut change = Box::pin(async move { leader.make_change(change).await });
     ask_for_first_step(world, &mut change);
-    until_joint(group).await;
-    change
+    until_joint(&group).await;
+    (index, group, change)
 }
 
 /// As the upkeep does where the first step takes longer than its interval.
 #[tokio::test]
 async fn a_change_whose_second_step_another_one_takes_is_made_once_that_is_committed() {
     let mut world = without_upkeep().await;
-    let (_, group, info) = learner(&mut world, 4).await;
-    let mut change = Box::pin(between_its_steps(&world, &group, info.node_id).await);
+    let (_, group, mut change) = between_its_steps(&mut world).await;
     world.nodes.iter().for_each(|node| node.hold_syncs(true));
     let second_step = group.raft().change_membership(leave_joint(), false);
     assert!(second_step.now_or_never().is_none(), "it waits for the quorum");
@@ -524,14 +528,13 @@ async fn a_change_whose_second_step_another_one_takes_is_made_once_that_is_commi
     assert!(early.is_err(), "nothing is said of what is not committed: {early:?}");
     world.nodes.iter().for_each(|node| node.hold_syncs(false));
     tokio::time::timeout(PATIENCE, change).await.expect("it ends").expect("it is made");
-    assert!(group.raft().metrics().borrow_watched().membership_config.membership().voter_ids().eq(1..=4));
+    assert!(group.raft().metrics().borrow_watched().membership_config.membership().voter_ids().eq(1..=5));
 }
 
 #[tokio::test]
 async fn a_change_whose_leader_is_lost_between_its_steps_is_unknown() {
     let mut world = without_upkeep().await;
-    let (leader, group, info) = learner(&mut world, 4).await;
-    let change = between_its_steps(&world, &group, info.node_id).await;
+    let (leader, group, change) = between_its_steps(&mut world).await;
     let other = world.nodes[(leader + 1) % 3].info.node_id;
     group.transfer_leader(other).await.expect("it takes over");
     // On a busy machine it could lead again by now, and make the second step after all.

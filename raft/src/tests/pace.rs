@@ -169,3 +169,21 @@ async fn of_two_followers_the_one_whose_clock_runs_fast_is_elected() {
         world.network.heal();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_hands_over_does_not_stand_against_a_successor_whose_vote_takes_two_draws_to_sync() {
+    let (world, paces) = paced().await;
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    let old = world.leader().await;
+    let successor = &world.nodes[(old + 1) % 3];
+    // The third one is no rival either.
+    paces[(old + 2) % 3].set_rate(0.1);
+    successor.hold_syncs(true);
+    let synced = async {
+        tokio::time::sleep(successor.settings.timing.election_max * 2).await;
+        successor.hold_syncs(false);
+    };
+    let (taken, ()) = tokio::join!(world.nodes[old].group().transfer_leader(successor.info.node_id), synced);
+    taken.expect("it takes over");
+}

@@ -41,7 +41,6 @@ pub(super) async fn until(what: &str, mut look: impl FnMut() -> bool) {
 #[tokio::test(start_paused = true)]
 async fn a_voter_whose_disk_hangs_in_a_vote_for_hours_goes_on_after() {
     let (node, group, born) = hung_in_its_vote().await;
-    // More ticks than there is room for wherever they wait.
     tokio::time::sleep(Duration::from_secs(10 * 3600)).await;
     assert!(!group.is_leader(), "its vote is not synced");
     assert_eq!(*group.failed().borrow(), None, "whoever waits for the disk is not dead");
@@ -49,7 +48,7 @@ async fn a_voter_whose_disk_hangs_in_a_vote_for_hours_goes_on_after() {
     until("the election", || group.is_leader()).await;
     born.await.expect("no panic").expect("it is born");
     assert_stored(&group.propose(write("a", 1)).await.expect("it is stored"));
-    // The ticks come again: without them there is no lease, and no election.
+    // Its timers go on too: without them there is no lease.
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_stored(&group.propose(write("a", 2)).await.expect("it is stored"));
     assert_eq!(*group.failed().borrow(), None);
@@ -192,7 +191,7 @@ async fn a_leader_whose_disk_hangs_before_its_first_entry_is_committed_makes_way
     a_leader_whose_disk_hangs_from_its_election_on_makes_way(false).await;
 }
 
-/// It took over after a restart: all that the others could be sent is on the disk alone, and nobody is known to have anything.
+/// It took over after a restart: what the others lack is on its disk alone.
 async fn a_leader_whose_disk_hangs_from_its_election_on_makes_way(is_written_to: bool) {
     let mut world = World::born_calm(3).await;
     let numbers: Vec<u64> = (1..=20).collect();
@@ -200,18 +199,23 @@ async fn a_leader_whose_disk_hangs_from_its_election_on_makes_way(is_written_to:
         world.write("a", *number).await;
     }
     world.converge("a", &numbers).await;
-    (0..3).for_each(|index| world.nodes[index].kill());
-    start_anew(&mut world, &[0, 1, 2]).await;
-    let old = world.leader().await;
-    let next = (old + 1) % 3;
+    let next = world.leader().await;
+    let rest = [1, 2].map(|step| (next + step) % 3);
+    rest.iter().for_each(|index| world.nodes[*index].kill());
+    let (group, log) = (world.nodes[next].group(), world.nodes[next].group().log());
+    let (held_by_all, _never_committed) = (log.state().last.map(|id| id.index), group.propose_start(write("b", 1)));
+    super::world::until("it alone has an entry", || (log.durable_index() > held_by_all).then_some(())).await;
+    world.nodes[next].kill();
+    start_anew(&mut world, &[next]).await;
     world.nodes[next].hold_reads(true);
-    let taken = world.nodes[old].group().transfer_leader(world.nodes[next].info.node_id).await;
-    taken.expect("an election needs no reads");
+    // Of two the longer log wins, and an election needs no reads.
+    world.nodes[rest[0]].start_here(&world.network).await;
+    assert_eq!(world.leader().await, next);
+    world.nodes[rest[1]].start_here(&world.network).await;
     let _uncertain = is_written_to.then(|| {
         world.nodes[next].hold_syncs(true);
         world.nodes[next].group().propose_start(write("a", 21))
     });
-    let rest = [old, (old + 2) % 3];
     super::world::until("another one leads", || rest.iter().find(|index| world.nodes[**index].group().is_leader())).await;
     world.write_among(&rest, "a", 21, "a/21".into()).await;
     world.nodes[next].hold_reads(false);

@@ -148,8 +148,10 @@ async fn a_preferred_leader_whose_syncs_take_longer_than_an_election_costs_few_t
     for _half in 0..2 {
         for _ in 0..100 {
             slow.hold_syncs(true);
+            let vote = slow.group().log().state().vote;
             sleep(2 * ROUND_TRIP).await;
-            slow.hold_syncs(false);
+            // A vote that has come just now would be synced at once.
+            slow.hold_syncs(slow.group().log().state().vote != vote);
             sleep(Duration::from_millis(1)).await;
         }
         terms.push(second.group().status().term - term);

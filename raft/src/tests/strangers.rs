@@ -24,7 +24,7 @@ pub(super) fn caller(world: &World, identity: Identity) -> Arc<Peers> {
 fn vote_request(term: u64, node_id: u64) -> proto::VoteRequest {
     let ballot = proto::Ballot { term, node_id, committed: false };
     let last = proto::LogId { term, leader: node_id, index: 1 << 40 };
-    proto::VoteRequest { shard: u32::from(SHARD.0), ballot: Some(ballot), last: Some(last), leadership_transfer: true }
+    proto::VoteRequest { shard: u32::from(SHARD.0), ballot: Some(ballot), last: Some(last), handed_over_by: None }
 }
 
 async fn vote(
@@ -34,7 +34,10 @@ async fn vote(
     request: proto::VoteRequest,
 ) -> Result<proto::VoteReply, tonic::Status> {
     let peers = caller(world, identity);
-    let request: Request<_> = peers.request(request, Some(to));
+    // As if it had been handed the shard: no lease stands in its way.
+    let voted = world.nodes[0].group().status().vote;
+    let handed_over_by = Some(proto::Ballot { term: voted.term, node_id: voted.node_id.0, committed: voted.is_elected });
+    let request: Request<_> = peers.request(proto::VoteRequest { handed_over_by, ..request }, Some(to));
     let link = peers.link("peer-1:1").unwrap();
     let mut client = link.client();
     client.vote(request).await.map(tonic::Response::into_inner)

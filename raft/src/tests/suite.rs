@@ -7,14 +7,14 @@ use cairn_storage::blocking::InlineBlocking;
 use cairn_storage::fs::MemoryFs;
 use cairn_storage::log::{Log, LogEntry, LogError, LogSettings, ShardLog};
 use cairn_storage::{EntryId, MemoryDisk, MemoryEngine, Tables, TablesSettings};
-use futures::StreamExt;
-use openraft::storage::{RaftLogReader, RaftLogStorage};
+use futures::{StreamExt, TryStreamExt};
+use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, StorageError};
 
 use super::world::{SHARD, batch};
 use crate::entry::{Record, encode_payload};
-use crate::log_store::LogStore;
+use crate::log_store::{LogMeter, LogStore, READ_AHEAD_BYTES_MAX};
 use crate::state_machine::StateMachine;
 use crate::type_config::{Ballot, Types, log_id};
 
@@ -38,13 +38,19 @@ async fn new_log(fs: &MemoryFs) -> (Running, ShardLog) {
     (Running(tokio::spawn(writer.run())), log.shard(SHARD))
 }
 
+async fn on_empty_tables(log: &ShardLog) -> (LogStore, StateMachine, Tables) {
+    let engine = Arc::new(MemoryEngine::open(MemoryDisk::new()));
+    let tables = Tables::open(engine, SHARD, Arc::new(InlineBlocking), None, TablesSettings::default()).await;
+    let tables = tables.expect("empty tables open");
+    let store = LogStore::new(log.clone(), tables.clone(), Arc::new(LogMeter::of(log, 0)), Arc::default());
+    (store.clone(), StateMachine::new(tables.clone(), store).expect("empty tables have no members"), tables)
+}
+
 impl StoreBuilder<Types, LogStore, StateMachine, Running> for Builder {
     async fn build(&self) -> Result<(Running, LogStore, StateMachine), StorageError<Types>> {
         let (running, shard_log) = new_log(&MemoryFs::new()).await;
-        let engine = Arc::new(MemoryEngine::open(MemoryDisk::new()));
-        let tables = Tables::open(engine, SHARD, Arc::new(InlineBlocking), None, TablesSettings::default()).await;
-        let state_machine = StateMachine::new(tables.expect("empty tables open")).expect("empty tables have no members");
-        Ok((running, LogStore::new(shard_log, Arc::default(), Arc::default()), state_machine))
+        let (store, state_machine, _) = on_empty_tables(&shard_log).await;
+        Ok((running, store, state_machine))
     }
 }
 
@@ -62,11 +68,11 @@ async fn append(log: &ShardLog, index: u64) -> Result<(), LogError> {
     receiver.await.expect("an answer")
 }
 
-/// openraft does not wait for the streams that it closes: one may ask on when another node leads, or when its follower was removed.
+/// openraft cuts the log without waiting for the streams that it has closed: one may be reading when another node leads.
 #[tokio::test(start_paused = true)]
 async fn a_closed_stream_finds_nothing_where_entries_have_left_the_log() {
     let (_running, log) = new_log(&MemoryFs::new()).await;
-    let mut store = LogStore::new(log.clone(), Arc::default(), Arc::default());
+    let (mut store, ..) = on_empty_tables(&log).await;
     for index in 0..6 {
         append(&log, index).await.expect("is taken");
     }
@@ -85,7 +91,7 @@ async fn a_closed_stream_finds_nothing_where_entries_have_left_the_log() {
 async fn entries_that_a_broken_log_refused_are_an_error_and_not_the_end_of_the_log() {
     let fs = MemoryFs::new();
     let (_running, log) = new_log(&fs).await;
-    let mut store = LogStore::new(log.clone(), Arc::default(), Arc::default());
+    let (mut store, ..) = on_empty_tables(&log).await;
     append(&log, 1).await.expect("is taken");
     assert!(store.entries_stream(2..3).await.next().await.is_none(), "nothing lies behind the end");
     assert!(store.try_get_log_entries(2..3).await.expect("reads").is_empty());
@@ -100,7 +106,7 @@ async fn entries_that_a_broken_log_refused_are_an_error_and_not_the_end_of_the_l
 #[tokio::test(start_paused = true)]
 async fn entries_that_leave_the_log_while_others_are_read_are_an_error_and_not_the_end_of_the_log() {
     let (_running, log) = new_log(&MemoryFs::new()).await;
-    let mut store = LogStore::new(log.clone(), Arc::default(), Arc::default());
+    let (mut store, ..) = on_empty_tables(&log).await;
     // More than one read takes.
     let payload = encode_payload(&EntryPayload::Normal(Record::new(&batch("a", 1, vec![0; 32 << 10].into()))));
     let entry = |index| LogEntry { id: EntryId { term: 1, leader: 1, index }, payload: payload.clone() };
@@ -111,4 +117,29 @@ async fn entries_that_leave_the_log_while_others_are_read_are_an_error_and_not_t
     store.purge(log_id(1, 1, 299)).await.expect("is purged");
     let rest: Vec<_> = entries.collect().await;
     assert!(rest.last().is_some_and(Result::is_err));
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_a_long_backlog_little_waits_in_memory_and_all_is_applied() {
+    const ENTRIES: u64 = 800;
+    let (_running, log) = new_log(&MemoryFs::new()).await;
+    let entry = |index| {
+        let record = Record::new(&batch("a", index + 1, vec![0; 32 << 10].into()));
+        LogEntry { id: EntryId { term: 1, leader: 1, index }, payload: encode_payload(&EntryPayload::Normal(record)) }
+    };
+    log.append((0..ENTRIES).map(entry).collect(), Box::new(|result| result.expect("is taken")));
+    let (mut store, mut state_machine, tables) = on_empty_tables(&log).await;
+    // As openraft reads ahead: several ranges, each whole, before anything is applied.
+    let mut waiting = Vec::new();
+    for range in [0..100, 100..600, 600..ENTRIES] {
+        waiting.push(store.entries_stream(range).await.try_collect::<Vec<_>>().await.expect("they are read"));
+    }
+    let held: usize = waiting.iter().flatten().map(|entry| encode_payload(&entry.payload).len()).sum();
+    assert_eq!(held as u64 >> 20, READ_AHEAD_BYTES_MAX >> 20, "MiB, of 25");
+    for entries in waiting {
+        state_machine.apply(futures::stream::iter(entries).map(|entry| Ok((entry, None)))).await.expect("they are applied");
+    }
+    let (_, mut beside, tables_beside) = on_empty_tables(&log).await;
+    beside.apply(store.entries(0..ENTRIES).map_ok(|entry| (entry, None))).await.expect("they are applied");
+    assert_eq!(tables.state_hash(), tables_beside.state_hash());
 }

@@ -233,6 +233,7 @@ impl Node {
             )),
             returned: tokio::sync::mpsc::channel(1).0,
         };
+        networks.replicating.closing.listen_to(self.group().raft().server_metrics());
         networks.new_client(other.node_id.0, other).await
     }
 
@@ -303,9 +304,7 @@ impl Start {
         let peers = Peers::new(self.identity, Arc::new(connector));
         let incoming = self.network.listen(&self.info.peer_address);
         tokio::spawn(PeerService::new(groups.clone()).serve(incoming, std::future::pending()));
-        let now = self.pace.as_ref().map_or_else(Instant::now, |pace| pace.now());
-        let tick_origin = now + Duration::from_millis(u64::from(self.seed[0]) % 30);
-        let parts = GroupParts { log: shard_log, tables, peers: peers.clone(), pace: self.pace, tick_origin, seed: self.seed };
+        let parts = GroupParts { log: shard_log, tables, peers: peers.clone(), pace: self.pace, seed: self.seed };
         let group = Group::start(self.settings, parts).await?;
         groups.insert(group.clone());
         groups.set_serves(true);

@@ -103,9 +103,3 @@ fn every_part_of_consensus_and_engine_is_pinned_so_that_no_later_one_comes_where
         }
     }
 }
-
-#[test]
-fn openraft_gets_the_histograms_that_take_no_memory() {
-    let lock = include_str!("../../../../Cargo.lock");
-    assert!(!lock.contains("[[patch.unused]]"), "an update has passed a patch by, of which cargo only warns");
-}

@@ -1,6 +1,6 @@
 //! A leader whose quorum answers too late falls silent, as one does whose quorum is gone.
 //!
-//! openraft takes writes only within a lease, and gives a heartbeat up when the next one is due. Behind links that take longer than that a
+//! openraft takes writes only within a lease, and a heartbeat is given up when the next one is due. Behind links that take longer than that a
 //! leader refuses writes, while its followers hear it all the time and elect nobody. They say that they are there, and nothing waits for
 //! them, so it looks like a quorum that is believed in for good (decision 32).
 //!
