@@ -1,7 +1,8 @@
 //! When a call to a follower is of no use any more.
 //!
-//! openraft does not give up what is on its way to one whom it no longer replicates to: it waits for the end. Where that peer has frozen, a
-//! purge would wait for the call, and all that the core does for the purge; and a node that has stopped would still hold its tables.
+//! openraft does not give up what is on its way to one whom it no longer replicates to: it waits for the end. Where that peer has frozen, a node
+//! that has stopped would still hold its tables. And where the transport has left off in the middle of a [read of the log](crate::lent), a purge
+//! would wait for that, and the whole core behind the purge.
 
 use cairn_machine::NodeId;
 use openraft::ServerState;

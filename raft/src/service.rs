@@ -279,8 +279,8 @@ impl Peer for PeerService {
     async fn was_removed(&self, request: Request<proto::WasRemovedRequest>) -> Result<Response<proto::WasRemovedReply>, Status> {
         let from = self.admit(request.metadata())?;
         let group = self.group(request.get_ref().shard)?;
-        let removed = group.has_removed(from.node_id).await.map_err(|error| Status::new(NOT_NOW, error.to_string()))?;
-        Ok(Response::new(proto::WasRemovedReply { removed }))
+        let reply = group.tell_whether_removed(from.node_id).await;
+        reply.map(Response::new).map_err(|error| Status::new(NOT_NOW, error.to_string()))
     }
 
     async fn change_members(

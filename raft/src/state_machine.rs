@@ -208,6 +208,11 @@ impl Shared {
         self.lock().current().1.seen.clone()
     }
 
+    /// Who votes, by what is applied.
+    pub fn voters(&self) -> Vec<u64> {
+        self.lock().current().1.members.voter_ids().collect()
+    }
+
     /// Whether a node was a member and is none any more.
     pub fn has_removed(&self, node_id: NodeId) -> bool {
         let state = self.lock();

@@ -161,8 +161,8 @@ pub(crate) fn role(state: ServerState) -> Role {
 
 /// The members by the newest membership in a log and the last one that is known to be committed.
 ///
-/// openraft changes one voter in one entry, with no joint membership before it. Until that is committed another leader may cut it off: so it
-/// is told as a joint one is, with all who vote on either side.
+/// Where all quorums before and after meet, as where one voter comes or goes, openraft makes a change in one entry. Until that is committed
+/// another leader may cut it off: so it is told as a joint one is, with all who vote on either side.
 pub(crate) fn members(newest: &StoredMembers, committed: &StoredMembers) -> GroupMembers {
     let sets = voter_sets(newest, committed);
     let votes = |id: &u64| sets.iter().any(|voters| voters.contains(id));

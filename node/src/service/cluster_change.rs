@@ -206,10 +206,11 @@ async fn shards_left(core: &Core, old: NodeId, new: &NodeInfo, steps: &mut Steps
 
 /// Whether this node is the old one, and the new one has its place in a shard for certain.
 async fn has_made_way(core: &Core, shard: &Shard, old: NodeId, new: &NodeInfo) -> bool {
-    let members = shard.group.status().members;
-    // Where the new one has ended the change as the leader, it has not sent that end to the old one.
-    let may_have_left = members.get(old).is_none() || members.changing && members.is_voter(new.node_id);
-    old == core.own.node_id && may_have_left && members.get(new.node_id) == Some(new) && shard.is_removed().await
+    let group = &shard.group;
+    // Only as the leader does it hear how the change has ended.
+    old == core.own.node_id
+        && group.status().members.get(new.node_id) == Some(new)
+        && (group.was_removed() || group.ask_whether_replaced_by(new.node_id).await)
 }
 
 /// Those of these shards that a node is to leave: where its addition broke off, some have never known it. If none has, all: their leaders

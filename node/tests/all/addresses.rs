@@ -61,15 +61,28 @@ async fn a_node_on_loopback_does_not_join_members_elsewhere() {
 
 #[tokio::test]
 async fn the_replacement_of_an_only_member_that_broke_off_between_two_shards_goes_on() {
+    check_replacement_goes_on(1).await;
+}
+
+/// One entry swaps one of two voters, and a follower that leaves by it is not sent that entry.
+#[tokio::test]
+async fn the_replacement_of_one_of_two_members_that_broke_off_between_two_shards_goes_on_at_that_member() {
+    check_replacement_goes_on(2).await;
+}
+
+/// The first of so many founders is asked to replace itself, and killed when it has left two shards.
+async fn check_replacement_goes_on(founders: u64) {
     const MANY: u16 = 16;
-    let mut cluster = Cluster::of_founders(1, MANY).await;
-    cluster.enlist(joining_settings(2, MANY), Disk::memory());
-    cluster.start(2).await;
-    let request = || v1::ReplaceRequest { node_id: 1, peer_address: peer_address(2) };
+    let (mut cluster, new) = (Cluster::of_founders(founders, MANY).await, founders + 1);
+    cluster.enlist(joining_settings(new, MANY), Disk::memory());
+    cluster.start(new).await;
+    let to_the_last = || v1::TransferLeaderRequest { shard: Some(1), node_id: founders };
+    eventually("the last one leads", async || cluster.admin(1).transfer_leader(to_the_last()).await.ok()).await;
+    let request = move || v1::ReplaceRequest { node_id: 1, peer_address: peer_address(new) };
     let mut admin = cluster.admin(1);
     tokio::spawn(async move { admin.replace(request()).await });
     let has_left_one = async {
-        while cluster.node(1).status()[1].members.get(NodeId(1)).is_some() {
+        while cluster.node(founders).status()[1].members.get(NodeId(1)).is_some() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -77,7 +90,16 @@ async fn the_replacement_of_an_only_member_that_broke_off_between_two_shards_goe
     cluster.kill(1);
     cluster.start(1).await;
     eventually("it is through", async || cluster.admin(1).replace(request()).await.ok()).await;
-    eventually("node 2 leads all", async || (cluster.node(2).leads().len() == usize::from(MANY)).then_some(())).await;
+    let led_by_the_others = || (2..=new).map(|id| cluster.node(id).leads().len()).sum::<usize>();
+    eventually("the others lead all", async || (led_by_the_others() == usize::from(MANY)).then_some(())).await;
+    let has_place = || {
+        cluster
+            .node(new)
+            .status()
+            .iter()
+            .all(|shard| shard.members.is_voter(NodeId(new)) && shard.members.get(NodeId(1)).is_none())
+    };
+    eventually("the new one has its place", async || has_place().then_some(())).await;
 }
 
 /// A cluster of one that advertises another address since its second start, and node 2, which waits to join it.

@@ -104,7 +104,7 @@ impl Group {
         self.change(Change::Remove(node_id)).await
     }
 
-    /// Puts a new node in the place of an old one, which may be lost: the new one catches up, then one joint change swaps them. It votes if the
+    /// Puts a new node in the place of an old one, which may be lost: the new one catches up, then one change swaps them. It votes if the
     /// old one does.
     ///
     /// # Errors

@@ -9,7 +9,6 @@ use cairn_machine::NodeId;
 
 use super::Group;
 use crate::error::ReadError;
-use crate::identity::NodeInfo;
 use crate::limits::QUESTION_MAX;
 use crate::proto;
 use crate::proto::peer_client::PeerClient;
@@ -23,25 +22,32 @@ impl Group {
 
     /// Asks the voters that this node knew whether it was removed, one after the other. No answer is none: it may be asked again.
     pub async fn ask_whether_removed(&self) -> bool {
+        self.ask_who_votes_instead().await.is_some()
+    }
+
+    /// The same, and whether another node votes: of the entry that swaps the two this one may not have heard.
+    pub async fn ask_whether_replaced_by(&self, successor: NodeId) -> bool {
+        self.ask_who_votes_instead().await.is_some_and(|voters| voters.contains(&successor.0))
+    }
+
+    /// The voters, as the first one tells them who says that this node was removed.
+    async fn ask_who_votes_instead(&self) -> Option<Vec<u64>> {
         let me = self.node_id();
         let voters = self.inner.leadership.borrow().members.voters.clone();
         for voter in voters.iter().filter(|voter| voter.node_id != me) {
-            if self.ask_one(voter).await {
-                return true;
+            let message = proto::WasRemovedRequest { shard: u32::from(self.shard().0) };
+            let question = |mut client: PeerClient<_>, request| async move { client.was_removed(request).await };
+            let reply = self.inner.peers.ask(voter, 2 * QUESTION_MAX, message, question).await;
+            if let Ok(proto::WasRemovedReply { removed: true, voters }) = reply {
+                return Some(voters);
             }
         }
-        false
+        None
     }
 
-    async fn ask_one(&self, voter: &NodeInfo) -> bool {
-        let message = proto::WasRemovedRequest { shard: u32::from(self.shard().0) };
-        let question = |mut client: PeerClient<_>, request| async move { client.was_removed(request).await };
-        self.inner.peers.ask(voter, 2 * QUESTION_MAX, message, question).await.is_ok_and(|reply| reply.removed)
-    }
-
-    /// Whether a node was removed before this call.
-    pub(crate) async fn has_removed(&self, node_id: NodeId) -> Result<bool, ReadError> {
+    /// Whether a node was removed before this call, and who votes.
+    pub(crate) async fn tell_whether_removed(&self, node_id: NodeId) -> Result<proto::WasRemovedReply, ReadError> {
         self.read_barrier(QUESTION_MAX).await?;
-        Ok(self.inner.shared.has_removed(node_id))
+        Ok(proto::WasRemovedReply { removed: self.inner.shared.has_removed(node_id), voters: self.inner.shared.voters() })
     }
 }
