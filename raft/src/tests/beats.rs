@@ -1,11 +1,11 @@
-//! Heartbeats that are not the leader's.
+//! Heartbeats that are not the leader's, and those to a follower whose disk stands still.
 
 use std::time::Duration;
 
 use super::strangers::caller;
-use super::world::{Node, World};
+use super::world::{Node, World, write};
 use crate::identity::Party;
-use crate::proto;
+use crate::{MembersError, proto};
 
 /// Sends one in the name of a node and of a term, and waits for what is said to it.
 async fn send(world: &World, from: &Node, to: &Node, term: u64, change: impl FnOnce(&mut proto::Beat)) {
@@ -60,4 +60,23 @@ async fn one_of_a_deposed_leader_does_not_put_off_those_of_its_successor() {
             last += gap;
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_waits_for_no_followers_sync_and_a_follower_whose_sync_is_overdue_falls_silent() {
+    let world = World::born_here(3, 1).await;
+    world.write("a", 1).await;
+    world.converge("a", &[1]).await;
+    let leader = world.leader().await;
+    let (group, followers) = (world.nodes[leader].group(), [1, 2].map(|step| &world.nodes[(leader + step) % 3]));
+    let heartbeat = world.nodes[leader].settings.timing.heartbeat;
+    followers.iter().for_each(|follower| follower.hold_syncs(true));
+    let _waits = group.propose_start(write("a", 2));
+    tokio::time::sleep(heartbeat / 10).await;
+    assert!(followers.iter().all(|follower| follower.group().status().last > follower.group().log().durable_index()));
+    group.read_barrier(heartbeat / 10).await.expect("they answer");
+    followers[0].hold_syncs(false);
+    tokio::time::sleep(group.silent_max() + 2 * heartbeat).await;
+    let refused = group.remove(followers[0].info.node_id).await;
+    assert!(matches!(refused, Err(MembersError::Refused { .. })), "the other one stores nothing: {refused:?}");
 }
