@@ -201,7 +201,7 @@ async fn follow(raft: RaftGroup, stop: CancellationToken, sender: watch::Sender<
             () = stop.cancelled() => break,
             changed = metrics.changed() => if changed.is_err() { break },
         }
-        // A follower's change with each append, as they say when it has last heard of its leader.
+        // On a follower the metrics change with each append: they say when it has last heard of its leader.
         let told = {
             let now = metrics.borrow_and_update();
             let members_at = [&now.membership_config, &now.committed_membership_config].map(|members| *members.log_id());
