@@ -25,7 +25,7 @@ mod signals;
 pub use append::{journal_name, payload};
 pub use measure::{Counts, Gauge, Meter, NodeUsage, finish};
 pub use plan::{Commands, Comparison, Plan, Point, Readers, Scope};
-pub use ports::free_ports;
+pub use ports::{KeptPorts, free_ports};
 pub use report::{ActorShare, Latency, PointReport, Report};
 pub use signals::asked_to_stop;
 

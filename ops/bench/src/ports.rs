@@ -2,7 +2,8 @@
 //!
 //! A server binds its port a moment after it was found free, and again after each restart. Meanwhile nobody else may take it: so the
 //! ports lie below those that the system lends to outgoing connections, which a busy test run opens by the hundred, and each process
-//! takes them from blocks that are its own for as long as it runs.
+//! takes them from blocks that are its own for as long as it runs. Who starts the servers again after that process has ended holds
+//! [`KeptPorts`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -37,11 +38,36 @@ impl Ports {
         (self.take_block(port) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()).then_some(port)
     }
 
-    /// Takes the block of a port, unless another process has it.
+    /// Takes the block of a port, unless another process has it, or somebody keeps it.
     fn take_block(&mut self, port: u16) -> bool {
-        let first = port - port % BLOCK_PORTS;
-        self.blocks.contains_key(&first)
-            || UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).map(|held| self.blocks.insert(first, held)).is_ok()
+        let (first, last) = block_of(port);
+        let take = || hold(first).and_then(|held| hold(last).map(|_| held));
+        self.blocks.contains_key(&first) || take().map(|held| self.blocks.insert(first, held)).is_ok()
+    }
+}
+
+/// The first and the last port of a port's block.
+fn block_of(port: u16) -> (u16, u16) {
+    let first = port - port % BLOCK_PORTS;
+    (first, first + (BLOCK_PORTS - 1))
+}
+
+fn hold(port: u16) -> io::Result<UdpSocket> {
+    UdpSocket::bind((Ipv4Addr::LOCALHOST, port))
+}
+
+/// Ports that another process has got from [`free_ports`]: until this is dropped nobody else gets them, though that one ends.
+#[derive(Debug)]
+pub struct KeptPorts {
+    /// Each block is kept by a socket at its last number, as the first is its owner's.
+    _blocks: Vec<UdpSocket>,
+}
+
+impl KeptPorts {
+    /// Keeps the blocks of these ports; to be called while their owner runs. One that is kept already is left to its keeper.
+    #[must_use]
+    pub fn keep(ports: impl IntoIterator<Item = u16>) -> Self {
+        Self { _blocks: ports.into_iter().filter_map(|port| hold(block_of(port).1).ok()).collect() }
     }
 }
 
@@ -76,6 +102,17 @@ mod tests {
     #[test]
     fn a_port_that_nobody_listens_at_is_not_for_another_process() {
         let port = free_ports(1).expect("a free port")[0];
+        assert!(!Ports::new().take_block(port));
+    }
+
+    #[test]
+    fn a_port_that_is_kept_is_for_nobody_else_after_its_owner_has_ended() {
+        let mut owner = Ports::new();
+        // Far from where the other tests of this process look.
+        owner.tried = PORTS.len() as u32 / 2;
+        let port = PORTS.filter_map(|_| owner.try_next()).next().expect("a free port");
+        let _kept = KeptPorts::keep([port]);
+        drop(owner);
         assert!(!Ports::new().take_block(port));
     }
 

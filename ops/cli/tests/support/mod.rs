@@ -5,8 +5,10 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use cairn_bench::KeptPorts;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -126,6 +128,7 @@ impl Cluster {
             }
         }
         assert!(!endpoints.is_empty(), "dev names its endpoints: {said:?}");
+        keep_ports(dir);
         Self { dir: dir.to_owned(), endpoints, dev: Some(dev), nodes: Vec::new(), _temporary: None }
     }
 
@@ -292,6 +295,19 @@ impl Drop for Cluster {
             let _ = child.wait();
         }
     }
+}
+
+/// Keeps the ports of a cluster from those of other tests, until all tests have ended: its nodes may be started, and killed, long after
+/// `cairn dev` has let go of them.
+fn keep_ports(dir: &Path) {
+    static KEPT: Mutex<Vec<KeptPorts>> = Mutex::new(Vec::new());
+    let layout = std::fs::read(dir.join("cluster.json")).expect("dev has laid out a cluster");
+    let layout: serde_json::Value = serde_json::from_slice(&layout).expect("the layout is JSON");
+    let nodes = layout["nodes"].as_array().expect("nodes is a list");
+    let addresses = nodes.iter().flat_map(|node| ["client_address", "peer_address", "http_address"].map(|name| &node[name]));
+    let address = |text: &serde_json::Value| text.as_str()?.parse::<std::net::SocketAddr>().ok();
+    let kept = KeptPorts::keep(addresses.map(|text| address(text).expect("an address").port()));
+    KEPT.lock().expect("no one panics while holding it").push(kept);
 }
 
 /// Waits until something is there.
