@@ -15,6 +15,9 @@ use tempfile::TempDir;
 /// How long anything may take before a test gives up.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
+/// So many last lines of each node's log are shown with a test that fails, behind its errors.
+const LAST_LINES: usize = 6;
+
 /// The binary, without any variable that would change what it does.
 pub fn cairn() -> Command {
     without_settings(env!("CARGO_BIN_EXE_cairn"))
@@ -278,6 +281,7 @@ impl Cluster {
     }
 
     /// Waits until every node is ready.
+    #[track_caller]
     pub fn ready(&self) -> serde_json::Value {
         wait_for("every node is ready", || {
             let status = self.status()?;
@@ -285,10 +289,32 @@ impl Cluster {
             nodes.iter().all(|node| node["state"] == "ready").then_some(status)
         })
     }
+
+    /// What became of the nodes, for a test that has failed: their directory goes with it.
+    fn tell_of_nodes(&mut self) {
+        for node in 1.. {
+            let Ok(log) = std::fs::read_to_string(self.dir.join(format!("node-{node}.log"))) else { break };
+            let ended = self.nodes.get_mut(node - 1).and_then(Option::as_mut).and_then(|child| child.try_wait().ok()?);
+            eprintln!("node {node}{}:", ended.map(|status| format!(", ended by itself with {status}")).unwrap_or_default());
+            let lines: Vec<_> = log.lines().collect();
+            let (earlier, last) = lines.split_at(lines.len().saturating_sub(LAST_LINES));
+            // What a panic says is in the line behind its place.
+            let is_error =
+                |at: &usize| earlier[*at].contains("ERROR") || earlier[at.saturating_sub(1)..=*at].concat().contains("panicked");
+            let errors = (0..earlier.len()).filter(is_error).map(|at| &earlier[at]);
+            errors.chain(last).for_each(|line| eprintln!("    {line}"));
+        }
+        if let Ok(status) = self.command(&["cluster", "status"]).output() {
+            eprint!("{}{}", String::from_utf8_lossy(&status.stdout), String::from_utf8_lossy(&status.stderr));
+        }
+    }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.tell_of_nodes();
+        }
         // Killed hard: the nodes of `cairn dev` must end with it.
         for child in self.dev.iter_mut().chain(self.nodes.iter_mut().flatten()) {
             let _ = child.kill();
@@ -311,6 +337,7 @@ fn keep_ports(dir: &Path) {
 }
 
 /// Waits until something is there.
+#[track_caller]
 pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let begun = now();
     loop {
