@@ -265,6 +265,12 @@ impl Marks {
         }
         self.bytes_total += bytes as u64;
     }
+
+    /// How many bytes were appended before the last mark up to an index, or before the first one if there is no such; none in an empty log.
+    fn appended_before(&self, index: u64) -> Option<u64> {
+        let behind = self.marks.partition_point(|(marked, _)| *marked <= index);
+        self.marks.get(behind.saturating_sub(1)).map(|(_, before)| *before)
+    }
 }
 
 impl LogMeter {
@@ -312,23 +318,20 @@ impl LogMeter {
     /// How many bytes the log holds before an index, less by [`MARK_BYTES`] at most.
     pub fn bytes_before(&self, index: u64) -> u64 {
         let marks = self.marks.lock().expect("no one panics while holding it");
-        let at = marks.marks.partition_point(|(marked, _)| *marked <= index);
-        let before = at.checked_sub(1).and_then(|at| marks.marks.get(at));
-        before.zip(marks.marks.front()).map_or(0, |((_, before), (_, first))| before - first)
+        marks.appended_before(index).zip(marks.marks.front()).map_or(0, |(before, (_, first))| before - first)
     }
 
     /// How many bytes the log holds from an index on, more by [`MARK_BYTES`] at most.
     pub fn bytes_from(&self, index: u64) -> u64 {
         let marks = self.marks.lock().expect("no one panics while holding it");
-        let at = marks.marks.partition_point(|(marked, _)| *marked <= index);
-        marks.marks.get(at.saturating_sub(1)).map_or(0, |(_, before)| marks.bytes_total - before)
+        marks.appended_before(index).map_or(0, |before| marks.bytes_total - before)
     }
 
     /// The index that lies so many bytes behind another one, to within a mark; none if the log ends before.
     fn index_after(&self, index: u64, bytes: u64) -> Option<u64> {
-        let marks = &self.marks.lock().expect("no one panics while holding it").marks;
-        let (_, before) = marks.get(marks.partition_point(|(marked, _)| *marked <= index).saturating_sub(1))?;
-        marks.get(marks.partition_point(|(_, marked)| *marked < before + bytes)).map(|(index, _)| *index)
+        let marks = self.marks.lock().expect("no one panics while holding it");
+        let end = marks.appended_before(index)? + bytes;
+        marks.marks.get(marks.marks.partition_point(|(_, before)| *before < end)).map(|(index, _)| *index)
     }
 
     /// The index from which on the log holds `bytes_max`, and up to a mark more; none if it holds less in all.
