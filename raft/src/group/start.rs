@@ -10,6 +10,7 @@ use cairn_storage::log::ShardLog;
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal as RaftFatal;
+use openraft::metrics::RaftServerMetrics;
 use openraft::{Config, Raft, ServerState, SnapshotPolicy};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -92,7 +93,7 @@ impl Group {
         let tables_bytes = tables.opened_bytes();
         let (reads, reading) = mpsc::channel(READS_WAITING_MAX);
         let (settling_reads, settling) = mpsc::channel(READS_WAITING_MAX);
-        let (leadership_sender, leadership) = watch::channel(leadership(&raft));
+        let (leadership_sender, leadership) = watch::channel(leadership(&raft.server_metrics().borrow_watched()));
         let (failed_sender, failed) = watch::channel(None);
         let inner = Arc::new(Inner {
             overdue_sync: OverdueSync::new(settings.timing.heartbeat / 2),
@@ -159,8 +160,7 @@ fn config(settings: &GroupSettings) -> Result<Config, StartError> {
     config.validate().map_err(|error| StartError::Settings { shard: settings.shard, reason: error.to_string() })
 }
 
-fn leadership(raft: &RaftGroup) -> Leadership {
-    let metrics = raft.server_metrics().borrow_watched().clone();
+fn leadership(metrics: &RaftServerMetrics<Types>) -> Leadership {
     let members = &metrics.membership_config;
     Leadership {
         term: metrics.vote.leader_id.term,
@@ -202,15 +202,11 @@ async fn follow(raft: RaftGroup, stop: CancellationToken, sender: watch::Sender<
             changed = metrics.changed() => if changed.is_err() { break },
         }
         // On a follower the metrics change with each append: they say when it has last heard of its leader.
-        let told = {
-            let now = metrics.borrow_and_update();
-            let members_at = [&now.membership_config, &now.committed_membership_config].map(|members| *members.log_id());
-            Some((now.vote, now.state, now.current_leader, members_at))
-        };
-        if std::mem::replace(&mut told_before, told) == told {
+        let told = RaftServerMetrics { last_leader_contact: None, ..metrics.borrow_and_update().clone() };
+        if told_before.as_ref() == Some(&told) {
             continue;
         }
-        let now = leadership(&raft);
+        let now = leadership(told_before.insert(told));
         sender.send_if_modified(|told| {
             let changed = *told != now;
             *told = now;
