@@ -11,8 +11,7 @@ use crate::support::{Cluster, Process, cairn, now, send, wait_for};
 fn waiting_node(cluster: &Cluster, dir: &Path, node_id: u64) -> (String, String, Process) {
     let ports = cairn_bench::free_ports(3).expect("free ports");
     let [client, peer, http] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", ports[index]));
-    let layout = std::fs::read(cluster.dir.join("cluster.json")).expect("dev wrote it");
-    let layout: serde_json::Value = serde_json::from_slice(&layout).expect("it is JSON");
+    let layout = cluster.layout();
     let file: PathBuf = dir.join(format!("joins-{node_id}.toml"));
     let text = format!(
         "data_dir = {:?}\n[node]\nid = {node_id}\n[listen]\nclient = '{client}'\npeer = '{peer}'\nhttp = '{http}'\n\
@@ -108,23 +107,24 @@ fn changes_and_the_status_get_past_a_first_endpoint_that_hangs_or_was_removed() 
 fn a_node_that_has_another_secret_is_left_out_and_its_log_says_why() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("cluster");
-    let endpoints = Cluster::lay_out(&dir, &[]);
-    let know = |node: usize, secret: &str| {
-        let settings = dir.join(format!("node-{node}.toml"));
+    let mut cluster = Cluster::at_rest(&dir, &Cluster::lay_out(&dir, &[]), 3);
+    let know = |cluster: &Cluster, node: usize, secret: &str| {
+        let settings = cluster.settings_file(node);
         let text = std::fs::read_to_string(&settings).expect("dev wrote it");
         let others = text.lines().filter(|line| !line.starts_with("secret = ")).collect::<Vec<_>>().join("\n");
         let text = others.replace("[cluster]", &format!("[cluster]\nsecret = \"{secret}\""));
         std::fs::write(&settings, text).expect("the directory is ours");
     };
     let right = "known to the nodes alone";
-    [(1, right), (2, right), (3, "known to the nodes a lone")].into_iter().for_each(|(node, secret)| know(node, secret));
-    let mut cluster = Cluster::nodes_of(&dir, &endpoints, 3);
-    let log = || std::fs::read_to_string(dir.join("node-3.log")).expect("it has a log");
-    wait_for("the node hears it", || log().contains("another secret").then_some(()));
+    for (node, secret) in [(1, right), (2, right), (3, "known to the nodes a lone")] {
+        know(&cluster, node, secret);
+        cluster.start_node(node);
+    }
+    wait_for("the node hears it", || cluster.log(3).contains("another secret").then_some(()));
     assert_eq!(cluster.run(&["journal", "append", "a", "goes on without it"]).code, 0);
 
     cluster.stop_node(3);
-    know(3, right);
+    know(&cluster, 3, right);
     cluster.start_node(3);
     cluster.ready();
 }

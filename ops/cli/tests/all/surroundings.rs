@@ -31,7 +31,7 @@ fn code_after_sigterm(mut process: Process) -> Option<i32> {
 
 fn serves_and_stops_with_log_lines_to(pipe: PipeWriter) {
     let (_dir, cluster) = at_rest();
-    let node = cairn().args(["node", "--config"]).arg(cluster.dir.join("node-1.toml")).stderr(pipe).spawn();
+    let node = cairn().args(["node", "--config"]).arg(cluster.settings_file(1)).stderr(pipe).spawn();
     let node = Process(node.expect("the binary runs"));
     cluster.run(&["journal", "append", "order-1", "one"]).ok();
     assert_eq!(code_after_sigterm(node), Some(0));
@@ -73,7 +73,7 @@ fn a_node_whose_log_lines_nobody_takes_serves_and_stops_as_any_other_and_ends_wh
     serves_and_stops_with_log_lines_to(pipe.try_clone().expect("one more descriptor"));
     let (_dir, cluster) = at_rest();
     std::fs::write(cluster.dir.join("node-1/condemned"), "").expect("the directory is ours");
-    let node = cairn().args(["node", "--config"]).arg(cluster.dir.join("node-1.toml")).stderr(pipe).spawn();
+    let node = cairn().args(["node", "--config"]).arg(cluster.settings_file(1)).stderr(pipe).spawn();
     let mut node = Process(node.expect("the binary runs"));
     assert_eq!(wait_for("it ends", || node.0.try_wait().expect("it is our child")).code(), Some(8));
 }
@@ -82,12 +82,11 @@ fn a_node_whose_log_lines_nobody_takes_serves_and_stops_as_any_other_and_ends_wh
 fn a_node_that_is_still_starting_ends_in_good_order_on_a_signal() {
     let (_dir, mut cluster) = at_rest();
     make_hang(&cluster.dir.join("node-1/tables/version"));
-    let log = cluster.dir.join("node-1.log");
-    std::fs::remove_file(&log).expect("it was there");
+    std::fs::remove_file(cluster.log_file(1)).expect("it was there");
     cluster.start_node(1);
-    wait_for("it has begun", || std::fs::read_to_string(&log).ok().filter(|lines| lines.contains("opened the log")));
+    wait_for("it has begun", || cluster.log(1).contains("opened the log").then_some(()));
     assert_eq!(cluster.stop_node(1), Some(0));
-    assert!(!std::fs::read_to_string(&log).expect("it is there").contains(" started"));
+    assert!(!cluster.log(1).contains(" started"));
 }
 
 #[test]
@@ -99,7 +98,7 @@ fn a_node_says_that_it_does_not_use_a_copy_that_was_put_within_its_directory() {
     cluster.start_node(1);
     cluster.ready();
     let says_so = |lines: &String| lines.lines().any(|line| line.contains("is not used") && line.contains("node-1/copy"));
-    wait_for("it says so", || std::fs::read_to_string(cluster.dir.join("node-1.log")).ok().filter(says_so));
+    wait_for("it says so", || Some(cluster.log(1)).filter(says_so));
 }
 
 #[test]
@@ -118,7 +117,7 @@ fn a_command_that_waits_for_its_reader_ends_on_a_signal() {
 fn a_node_at_rest_gives_back_the_memory_in_which_it_has_read_its_log() {
     const SEGMENT_KILOBYTES: u64 = 16 * 1024;
     let (_dir, cluster) = at_rest();
-    let node = cairn().args(["node", "--config"]).arg(cluster.dir.join("node-1.toml")).stderr(Stdio::null()).spawn();
+    let node = cairn().args(["node", "--config"]).arg(cluster.settings_file(1)).stderr(Stdio::null()).spawn();
     let node = Process(node.expect("the binary runs"));
     cluster.ready();
     wait_for("it holds less than a segment", || {
@@ -217,14 +216,14 @@ fn dev_ends_on_a_signal_while_it_waits_for_its_reader_and_so_does_its_node() {
     assert_eq!(code_after_sigterm(dev), Some(130));
     let has_stopped =
         |lines: &String| lines.split_once("parent process is gone").is_some_and(|(_, rest)| rest.contains("stopped"));
-    wait_for("its node stops", || std::fs::read_to_string(cluster.dir.join("node-1.log")).ok().filter(has_stopped));
+    wait_for("its node stops", || Some(cluster.log(1)).filter(has_stopped));
 }
 
 #[test]
 fn a_node_whose_log_hangs_while_it_opens_answers_probes_and_ends_on_a_signal() {
     let (_dir, mut cluster) = at_rest();
     make_hang(&cluster.dir.join("node-1/log/0000000001.segment"));
-    let settings = std::fs::read_to_string(cluster.dir.join("node-1.toml")).expect("it is there");
+    let settings = std::fs::read_to_string(cluster.settings_file(1)).expect("it is there");
     let address = settings.lines().find_map(|line| line.strip_prefix("http = ")).expect("it has one").trim_matches('"');
     cluster.start_node(1);
     let mut probe = wait_for("it listens", || std::net::TcpStream::connect(address).ok());

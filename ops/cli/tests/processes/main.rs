@@ -197,7 +197,7 @@ fn a_sync_that_fails_ends_the_node_and_nothing_acknowledged_is_lost() {
     let load = Load::start(&cluster, 2);
     let code = wait_for("the node ends", || cluster.ended(3));
     assert_ne!(code, Some(0), "it is a failure");
-    let said = std::fs::read_to_string(cluster.dir.join("node-3.log")).expect("it has a log");
+    let said = cluster.log(3);
     assert!(said.contains("the log broke"), "{said}");
     load.goes_on(50);
     cluster.start_node(3);
@@ -301,7 +301,7 @@ fn nodes_end_when_their_disks_are_full_to_the_last_byte_and_go_on_once_there_is_
         }
     }
     // As a supervisor does, who knows nothing of disks. What the life before has said does not count for this one.
-    std::fs::rename(cluster.dir.join("node-1.log"), cluster.dir.join("node-1.before.log")).expect("the directory is ours");
+    std::fs::rename(cluster.log_file(1), cluster.dir.join("node-1.before.log")).expect("the directory is ours");
     cluster.start_node(1);
     ends_for_want_of_room(&mut cluster, 1);
     for freed in [1, 2] {
@@ -319,7 +319,7 @@ fn nodes_end_when_their_disks_are_full_to_the_last_byte_and_go_on_once_there_is_
 fn ends_for_want_of_room(cluster: &mut Cluster, node: usize) {
     let code = wait_for("the node ends", || cluster.ended(node));
     assert_ne!(code, Some(0), "it is a failure");
-    let log = std::fs::read_to_string(cluster.dir.join(format!("node-{node}.log"))).expect("it has a log");
+    let log = cluster.log(node);
     assert!(log.contains("No space left on device"), "{log}");
 }
 
@@ -328,7 +328,7 @@ const NO_MOUNT: &str = "a small file system cannot be mounted here";
 /// Starts all nodes with settings that `dev` did not write.
 fn start_with(cluster: &mut Cluster, settings: &str) {
     for node in 1..=3 {
-        let file = cluster.dir.join(format!("node-{node}.toml"));
+        let file = cluster.settings_file(node);
         let text = std::fs::read_to_string(&file).expect("dev wrote it");
         std::fs::write(&file, format!("{text}\n{settings}")).expect("the directory is ours");
         cluster.start_node(node);

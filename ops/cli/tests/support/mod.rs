@@ -131,8 +131,43 @@ impl Cluster {
             }
         }
         assert!(!endpoints.is_empty(), "dev names its endpoints: {said:?}");
-        keep_ports(dir);
-        Self { dir: dir.to_owned(), endpoints, dev: Some(dev), nodes: Vec::new(), _temporary: None }
+        let cluster = Self { dir: dir.to_owned(), endpoints, dev: Some(dev), nodes: Vec::new(), _temporary: None };
+        cluster.keep_ports();
+        cluster
+    }
+
+    /// Keeps its ports from the clusters of other tests, until all tests have ended: its nodes may be started, and killed, long after
+    /// `cairn dev` has let go of them.
+    fn keep_ports(&self) {
+        static KEPT: Mutex<Vec<KeptPorts>> = Mutex::new(Vec::new());
+        let layout = self.layout();
+        let nodes = layout["nodes"].as_array().expect("nodes is a list");
+        let addresses = nodes.iter().flat_map(|node| ["client_address", "peer_address", "http_address"].map(|name| &node[name]));
+        let address = |text: &serde_json::Value| text.as_str()?.parse::<std::net::SocketAddr>().ok();
+        let kept = KeptPorts::keep(addresses.map(|text| address(text).expect("an address").port()));
+        KEPT.lock().expect("no one panics while holding it").push(kept);
+    }
+
+    /// What `cairn dev` has made it of.
+    pub fn layout(&self) -> serde_json::Value {
+        let layout = std::fs::read(self.dir.join("cluster.json")).expect("dev has laid out a cluster");
+        serde_json::from_slice(&layout).expect("the layout is JSON")
+    }
+
+    /// Where a node's settings are.
+    pub fn settings_file(&self, node: usize) -> PathBuf {
+        self.dir.join(format!("node-{node}.toml"))
+    }
+
+    /// Where a node writes what it says.
+    pub fn log_file(&self, node: usize) -> PathBuf {
+        self.dir.join(format!("node-{node}.log"))
+    }
+
+    /// What a node has said so far, in all its lives.
+    pub fn log(&self, node: usize) -> String {
+        // The node may be in the middle of a character.
+        String::from_utf8_lossy(&std::fs::read(self.log_file(node)).expect("it has a log")).into_owned()
     }
 
     /// The process of `cairn dev`.
@@ -172,18 +207,14 @@ impl Cluster {
 
     /// Starts a node as the child of another program.
     pub fn start_node_under(&mut self, node: usize, program: &[&str]) {
-        let log = std::fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(self.dir.join(format!("node-{node}.log")))
-            .expect("the directory is ours");
+        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log_file(node)).expect("the directory is ours");
         let mut command = cairn();
         if let [program, arguments @ ..] = program {
             let binary = command.get_program().to_owned();
             command = without_settings(program);
             command.args(arguments).arg(binary);
         }
-        command.args(["node", "--config"]).arg(self.dir.join(format!("node-{node}.toml"))).stderr(log);
+        command.args(["node", "--config"]).arg(self.settings_file(node)).stderr(log);
         self.nodes[node - 1] = Some(command.spawn().expect("the binary runs"));
     }
 
@@ -293,7 +324,7 @@ impl Cluster {
     /// What became of the nodes, for a test that has failed: their directory goes with it.
     fn tell_of_nodes(&mut self) {
         for node in 1.. {
-            let Ok(log) = std::fs::read_to_string(self.dir.join(format!("node-{node}.log"))) else { break };
+            let Ok(log) = std::fs::read_to_string(self.log_file(node)) else { break };
             let ended = self.nodes.get_mut(node - 1).and_then(Option::as_mut).and_then(|child| child.try_wait().ok()?);
             eprintln!("node {node}{}:", ended.map(|status| format!(", ended by itself with {status}")).unwrap_or_default());
             let lines: Vec<_> = log.lines().collect();
@@ -321,19 +352,6 @@ impl Drop for Cluster {
             let _ = child.wait();
         }
     }
-}
-
-/// Keeps the ports of a cluster from those of other tests, until all tests have ended: its nodes may be started, and killed, long after
-/// `cairn dev` has let go of them.
-fn keep_ports(dir: &Path) {
-    static KEPT: Mutex<Vec<KeptPorts>> = Mutex::new(Vec::new());
-    let layout = std::fs::read(dir.join("cluster.json")).expect("dev has laid out a cluster");
-    let layout: serde_json::Value = serde_json::from_slice(&layout).expect("the layout is JSON");
-    let nodes = layout["nodes"].as_array().expect("nodes is a list");
-    let addresses = nodes.iter().flat_map(|node| ["client_address", "peer_address", "http_address"].map(|name| &node[name]));
-    let address = |text: &serde_json::Value| text.as_str()?.parse::<std::net::SocketAddr>().ok();
-    let kept = KeptPorts::keep(addresses.map(|text| address(text).expect("an address").port()));
-    KEPT.lock().expect("no one panics while holding it").push(kept);
 }
 
 /// Waits until something is there.
