@@ -65,9 +65,13 @@ pub struct KeptPorts {
 
 impl KeptPorts {
     /// Keeps the blocks of these ports; to be called while their owner runs. One that is kept already is left to its keeper.
-    #[must_use]
-    pub fn keep(ports: impl IntoIterator<Item = u16>) -> Self {
-        Self { _blocks: ports.into_iter().filter_map(|port| hold(block_of(port).1).ok()).collect() }
+    ///
+    /// # Errors
+    /// If the system gives no socket, as when the process is out of descriptors.
+    pub fn keep(ports: impl IntoIterator<Item = u16>) -> io::Result<Self> {
+        let is_kept = |held: &io::Result<UdpSocket>| held.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
+        let blocks = ports.into_iter().map(|port| hold(block_of(port).1)).filter(|held| !is_kept(held));
+        Ok(Self { _blocks: blocks.collect::<io::Result<_>>()? })
     }
 }
 
@@ -111,7 +115,7 @@ mod tests {
         // Far from where the other tests of this process look.
         owner.tried = PORTS.len() as u32 / 2;
         let port = PORTS.filter_map(|_| owner.try_next()).next().expect("a free port");
-        let _kept = KeptPorts::keep([port]);
+        let _kept = KeptPorts::keep([port, port]).expect("a block that is kept already is no error");
         drop(owner);
         assert!(!Ports::new().take_block(port));
     }

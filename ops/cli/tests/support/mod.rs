@@ -144,7 +144,7 @@ impl Cluster {
         let nodes = layout["nodes"].as_array().expect("nodes is a list");
         let addresses = nodes.iter().flat_map(|node| ["client_address", "peer_address", "http_address"].map(|name| &node[name]));
         let address = |text: &serde_json::Value| text.as_str()?.parse::<std::net::SocketAddr>().ok();
-        let kept = KeptPorts::keep(addresses.map(|text| address(text).expect("an address").port()));
+        let kept = KeptPorts::keep(addresses.map(|text| address(text).expect("an address").port())).expect("sockets");
         KEPT.lock().expect("no one panics while holding it").push(kept);
     }
 
