@@ -128,7 +128,8 @@ impl<C> ActorRef<C> {
     /// See [`AskError`].
     ///
     /// # Panics
-    /// Outside of a runtime with timers, which keeps the deadline. There, [tell](Self::try_tell) a command with a [new place](ReplyTo::new) for its answer.
+    /// Outside of a runtime with timers, which keeps the deadline; the command may have been sent by then. There, [tell](Self::try_tell) a command
+    /// with a [new place](ReplyTo::new) for its answer.
     pub async fn ask<R>(&self, deadline: Duration, command: impl FnOnce(ReplyTo<R>) -> C) -> Result<R, AskError> {
         let (reply_to, answer) = ReplyTo::new();
         let deadline = deadline_in(deadline);
