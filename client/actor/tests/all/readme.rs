@@ -1,4 +1,4 @@
-//! The actor that the README shows.
+//! Runs the example in `ops/docs/actors.md` and checks that the page matches this file.
 
 use std::time::Duration;
 
@@ -49,23 +49,23 @@ impl Behavior for Account {
 async fn run(cairn: Cairn) -> Result<bool, Box<dyn std::error::Error>> {
     let format = Format::new(Versioned::new("account-event", Cbor));
     let accounts = ActorSystem::new(cairn).entities(ActorKind::new(|_| Account, format));
-    let account = accounts.get("account|1")?; // starts, and recovers, with its first command
+    let account = accounts.get("account|1")?; // starts and recovers on its first command
     account.tell(Command::Deposit { cents: 500 }).await?;
     let withdraw = |reply_to| Command::Withdraw { cents: 300, reply_to };
     Ok(account.ask(Duration::from_secs(10), withdraw).await?)
 }
 
 #[tokio::test]
-async fn the_account_of_the_readme_pays_what_it_has() {
+async fn the_example_account_recovers_its_balance() {
     let cairn = cairn_client::memory::MemoryCairn::new().client();
-    assert!(run(cairn.clone()).await.expect("it runs"));
-    assert!(run(cairn).await.expect("it runs again, and has what is left"));
+    assert!(run(cairn.clone()).await.expect("first run"));
+    assert!(run(cairn).await.expect("second run, with the recovered balance"));
 }
 
 #[test]
-fn the_readme_shows_the_actor_above() {
-    let (readme, here) = (include_str!("../../../../README.md"), include_str!("readme.rs"));
-    let (_, code) = here.split_once("\n\n").expect("there is code after the first line");
-    let (shown, _) = code.split_once("\n#[tokio::test]\nasync fn the_account").expect("there is this test");
-    assert!(readme.contains(&format!("```rust\n{shown}```")), "README.md does not show:\n{shown}");
+fn the_manual_shows_the_example_above() {
+    let (page, here) = (include_str!("../../../../ops/docs/actors.md"), include_str!("readme.rs"));
+    let (_, code) = here.split_once("\n\n").expect("code follows the module header");
+    let (shown, _) = code.split_once("\n#[tokio::test]\nasync fn the_example").expect("the test follows the example");
+    assert!(page.contains(&format!("```rust\n{shown}```")), "ops/docs/actors.md does not contain:\n{shown}");
 }
