@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,57 +7,57 @@ use cairn_bench_peers::systems::SystemName;
 use cairn_bench_peers::{Plan, Point, Sizes};
 use clap::{Parser, ValueEnum};
 
-/// How long data must not change until it counts as settled: longer than any system rests between two of its clean-ups.
-const CALM: Duration = Duration::from_secs(10);
+/// Disk usage counts as settled once it is unchanged for this long. Longer than any system's cleanup interval.
+const SETTLE_TIME: Duration = Duration::from_secs(10);
 
-/// Runs the same work on Cairn and on what a user would pick instead, in turn, and compares them.
+/// Runs the same workloads on Cairn, etcd, NATS JetStream and PostgreSQL, and compares them.
 ///
-/// Each is a real cluster of three processes on loopback, with its data on a disk; it is started and stopped here. What is not
-/// installed is skipped.
+/// Each system is started as a three-process cluster on loopback, with its data on disk, and stopped afterwards. Systems that are
+/// not installed are skipped.
 #[derive(Debug, Parser)]
 #[command(version)]
 pub struct Arguments {
-    /// How often everything is measured; systems take turns within each round.
+    /// Number of rounds. The systems run one after another in each round.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     rounds: u16,
-    /// How long each point is measured.
+    /// Measurement time per point, in seconds.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     seconds: f64,
-    /// How long each point is under load before it is measured.
+    /// Warm-up time per point, in seconds.
     #[arg(long, default_value_t = 1.0, value_parser = seconds)]
     warm_up_seconds: f64,
-    /// Which systems [default: all].
+    /// Systems to run [default: all].
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME,..")]
     pub systems: Vec<SystemName>,
-    /// Which points [default: all but the long ones].
+    /// Points (workloads) to run [default: all except the long ones].
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME,..")]
     points: Vec<Point>,
-    /// How long the scattered writes last.
+    /// Duration of the `scattered` point, in seconds.
     #[arg(long, default_value_t = Sizes::default().scattered_seconds, value_parser = seconds)]
     scattered_seconds: f64,
-    /// How long the steady writes last.
+    /// Duration of the `steady` point, in seconds.
     #[arg(long, default_value_t = Sizes::default().steady_seconds, value_parser = seconds)]
     steady_seconds: f64,
-    /// Cairn's binary [default: beside this one; under cargo it is built].
+    /// Path to the cairn binary [default: built with the dist profile under cargo, otherwise next to this program].
     #[arg(long, value_name = "PATH")]
     pub cairn: Option<PathBuf>,
-    /// Where the data is while it runs: on a real disk [default: a temporary folder].
+    /// Directory for the clusters' data. Must be on a real disk [default: a temporary directory].
     #[arg(long, value_name = "PATH")]
     pub dir: Option<PathBuf>,
-    /// Threads of the clients, of all systems alike.
+    /// Number of client threads, the same for every system.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub client_threads: u16,
-    /// Also write everything that was measured as JSON here; into a plain file after each round, so that a run that is given up leaves its whole rounds.
-    /// With `-`, or another name of it, to standard output, in place of the tables.
+    /// Also write all measurements to this file as JSON. A regular file is rewritten after each round, so an interrupted run
+    /// keeps its completed rounds. With `-` or another name for standard output, the JSON replaces the tables.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Measure nothing: tell of the run that such a file holds.
+    /// Report the results in this JSON file instead of measuring.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["json", "systems", "points", "rounds", "seconds", "cairn"])]
     pub from: Option<PathBuf>,
-    /// Also draw pictures here, as SVG.
+    /// Also write SVG plots to this directory.
     #[arg(long, value_name = "DIR")]
     pub plots: Option<PathBuf>,
-    /// Also put the tables into this page, between its marks.
+    /// Also write the tables into this Markdown page, between its markers.
     #[arg(long, value_name = "FILE")]
     pub document: Option<PathBuf>,
 }
@@ -65,24 +65,24 @@ pub struct Arguments {
 fn seconds(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(seconds) if (0.1..=3_600.0).contains(&seconds) => Ok(seconds),
-        _ => Err("not a number of seconds from 0.1 to 3600".to_owned()),
+        _ => Err("expected a number of seconds from 0.1 to 3600".to_owned()),
     }
 }
 
 impl Arguments {
-    /// What is measured.
+    /// The benchmark plan.
     pub fn plan(&self) -> Plan {
         Plan {
             points: or_all(&self.points).into_iter().filter(|point| !point.is_long() || self.points.contains(point)).collect(),
             rounds: self.rounds.into(),
             warm_up: Duration::from_secs_f64(self.warm_up_seconds),
             duration: Duration::from_secs_f64(self.seconds),
-            calm: CALM,
+            calm: SETTLE_TIME,
             sizes: Sizes { scattered_seconds: self.scattered_seconds, steady_seconds: self.steady_seconds, ..Sizes::default() },
         }
     }
 
-    /// Who takes part.
+    /// The selected systems.
     pub fn systems(&self) -> Vec<SystemName> {
         or_all(&self.systems)
     }
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_word_everything_that_is_not_long_is_measured_three_times() {
+    fn defaults_run_all_short_points_three_times() {
         let arguments = parse("peers").expect("the defaults");
         let plan = arguments.plan();
         assert_eq!((plan.rounds, plan.duration, plan.warm_up), (3, Duration::from_secs(5), Duration::from_secs(1)));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_arguments_are_rejected() {
         for line in ["peers --rounds 0", "peers --seconds 0", "peers --seconds x", "peers --systems mysql", "peers --points all"]
         {
             assert!(parse(line).is_err(), "{line}");

@@ -1,4 +1,4 @@
-//! What is said of a run: one figure for each system at each point, and how Cairn does beside it. Pure.
+//! Summarizes a run: one median per system and point, and Cairn's ratio to it. No I/O.
 
 use serde::Serialize;
 
@@ -6,72 +6,72 @@ use crate::plan::Point;
 use crate::report::{ContenderSamples, Flow, Report, Sample};
 use crate::statistics::{median, ratios};
 
-/// Which way is better.
+/// The direction in which a metric improves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Better {
-    /// More is better.
+    /// Higher is better.
     Higher,
-    /// Less is better.
+    /// Lower is better.
     Lower,
 }
 
-/// One thing that a sample tells.
+/// A metric derived from a sample.
 #[derive(Clone, Copy, Debug)]
 pub struct Measure {
-    /// What, with its unit.
+    /// Label, including the unit.
     pub title: &'static str,
-    /// Which way is better.
+    /// The direction in which the metric improves.
     pub better: Better,
     get: fn(&Sample) -> Option<f64>,
 }
 
 impl Measure {
-    /// Events stored, or read where nothing is stored, a second.
+    /// Events written per second, or events read if the point does not write.
     pub const EVENTS: Self = higher("events/s", |sample| flow(sample).map(|flow| flow.events_per_second));
-    /// Events read a second.
+    /// Events read per second.
     pub const READS: Self = higher("events read/s", |sample| sample.reads.as_ref().map(|flow| flow.events_per_second));
     /// The median latency.
     pub const P50: Self = lower("p50 ms", |sample| flow(sample).map(|flow| flow.latency.p50_micros as f64 / 1_000.0));
-    /// What 99 of 100 latencies are at or below.
+    /// The 99th percentile latency.
     pub const P99: Self = lower("p99 ms", |sample| flow(sample).map(|flow| flow.latency.p99_micros as f64 / 1_000.0));
-    /// What 9,999 of 10,000 latencies are at or below.
+    /// The 99.99th percentile latency.
     pub const P9999: Self = lower("p99.99 ms", |sample| flow(sample).map(|flow| flow.latency.p9999_micros as f64 / 1_000.0));
-    /// The longest latency.
-    pub const LONGEST: Self = lower("longest ms", |sample| flow(sample).map(|flow| flow.latency.max_micros as f64 / 1_000.0));
-    /// The rate of writes over that of the baseline.
+    /// The maximum latency.
+    pub const LONGEST: Self = lower("max ms", |sample| flow(sample).map(|flow| flow.latency.max_micros as f64 / 1_000.0));
+    /// Write throughput relative to the baseline.
     pub const EVENTS_OF_BASELINE: Self =
-        higher("times the events/s without", |sample| of_baseline(sample, |flow| flow.events_per_second));
-    /// The p99 of writes over that of the baseline.
+        higher("events/s relative to baseline", |sample| of_baseline(sample, |flow| flow.events_per_second));
+    /// Write p99 relative to the baseline.
     pub const P99_OF_BASELINE: Self =
-        lower("times the p99 without", |sample| of_baseline(sample, |flow| flow.latency.p99_micros as f64));
-    /// How fast a new node is filled.
-    pub const FILLED: Self = higher("MB/s filled", |sample| Some(sample.filled_bytes_per_second? / 1e6));
-    /// Processor time of the servers for a thousand events.
+        lower("p99 relative to baseline", |sample| of_baseline(sample, |flow| flow.latency.p99_micros as f64));
+    /// Catch-up rate of a replacement node.
+    pub const FILLED: Self = higher("catch-up MB/s", |sample| Some(sample.filled_bytes_per_second? / 1e6));
+    /// Server CPU time per 1,000 events.
     pub const SERVERS_PROCESSOR: Self =
-        lower("servers' CPU s per 1000", |sample| per_thousand(sample, sample.usage?.servers_processor_seconds?));
-    /// Processor time of the clients for a thousand events.
+        lower("server CPU s/1000", |sample| per_thousand(sample, sample.usage?.servers_processor_seconds?));
+    /// Client CPU time per 1,000 events.
     pub const CLIENT_PROCESSOR: Self =
-        lower("client's CPU s per 1000", |sample| per_thousand(sample, sample.usage?.client_processor_seconds));
-    /// Memory of the servers.
+        lower("client CPU s/1000", |sample| per_thousand(sample, sample.usage?.client_processor_seconds));
+    /// Server memory.
     pub const MEMORY: Self =
-        lower("servers' memory MiB (PSS)", |sample| Some(sample.usage?.servers_memory_bytes? as f64 / f64::from(1 << 20)));
-    /// How many processors others kept busy.
-    pub const OTHERS: Self = lower("others' processors", |sample| sample.others_processors);
-    /// Disk of one event on one node.
-    pub const DISK: Self = lower("disk B per event and node, without the log", |sample| sample.disk_bytes_per_event);
-    /// What the servers take at rest.
-    pub const IDLE: Self = lower("% of a processor at rest", |sample| sample.idle_percent);
-    /// How long a killed node takes until it serves again.
-    pub const RESTART: Self = lower("s until it serves again", |sample| sample.restart_seconds);
-    /// How long a storm lasts.
+        lower("server memory MiB (PSS)", |sample| Some(sample.usage?.servers_memory_bytes? as f64 / f64::from(1 << 20)));
+    /// Background load: cores used by unrelated processes.
+    pub const OTHERS: Self = lower("background cores", |sample| sample.others_processors);
+    /// Disk usage per event and node.
+    pub const DISK: Self = lower("disk B per event and node, excluding WAL", |sample| sample.disk_bytes_per_event);
+    /// Server CPU usage when idle.
+    pub const IDLE: Self = lower("% of a core when idle", |sample| sample.idle_percent);
+    /// Time until a killed node serves again.
+    pub const RESTART: Self = lower("s until serving", |sample| sample.restart_seconds);
+    /// Duration of a recovery storm.
     pub const STORM: Self = lower("s until all are recovered", |sample| sample.storm_seconds);
-    /// How long a writer waits when the leader dies.
+    /// Longest wait of any single writer during failover.
     pub const WAIT: Self = lower("longest wait ms", |sample| Some(sample.failover.as_ref()?.longest_wait_millis));
-    /// How long everybody waits when the leader dies.
-    pub const SILENCE: Self = lower("silence ms", |sample| Some(sample.failover.as_ref()?.silence_millis));
+    /// Longest time without any acknowledgement during failover.
+    pub const SILENCE: Self = lower("longest outage ms", |sample| Some(sample.failover.as_ref()?.silence_millis));
 
-    /// The one that a point is judged by.
+    /// The primary metric of a point.
     #[must_use]
     pub fn headline(point: Point) -> Self {
         match point {
@@ -87,7 +87,7 @@ impl Measure {
         }
     }
 
-    /// What a sample tells of it.
+    /// The metric's value in a sample, if it has one.
     #[must_use]
     pub fn of(&self, sample: &Sample) -> Option<f64> {
         (self.get)(sample)
@@ -115,28 +115,28 @@ fn per_thousand(sample: &Sample, seconds: f64) -> Option<f64> {
     (events > 0).then(|| seconds / (events as f64 / 1_000.0))
 }
 
-/// One measure of one point, of every system that took part.
+/// One metric at one point, for every system that ran.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Comparison {
-    /// One figure for each system, in the run's order.
+    /// One result per system, in run order.
     pub figures: Vec<Figure>,
 }
 
-/// One system's figure.
+/// One system's result.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Figure {
-    /// Whose.
+    /// The system's name.
     pub name: String,
-    /// The median of its rounds.
+    /// The median over all rounds.
     pub median: Option<f64>,
-    /// How many times better ours is: the median of the ratios of each round. None for ours itself.
+    /// Cairn's advantage: the median of the per-round ratios. `None` for Cairn itself.
     pub ours_is_better: Option<f64>,
-    /// Why there is no figure.
+    /// Why there is no result.
     pub why_not: Option<String>,
 }
 
 impl Comparison {
-    /// Compares all with the system of the name `ours`; none if the run has no such point.
+    /// Compares every system with the one named `ours`. Returns `None` if the run did not include the point.
     #[must_use]
     pub fn of(report: &Report, point: Point, measure: &Measure, ours: &str) -> Option<Self> {
         let contenders = &report.points.iter().find(|reported| reported.point == point)?.contenders;
@@ -146,7 +146,7 @@ impl Comparison {
         let our_values = contenders.iter().find(|samples| samples.name == ours).map(values);
         let figures = contenders.iter().map(|samples| {
             let theirs = values(samples);
-            let told: Vec<f64> = theirs.iter().flatten().copied().collect();
+            let present: Vec<f64> = theirs.iter().flatten().copied().collect();
             let ours_is_better = our_values.as_ref().filter(|_| samples.name != ours).and_then(|our_values| {
                 median(&match measure.better {
                     Better::Higher => ratios(our_values, &theirs),
@@ -154,7 +154,7 @@ impl Comparison {
                 })
             });
             let why_not = samples.lacks.clone().or_else(|| samples.failed.as_ref().map(|_| "failed".to_owned()));
-            Figure { name: samples.name.clone(), median: median(&told), ours_is_better, why_not }
+            Figure { name: samples.name.clone(), median: median(&present), ours_is_better, why_not }
         });
         Some(Self { figures: figures.collect() })
     }
@@ -176,7 +176,7 @@ pub(crate) mod tests {
     use crate::plan::Sizes;
     use crate::report::{ContenderReport, LatencyBucket, PointReport, Usage};
 
-    /// A sample that stores so many events a second.
+    /// A sample with the given write throughput.
     fn appended(events_per_second: f64) -> Option<Sample> {
         let latency = Latency {
             p50_micros: 500,
@@ -199,7 +199,7 @@ pub(crate) mod tests {
         ContenderSamples { name: name.to_owned(), rounds, ..ContenderSamples::default() }
     }
 
-    /// Two rounds of ours and of one other, and a third that is not there.
+    /// Two rounds of Cairn and one other system. A third system is skipped.
     pub(crate) fn report() -> Report {
         let contender = |name: &str, title: &str, skipped: Option<&str>| ContenderReport {
             name: name.to_owned(),
@@ -263,45 +263,45 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn ours_is_so_many_times_better_whichever_way_is_better() {
+    fn ratio_accounts_for_metric_direction() {
         let report = report();
         let check = |point, measure: Measure, other: Option<f64>, better: Option<f64>| {
-            let comparison = Comparison::of(&report, point, &measure, "cairn").expect("the point is there");
-            let figure = comparison.figure("other").expect("it took part");
+            let comparison = Comparison::of(&report, point, &measure, "cairn").expect("the point exists");
+            let figure = comparison.figure("other").expect("the system ran");
             assert_eq!((figure.median, figure.ours_is_better), (other, better), "{}", measure.title);
             assert_eq!(comparison.figure("cairn").and_then(|ours| ours.ours_is_better), None);
         };
         check(Point::Append1, Measure::EVENTS, Some(300.0), Some(3.5));
         check(Point::Append128, Measure::EVENTS, Some(6_000.0), Some(10.0));
         check(Point::Append1, Measure::P50, Some(0.5), Some(1.0));
-        // 1.5 s for 1,000 and for 200 events, beside 2,000 and 1,000 of ours.
+        // 1.5 s for 1,000 and for 200 events, against Cairn's 2,000 and 1,000.
         check(Point::Append1, Measure::SERVERS_PROCESSOR, Some(4.5), Some(3.5));
         check(Point::Failover, Measure::WAIT, None, None);
     }
 
     #[test]
-    fn writes_are_held_against_their_baseline_where_that_has_stored_something() {
-        let beside = |baseline: f64| Sample {
+    fn baseline_ratio_requires_a_nonzero_baseline() {
+        let with_baseline = |baseline: f64| Sample {
             baseline: appended(baseline).and_then(|sample| sample.writes),
             ..appended(900.0).expect("a sample")
         };
-        assert_eq!(Measure::EVENTS_OF_BASELINE.of(&beside(1_000.0)), Some(0.9));
-        assert_eq!(Measure::EVENTS_OF_BASELINE.of(&beside(0.0)), None);
+        assert_eq!(Measure::EVENTS_OF_BASELINE.of(&with_baseline(1_000.0)), Some(0.9));
+        assert_eq!(Measure::EVENTS_OF_BASELINE.of(&with_baseline(0.0)), None);
         assert_eq!(Measure::P99_OF_BASELINE.of(&appended(900.0).expect("a sample")), None);
     }
 
     #[test]
-    fn a_report_that_was_kept_is_read_as_it_was() {
-        let kept = serde_json::to_string(&report()).expect("plain data");
-        let read: Report = serde_json::from_str(&kept).expect("the same data");
-        assert_eq!(serde_json::to_string(&read).expect("plain data"), kept);
+    fn report_round_trips_through_json() {
+        let saved = serde_json::to_string(&report()).expect("plain data");
+        let read: Report = serde_json::from_str(&saved).expect("the same data");
+        assert_eq!(serde_json::to_string(&read).expect("plain data"), saved);
     }
 
     #[test]
-    fn a_missing_figure_says_why() {
-        let comparison = Comparison::of(&report(), Point::Failover, &Measure::WAIT, "cairn").expect("the point is there");
+    fn missing_result_has_a_reason() {
+        let comparison = Comparison::of(&report(), Point::Failover, &Measure::WAIT, "cairn").expect("the point exists");
         assert_eq!(comparison.figure("other").and_then(|figure| figure.why_not.as_deref()), Some("no automatic failover"));
-        let ours = comparison.figure("cairn").expect("it took part");
+        let ours = comparison.figure("cairn").expect("the system ran");
         assert_eq!(ours.median, Some(500.0));
         assert_eq!(Comparison::of(&report(), Point::Disk, &Measure::DISK, "cairn"), None);
     }

@@ -1,4 +1,4 @@
-//! What a system must be able to do to be measured.
+//! The driver traits that each benchmarked system implements.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -12,10 +12,10 @@ use bytes::Bytes;
 use crate::plan::Point;
 use crate::process::Server;
 
-/// Why others lack what [`Point::is_ours_alone`].
+/// The reason shown when another system skips a [Cairn-only point](Point::is_cairn_only).
 pub(crate) const NOT_MEASURED: &str = "not measured";
 
-/// Why a system takes no part: for people.
+/// Human-readable reason why a system is skipped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Skipped(pub String);
 
@@ -25,127 +25,127 @@ impl fmt::Display for Skipped {
     }
 }
 
-/// A system that can be started: one after the other, by one task.
+/// A system that can be started. One task starts the systems sequentially.
 #[async_trait(?Send)]
 pub trait Contender: Send + Sync {
-    /// How it is called on the command line and in the report.
+    /// Name on the command line and in the report.
     fn name(&self) -> &'static str;
 
-    /// How it is called in tables.
+    /// Name in tables.
     fn title(&self) -> &'static str;
 
-    /// Whether it is itself a system for users; else it is a floor, which only says what the machine can do.
+    /// Whether this is a real system rather than a floor, which only measures a limit of the machine.
     fn is_system(&self) -> bool {
         true
     }
 
-    /// The version that is installed.
+    /// The installed version.
     ///
     /// # Errors
-    /// Why it cannot run here.
+    /// Returns the reason if the system cannot run here.
     fn version(&self) -> Result<String, Skipped>;
 
-    /// Why it does not do this work; none if it does.
+    /// The reason why this system skips `point`, or `None` if it runs it.
     fn lacks(&self, point: Point) -> Option<&'static str> {
-        point.is_ours_alone().then_some(NOT_MEASURED)
+        point.is_cairn_only().then_some(NOT_MEASURED)
     }
 
-    /// Starts a cluster with its data in an empty folder, and waits until it serves.
+    /// Starts a cluster in an empty directory and waits until it serves.
     ///
     /// # Errors
-    /// If it does not come up.
+    /// Fails if the cluster does not start.
     async fn start(&self, dir: &Path) -> Result<Arc<dyn System>>;
 }
 
-/// A running cluster, with its clients. A floor only takes writes: reads and leaders it leaves as they are here.
+/// A running cluster and its clients. Floors only support writes and keep the other methods' defaults.
 #[async_trait]
 pub trait System: Send + Sync {
-    /// Those that it was started with; none if they are within this process.
+    /// The initial server processes. Empty if the servers run in this process.
     fn servers(&self) -> &[Server] {
         &[]
     }
 
-    /// Where each node keeps its data.
+    /// Each node's data directory.
     fn data_dirs(&self) -> Vec<PathBuf>;
 
-    /// Where within that it keeps a log of bounded size, which is no part of what an event takes.
+    /// The WAL's subdirectory. Its size is bounded, so it is excluded from disk usage per event.
     fn log_folder(&self) -> Option<&'static str> {
         None
     }
 
-    /// The only writer of a new journal.
+    /// Creates the sole writer of a new journal.
     ///
-    /// `patience` is how long one try may go unanswered before it is looked into; a client that does so by itself need not heed it.
-    async fn writer(&self, journal: &str, patience: Duration) -> Result<Box<dyn Writer>>;
+    /// `attempt_timeout` limits one attempt. A client with its own retries may ignore it.
+    async fn writer(&self, journal: &str, attempt_timeout: Duration) -> Result<Box<dyn Writer>>;
 
-    /// Reads a whole journal; how many events it has.
+    /// Replays a whole journal and returns its event count.
     async fn replay(&self, _journal: &str) -> Result<u64> {
         bail!(NOT_MEASURED)
     }
 
-    /// As [`System::replay`], for an actor that starts and is to write the journal: with a claim, where that is needed.
+    /// Like [`System::replay`], but as a starting actor would: also claims the journal if the system supports that.
     async fn recover(&self, journal: &str) -> Result<u64> {
         self.replay(journal).await
     }
 
-    /// A journal's highest sequence number, linearizable.
+    /// Reads a journal's highest sequence number, linearizably.
     async fn highest(&self, _journal: &str) -> Result<u64> {
         bail!(NOT_MEASURED)
     }
 
-    /// Does before a point what an installation that has run for long has behind it, and would else do while it is measured, or lack.
+    /// Runs routine maintenance before a point, so that the measurement neither pays for it nor suffers from its absence.
     async fn tidy(&self) -> Result<()> {
         Ok(())
     }
 
-    /// Asks every node to write out what only its log holds, and to give back what it need not keep. What it does by itself is waited for by the caller.
+    /// Makes every node flush its WAL contents and reclaim space. The caller waits for any background work.
     async fn settle(&self) -> Result<()> {
         Ok(())
     }
 
-    /// Kills the leader with SIGKILL: of several, the node that leads most.
+    /// Sends SIGKILL to the leader, or to the node that leads the most shards.
     async fn kill_leader(&self) -> Result<()> {
         bail!(NOT_MEASURED)
     }
 
-    /// Kills a node with SIGKILL, starts it again, and waits until it serves; how long that took from its start on.
+    /// Kills a node with SIGKILL and restarts it. Returns the time from its start until it serves.
     async fn restart_node(&self) -> Result<Duration> {
         bail!(NOT_MEASURED)
     }
 
-    /// Kills the node that leads least with SIGKILL, starts one with a new identity and an empty disk, and waits until that votes in its
-    /// place; how long that took from its start on. No other point is measured on this cluster.
+    /// Kills the node that leads the fewest shards and replaces it with a new, empty node. Returns the time from the new node's
+    /// start until it votes. The cluster is not used for other points.
     async fn replace_node(&self) -> Result<Duration> {
         bail!(NOT_MEASURED)
     }
 
-    /// Stops every process and waits for it.
+    /// Stops every process and waits for it to exit.
     async fn stop(&self);
 }
 
 /// The writer of one journal.
 #[async_trait]
 pub trait Writer: Send {
-    /// Stores so many events of this payload behind the last one, and returns when they are stored as safely as the system stores
-    /// anything. Refused if anybody else has written to the journal: of a batch at least the first event. What is sent again after an error is not stored twice.
+    /// Appends `events` copies of `payload`, and returns once they are as durable as the system makes them. If another writer has
+    /// written to the journal, at least the first event is rejected. A retry never stores duplicates.
     ///
     /// # Errors
-    /// If it is not known to be stored: see [`Writer::resume`].
+    /// Fails if the events are not known to be stored; see [`Writer::resume`].
     async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()>;
 
-    /// Finds out what became of the last append, and goes on behind what is stored. Returns the highest number.
+    /// Resolves the outcome of the last append and continues after the stored events. Returns the highest sequence number.
     ///
     /// # Errors
-    /// If nobody answers yet.
+    /// Fails if no server responds.
     async fn resume(&mut self) -> Result<u64> {
         bail!(NOT_MEASURED)
     }
 }
 
-/// Sends a batch again only once it was found to be missing, for a system that refuses only the first event of one that is there.
+/// Retries a batch only after confirming that it is missing, for systems that reject only the first event of a duplicate batch.
 pub(crate) struct BatchesOnce<W> {
     writer: W,
-    /// Nobody knows what became of the last append.
+    /// The outcome of the last append is unknown.
     is_in_doubt: bool,
 }
 

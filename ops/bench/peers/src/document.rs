@@ -1,31 +1,31 @@
-//! Puts figures into a page, between two marks, so that nobody types one.
+//! Writes generated tables into a Markdown page between two markers, so that no result is copied by hand.
 
 use std::fmt;
 
-/// Where the figures begin.
+/// Start marker.
 const BEGIN: &str = "<!-- figures: begin, written by the tool -->";
-/// Where they end.
+/// End marker.
 const END: &str = "<!-- figures: end -->";
 
-/// Why a page cannot take figures.
+/// Why a page cannot be updated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DocumentError {
-    /// It has not exactly one mark of each kind, in order.
+    /// The page does not have exactly one start marker followed by one end marker.
     Marks,
 }
 
 impl fmt::Display for DocumentError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the page must hold one line `{BEGIN}` and after it one line `{END}`")
+        write!(f, "the page must contain exactly one `{BEGIN}` line, followed by one `{END}` line")
     }
 }
 
 impl std::error::Error for DocumentError {}
 
-/// The page with these figures in place of those between its marks.
+/// Returns the page with the text between its markers replaced by `figures`.
 ///
 /// # Errors
-/// If the marks are not there.
+/// Fails if the markers are missing, repeated or out of order.
 pub fn replace_figures(page: &str, figures: &str) -> Result<String, DocumentError> {
     let once = |mark: &str| page.matches(mark).count() == 1;
     if !once(BEGIN) || !once(END) {
@@ -41,15 +41,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_between_the_marks_is_replaced_and_again_gives_the_same() {
+    fn replacement_is_confined_to_the_markers_and_idempotent() {
         let page = format!("# Title\n\n{BEGIN}\nold\n{END}\n\nrest\n");
-        let written = replace_figures(&page, "\nnew\n").expect("it has marks");
+        let written = replace_figures(&page, "\nnew\n").expect("the page has markers");
         assert_eq!(written, format!("# Title\n\n{BEGIN}\n\nnew\n\n{END}\n\nrest\n"));
         assert_eq!(replace_figures(&written, "new").as_deref(), Ok(written.as_str()));
     }
 
     #[test]
-    fn a_page_without_its_marks_is_left_alone() {
+    fn page_without_valid_markers_is_rejected() {
         for page in ["", BEGIN, END, &format!("{END}{BEGIN}"), &format!("{BEGIN}{BEGIN}{END}")] {
             assert_eq!(replace_figures(page, "new"), Err(DocumentError::Marks), "{page}");
         }

@@ -1,7 +1,7 @@
-//! The long points: what shows only after minutes, or with gigabytes stored.
+//! Endurance points: workloads that run for minutes or store gigabytes.
 //!
-//! Merges of the tables, purges of the log and a node that is filled all work beside the writers. A point of some seconds on an empty
-//! cluster sees none of them.
+//! Compaction, log purging and checkpoint transfer compete with the writers. A short point on an empty cluster triggers none of
+//! them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use crate::plan::{Append, Plan, Point};
 use crate::report::{Flow, Sample};
 use crate::work::{self, Appenders, FILL_BYTES};
 
-/// Writers that share the steady writes: so many that none is due again before its last write is answered, unless something stalls.
+/// Enough writers that each write completes before that writer's next one is due, unless the system stalls.
 const STEADY_WRITERS: usize = 1024;
-/// How often a grown cluster and an empty one take turns: a machine's speed drifts by more than they differ.
+/// How often the large and the empty cluster alternate. Machine speed drifts by more than the difference between them.
 const GROWTH_TURNS: usize = 4;
-/// How long a node may take to be replaced.
+/// Timeout for replacing a node.
 const REPLACE_DEADLINE: Duration = Duration::from_secs(10 * 60);
 
-/// Writes to so many journals that each gets a write in seconds: a flush finds one event of each. Their writers are made before, as live
-/// actors have recovered.
+/// Spreads writes over so many journals that a flush finds about one event per journal. The writers are created beforehand, like
+/// actors that have already recovered.
 pub(crate) async fn scattered(system: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
     let all = Append { writers: plan.sizes.scattered_journals, ..Point::background() };
     let appenders = Appenders::new(system, &Point::Scattered.name(), all).await?;
@@ -31,7 +31,7 @@ pub(crate) async fn scattered(system: &Arc<dyn System>, plan: &Plan) -> Result<S
     measured(system, Some(&meter), None, appenders.append_scattered(Point::background(), &meter)).await
 }
 
-/// Writes at a steady pace.
+/// Writes at a fixed rate.
 pub(crate) async fn steady(system: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
     let pace = plan.sizes.steady_events_per_second;
     let append = Append { writers: STEADY_WRITERS.min(pace as usize), ..Point::background() };
@@ -40,44 +40,44 @@ pub(crate) async fn steady(system: &Arc<dyn System>, plan: &Plan) -> Result<Samp
     measured(system, Some(&meter), None, appenders.append_steadily(append, pace, &meter)).await
 }
 
-/// Fills `grown`, and lets the same writers write to it and to `empty` in turn.
+/// Fills `grown`, then runs the same load on it and on `empty` alternately.
 pub(crate) async fn growth(grown: &Arc<dyn System>, empty: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
     let fill = work::populate(grown, plan.sizes.grown_events, plan.sizes.journal_events);
     let disk_bytes_per_event = Some(disk_bytes_per_event(grown, plan.calm, fill).await?);
     let mut counts = [Counts::default(), Counts::default()];
     for turn in 0..GROWTH_TURNS {
-        // Each begins as often as the other.
-        for place in [turn % 2, 1 - turn % 2] {
-            // What the other one has still to merge would count against this one.
+        // Alternate which cluster goes first.
+        for index in [turn % 2, 1 - turn % 2] {
+            // Let the other cluster finish compacting, so that it does not slow this one.
             tokio::time::sleep(plan.calm).await;
-            counts[place] += append_for_a_while([grown, empty][place], &format!("growth-{turn}"), plan).await?;
+            counts[index] += append_for_duration([grown, empty][index], &format!("growth-{turn}"), plan).await?;
         }
     }
     let [writes, baseline] = counts.map(|counts| Some(Flow::of(&counts, plan.duration.as_secs_f64() * GROWTH_TURNS as f64)));
     Ok(Sample { writes, baseline, disk_bytes_per_event, ..Sample::default() })
 }
 
-/// Fills a cluster, and replaces one of its nodes while it is written to.
+/// Fills a cluster, then replaces one of its nodes under write load.
 pub(crate) async fn replace(system: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
     let past = work::populate(system, plan.sizes.replaced_events, plan.sizes.journal_events).await.context("fill journals")?;
-    let before = append_for_a_while(system, "before", plan).await?;
+    let before = append_for_duration(system, "before", plan).await?;
     let appenders = Appenders::new(system, "meanwhile", Point::background()).await?;
     let meter = Meter::start(plan.warm_up, REPLACE_DEADLINE);
     let replaced = async {
         tokio::time::sleep_until(meter.begin()).await;
         Ok((system.replace_node().await?, meter.begin().elapsed()))
     };
-    let ((took, written_for), counts) = appenders.append_beside(Point::background(), &meter, replaced).await?;
+    let ((took, written_for), counts) = appenders.append_during(Point::background(), &meter, replaced).await?;
     Ok(Sample {
         writes: Some(Flow::of(&counts, written_for.as_secs_f64())),
         baseline: Some(Flow::of(&before, plan.duration.as_secs_f64())),
-        // What is written meanwhile is sent too, and is not counted.
+        // Events written during the replacement are transferred too, but not counted.
         filled_bytes_per_second: Some((past + before.events) as f64 * FILL_BYTES as f64 / took.as_secs_f64()),
         ..Sample::default()
     })
 }
 
-async fn append_for_a_while(system: &Arc<dyn System>, prefix: &str, plan: &Plan) -> Result<Counts> {
+async fn append_for_duration(system: &Arc<dyn System>, prefix: &str, plan: &Plan) -> Result<Counts> {
     let appenders = Appenders::new(system, prefix, Point::background()).await?;
     let meter = Meter::start(plan.warm_up, plan.duration);
     appenders.append(Point::background(), &meter).await?;

@@ -1,4 +1,4 @@
-//! How long writers wait when the leader dies: who was acknowledged when.
+//! Failover measurement: records acknowledgement times around the loss of the leader.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -6,27 +6,27 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// How finely the time line is drawn.
+/// Timeline resolution.
 const BIN: Duration = Duration::from_millis(50);
 
-/// The loss of a leader, as the writers saw it.
+/// A failover as the writers observed it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Failover {
-    /// The longest that one writer went from one acknowledgement to its next, the kill between them or behind them, in milliseconds.
+    /// Longest gap between two acknowledgements of one writer that ended after the kill, in milliseconds.
     pub longest_wait_millis: f64,
-    /// The longest that no writer at all was acknowledged, in milliseconds.
+    /// Longest time without an acknowledgement for any writer, in milliseconds.
     pub silence_millis: f64,
-    /// When the leader was killed, in milliseconds from the time line's begin.
+    /// Time of the kill, in milliseconds from the start of the timeline.
     pub killed_at_millis: f64,
-    /// When the longest wait ended, counted so too.
+    /// End of the longest wait, in milliseconds from the start of the timeline.
     pub back_at_millis: f64,
-    /// How long each bin of the time line is, in milliseconds.
+    /// Width of a timeline bin, in milliseconds.
     pub bin_millis: u64,
     /// Events acknowledged in each bin.
     pub acknowledged: Vec<u64>,
 }
 
-/// Writes down acknowledgements. Clones write to the same record.
+/// Records acknowledgements. Clones share the record.
 #[derive(Clone)]
 pub(crate) struct Record {
     shared: Arc<Mutex<Shared>>,
@@ -57,7 +57,7 @@ impl Record {
         Self { shared: Arc::new(Mutex::new(shared)) }
     }
 
-    /// A writer whose last acknowledgement was at `since` has one now.
+    /// Records an acknowledgement at `now` for a writer whose previous one was at `since`.
     pub fn acknowledged(&self, since: Instant, now: Instant) {
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
         if shared.killed.is_some() {
@@ -76,17 +76,17 @@ impl Record {
         shared.acknowledged[bin] += 1;
     }
 
-    /// The leader is killed now.
+    /// Records the time of the kill.
     pub fn killed(&self, now: Instant) {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner).killed = Some(now);
     }
 
-    /// When the longest wait so far has ended; none until one has ended after the kill.
+    /// End of the longest wait so far. `None` until a wait has ended after the kill.
     pub fn back_since(&self) -> Option<Instant> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner).longest_wait_ended
     }
 
-    /// What became of it.
+    /// The result.
     pub fn outcome(&self) -> Failover {
         let shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
         let millis = |duration: Duration| duration.as_secs_f64() * 1_000.0;
@@ -106,15 +106,15 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_waits_that_end_after_the_kill_count_and_bins_hold_everything() {
+    async fn only_waits_ending_after_the_kill_count() {
         let begin = Instant::now();
         let at = |millis| begin + Duration::from_millis(millis);
         let record = Record::begin_at(begin);
-        record.acknowledged(at(0), at(500)); // a long wait before the kill is no failover
+        record.acknowledged(at(0), at(500)); // a long wait before the kill does not count
         record.acknowledged(at(490), at(510));
         record.killed(at(600));
         assert_eq!(record.back_since(), None);
-        record.acknowledged(at(510), at(700)); // of a shard that goes on
+        record.acknowledged(at(510), at(700)); // an unaffected shard
         record.acknowledged(at(500), at(1_000));
         assert_eq!(record.back_since(), Some(at(1_000)));
         let outcome = record.outcome();

@@ -1,6 +1,6 @@
-//! Where everything that was measured goes as JSON.
+//! JSON output of the report.
 //!
-//! Invariant: whoever reads it finds one document.
+//! Invariant: a reader always finds exactly one document.
 
 use std::cell::Cell;
 use std::io::{self, Write};
@@ -10,44 +10,44 @@ use anyhow::{Context, Result};
 use cairn_bench_peers::Report;
 use cairn_destination::Destination;
 
-/// See the module.
+/// Destination of the JSON report.
 pub enum Json<'a> {
-    /// At the end, in place of the tables.
+    /// Written at the end, instead of the tables.
     StandardOutput,
-    /// At the end, to what cannot be replaced, as a pipe.
+    /// Written at the end, to a destination that cannot be replaced, such as a pipe.
     Appended(Destination),
-    /// After each round, in place of the rounds before: a run that is given up leaves its whole ones.
+    /// Replaced after each round, so that an interrupted run keeps its completed rounds.
     Replaced {
         path: &'a Path,
-        /// Whether the last round that has ended is there.
-        is_kept: Cell<bool>,
+        /// Whether the file contains the last completed round.
+        is_saved: Cell<bool>,
     },
 }
 
 impl<'a> Json<'a> {
-    /// Makes sure that it can be written, and leaves alone what an earlier run has left there.
+    /// Checks that `path` is writable, without changing its contents.
     pub fn open(path: &'a Path) -> Result<Self> {
         Ok(match Destination::unless_standard_output(path)? {
             None => Self::StandardOutput,
-            Some(to) if to.replaces() => Self::Replaced { path, is_kept: Cell::new(false) },
+            Some(to) if to.replaces() => Self::Replaced { path, is_saved: Cell::new(false) },
             Some(to) => Self::Appended(to),
         })
     }
 
-    /// Keeps the rounds so far, and says where; none if they wait for the end.
-    pub fn keep_rounds(&self, report: &Report) -> Result<Option<&'a Path>> {
-        let Self::Replaced { path, is_kept } = self else { return Ok(None) };
+    /// Saves the completed rounds and returns the path. Returns `None` if the destination is only written at the end.
+    pub fn save_rounds(&self, report: &Report) -> Result<Option<&'a Path>> {
+        let Self::Replaced { path, is_saved } = self else { return Ok(None) };
         let written = replace(path, report);
-        is_kept.set(written.is_ok());
+        is_saved.set(written.is_ok());
         written.map(|()| Some(*path))
     }
 
-    /// Writes the report of the whole run, unless that was kept with its last round.
+    /// Writes the final report, unless the last round already saved it.
     pub fn finish(self, report: &Report) -> Result<()> {
         match self {
             Self::StandardOutput => write(&mut io::stdout(), report),
             Self::Appended(to) => write_whole(to, report),
-            Self::Replaced { is_kept, .. } if is_kept.get() => Ok(()),
+            Self::Replaced { is_saved, .. } if is_saved.get() => Ok(()),
             Self::Replaced { path, .. } => replace(path, report),
         }
     }

@@ -1,18 +1,17 @@
-//! The same work on Cairn and on what a user would pick instead: etcd, NATS JetStream, PostgreSQL, and the floors of the machine.
+//! Benchmarks Cairn against etcd, NATS JetStream, PostgreSQL, and floors that measure the machine's fsync and gRPC limits.
 //!
-//! A figure alone says little: it does not repeat from machine to machine. What travels is how one system does beside another, on
-//! the same machine, in the same minutes. So every system is a real cluster of three processes that this crate starts, gives the
-//! same work, and stops again; they take turns within each round, and what is compared is compared within a round.
+//! Absolute results vary between machines; ratios measured on one machine at the same time vary less. This crate therefore starts
+//! each system as a three-process cluster, runs the same workloads on each in turn, and compares results within a round.
 //!
-//! Where to start reading: [`Point`] is the work; [`Contender`] and [`System`] are what a system must be able to do; [`run`]
-//! measures; [`Report`] is what comes out, [`Comparison`] what is said of it.
+//! [`Point`] defines the workloads. Drivers implement [`Contender`] and [`System`]. [`run`] produces a [`Report`], and
+//! [`Comparison`] summarizes it.
 //!
 //! Invariants
-//! - The runner knows no system, and a system knows of points only which it lacks.
-//! - The loop is closed: each writer waits for its acknowledgement before it sends the next. Where writes are due at a pace, one
-//!   that is late for that is timed from when it was due.
-//! - Only what was acknowledged within the measured time counts in a rate; of writes at a pace, all that was due within it.
-//! - A server's process ends with its handle, in whatever way the run ends.
+//! - The runner has no system-specific code. A driver knows only which points it skips.
+//! - Load is closed-loop: a writer waits for each acknowledgement. At a fixed rate, latency is measured from the scheduled time.
+//! - Throughput counts only writes acknowledged within the measurement window. At a fixed rate it counts all writes scheduled in
+//!   it.
+//! - Dropping a server's handle kills its process, however the run ends.
 
 mod comparison;
 mod contender;

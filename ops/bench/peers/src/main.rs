@@ -1,4 +1,4 @@
-//! The same work on Cairn and on what a user would pick instead.
+//! Command-line entry point of the comparison benchmark.
 
 mod arguments;
 mod json;
@@ -18,7 +18,7 @@ use cairn_bench_peers::{
 use clap::Parser;
 use json::Json;
 
-/// How the variables begin in which cargo tells a program that it runs of its package.
+/// Prefixes of the package variables that cargo sets for a program that it runs.
 const PACKAGE_VARIABLES: [&str; 3] = ["CARGO_MANIFEST_", "CARGO_PKG_", "OUT_DIR"];
 
 fn main() -> ExitCode {
@@ -32,24 +32,28 @@ fn main() -> ExitCode {
 }
 
 fn start(arguments: &Arguments) -> Result<()> {
-    // Before the first figure: a run takes minutes.
+    // Validate the outputs first, because a run takes minutes.
     arguments.document.as_deref().map(|page| write_page(page, None)).transpose()?;
     let json = arguments.json.as_deref().map(Json::open).transpose()?;
     if let Some(plots) = &arguments.plots {
-        fs::create_dir_all(plots).with_context(|| format!("make {}", plots.display()))?;
+        fs::create_dir_all(plots).with_context(|| format!("create {}", plots.display()))?;
     }
     if let Some(from) = &arguments.from {
-        let kept = fs::read(from).with_context(|| format!("read {}", from.display()))?;
-        return tell(arguments, &serde_json::from_slice(&kept).with_context(|| format!("read {}", from.display()))?, None);
+        let saved = fs::read(from).with_context(|| format!("read {}", from.display()))?;
+        return print_report(
+            arguments,
+            &serde_json::from_slice(&saved).with_context(|| format!("read {}", from.display()))?,
+            None,
+        );
     }
     let disk = RealDisk::find(arguments.dir.as_deref())?;
     let cairn = match &arguments.cairn {
         None if arguments.systems().contains(&SystemName::Cairn) => build_cairn()?,
         given => given.clone(),
     };
-    let dir = tempfile::Builder::new().prefix("cairn-peers-").tempdir_in(disk.path()).context("make a folder for the data")?;
-    // PostgreSQL runs as another user if we are root, who must be able to enter, but not to look around.
-    fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o711)).context("open the folder for the data")?;
+    let dir = tempfile::Builder::new().prefix("cairn-peers-").tempdir_in(disk.path()).context("create the data directory")?;
+    // Under root, PostgreSQL runs as another user, who needs to traverse this directory but not list it.
+    fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o711)).context("set permissions on the data directory")?;
     let mut builder = match arguments.client_threads {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
@@ -58,29 +62,29 @@ fn start(arguments: &Arguments) -> Result<()> {
         builder.worker_threads(arguments.client_threads.into());
     }
     let runtime = builder.enable_all().build().context("start the runtime")?;
-    let telling = Telling { json };
-    let report = runtime.block_on(until_signal(arguments, &telling, cairn, dir.path()));
-    // Tasks hold servers: they end before their folder goes.
+    let progress = Progress { json };
+    let report = runtime.block_on(until_signal(arguments, &progress, cairn, dir.path()));
+    // Tasks own the servers, which must exit before their directory is removed.
     drop(runtime);
     dir.close().context("remove the data")?;
-    tell(arguments, &report?, telling.json)
+    print_report(arguments, &report?, progress.json)
 }
 
-async fn until_signal(arguments: &Arguments, telling: &Telling<'_>, cairn: Option<PathBuf>, dir: &Path) -> Result<Report> {
+async fn until_signal(arguments: &Arguments, progress: &Progress<'_>, cairn: Option<PathBuf>, dir: &Path) -> Result<Report> {
     let contenders: Vec<_> = arguments.systems().into_iter().map(|name| name.contender(cairn.clone())).collect();
     let plan = arguments.plan();
     tokio::select! {
         biased;
-        // The servers are in groups of their own, which no signal to this one ends.
+        // The servers have their own process groups, so signals to this group do not reach them.
         asked = cairn_bench::asked_to_stop() => {
             asked.context("listen to signals")?;
             bail!("interrupted; every server was stopped")
         }
-        report = cairn_bench_peers::run(&contenders, &plan, dir, telling) => report,
+        report = cairn_bench_peers::run(&contenders, &plan, dir, progress) => report,
     }
 }
 
-/// Puts figures into a page; without figures only finds out whether that can be done.
+/// Writes `figures` into a page. With `None`, only checks that the page has its markers.
 fn write_page(path: &Path, figures: Option<&str>) -> Result<()> {
     let page = fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
     let written = replace_figures(&page, figures.unwrap_or_default()).with_context(|| path.display().to_string())?;
@@ -90,7 +94,7 @@ fn write_page(path: &Path, figures: Option<&str>) -> Result<()> {
     }
 }
 
-fn tell(arguments: &Arguments, report: &Report, json: Option<Json<'_>>) -> Result<()> {
+fn print_report(arguments: &Arguments, report: &Report, json: Option<Json<'_>>) -> Result<()> {
     if !matches!(json, Some(Json::StandardOutput)) {
         println!("{}", figures_text(report, OURS));
     }
@@ -105,25 +109,30 @@ fn tell(arguments: &Arguments, report: &Report, json: Option<Json<'_>>) -> Resul
         write_page(page, Some(&figures_markdown(report, OURS)))?;
     }
     let failed = report.points.iter().flat_map(|point| &point.contenders).any(|samples| samples.failed.is_some());
-    ensure!(!failed, "not everything could be measured");
+    ensure!(!failed, "some points failed");
     Ok(())
 }
 
-/// Under cargo, Cairn's binary of the same profile is brought up to date: figures of yesterday's code would mislead.
+/// Under cargo, rebuilds the cairn binary so that stale code is never measured. An optimized benchmark uses the `dist` profile and
+/// returns that binary's path. `None` selects the binary next to this program.
 fn build_cairn() -> Result<Option<PathBuf>> {
     let Some(cargo) = std::env::var_os("CARGO") else { return Ok(None) };
-    let mut command = as_from_a_shell(cargo, std::env::vars_os().map(|(name, _)| name));
+    let mut command = without_package_variables(cargo, std::env::vars_os().map(|(name, _)| name));
     command.args(["build", "--quiet", "--package", "cairn", "--bin", "cairn"]);
+    let mut binary = None;
     if !cfg!(debug_assertions) {
-        command.arg("--release");
+        command.args(["--profile", "dist"]);
+        // This program may have been built with another optimized profile.
+        let program = std::env::current_exe().context("locate this program")?;
+        binary = program.ancestors().nth(2).map(|target| target.join("dist/cairn"));
     }
-    ensure!(command.status().context("run cargo")?.success(), "Cairn's binary could not be built");
-    Ok(None)
+    ensure!(command.status().context("run cargo")?.success(), "failed to build the cairn binary");
+    Ok(binary)
 }
 
-/// Cargo without those of these variables that are of this package. The build script of `ring` watches them: it would run again after each
-/// build from a shell, and the other way round, and the node would be compiled and linked anew.
-fn as_from_a_shell(cargo: OsString, variables: impl Iterator<Item = OsString>) -> Command {
+/// A cargo command without this package's variables. The build script of `ring` watches them, so alternating with builds from a
+/// shell would recompile and relink the node each time.
+fn without_package_variables(cargo: OsString, variables: impl Iterator<Item = OsString>) -> Command {
     let mut command = Command::new(cargo);
     for name in variables.filter(|name| PACKAGE_VARIABLES.iter().any(|prefix| name.to_string_lossy().starts_with(*prefix))) {
         command.env_remove(name);
@@ -131,12 +140,12 @@ fn as_from_a_shell(cargo: OsString, variables: impl Iterator<Item = OsString>) -
     command
 }
 
-/// Tells on standard error how it goes: a run takes minutes.
-struct Telling<'a> {
+/// Reports progress on standard error.
+struct Progress<'a> {
     json: Option<Json<'a>>,
 }
 
-impl Observer for Telling<'_> {
+impl Observer for Progress<'_> {
     fn skipped(&self, title: &str, reason: &str) {
         eprintln!("{title}: skipped, {reason}");
     }
@@ -147,25 +156,25 @@ impl Observer for Telling<'_> {
 
     fn measured(&self, point: Point, sample: &Sample) {
         let measure = Measure::headline(point);
-        let told = |measure: Measure| measure.of(sample).map(|figure| format!("{} {}", number(figure), measure.title));
-        let told: Vec<_> = [measure, Measure::P50, Measure::P99, Measure::OTHERS].into_iter().filter_map(told).collect();
-        eprintln!("      {point}: {}", told.join(", "));
+        let describe = |measure: Measure| measure.of(sample).map(|figure| format!("{} {}", number(figure), measure.title));
+        let parts: Vec<_> = [measure, Measure::P50, Measure::P99, Measure::OTHERS].into_iter().filter_map(describe).collect();
+        eprintln!("      {point}: {}", parts.join(", "));
     }
 
     fn failed(&self, point: Option<Point>, error: &anyhow::Error) {
-        let what = if point.is_some() { "failed" } else { "failed as a whole" };
+        let what = if point.is_some() { "failed" } else { "all points failed" };
         eprintln!("      {what}: {error:#}");
     }
 
     fn round_ended(&self, report: &Report) {
         let Some(json) = &self.json else { return };
-        match json.keep_rounds(report) {
+        match json.save_rounds(report) {
             Ok(Some(path)) => {
-                eprintln!("round {} is kept: `--from {}` tells of it and those before", report.rounds, path.display())
+                eprintln!("saved round {}; `--from {}` reports the rounds so far", report.rounds, path.display())
             }
             Ok(None) => {}
-            // The run goes on, and tries again at its end.
-            Err(error) => eprintln!("round {} is not kept: {error:#}", report.rounds),
+            // Continue; the report is written again at the end.
+            Err(error) => eprintln!("failed to save round {}: {error:#}", report.rounds),
         }
     }
 }
@@ -176,46 +185,48 @@ mod tests {
 
     use super::*;
 
-    /// Two rounds, and what is left to be done with their report.
+    /// Runs two empty rounds and returns the report and its JSON destination.
     async fn two_rounds<'a>(json: &'a Path, dir: &Path) -> (Report, Json<'a>) {
         let plan = Arguments::parse_from(["peers", "--rounds", "2"]).plan();
-        let telling = Telling { json: Some(Json::open(json).expect("it can be written")) };
-        let report = cairn_bench_peers::run(&[], &plan, dir, &telling).await.expect("nobody takes part");
-        (report, telling.json.expect("it was given"))
+        let progress = Progress { json: Some(Json::open(json).expect("the path is writable")) };
+        let report = cairn_bench_peers::run(&[], &plan, dir, &progress).await.expect("an empty run succeeds");
+        (report, progress.json.expect("set above"))
     }
 
     fn rounds_in(json: &Path) -> usize {
-        serde_json::from_slice::<Report>(&fs::read(json).expect("it is there")).expect("it is one report").rounds
+        serde_json::from_slice::<Report>(&fs::read(json).expect("the file exists")).expect("the file holds one report").rounds
     }
 
     #[tokio::test]
-    async fn the_file_behind_a_link_holds_the_last_round_that_has_ended_and_is_as_private_as_before() {
+    async fn symlink_target_gets_the_last_round_and_keeps_its_permissions() {
         let dir = tempfile::tempdir().expect("a folder");
         let (file, link) = (dir.path().join("run.json"), dir.path().join("latest.json"));
-        fs::write(&file, "").and_then(|()| fs::set_permissions(&file, fs::Permissions::from_mode(0o640))).expect("it is ours");
-        std::os::unix::fs::symlink(&file, &link).expect("the folder is ours");
+        fs::write(&file, "")
+            .and_then(|()| fs::set_permissions(&file, fs::Permissions::from_mode(0o640)))
+            .expect("create the file");
+        std::os::unix::fs::symlink(&file, &link).expect("create the symlink");
         let (report, json) = two_rounds(&link, dir.path()).await;
-        assert_eq!(file.metadata().expect("it is there").permissions().mode() & 0o777, 0o640);
+        assert_eq!(file.metadata().expect("the file exists").permissions().mode() & 0o777, 0o640);
         assert_eq!((rounds_in(&file), fs::read_dir(dir.path()).expect("the folder").count()), (2, 2));
-        fs::remove_file(&file).expect("it is ours");
+        fs::remove_file(&file).expect("remove the file");
         json.finish(&report).expect("nothing is left to do");
-        assert!(!file.exists(), "it is not written twice");
+        assert!(!file.exists(), "the report is not written twice");
     }
 
     #[tokio::test]
-    async fn what_cannot_be_replaced_gets_no_round_before_the_end_and_then_one_document() {
+    async fn irreplaceable_destination_gets_one_document_at_the_end() {
         let (dir, output) = (tempfile::tempdir().expect("a folder"), tempfile::NamedTempFile::new().expect("a file"));
         let descriptor = PathBuf::from(format!("/dev/fd/{}", output.as_raw_fd()));
         let (report, json) = two_rounds(&descriptor, dir.path()).await;
-        assert_eq!(fs::read(output.path()).expect("it is there"), b"");
-        json.finish(&report).expect("there is room");
+        assert_eq!(fs::read(output.path()).expect("the file exists"), b"");
+        json.finish(&report).expect("write the report");
         assert_eq!(rounds_in(output.path()), 2);
     }
 
     #[test]
-    fn cairn_is_built_with_the_variables_of_the_user_and_without_those_of_this_package() {
+    fn build_removes_only_package_variables() {
         let variables = ["CARGO_HOME", "CARGO_MANIFEST_DIR", "CARGO_PKG_NAME", "CARGO_TARGET_DIR", "OUT_DIR"];
-        let command = as_from_a_shell("cargo".into(), variables.into_iter().map(OsString::from));
+        let command = without_package_variables("cargo".into(), variables.into_iter().map(OsString::from));
         let removed: Vec<_> =
             command.get_envs().filter(|(_, value)| value.is_none()).filter_map(|(name, _)| name.to_str()).collect();
         assert_eq!(removed, ["CARGO_MANIFEST_DIR", "CARGO_PKG_NAME", "OUT_DIR"]);

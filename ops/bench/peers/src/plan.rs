@@ -1,4 +1,4 @@
-//! What is measured: the points, how large they are, and how often.
+//! The benchmark plan: points (workloads), their sizes and the number of rounds.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,15 +11,16 @@ const SMALL_BYTES: usize = 256;
 /// Payload of a large event, in bytes.
 const LARGE_BYTES: usize = 4096;
 
-/// One kind of work. Journals are new for each of those that append.
+/// A workload. Each append workload uses new journals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Point {
-    /// What an event takes on disk, once everything has settled.
+    /// Disk usage per event after it has settled.
     Disk,
-    /// The same where thousands of journals take turns, event by event: what costs a write, and not an event, is shared by none.
+    /// Disk usage per event with single-event writes interleaved over thousands of journals, so per-write overhead is not
+    /// amortized.
     DiskSingles,
-    /// What the servers take of a processor while nobody asks them for anything. First on its cluster: nothing is left over from a load.
+    /// Server CPU usage without load. Runs first on its cluster, so that no background work remains.
     Idle,
     /// One writer of small events.
     #[value(name = "append-1")]
@@ -37,40 +38,40 @@ pub enum Point {
     #[value(name = "append-1024")]
     #[serde(rename = "append-1024")]
     Append1024,
-    /// 16 writers of 100 events at a time.
+    /// 16 writers of 100-event batches.
     AppendBatch,
     /// 128 writers of large events.
     AppendLarge,
     /// Linearizable reads of the highest sequence number.
     Highest,
-    /// One long journal, again and again.
+    /// Repeated replay, one long journal.
     ReplayOne,
-    /// Many journals, again and again.
+    /// Repeated replay, many journals.
     ReplayMany,
-    /// Writers and replays at the same time.
+    /// Concurrent writes and replays.
     Mixed,
-    /// Many journals again and again, which were written event by event and side by side, as actors do.
+    /// Repeated replay, many journals that were written concurrently, one event at a time, as actors do.
     ReplaySingles,
-    /// All of those are recovered at once while others write.
+    /// Simultaneous recovery of those journals under write load.
     Storm,
-    /// The leader is killed under load. Last on its cluster: the killed node stays dead.
+    /// Kills the leader under load. Runs last on its cluster, because the node is not restarted.
     Failover,
-    /// A node of a million events is killed and started again, five times: how long until it serves, in the median.
+    /// Median time until a killed node with a million events serves again, over five restarts.
     Restart,
-    /// Long: for a minute 128 writers at a time append to 100,000 journals, in no order, as actors do.
+    /// Long: 128 concurrent writers append to random journals out of 100,000 for a minute.
     Scattered,
-    /// Long: ten minutes of 30,000 writes a second, each timed from when it was due.
+    /// Long: 30,000 writes per second for ten minutes, each timed from its scheduled start.
     Steady,
-    /// Long: 128 writers on a cluster that holds 20 million events, in turn with the same on an empty one.
+    /// Long: 128 writers on a cluster with 20 million events, alternating with an empty cluster.
     Growth,
-    /// Long: a node of four million events is lost, and a new one is filled by its peers beside 128 writers.
+    /// Long: replaces a node with four million events under 128 writers.
     Replace,
 }
 
-/// What a point that only appends does.
+/// Parameters of an append workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Append {
-    /// How many writers, each of a journal of its own.
+    /// Number of writers, each with its own journal.
     pub writers: usize,
     /// Payload of one event, in bytes.
     pub payload_bytes: usize,
@@ -79,10 +80,10 @@ pub struct Append {
 }
 
 impl Point {
-    /// The points at which the number of writers grows.
+    /// The points that differ only in the number of writers.
     pub const GROWING: [Self; 4] = [Self::Append1, Self::Append16, Self::Append128, Self::Append1024];
 
-    /// What it does, if it only appends.
+    /// The parameters, if this is an append-only point.
     #[must_use]
     pub fn append(self) -> Option<Append> {
         let append = |writers, payload_bytes, batch| Some(Append { writers, payload_bytes, batch });
@@ -97,30 +98,30 @@ impl Point {
         }
     }
 
-    /// The background load of those that read or kill beside it.
+    /// The write load that accompanies the read and failure points.
     #[must_use]
     pub fn background() -> Append {
         Append { writers: 128, payload_bytes: SMALL_BYTES, batch: 1 }
     }
 
-    /// Whether it takes minutes and gigabytes. Such a point runs only if it is named.
+    /// Whether the point takes minutes and gigabytes. Such points run only when named.
     #[must_use]
     pub fn is_long(self) -> bool {
         matches!(self, Self::Scattered | Self::Steady | Self::Growth | Self::Replace)
     }
 
-    /// Whether it runs on a cluster of its own.
-    pub(crate) fn is_alone(self) -> bool {
+    /// Whether the point needs its own cluster.
+    pub(crate) fn needs_own_cluster(self) -> bool {
         self.is_long() || matches!(self, Self::Disk | Self::DiskSingles | Self::Restart)
     }
 
-    /// Whether other systems are not asked to do it: none of them says when exactly a node serves again, and at their rates these
-    /// long points would take hours, or ask for more writes than they take.
-    pub(crate) fn is_ours_alone(self) -> bool {
+    /// Whether only Cairn runs the point. The other systems do not report exactly when a node serves again, and would need hours
+    /// for these long points or fail to sustain their rate.
+    pub(crate) fn is_cairn_only(self) -> bool {
         matches!(self, Self::Restart | Self::Steady | Self::Growth | Self::Replace)
     }
 
-    /// How it is called on the command line and in the report.
+    /// Name on the command line and in the report.
     #[must_use]
     pub fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
@@ -135,54 +136,54 @@ impl fmt::Display for Point {
             return write!(f, "append, {writers}{of}, {payload_bytes} B");
         }
         f.write_str(match self {
-            Self::Idle => "at rest",
-            Self::Restart => "a node killed and started again",
-            Self::Disk => "disk per event and node, settled",
-            Self::DiskSingles => "disk per event and node, of single writes in turns",
+            Self::Idle => "idle",
+            Self::Restart => "restart",
+            Self::Disk => "disk usage",
+            Self::DiskSingles => "disk usage, single writes",
             Self::Highest => "highest sequence number, 128 clients",
-            Self::ReplayOne => "replay of one long journal",
-            Self::ReplayMany => "replay of many journals",
-            Self::ReplaySingles => "replay of many journals of single writes",
-            Self::Mixed => "mixed: 128 writers beside 16 readers",
-            Self::Storm => "recovery storm beside 128 writers",
+            Self::ReplayOne => "replay, one long journal",
+            Self::ReplayMany => "replay, many journals",
+            Self::ReplaySingles => "replay, many journals, single writes",
+            Self::Mixed => "mixed: 128 writers, 16 readers",
+            Self::Storm => "recovery storm, 128 writers",
             Self::Scattered => "writes scattered over many journals",
             Self::Steady => "steady writes",
-            Self::Growth => "128 writers on a grown cluster",
-            Self::Replace => "a node replaced beside 128 writers",
-            _ => "leader killed, 128 writers",
+            Self::Growth => "large cluster, 128 writers",
+            Self::Replace => "node replacement, 128 writers",
+            _ => "failover, 128 writers",
         })
     }
 }
 
-/// How much there is to read, and what the disk is judged by.
+/// Workload sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Sizes {
-    /// Events of the one long journal.
+    /// Events in the long journal.
     pub long_events: usize,
-    /// How many other journals.
+    /// Number of short journals.
     pub journals: usize,
-    /// Events of each of them.
+    /// Events per short journal.
     pub journal_events: usize,
-    /// Events that the disk's figure is divided by.
+    /// Events written to measure disk usage.
     pub disk_events: usize,
-    /// How many clients ask for highest numbers at the same time.
+    /// Concurrent clients that read highest sequence numbers.
     pub highest_clients: usize,
-    /// Events that are stored when a node is killed and started again.
+    /// Events stored before the restart point.
     pub restart_events: usize,
-    /// How long the servers are left alone to see what they take at rest, in seconds.
+    /// Duration of the idle point, in seconds.
     pub idle_seconds: f64,
-    /// Journals that the scattered writes go to.
+    /// Number of journals in the scattered point.
     pub scattered_journals: usize,
-    /// For how long, in seconds.
+    /// Duration of the scattered point, in seconds.
     pub scattered_seconds: f64,
-    /// How many steady writes are due each second.
+    /// Write rate of the steady point.
     pub steady_events_per_second: u32,
-    /// For how long, in seconds.
+    /// Duration of the steady point, in seconds.
     pub steady_seconds: f64,
-    /// Events that a grown cluster holds.
+    /// Events stored before the growth point.
     pub grown_events: usize,
-    /// Events that are stored when a node is lost and replaced.
+    /// Events stored before the replace point.
     pub replaced_events: usize,
 }
 
@@ -206,20 +207,20 @@ impl Default for Sizes {
     }
 }
 
-/// A whole run.
+/// The plan of a run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
     /// The points, in order.
     pub points: Vec<Point>,
-    /// How often everything is measured; the systems take turns within each round.
+    /// Number of rounds. The systems run one after another in each round.
     pub rounds: usize,
-    /// How long each point is under load before it is measured.
+    /// Warm-up time per point.
     pub warm_up: Duration,
-    /// How long each point is measured.
+    /// Measurement time per point.
     pub duration: Duration,
-    /// How long the size of all data must stay the same until it counts as settled.
+    /// How long disk usage must be unchanged to count as settled.
     pub calm: Duration,
-    /// How much there is to read.
+    /// Workload sizes.
     pub sizes: Sizes,
 }
 
@@ -228,18 +229,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_point_has_one_name_on_the_command_line_and_in_the_report() {
+    fn point_names_match_in_cli_and_json() {
         for point in Point::value_variants() {
             assert_eq!(serde_json::to_value(point).expect("a name"), serde_json::json!(point.name()));
         }
     }
 
     #[test]
-    fn what_needs_an_empty_cluster_is_first_and_the_kill_is_last_on_its_cluster() {
+    fn idle_runs_first_and_failover_last_on_the_shared_cluster() {
         let points = Point::value_variants();
-        let together: Vec<_> = points.iter().copied().filter(|point| !point.is_alone()).collect();
+        let together: Vec<_> = points.iter().copied().filter(|point| !point.needs_own_cluster()).collect();
         assert_eq!((together.first(), together.last()), (Some(&Point::Idle), Some(&Point::Failover)));
-        assert!(!together.iter().any(|point| point.is_ours_alone()), "each system has the same past at each point");
+        assert!(!together.iter().any(|point| point.is_cairn_only()), "every system runs the same preceding points");
         assert!(points.is_sorted(), "points are sorted before they run");
     }
 }

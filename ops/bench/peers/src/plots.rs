@@ -1,4 +1,4 @@
-//! The figures as pictures: SVG, without a font or a bitmap.
+//! SVG plots of the results, without embedded fonts or bitmaps.
 
 use anyhow::{Result, anyhow};
 use plotters::coord::Shift;
@@ -11,10 +11,10 @@ use crate::report::{LatencyBucket, Report, Sample};
 use crate::tables::number;
 
 const SIZE: (u32, u32) = (860, 420);
-/// Room on the right for the names of the lines, which must not cover them.
-const NAMES_WIDTH: i32 = 190;
-/// Colours that also those tell apart who see few of them; ours is the first.
-const COLOURS: [RGBColor; 9] = [
+/// Width reserved on the right for the legend.
+const LEGEND_WIDTH: i32 = 190;
+/// Colorblind-safe palette. Cairn gets the first color.
+const COLORS: [RGBColor; 9] = [
     RGBColor(213, 94, 0),
     RGBColor(0, 114, 178),
     RGBColor(0, 158, 115),
@@ -26,16 +26,16 @@ const COLOURS: [RGBColor; 9] = [
     RGBColor(190, 190, 190),
 ];
 
-/// One line of a picture.
+/// One series of a plot.
 #[derive(Clone, Debug, PartialEq)]
 struct Line {
     title: String,
-    colour: RGBColor,
+    color: RGBColor,
     points: Vec<(f64, f64)>,
 }
 
-/// What a picture shows.
-struct Picture {
+/// A plot's labels and data.
+struct Plot {
     name: &'static str,
     title: &'static str,
     x: &'static str,
@@ -45,10 +45,10 @@ struct Picture {
     lines: Vec<Line>,
 }
 
-/// Draws everything that a run has figures for: file names and their SVG.
+/// Draws every plot that the report has data for. Returns file names and SVG text.
 ///
 /// # Errors
-/// If a picture cannot be drawn.
+/// Fails if a plot cannot be drawn.
 pub fn draw(report: &Report, ours: &str) -> Result<Vec<(String, String)>> {
     let over_writers = |measure: Measure, floors: bool| {
         lines(report, |name, is_system| {
@@ -59,7 +59,7 @@ pub fn draw(report: &Report, ours: &str) -> Result<Vec<(String, String)>> {
             points.filter(|(_, figure)| *figure > 0.0).collect()
         })
     };
-    let growing = |name, title, y, measure, floors| Picture {
+    let growing = |name, title, y, measure, floors| Plot {
         name,
         title,
         x: "writers",
@@ -68,51 +68,51 @@ pub fn draw(report: &Report, ours: &str) -> Result<Vec<(String, String)>> {
         logarithmic_y: true,
         lines: over_writers(measure, floors),
     };
-    let pictures = [
+    let plots = [
         growing("throughput", "Appends of 256 B", "events/s", Measure::EVENTS, true),
         growing("latency-p99", "Appends of 256 B, p99", "ms", Measure::P99, true),
-        growing("cpu", "Servers' CPU for a thousand events", "s", Measure::SERVERS_PROCESSOR, false),
-        Picture {
+        growing("cpu", "Server CPU per 1,000 events", "s", Measure::SERVERS_PROCESSOR, false),
+        Plot {
             name: "latency",
-            title: "Appends of 256 B, 128 writers: how latencies are spread",
+            title: "Appends of 256 B, 128 writers: latency distribution",
             x: "ms",
             y: "% of appends",
             logarithmic_x: true,
             logarithmic_y: false,
-            lines: lines(report, |name, _| last(report, Point::Append128, name).map(spread).unwrap_or_default()),
+            lines: lines(report, |name, _| last(report, Point::Append128, name).map(distribution).unwrap_or_default()),
         },
-        Picture {
+        Plot {
             name: "failover",
-            title: "128 writers, the leader is killed at 0 s",
+            title: "128 writers, leader killed at 0 s",
             x: "s",
-            y: "acknowledged in 50 ms",
+            y: "acknowledgements per 50 ms",
             logarithmic_x: false,
             logarithmic_y: false,
-            lines: lines(report, |name, _| last(report, Point::Failover, name).map(time_line).unwrap_or_default()),
+            lines: lines(report, |name, _| last(report, Point::Failover, name).map(timeline).unwrap_or_default()),
         },
     ];
-    let drawn = pictures.into_iter().filter(|picture| !picture.lines.is_empty());
-    drawn.map(|picture| Ok((format!("{}.svg", picture.name), picture.svg()?))).collect()
+    let drawn = plots.into_iter().filter(|plot| !plot.lines.is_empty());
+    drawn.map(|plot| Ok((format!("{}.svg", plot.name), plot.svg()?))).collect()
 }
 
-/// One line for each who has points.
+/// One series per system that has data.
 fn lines(report: &Report, points: impl Fn(&str, bool) -> Vec<(f64, f64)>) -> Vec<Line> {
-    let all = report.contenders.iter().enumerate().map(|(place, contender)| Line {
+    let all = report.contenders.iter().enumerate().map(|(index, contender)| Line {
         title: contender.title.clone(),
-        colour: COLOURS[place % COLOURS.len()],
+        color: COLORS[index % COLORS.len()],
         points: points(&contender.name, contender.is_system),
     });
     all.filter(|line| !line.points.is_empty()).collect()
 }
 
-/// The last round's sample: one real run, and not a mean of several.
+/// The last round's sample, so that the plot shows a real run rather than an average.
 fn last<'a>(report: &'a Report, point: Point, name: &str) -> Option<&'a Sample> {
     let reported = report.points.iter().find(|reported| reported.point == point)?;
     reported.contenders.iter().find(|samples| samples.name == name)?.rounds.iter().flatten().next_back()
 }
 
-/// Which share of the appends took about how long.
-fn spread(sample: &Sample) -> Vec<(f64, f64)> {
+/// Latency distribution, as a percentage of appends per bucket.
+fn distribution(sample: &Sample) -> Vec<(f64, f64)> {
     let Some(writes) = &sample.writes else { return Vec::new() };
     let all: u64 = writes.latency_buckets.iter().map(|bucket| bucket.count).sum();
     let share = |count: u64| count as f64 * 100.0 / all as f64;
@@ -120,7 +120,7 @@ fn spread(sample: &Sample) -> Vec<(f64, f64)> {
     for bucket in &writes.latency_buckets {
         let millis = bucket.to_micros / 1_000.0;
         let (before, after) = (millis / LatencyBucket::WIDTH, shares.last().map(|(last, _)| last * LatencyBucket::WIDTH));
-        // Where nothing took so long the line is at zero.
+        // Empty buckets are drawn at zero.
         match after {
             Some(after) if after > before * 1.01 => {}
             Some(after) => shares.extend([(after, 0.0), (before, 0.0)]),
@@ -132,16 +132,16 @@ fn spread(sample: &Sample) -> Vec<(f64, f64)> {
     shares
 }
 
-/// Acknowledgements over the seconds around the kill.
-fn time_line(sample: &Sample) -> Vec<(f64, f64)> {
+/// Acknowledgements over time around the kill.
+fn timeline(sample: &Sample) -> Vec<(f64, f64)> {
     let Some(failover) = &sample.failover else { return Vec::new() };
-    // The last bin is not full.
+    // The last bin is incomplete.
     let bins = failover.acknowledged.iter().enumerate().take(failover.acknowledged.len().saturating_sub(1));
     let at = |bin: usize| (bin as f64 * failover.bin_millis as f64 - failover.killed_at_millis) / 1_000.0;
     bins.map(|(bin, count)| (at(bin), *count as f64)).filter(|(seconds, _)| *seconds >= -1.0).collect()
 }
 
-impl Picture {
+impl Plot {
     fn svg(&self) -> Result<String> {
         let mut svg = String::new();
         {
@@ -177,7 +177,7 @@ impl Picture {
         let mut chart = ChartBuilder::on(area)
             .caption(self.title, ("sans-serif", 18))
             .margin(12)
-            .margin_right(NAMES_WIDTH + 14)
+            .margin_right(LEGEND_WIDTH + 14)
             .x_label_area_size(40)
             .y_label_area_size(72)
             .build_cartesian_2d(x, y)?;
@@ -191,10 +191,10 @@ impl Picture {
             .light_line_style(TRANSPARENT)
             .bold_line_style(BLACK.mix(0.12))
             .draw()?;
-        for (place, line) in (0..).zip(&self.lines) {
-            let style = line.colour.stroke_width(2);
+        for (index, line) in (0..).zip(&self.lines) {
+            let style = line.color.stroke_width(2);
             chart.draw_series(LineSeries::new(line.points.iter().copied(), style))?;
-            let (x, y) = (SIZE.0 as i32 - NAMES_WIDTH, 48 + place * 20);
+            let (x, y) = (SIZE.0 as i32 - LEGEND_WIDTH, 48 + index * 20);
             area.draw(&PathElement::new([(x, y), (x + 16, y)], style))?;
             area.draw(&Text::new(line.title.as_str(), (x + 22, y - 6), ("sans-serif", 13)))?;
         }
@@ -202,7 +202,7 @@ impl Picture {
     }
 }
 
-/// A number at an axis: without digits that say nothing.
+/// Formats an axis label without trailing zeros.
 fn axis(value: f64) -> String {
     let text = number(value);
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text }
@@ -214,7 +214,7 @@ mod tests {
     use crate::comparison::tests::report;
 
     #[test]
-    fn every_picture_with_figures_is_drawn_with_a_line_for_each_who_has_some() {
+    fn plots_have_one_series_per_system_with_data() {
         let drawn = draw(&report(), "cairn").expect("drawable");
         let names: Vec<_> = drawn.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(names, ["throughput.svg", "latency-p99.svg", "cpu.svg", "latency.svg", "failover.svg"]);
@@ -227,29 +227,29 @@ mod tests {
     }
 
     #[test]
-    fn the_time_line_begins_a_second_before_the_kill_and_leaves_out_the_bin_that_is_not_full() {
+    fn timeline_starts_a_second_before_the_kill_and_omits_the_last_bin() {
         let report = report();
-        let sample = last(&report, Point::Failover, "cairn").expect("it was killed");
-        assert_eq!(time_line(sample), [(-0.05, 10.0), (0.0, 0.0), (0.05, 0.0)]);
+        let sample = last(&report, Point::Failover, "cairn").expect("a failover sample");
+        assert_eq!(timeline(sample), [(-0.05, 10.0), (0.0, 0.0), (0.05, 0.0)]);
     }
 
     #[test]
-    fn shares_of_latencies_make_a_whole() {
+    fn latency_shares_sum_to_100_percent() {
         let report = report();
-        let shares = spread(last(&report, Point::Append128, "cairn").expect("it appended"));
-        let told: Vec<_> = shares.iter().copied().filter(|(_, share)| *share > 0.0).collect();
-        assert_eq!(told, [(1.0, 90.0), (2.0, 10.0)]);
+        let shares = distribution(last(&report, Point::Append128, "cairn").expect("an append sample"));
+        let nonzero: Vec<_> = shares.iter().copied().filter(|(_, share)| *share > 0.0).collect();
+        assert_eq!(nonzero, [(1.0, 90.0), (2.0, 10.0)]);
         let zeros: Vec<_> = shares.iter().map(|(_, share)| *share == 0.0).collect();
         assert_eq!(
             zeros,
             [true, false, true, true, false, true],
-            "between two that are apart, and at both ends, there is nothing"
+            "the series is zero between non-adjacent buckets and at both ends"
         );
         assert!(shares.is_sorted_by(|left, right| left.0 <= right.0 * 1.01), "{shares:?}");
     }
 
     #[test]
-    fn an_axis_shows_no_idle_digits() {
+    fn axis_labels_have_no_trailing_zeros() {
         assert_eq!([axis(0.0), axis(10.0), axis(1_000.0), axis(0.5)], ["0", "10", "1,000", "0.5"]);
     }
 }

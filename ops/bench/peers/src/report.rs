@@ -1,4 +1,4 @@
-//! What comes out of a run: JSON with a stable schema.
+//! The report of a run. Its JSON schema is stable.
 
 use cairn_bench::{Counts, Latency};
 use hdrhistogram::Histogram;
@@ -8,141 +8,141 @@ use crate::failover::Failover;
 use crate::machine::Machine;
 use crate::plan::{Point, Sizes};
 
-/// How many buckets a tenfold of latency is drawn with.
+/// Latency buckets per factor of ten.
 const BUCKETS_PER_DECADE: f64 = 8.0;
-/// Latencies up to this are told apart, in decades of microseconds: a hundred seconds.
+/// Range of the latency buckets, in powers of ten microseconds: up to 100 s.
 const DECADES: usize = 8;
 
-/// A whole run.
+/// The results of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
-    /// Where it ran.
+    /// The machine that ran it.
     pub machine: Machine,
-    /// How often everything was measured.
+    /// Number of completed rounds.
     pub rounds: usize,
-    /// How long each point was under load before it was measured, in seconds.
+    /// Warm-up time per point, in seconds.
     pub warm_up_seconds: f64,
-    /// How long each point was measured, in seconds.
+    /// Measurement time per point, in seconds.
     pub seconds: f64,
-    /// Threads of the clients, of all systems alike.
+    /// Number of client threads, the same for every system.
     pub client_threads: usize,
-    /// How much there was to read.
+    /// Workload sizes.
     pub sizes: Sizes,
-    /// Who took part, and who did not.
+    /// All selected systems, including skipped ones.
     pub contenders: Vec<ContenderReport>,
-    /// Every point.
+    /// Results per point.
     pub points: Vec<PointReport>,
 }
 
-/// Who took part, or why not.
+/// A selected system.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContenderReport {
-    /// Its name on the command line.
+    /// Name on the command line.
     pub name: String,
-    /// Its name in tables.
+    /// Name in tables.
     pub title: String,
-    /// Whether it is a system for users, and not a floor.
+    /// Whether it is a real system rather than a floor.
     pub is_system: bool,
-    /// Its version.
+    /// The installed version.
     pub version: Option<String>,
-    /// Why it took no part.
+    /// Why it was skipped.
     pub skipped: Option<String>,
 }
 
-/// One point.
+/// The results of one point.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PointReport {
-    /// Which.
+    /// The point.
     pub point: Point,
-    /// Those who took part in the run, in order.
+    /// Samples of each system that ran, in order.
     pub contenders: Vec<ContenderSamples>,
 }
 
-/// What one system did at one point.
+/// One system's samples at one point.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ContenderSamples {
-    /// Its name.
+    /// The system's name.
     pub name: String,
-    /// Why it does not do this work.
+    /// Why the system skips this point.
     pub lacks: Option<String>,
-    /// How it failed, in the last round in which it did.
+    /// The most recent failure.
     pub failed: Option<String>,
-    /// One for each round; none where it lacks or failed.
+    /// One sample per round; `None` if the point was skipped or failed.
     pub rounds: Vec<Option<Sample>>,
 }
 
 /// One system at one point in one round.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Sample {
-    /// Events stored; beside a storm, only while that lasts.
+    /// Writes. In a recovery storm, only those during the storm.
     pub writes: Option<Flow>,
-    /// Events read; for highest numbers, the reads.
+    /// Reads. Each highest-number read counts as one event.
     pub reads: Option<Flow>,
-    /// Events that the same writers stored without what the point is about: on an empty cluster, or before the node was lost.
+    /// Writes of the same load on an empty cluster, or before the node was killed.
     pub baseline: Option<Flow>,
-    /// What it cost.
+    /// Resource usage.
     pub usage: Option<Usage>,
-    /// How many processors everybody else kept busy, on average: what disturbed, and what the kernel did for us in its own name.
+    /// Average cores used by other processes, including kernel threads that work for the benchmark.
     pub others_processors: Option<f64>,
-    /// Bytes on disk of one event on one node, without its log.
+    /// Disk bytes per event and node, excluding the WAL.
     pub disk_bytes_per_event: Option<f64>,
-    /// Of one processor, in percent, what the servers took at rest.
+    /// Server CPU usage when idle, as a percentage of one core.
     pub idle_percent: Option<f64>,
-    /// From the start of a killed node until it serves, in seconds: the median of several.
+    /// Median time from restarting a killed node until it serves, in seconds.
     pub restart_seconds: Option<f64>,
     /// From the first read of the storm to the last event of the last journal, in seconds.
     pub storm_seconds: Option<f64>,
-    /// Payload that was stored when a node was lost, over the time until the new one voted, in bytes a second.
+    /// Payload bytes stored when a node was killed, divided by the seconds until its replacement voted.
     pub filled_bytes_per_second: Option<f64>,
-    /// The loss of the leader.
+    /// Failover timeline.
     pub failover: Option<Failover>,
 }
 
-/// One kind of calls within the measured time.
+/// Throughput and latency of one kind of request in the measurement window.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Flow {
-    /// Calls that ended.
+    /// Completed requests.
     pub operations: u64,
-    /// Their events.
+    /// Events in those requests.
     pub events: u64,
-    /// Events a second.
+    /// Events per second.
     pub events_per_second: f64,
-    /// From the call to its result.
+    /// Request latency.
     pub latency: Latency,
-    /// How the latencies are spread: buckets that hold something, ascending.
+    /// Latency distribution: the non-empty buckets, ascending.
     pub latency_buckets: Vec<LatencyBucket>,
-    /// Calls that failed, and were made again; those of the warm-up too.
+    /// Requests that failed and were retried, including during warm-up.
     #[serde(default)]
     pub retried: u64,
 }
 
-/// Latencies of about one size.
+/// One bucket of a latency histogram.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LatencyBucket {
-    /// They are at or below this, in microseconds.
+    /// Inclusive upper bound, in microseconds.
     pub to_micros: f64,
-    /// How many.
+    /// Number of requests.
     pub count: u64,
 }
 
-/// What a point cost.
+/// Resource usage of a point.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Usage {
-    /// Processor time of the servers, in seconds; none if they are within the client's process.
+    /// Server CPU time in seconds. `None` if the servers run in the client's process.
     pub servers_processor_seconds: Option<f64>,
-    /// Processor time of the clients, in seconds; the servers' too if they are within its process.
+    /// Client CPU time in seconds, including any in-process servers.
     pub client_processor_seconds: f64,
-    /// Memory of the servers at the end, in bytes.
+    /// Server memory at the end of the point, in bytes.
     pub servers_memory_bytes: Option<u64>,
 }
 
 impl LatencyBucket {
-    /// How many times as long a bucket reaches as the one before it.
+    /// Ratio between the upper bounds of adjacent buckets.
     pub(crate) const WIDTH: f64 = 1.333_521_432_163_324; // the eighth root of ten
 }
 
 impl Flow {
-    /// What was counted, in so many seconds.
+    /// Summarizes `counts` collected over `seconds`.
     #[must_use]
     pub fn of(counts: &Counts, seconds: f64) -> Self {
         Self {
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_latency_is_in_one_bucket_that_reaches_it() {
+    fn each_latency_lands_in_one_bucket_that_covers_it() {
         let mut histogram = Histogram::new_with_max(60_000_000, 3).expect("fixed bounds");
         for micros in [0, 1, 99, 100, 101, 1_000, 59_000_000] {
             histogram.record(micros).expect("within bounds");
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_buckets_make_a_decade() {
+    fn bucket_width_matches_buckets_per_decade() {
         assert!((LatencyBucket::WIDTH.powf(BUCKETS_PER_DECADE) - 10.0).abs() < 1e-9);
     }
 

@@ -1,6 +1,7 @@
-//! Rounds, turns and points. Knows no system.
+//! Runs every point on every system in rounds. Contains no system-specific code.
 //!
-//! Invariant: no task of a turn goes on in the next one, or that is told as its failure. All clients share one runtime.
+//! Invariant: all clients share one runtime, so a client task that outlives its system's turn is reported as that system's
+//! failure.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,56 +14,57 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::contender::{Contender, System};
-use crate::cost::{beside_others, disk_bytes_per_event, measured};
+use crate::cost::{disk_bytes_per_event, measured, with_background_load};
 use crate::failover::Record;
 use crate::machine::{Machine, ProcessorTime};
 use crate::plan::{Append, Plan, Point};
-use crate::process::{LOOK_INTERVAL, all_still_run, ids, until_within};
+use crate::process::{POLL_INTERVAL, all_still_run, ids, until_within};
 use crate::report::{ContenderReport, ContenderSamples, Flow, PointReport, Report, Sample};
-use crate::work::{self, Appenders, Libraries, Library};
+use crate::work::{self, Appenders, Dataset, Datasets};
 use crate::{endurance, statistics};
 
-/// How long a leader is under load before it is killed, beside the warm-up.
+/// Load time between the warm-up and the kill of the leader.
 const BEFORE_KILL: Duration = Duration::from_secs(1);
 
-/// How long a storm may last.
+/// Timeout for a recovery storm.
 const STORM_DEADLINE: Duration = Duration::from_secs(60);
 
-/// How often a node is killed and started again.
+/// Number of restarts in the restart point.
 const RESTARTS: usize = 5;
 
-/// How long the tasks of a system's client may take to end after it.
+/// Timeout for a client's tasks to end after its system has stopped.
 const TASKS_END_MAX: Duration = Duration::from_secs(30);
 
-/// Is told how a run goes on.
+/// Receives progress notifications.
 pub trait Observer {
-    /// A system takes no part.
+    /// A system is skipped.
     fn skipped(&self, title: &str, reason: &str);
     /// A system's turn begins.
     fn turn(&self, title: &str, round: usize, rounds: usize);
     /// A point was measured.
     fn measured(&self, point: Point, sample: &Sample);
-    /// A point failed.
+    /// A point failed, or with `None`, all points on a cluster.
     fn failed(&self, point: Option<Point>, error: &anyhow::Error);
-    /// Every system has had its turn. The report is that of a run of so many rounds.
+    /// A round is complete. `report` covers all rounds so far.
     fn round_ended(&self, report: &Report);
 }
 
-/// Measures every point on every system, in turn, so many rounds. What fails is told in the report; the run goes on.
+/// Measures every point on every system for the planned number of rounds. Failures are recorded in the report and do not stop the
+/// run.
 ///
 /// # Errors
-/// If a folder for the data cannot be made.
+/// Fails if a data directory cannot be created.
 pub async fn run(contenders: &[Box<dyn Contender>], plan: &Plan, dir: &Path, observer: &dyn Observer) -> Result<Report> {
     let mut points = plan.points.clone();
     points.sort_unstable();
     points.dedup();
-    let (mut takers, mut reports) = (Vec::new(), Vec::new());
+    let (mut participants, mut reports) = (Vec::new(), Vec::new());
     for contender in contenders {
         let version = contender.version();
         if let Err(reason) = &version {
             observer.skipped(contender.title(), &reason.0);
         } else {
-            takers.push(contender.as_ref());
+            participants.push(contender.as_ref());
         }
         reports.push(ContenderReport {
             name: contender.name().to_owned(),
@@ -73,13 +75,13 @@ pub async fn run(contenders: &[Box<dyn Contender>], plan: &Plan, dir: &Path, obs
         });
     }
     let samples = |point: &Point| {
-        let of = |taker: &&dyn Contender| ContenderSamples {
-            name: taker.name().to_owned(),
-            lacks: taker.lacks(*point).map(ToOwned::to_owned),
+        let of = |participant: &&dyn Contender| ContenderSamples {
+            name: participant.name().to_owned(),
+            lacks: participant.lacks(*point).map(ToOwned::to_owned),
             failed: None,
             rounds: Vec::new(),
         };
-        PointReport { point: *point, contenders: takers.iter().map(of).collect() }
+        PointReport { point: *point, contenders: participants.iter().map(of).collect() }
     };
     let mut report = Report {
         machine: Machine::this(),
@@ -93,11 +95,11 @@ pub async fn run(contenders: &[Box<dyn Contender>], plan: &Plan, dir: &Path, obs
     };
     for round in 0..plan.rounds {
         report.points.iter_mut().flat_map(|point| &mut point.contenders).for_each(|samples| samples.rounds.push(None));
-        for turn in 0..takers.len() {
-            // Another one begins each round, so that a drift of the machine favours nobody.
-            let place = (turn + round) % takers.len();
-            observer.turn(takers[place].title(), round, plan.rounds);
-            Turn { plan, contender: takers[place], dir, place, observer, report: &mut report }.take().await?;
+        for turn in 0..participants.len() {
+            // Rotate the order each round, so that machine drift favors no system.
+            let index = (turn + round) % participants.len();
+            observer.turn(participants[index].title(), round, plan.rounds);
+            Turn { plan, contender: participants[index], dir, index, observer, report: &mut report }.take().await?;
         }
         report.rounds += 1;
         observer.round_ended(&report);
@@ -109,10 +111,10 @@ fn tasks() -> usize {
     Handle::current().metrics().num_alive_tasks()
 }
 
-/// Waits until there are no more tasks than there were: a client that goes on calling servers which are gone slows everybody after it.
+/// Waits until the task count is back to `before`. A client that keeps reconnecting to stopped servers would slow later systems.
 async fn until_tasks_end(before: usize) -> Result<()> {
-    until_within(TASKS_END_MAX, LOOK_INTERVAL, "its tasks end", &[], move || async move {
-        ensure!(tasks() <= before, "{} tasks of its client outlive it, and take from what is measured next", tasks() - before);
+    until_within(TASKS_END_MAX, POLL_INTERVAL, "the client's tasks end", &[], move || async move {
+        ensure!(tasks() <= before, "{} client tasks are still running and would skew later measurements", tasks() - before);
         anyhow::Ok(())
     })
     .await
@@ -122,116 +124,118 @@ async fn until_tasks_end(before: usize) -> Result<()> {
 struct Turn<'a> {
     plan: &'a Plan,
     contender: &'a dyn Contender,
-    /// Where folders for data are made.
+    /// Parent of the data directories.
     dir: &'a Path,
-    place: usize,
+    index: usize,
     observer: &'a dyn Observer,
     report: &'a mut Report,
 }
 
 impl Turn<'_> {
     async fn take(&mut self) -> Result<()> {
-        let mine = self.report.points.iter().enumerate().filter(|(_, report)| report.contenders[self.place].lacks.is_none());
-        let mine: Vec<_> = mine.map(|(place, report)| (place, report.point)).collect();
-        for together in mine.chunk_by(|(_, one), (_, next)| !one.is_alone() && !next.is_alone()) {
-            let (data, places, tasks_before) = (self.folder()?, together.iter().map(|(place, _)| *place), tasks());
-            self.measure_on_one_cluster(places.clone(), data.path()).await;
+        let mine = self.report.points.iter().enumerate().filter(|(_, report)| report.contenders[self.index].lacks.is_none());
+        let mine: Vec<_> = mine.map(|(index, report)| (index, report.point)).collect();
+        for together in mine.chunk_by(|(_, one), (_, next)| !one.needs_own_cluster() && !next.needs_own_cluster()) {
+            let (data, indexes, tasks_before) = (self.folder()?, together.iter().map(|(index, _)| *index), tasks());
+            self.measure_on_one_cluster(indexes.clone(), data.path()).await;
             if let Err(error) = until_tasks_end(tasks_before).await {
-                self.fail_all(places, &error);
+                self.fail_all(indexes, &error);
             }
         }
         Ok(())
     }
 
     fn folder(&self) -> Result<TempDir> {
-        tempfile::Builder::new().prefix(self.contender.name()).tempdir_in(self.dir).context("make a folder for the data")
+        tempfile::Builder::new().prefix(self.contender.name()).tempdir_in(self.dir).context("create a data directory")
     }
 
     async fn start(&self, dir: &Path) -> Result<Arc<dyn System>> {
         self.contender.start(dir).await.with_context(|| format!("start {}", self.contender.title()))
     }
 
-    /// Measures the points at these places of the report.
-    async fn measure_on_one_cluster(&mut self, places: impl Iterator<Item = usize>, dir: &Path) {
+    /// Measures the points at the given report indexes.
+    async fn measure_on_one_cluster(&mut self, indexes: impl Iterator<Item = usize>, dir: &Path) {
         let system = match self.start(dir).await {
             Ok(system) => system,
-            Err(error) => return self.fail_all(places, &error),
+            Err(error) => return self.fail_all(indexes, &error),
         };
-        let libraries = Libraries::default();
-        for place in places {
-            let point = self.report.points[place].point;
-            match self.measure_whole(&system, &libraries, point).await.with_context(|| point.to_string()) {
+        let datasets = Datasets::default();
+        for index in indexes {
+            let point = self.report.points[index].point;
+            match self.measure_checked(&system, &datasets, point).await.with_context(|| point.to_string()) {
                 Ok(sample) => {
                     self.observer.measured(point, &sample);
-                    self.report.points[place].contenders[self.place].rounds[self.report.rounds] = Some(sample);
+                    self.report.points[index].contenders[self.index].rounds[self.report.rounds] = Some(sample);
                 }
                 Err(error) => {
                     self.observer.failed(Some(point), &error);
-                    self.fail(place, &error);
+                    self.fail(index, &error);
                 }
             }
         }
         system.stop().await;
     }
 
-    fn fail_all(&mut self, places: impl Iterator<Item = usize>, error: &anyhow::Error) {
+    fn fail_all(&mut self, indexes: impl Iterator<Item = usize>, error: &anyhow::Error) {
         self.observer.failed(None, error);
-        places.for_each(|place| self.fail(place, error));
+        indexes.for_each(|index| self.fail(index, error));
     }
 
-    fn fail(&mut self, place: usize, error: &anyhow::Error) {
-        self.report.points[place].contenders[self.place].failed = Some(format!("{error:#}"));
+    fn fail(&mut self, index: usize, error: &anyhow::Error) {
+        self.report.points[index].contenders[self.index].failed = Some(format!("{error:#}"));
     }
 
-    /// A point fails where a server has ended, unless it is about the loss of one.
-    async fn measure_whole(&self, system: &Arc<dyn System>, libraries: &Libraries, point: Point) -> Result<Sample> {
-        let sample = beside_others(self.measure(system, libraries, point)).await?;
+    /// Measures a point, and fails it if a server exited unexpectedly.
+    async fn measure_checked(&self, system: &Arc<dyn System>, datasets: &Datasets, point: Point) -> Result<Sample> {
+        let sample = with_background_load(self.measure(system, datasets, point)).await?;
         if !matches!(point, Point::Failover | Point::Replace) {
             all_still_run(system.servers())?;
         }
         Ok(sample)
     }
 
-    async fn measure(&self, system: &Arc<dyn System>, libraries: &Libraries, point: Point) -> Result<Sample> {
+    async fn measure(&self, system: &Arc<dyn System>, datasets: &Datasets, point: Point) -> Result<Sample> {
         let (warm_up, duration, disk_events) = (self.plan.warm_up, self.plan.duration, self.plan.sizes.disk_events);
         system.tidy().await.context("tidy")?;
         if let Some(append) = point.append() {
             return self.measure_append(system, point, append).await;
         }
-        let library = libraries.read_by(point, system, self.plan.sizes).await.context("fill journals")?;
-        match (point, library) {
-            (Point::ReplayOne, Some(library)) => {
+        let dataset = datasets.read_by(point, system, self.plan.sizes).await.context("fill journals")?;
+        match (point, dataset) {
+            (Point::ReplayOne, Some(dataset)) => {
                 let meter = Meter::start(warm_up, duration);
-                measured(system, None, Some(&meter), library.replay_one(system, &meter)).await
+                measured(system, None, Some(&meter), dataset.replay_one(system, &meter)).await
             }
-            (Point::ReplayMany | Point::ReplaySingles, Some(library)) => self.measure_replays(system, library).await,
-            (Point::Mixed, Some(library)) => {
+            (Point::ReplayMany | Point::ReplaySingles, Some(dataset)) => self.measure_replays(system, dataset).await,
+            (Point::Mixed, Some(dataset)) => {
                 let appenders = Appenders::new(system, &point.name(), Point::background()).await?;
                 let writes = Meter::start(warm_up, duration);
                 let reads = writes.beside();
                 let load = async {
                     let append = appenders.append(Point::background(), &writes);
-                    tokio::try_join!(append, library.replay_many(system, &reads)).map(drop)
+                    tokio::try_join!(append, dataset.replay_many(system, &reads)).map(drop)
                 };
                 measured(system, Some(&writes), Some(&reads), load).await
             }
-            (Point::Storm, Some(library)) => self.measure_storm(system, library).await,
+            (Point::Storm, Some(dataset)) => self.measure_storm(system, dataset).await,
             (Point::Highest, _) => {
                 let clients = self.plan.sizes.highest_clients;
                 work::fill_highest(system, &point.name(), clients).await?;
                 let meter = Meter::start(warm_up, duration);
-                measured(system, None, Some(&meter), work::ask_highest(system, &point.name(), clients, &meter)).await
+                measured(system, None, Some(&meter), work::read_highest(system, &point.name(), clients, &meter)).await
             }
             (Point::Idle, _) => self.measure_idle(system).await,
             (Point::Disk, _) => self.measure_disk(system, work::append_events(system, &point.name(), disk_events)).await,
-            (Point::DiskSingles, _) => self.measure_disk(system, work::append_in_turns(system, &point.name(), disk_events)).await,
+            (Point::DiskSingles, _) => {
+                self.measure_disk(system, work::append_interleaved(system, &point.name(), disk_events)).await
+            }
             (Point::Restart, _) => self.measure_restart(system).await,
             (Point::Scattered, _) => endurance::scattered(system, self.plan).await,
             (Point::Steady, _) => endurance::steady(system, self.plan).await,
             (Point::Growth, _) => self.measure_growth(system).await,
             (Point::Replace, _) => endurance::replace(system, self.plan).await,
             _ => {
-                let record: Record = work::lose_leader(system, &point.name(), warm_up + BEFORE_KILL, duration).await?;
+                let record: Record = work::run_failover(system, &point.name(), warm_up + BEFORE_KILL, duration).await?;
                 Ok(Sample { failover: Some(record.outcome()), ..Sample::default() })
             }
         }
@@ -243,27 +247,27 @@ impl Turn<'_> {
         measured(system, Some(&meter), None, appenders.append(append, &meter)).await
     }
 
-    async fn measure_replays(&self, system: &Arc<dyn System>, library: &Library) -> Result<Sample> {
+    async fn measure_replays(&self, system: &Arc<dyn System>, dataset: &Dataset) -> Result<Sample> {
         let meter = Meter::start(self.plan.warm_up, self.plan.duration);
-        measured(system, None, Some(&meter), library.replay_many(system, &meter)).await
+        measured(system, None, Some(&meter), dataset.replay_many(system, &meter)).await
     }
 
-    async fn measure_storm(&self, system: &Arc<dyn System>, library: &Library) -> Result<Sample> {
+    async fn measure_storm(&self, system: &Arc<dyn System>, dataset: &Dataset) -> Result<Sample> {
         let appenders = Appenders::new(system, &Point::Storm.name(), Point::background()).await?;
         let writes = Meter::start(self.plan.warm_up, STORM_DEADLINE);
         let reads = writes.beside();
-        let (seconds, written) = appenders.append_beside(Point::background(), &writes, library.storm(system, &reads)).await?;
+        let (seconds, written) = appenders.append_during(Point::background(), &writes, dataset.storm(system, &reads)).await?;
         let [writes, reads] = [written, reads.counts()].map(|counts| Some(Flow::of(&counts, seconds)));
         Ok(Sample { writes, reads, storm_seconds: Some(seconds), ..Sample::default() })
     }
 
     async fn measure_idle(&self, system: &Arc<dyn System>) -> Result<Sample> {
-        // What a start leaves to do is done by then.
+        // Let startup work finish.
         tokio::time::sleep(self.plan.calm).await;
         let servers = ids(system.servers());
-        let (before, begun) = (ProcessorTime::read(&servers)?, Instant::now());
+        let (before, started) = (ProcessorTime::read(&servers)?, Instant::now());
         tokio::time::sleep(Duration::from_secs_f64(self.plan.sizes.idle_seconds)).await;
-        let (after, seconds) = (ProcessorTime::read(&servers)?, begun.elapsed().as_secs_f64());
+        let (after, seconds) = (ProcessorTime::read(&servers)?, started.elapsed().as_secs_f64());
         let idle_percent = 100.0 * (after.servers - before.servers) / seconds;
         Ok(Sample { idle_percent: Some(idle_percent), ..Sample::default() })
     }
@@ -281,12 +285,12 @@ impl Turn<'_> {
         let data = self.folder()?;
         let empty = self.start(data.path()).await?;
         let sample = endurance::growth(system, &empty, self.plan).await;
-        let whole = all_still_run(empty.servers());
+        let all_running = all_still_run(empty.servers());
         empty.stop().await;
-        whole.and(sample)
+        all_running.and(sample)
     }
 
-    /// `fill` says how many events it has stored.
+    /// `fill` returns the number of events that it stored.
     async fn measure_disk(&self, system: &Arc<dyn System>, fill: impl Future<Output = Result<u64>>) -> Result<Sample> {
         system.settle().await.context("settle")?;
         let fill = async {

@@ -1,6 +1,6 @@
-//! Medians, and ratios within a round. Pure.
+//! Medians and per-round ratios.
 
-/// The middle of some figures; of an even number the mean of the two in the middle; none of nothing.
+/// The median of the finite values, or `None` if there are none.
 #[must_use]
 pub fn median(figures: &[f64]) -> Option<f64> {
     let mut sorted: Vec<f64> = figures.iter().copied().filter(|figure| figure.is_finite()).collect();
@@ -13,7 +13,7 @@ pub fn median(figures: &[f64]) -> Option<f64> {
     }
 }
 
-/// What one system did over what another did in the same round, for each round in which both did something.
+/// The ratio `ours / theirs` for each round in which both are positive.
 #[must_use]
 pub fn ratios(ours: &[Option<f64>], theirs: &[Option<f64>]) -> Vec<f64> {
     let pairs = ours.iter().zip(theirs);
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_is_the_middle_whatever_the_order() {
+    fn median_is_independent_of_order() {
         for (figures, middle) in [
             (&[][..], None),
             (&[7.0], Some(7.0)),
@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_taken_within_a_round_and_only_where_both_have_a_figure() {
+    fn ratios_pair_values_by_round() {
         let ours = [Some(10.0), None, Some(30.0), Some(8.0), Some(1.0)];
         let theirs = [Some(5.0), Some(1.0), None, Some(16.0), Some(0.0)];
         assert_eq!(ratios(&ours, &theirs), [2.0, 0.5]);

@@ -1,7 +1,6 @@
-//! The figures as tables: for a terminal, and for a page.
+//! Renders the results as tables, for a terminal or a Markdown page.
 //!
-//! Both show the same: a row for each thing that is measured, a column for each system, and in a cell the median of the rounds and how
-//! many times better ours is.
+//! Each row is a metric and each column a system. A cell holds the median over all rounds and Cairn's ratio to it.
 
 use std::fmt::Write as _;
 
@@ -12,8 +11,8 @@ use crate::comparison::{Comparison, Figure, Measure};
 use crate::plan::{Point, Sizes};
 use crate::report::{ContenderReport, Report};
 
-/// What stands where there is no figure.
-const NOTHING: &str = "-";
+/// Placeholder for a missing result.
+const NO_RESULT: &str = "-";
 
 /// A group of rows.
 struct Section {
@@ -21,52 +20,53 @@ struct Section {
     rows: Vec<(String, Point, Measure)>,
 }
 
-/// What the tables say, in order.
+/// The table sections, in order.
 fn sections(sizes: &Sizes) -> Vec<Section> {
     let appends = [Point::Append1, Point::Append16, Point::Append128, Point::Append1024, Point::AppendBatch, Point::AppendLarge];
     let reads = [Point::Highest, Point::ReplayOne, Point::ReplayMany, Point::ReplaySingles];
     let plain =
         |points: &[Point], measure: Measure| points.iter().map(|point| (point.to_string(), *point, measure)).collect::<Vec<_>>();
-    let told = |points: &[Point], measure: Measure| {
+    let labeled = |points: &[Point], measure: Measure| {
         points.iter().map(|point| (format!("{point}: {}", measure.title), *point, measure)).collect::<Vec<_>>()
     };
     let each = |point: Point, measures: &[Measure]| {
         measures.iter().map(|measure| (measure.title.to_owned(), point, *measure)).collect::<Vec<_>>()
     };
-    let latencies = appends.iter().flat_map(|point| [told(&[*point], Measure::P50), told(&[*point], Measure::P99)].concat());
+    let latencies =
+        appends.iter().flat_map(|point| [labeled(&[*point], Measure::P50), labeled(&[*point], Measure::P99)].concat());
     let cost = [
-        told(&appends, Measure::SERVERS_PROCESSOR),
-        told(&reads, Measure::SERVERS_PROCESSOR),
-        told(&appends, Measure::CLIENT_PROCESSOR),
-        told(&reads, Measure::CLIENT_PROCESSOR),
+        labeled(&appends, Measure::SERVERS_PROCESSOR),
+        labeled(&reads, Measure::SERVERS_PROCESSOR),
+        labeled(&appends, Measure::CLIENT_PROCESSOR),
+        labeled(&reads, Measure::CLIENT_PROCESSOR),
     ];
     vec![
-        Section { title: "Appends, events a second".to_owned(), rows: plain(&appends, Measure::EVENTS) },
-        Section { title: "Appends, latency".to_owned(), rows: latencies.collect() },
-        Section { title: "Reads, events or answers a second".to_owned(), rows: plain(&reads, Measure::EVENTS) },
+        Section { title: "Append throughput, events/s".to_owned(), rows: plain(&appends, Measure::EVENTS) },
+        Section { title: "Append latency".to_owned(), rows: latencies.collect() },
+        Section { title: "Read throughput, events or responses per second".to_owned(), rows: plain(&reads, Measure::EVENTS) },
         Section {
-            title: "Writers and readers together".to_owned(),
+            title: "Mixed load".to_owned(),
             rows: vec![
                 ("mixed: events written/s".to_owned(), Point::Mixed, Measure::EVENTS),
                 ("mixed: events replayed/s".to_owned(), Point::Mixed, Measure::READS),
                 ("storm: s until all are recovered".to_owned(), Point::Storm, Measure::STORM),
-                ("storm: events written/s meanwhile".to_owned(), Point::Storm, Measure::EVENTS),
+                ("storm: events written/s".to_owned(), Point::Storm, Measure::EVENTS),
             ],
         },
         Section {
-            title: "The leader is killed, 128 writers".to_owned(),
+            title: "Failover, 128 writers".to_owned(),
             rows: vec![
                 ("longest wait of a writer, ms".to_owned(), Point::Failover, Measure::WAIT),
                 ("longest time without any acknowledgement, ms".to_owned(), Point::Failover, Measure::SILENCE),
             ],
         },
         Section {
-            title: "A node is killed and started again".to_owned(),
-            rows: vec![("s until it serves, after SIGKILL".to_owned(), Point::Restart, Measure::RESTART)],
+            title: "Restart after SIGKILL".to_owned(),
+            rows: vec![("s until serving".to_owned(), Point::Restart, Measure::RESTART)],
         },
         Section {
             title: format!(
-                "128 writers at a time of {} journals, for {} s",
+                "128 concurrent writers over {} journals, for {} s",
                 number(sizes.scattered_journals as f64),
                 sizes.scattered_seconds
             ),
@@ -77,7 +77,7 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
         },
         Section {
             title: format!(
-                "{} writes a second for {} s, timed from when each was due",
+                "{} writes/s for {} s, timed from each write's scheduled start",
                 number(sizes.steady_events_per_second.into()),
                 sizes.steady_seconds
             ),
@@ -87,7 +87,7 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
             ),
         },
         Section {
-            title: format!("128 writers with {} events stored, and without", number(sizes.grown_events as f64)),
+            title: format!("128 writers with {} events stored (baseline: empty cluster)", number(sizes.grown_events as f64)),
             rows: each(
                 Point::Growth,
                 &[Measure::EVENTS, Measure::EVENTS_OF_BASELINE, Measure::P99, Measure::P99_OF_BASELINE, Measure::DISK],
@@ -95,7 +95,7 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
         },
         Section {
             title: format!(
-                "128 writers while a node of {} events is replaced, and without",
+                "128 writers while a node of {} events is replaced (baseline: before the failure)",
                 number(sizes.replaced_events as f64)
             ),
             rows: each(
@@ -110,43 +110,40 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
                 ],
             ),
         },
-        Section { title: "CPU seconds for a thousand events".to_owned(), rows: cost.concat() },
+        Section { title: "CPU seconds per 1,000 events".to_owned(), rows: cost.concat() },
         Section {
-            title: "CPU at rest".to_owned(),
-            rows: vec![("all servers, % of one processor".to_owned(), Point::Idle, Measure::IDLE)],
+            title: "Idle CPU".to_owned(),
+            rows: vec![("all servers, % of one core".to_owned(), Point::Idle, Measure::IDLE)],
         },
         Section {
-            title: "Space".to_owned(),
+            title: "Disk and memory".to_owned(),
             rows: vec![
-                ("disk per 256 B event and node, settled, without the log, B".to_owned(), Point::Disk, Measure::DISK),
-                ("the same of single writes to journals in turns, B".to_owned(), Point::DiskSingles, Measure::DISK),
-                ("memory of the servers, 128 writers, MiB (PSS)".to_owned(), Point::Append128, Measure::MEMORY),
+                ("disk per 256 B event and node, excluding WAL, B".to_owned(), Point::Disk, Measure::DISK),
+                ("the same, single writes, B".to_owned(), Point::DiskSingles, Measure::DISK),
+                ("server memory, 128 writers, MiB (PSS)".to_owned(), Point::Append128, Measure::MEMORY),
             ],
         },
-        Section {
-            title: "Processors that everything else kept busy meanwhile".to_owned(),
-            rows: plain(Point::value_variants(), Measure::OTHERS),
-        },
+        Section { title: "Background load, cores".to_owned(), rows: plain(Point::value_variants(), Measure::OTHERS) },
     ]
 }
 
-/// A section of a run: its header, with those who have a figure in it, and its rows that have one.
+/// A section's header and rows. Omits rows and floors without results.
 fn section_cells(report: &Report, section: &Section, ours: &str) -> Option<(Vec<String>, Vec<Vec<String>>)> {
     let compared = section.rows.iter().filter_map(|(label, point, measure)| {
         let comparison = Comparison::of(report, *point, measure, ours)?;
         comparison.figures.iter().any(|figure| figure.median.is_some()).then_some((label, measure, comparison))
     });
     let compared: Vec<_> = compared.collect();
-    let has_figure = |taker: &&ContenderReport| {
-        let figures = compared.iter().filter_map(|(_, _, comparison)| comparison.figure(&taker.name));
-        taker.is_system && taker.skipped.is_none() || figures.into_iter().any(|figure| figure.median.is_some())
+    let has_figure = |participant: &&ContenderReport| {
+        let figures = compared.iter().filter_map(|(_, _, comparison)| comparison.figure(&participant.name));
+        participant.is_system && participant.skipped.is_none() || figures.into_iter().any(|figure| figure.median.is_some())
     };
-    let takers: Vec<_> = report.contenders.iter().filter(has_figure).collect();
-    let header = std::iter::once(String::new()).chain(takers.iter().map(|taker| taker.title.clone())).collect();
+    let participants: Vec<_> = report.contenders.iter().filter(has_figure).collect();
+    let header = std::iter::once(String::new()).chain(participants.iter().map(|participant| participant.title.clone())).collect();
     let rows = compared.iter().map(|(label, measure, comparison)| {
-        let cells = takers.iter().map(|taker| match comparison.figure(&taker.name) {
-            Some(figure) if taker.is_system || figure.median.is_some() => cell(figure, measure),
-            _ => NOTHING.to_owned(),
+        let cells = participants.iter().map(|participant| match comparison.figure(&participant.name) {
+            Some(figure) if participant.is_system || figure.median.is_some() => cell(figure, measure),
+            _ => NO_RESULT.to_owned(),
         });
         std::iter::once((*label).clone()).chain(cells).collect()
     });
@@ -154,15 +151,15 @@ fn section_cells(report: &Report, section: &Section, ours: &str) -> Option<(Vec<
 }
 
 fn cell(figure: &Figure, measure: &Measure) -> String {
-    let Some(median) = figure.median else { return figure.why_not.clone().unwrap_or_else(|| NOTHING.to_owned()) };
-    // What others do is no merit of ours.
+    let Some(median) = figure.median else { return figure.why_not.clone().unwrap_or_else(|| NO_RESULT.to_owned()) };
+    // A ratio of background loads would be meaningless.
     match figure.ours_is_better.filter(|_| measure.title != Measure::OTHERS.title) {
         Some(times) => format!("{} ({}x)", number(median), number(times)),
         None => number(median),
     }
 }
 
-/// A number as people read it: about three digits that say something, and whole thousands apart.
+/// Formats a number with about three significant digits and thousands separators.
 #[must_use]
 pub fn number(number: f64) -> String {
     let digits = match number.abs() {
@@ -184,12 +181,12 @@ pub fn number(number: f64) -> String {
     grouped + rest
 }
 
-/// How the figures were made.
+/// Describes the hardware and the benchmark parameters.
 fn conditions(report: &Report) -> String {
     let machine = &report.machine;
     let rounds = if report.rounds == 1 { "one round".to_owned() } else { format!("medians of {} rounds", report.rounds) };
     format!(
-        "{} processors ({}), {} of memory, Linux {}; {rounds}, {} s each after {} s of warm-up; clients on {} thread(s); replays of {} \
+        "{} cores ({}), {} of memory, Linux {}; {rounds}, {} s each after {} s of warm-up; clients on {} thread(s); replays of {} \
          events, and of {} journals of {} events each",
         machine.processors,
         machine.processor,
@@ -205,32 +202,32 @@ fn conditions(report: &Report) -> String {
 }
 
 fn versions(report: &Report) -> Vec<String> {
-    let told = report.contenders.iter().map(|contender| match (&contender.version, &contender.skipped) {
+    let lines = report.contenders.iter().map(|contender| match (&contender.version, &contender.skipped) {
         (Some(version), _) => format!("{}: {version}", contender.title),
         (None, skipped) => format!("{}: skipped, {}", contender.title, skipped.as_deref().unwrap_or("not installed")),
     });
-    told.collect()
+    lines.collect()
 }
 
-/// How each one failed that did: for good, or at single writes. Those are no figure of a table, whose median would hide a bad round.
+/// Lists failed points and retried writes. They are shown separately because a median would hide a bad round.
 fn failures(report: &Report) -> Vec<String> {
     let all = report.points.iter().flat_map(|point| point.contenders.iter().map(move |samples| (point.point, samples)));
-    let told = all.flat_map(|(point, samples)| {
+    let lines = all.flat_map(|(point, samples)| {
         let flows = samples.rounds.iter().flatten().flat_map(|sample| [&sample.writes, &sample.baseline]).flatten();
         let retried: u64 = flows.map(|flow| flow.retried).sum();
-        let retried = (retried > 0).then(|| format!("{retried} write(s) failed, and were tried again"));
+        let retried = (retried > 0).then(|| format!("{retried} write(s) failed and were retried"));
         samples.failed.clone().into_iter().chain(retried).map(move |what| format!("{}, {point}: {what}", samples.name))
     });
-    told.collect()
+    lines.collect()
 }
 
-/// What a figure in brackets says.
+/// Explains the ratios in parentheses.
 fn legend(report: &Report, ours: &str) -> String {
     let ours = report.contenders.iter().find(|contender| contender.name == ours).map_or(ours, |contender| &contender.title);
-    format!("In brackets: how many times better {ours} does in the same round, the median of the rounds; below 1 it does worse.")
+    format!("In parentheses: {ours}'s advantage within a round, as the median ratio. Below 1, {ours} is worse.")
 }
 
-/// The figures for a terminal.
+/// Renders the results for a terminal.
 #[must_use]
 pub fn figures_text(report: &Report, ours: &str) -> String {
     let mut text = String::new();
@@ -245,7 +242,7 @@ pub fn figures_text(report: &Report, ours: &str) -> String {
     text + &lines.join("\n")
 }
 
-/// The figures for a page.
+/// Renders the results as Markdown.
 #[must_use]
 pub fn figures_markdown(report: &Report, ours: &str) -> String {
     let mut text = format!("{}.\n\n", conditions(report));
@@ -265,7 +262,7 @@ pub fn figures_markdown(report: &Report, ours: &str) -> String {
     text
 }
 
-/// Text in which nothing ends a cell or a line.
+/// Escapes text for a Markdown table cell.
 fn escape(text: &str) -> String {
     text.replace('|', "\\|").replace('\n', " ").replace('<', "&lt;")
 }
@@ -276,7 +273,7 @@ mod tests {
     use crate::comparison::tests::report;
 
     #[test]
-    fn numbers_have_the_digits_that_say_something() {
+    fn numbers_have_three_significant_digits() {
         for (value, text) in [
             (1_234_567.8, "1,234,568"),
             (100.4, "100"),
@@ -294,22 +291,22 @@ mod tests {
     }
 
     #[test]
-    fn the_terminal_shows_figures_reasons_and_who_is_missing() {
+    fn text_shows_results_reasons_and_skipped_systems() {
         let text = figures_text(&report(), "cairn");
         for part in [
             "300 (3.50x)",
             "no automatic failover",
             "Third: skipped, not installed",
             "medians of 2 rounds",
-            "Cairn does in the same round",
+            "Cairn's advantage within a round",
         ] {
             assert!(text.contains(part), "{part} in:\n{text}");
         }
-        assert!(!text.contains("Reads, events"), "a section without figures is left out:\n{text}");
+        assert!(!text.contains("Read throughput"), "a section without results is omitted:\n{text}");
     }
 
     #[test]
-    fn the_page_has_whole_tables_and_nothing_of_html() {
+    fn markdown_tables_are_well_formed() {
         let page = figures_markdown(&report(), "cairn");
         assert!(page.contains("| append, 1 writer, 256 B | 750 | 300 (3.50x) |"), "{page}");
         assert!(page.contains("|  | Cairn | Other |\n|---|---:|---:|\n"), "{page}");
@@ -319,17 +316,17 @@ mod tests {
     }
 
     #[test]
-    fn writes_that_were_tried_again_are_told_however_few_rounds_had_any() {
+    fn retried_writes_are_reported_even_from_one_round() {
         let mut report = report();
-        assert!(!figures_text(&report, "cairn").contains("tried again"));
-        let sample = report.points[0].contenders[1].rounds[0].as_mut().expect("it was measured");
-        sample.writes.as_mut().expect("it has written").retried = 3;
+        assert!(!figures_text(&report, "cairn").contains("were retried"));
+        let sample = report.points[0].contenders[1].rounds[0].as_mut().expect("a sample");
+        sample.writes.as_mut().expect("a write flow").retried = 3;
         let text = figures_text(&report, "cairn");
         assert!(text.contains("other, append, 1 writer, 256 B: 3 write(s) failed"), "{text}");
     }
 
     #[test]
-    fn a_failure_is_told_with_its_point() {
+    fn failure_is_reported_with_its_point() {
         let mut report = report();
         report.points[0].contenders[1].failed = Some("no answer".to_owned());
         report.points[0].contenders[1].rounds = vec![None, None];

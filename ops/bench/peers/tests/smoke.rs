@@ -1,4 +1,4 @@
-//! Every system that is installed does every kind of work, a little of it: nothing is measured here.
+//! Smoke tests: every installed system briefly runs every point. Performance is not checked.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -27,18 +27,18 @@ const SIZES: Sizes = Sizes {
     replaced_events: 320,
 };
 
-/// Two clusters at a time: one mostly waits for its timers, and more would only wait for each other.
-static TURNS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
+/// Limits the tests to two clusters at a time. One mostly waits for timers; more would contend for CPU.
+static CLUSTER_PERMITS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
 
-/// Keeps what it is told at the end of each round.
+/// Records the report at the end of each round.
 #[derive(Default)]
-struct Quiet {
+struct TestObserver {
     rounds: Mutex<Vec<Report>>,
-    /// A server of this folder is killed behind each point that was measured.
+    /// If set, a server using this directory is killed after each point.
     kills_in: Option<PathBuf>,
 }
 
-impl Observer for Quiet {
+impl Observer for TestObserver {
     fn skipped(&self, title: &str, reason: &str) {
         println!("{title}: skipped, {reason}");
     }
@@ -47,37 +47,37 @@ impl Observer for Quiet {
 
     fn measured(&self, _: Point, _: &Sample) {
         if let Some(dir) = &self.kills_in {
-            kill_process(Pid::from_raw(processes_of(dir)[0]).expect("a process"), Signal::KILL).expect("it is ours");
+            kill_process(Pid::from_raw(processes_of(dir)[0]).expect("a process"), Signal::KILL).expect("kill the server");
         }
     }
 
     fn failed(&self, _: Option<Point>, _: &anyhow::Error) {}
 
     fn round_ended(&self, report: &Report) {
-        self.rounds.lock().expect("nobody panics").push(report.clone());
+        self.rounds.lock().expect("not poisoned").push(report.clone());
     }
 }
 
 fn dir() -> tempfile::TempDir {
     let disk = RealDisk::find(None).expect("a disk");
     let dir = tempfile::Builder::new().prefix("cairn-peers-test-").tempdir_in(disk.path()).expect("a folder");
-    std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o711)).expect("it is ours");
+    std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o711)).expect("set permissions");
     dir
 }
 
 async fn measure(name: SystemName, points: &[Point], dir: &Path) -> Report {
-    measure_rounds(name, points, 1, dir, &Quiet::default()).await
+    measure_rounds(name, points, 1, dir, &TestObserver::default()).await
 }
 
-async fn measure_rounds(name: SystemName, points: &[Point], rounds: usize, dir: &Path, observer: &Quiet) -> Report {
+async fn measure_rounds(name: SystemName, points: &[Point], rounds: usize, dir: &Path, observer: &TestObserver) -> Report {
     let contenders: Vec<Box<dyn Contender>> = vec![name.contender(None)];
     let millis = Duration::from_millis;
     let plan =
         Plan { points: points.to_vec(), rounds, warm_up: millis(50), duration: millis(300), calm: millis(200), sizes: SIZES };
-    run(&contenders, &plan, dir, observer).await.expect("folders can be made")
+    run(&contenders, &plan, dir, observer).await.expect("create the data directories")
 }
 
-/// Processes whose command line names something in a folder.
+/// Processes whose command line mentions `dir`.
 fn processes_of(dir: &Path) -> Vec<i32> {
     let name = dir.to_str().expect("a plain name");
     let all = procfs::process::all_processes().expect("/proc").filter_map(Result::ok);
@@ -86,16 +86,16 @@ fn processes_of(dir: &Path) -> Vec<i32> {
 }
 
 async fn check(name: SystemName) {
-    let _turn = TURNS.acquire().await;
+    let _permit = CLUSTER_PERMITS.acquire().await;
     let dir = dir();
     let points: Vec<_> = Point::value_variants().iter().copied().filter(|point| *point != Point::Append1024).collect();
     let report = measure(name, &points, dir.path()).await;
     if let Some(reason) = &report.contenders[0].skipped {
         let is_foreign = !matches!(name, SystemName::Cairn) && report.contenders[0].is_system;
-        assert!(is_foreign || std::env::var_os("CI").is_none(), "only others' servers may be missing: {reason}");
+        assert!(is_foreign || std::env::var_os("CI").is_none(), "only third-party servers may be missing: {reason}");
         return;
     }
-    // On a busy machine a slow system may end nothing within one point's moment, but not in all of them.
+    // On a busy machine a slow system may complete nothing in one point, but not in all of them.
     let mut done_at_all = 0;
     for point in &report.points {
         let done = &point.contenders[0];
@@ -105,28 +105,28 @@ async fn check(name: SystemName) {
         let Some(sample) = sample else { continue };
         done_at_all += [&sample.writes, &sample.reads].into_iter().flatten().map(|flow| flow.events).sum::<u64>();
         if let Some(failover) = &sample.failover {
-            assert!(failover.longest_wait_millis > 0.0 && failover.silence_millis > 0.0, "writers went on: {failover:?}");
+            assert!(failover.longest_wait_millis > 0.0 && failover.silence_millis > 0.0, "writes resumed: {failover:?}");
             let drawn_millis = (failover.acknowledged.len() as u64 * failover.bin_millis) as f64;
-            assert!(drawn_millis > failover.back_at_millis + 250.0, "and are seen to for a while: {failover:?}");
+            assert!(drawn_millis > failover.back_at_millis + 250.0, "the timeline continues after the failover: {failover:?}");
         }
         assert!(sample.others_processors.is_some(), "{}", point.point);
         if let (Some(seconds), Some(writes)) = (sample.storm_seconds, &sample.writes) {
             assert_eq!(writes.events_per_second, writes.events as f64 / seconds, "only what is written during the storm counts");
         }
         if matches!(point.point, Point::Disk | Point::DiskSingles) {
-            let bytes = sample.disk_bytes_per_event.expect("it is measured");
+            let bytes = sample.disk_bytes_per_event.expect("measured");
             assert!((0.0..1_000_000.0).contains(&bytes), "{bytes} B an event");
         }
         if point.point == Point::Idle {
-            let percent = sample.idle_percent.expect("it is measured");
+            let percent = sample.idle_percent.expect("measured");
             assert!((0.0..1_000.0).contains(&percent), "{percent} % of a processor");
         }
         if point.point == Point::Restart {
             assert!(sample.restart_seconds.is_some_and(|seconds| seconds > 0.0), "{sample:?}");
         }
         if point.point == Point::Steady {
-            let events = sample.writes.as_ref().expect("it is measured").events;
-            assert!((99..=101).contains(&events), "{events} writes: 100 are due, and each counts however late it is");
+            let events = sample.writes.as_ref().expect("measured").events;
+            assert!((99..=101).contains(&events), "{events} writes: 100 are scheduled, and late ones count too");
         }
         assert_eq!(sample.baseline.is_some(), matches!(point.point, Point::Growth | Point::Replace), "{}", point.point);
         if point.point == Point::Replace {
@@ -136,9 +136,9 @@ async fn check(name: SystemName) {
             assert!(usage.servers_memory_bytes.is_some_and(|bytes| bytes > 1_000_000), "{usage:?}");
         }
     }
-    assert!(done_at_all > 0, "nothing was done");
-    assert_eq!(processes_of(dir.path()), [0; 0], "every server has ended");
-    assert_eq!(std::fs::read_dir(dir.path()).expect("the folder").count(), 0, "its data is gone");
+    assert!(done_at_all > 0, "no request completed");
+    assert_eq!(processes_of(dir.path()), [0; 0], "every server has exited");
+    assert_eq!(std::fs::read_dir(dir.path()).expect("the folder").count(), 0, "the data was removed");
     assert!(figures_markdown(&report, "cairn").contains("append, 16 writers"));
 }
 
@@ -152,46 +152,46 @@ macro_rules! check {
 }
 
 check! {
-    cairn_does_every_work: Cairn,
-    etcd_does_every_work: Etcd,
-    jetstream_does_every_work: Jetstream,
-    jetstream_with_synchronous_writes_does_every_work: JetstreamSynced,
-    postgresql_does_every_work: Postgresql,
-    postgresql_with_gathered_writes_does_every_work: PostgresqlGathered,
-    the_floor_of_syncs_does_its_work: SyncFloor,
-    the_floor_of_calls_does_its_work: EchoUnary,
-    the_floor_of_one_stream_does_its_work: EchoStream,
+    cairn_runs_every_point: Cairn,
+    etcd_runs_every_point: Etcd,
+    jetstream_runs_every_point: Jetstream,
+    synced_jetstream_runs_every_point: JetstreamSynced,
+    postgresql_runs_every_point: Postgresql,
+    batched_postgresql_runs_every_point: PostgresqlGathered,
+    fsync_floor_runs_its_points: SyncFloor,
+    unary_echo_floor_runs_its_points: EchoUnary,
+    stream_echo_floor_runs_its_points: EchoStream,
 }
 
 #[tokio::test]
-async fn each_round_ends_with_the_whole_report_of_the_rounds_so_far() {
-    let _turn = TURNS.acquire().await;
-    let observer = Quiet::default();
+async fn each_round_reports_all_rounds_so_far() {
+    let _permit = CLUSTER_PERMITS.acquire().await;
+    let observer = TestObserver::default();
     measure_rounds(SystemName::EchoStream, &[Point::Append1], 2, dir().path(), &observer).await;
     let measured = |report: &Report| (report.rounds, report.points[0].contenders[0].rounds.iter().map(Option::is_some).collect());
-    let told: Vec<(usize, Vec<bool>)> = observer.rounds.into_inner().expect("nobody panics").iter().map(measured).collect();
-    assert_eq!(told, [(1, vec![true]), (2, vec![true, true])]);
+    let reported: Vec<(usize, Vec<bool>)> = observer.rounds.into_inner().expect("not poisoned").iter().map(measured).collect();
+    assert_eq!(reported, [(1, vec![true]), (2, vec![true, true])]);
 }
 
-/// The other two go on, and may be faster then.
+/// The remaining two servers would continue, and could be faster.
 #[tokio::test]
-async fn a_point_fails_where_a_server_has_ended() {
-    let _turn = TURNS.acquire().await;
+async fn point_fails_if_a_server_exits() {
+    let _permit = CLUSTER_PERMITS.acquire().await;
     if let Err(reason) = SystemName::Cairn.contender(None).version() {
         assert!(std::env::var_os("CI").is_none(), "{reason}");
         return println!("Cairn: skipped, {reason}");
     }
     let dir = dir();
-    let observer = Quiet { kills_in: Some(dir.path().to_owned()), ..Quiet::default() };
+    let observer = TestObserver { kills_in: Some(dir.path().to_owned()), ..TestObserver::default() };
     let report = measure_rounds(SystemName::Cairn, &[Point::Append1, Point::Append16], 1, dir.path(), &observer).await;
     let [whole, short] = [0, 1].map(|place| report.points[place].contenders[0].failed.as_deref());
     assert_eq!(whole, None);
-    assert!(short.is_some_and(|reason| reason.contains("ended (signal: 9")), "{short:?}");
+    assert!(short.is_some_and(|reason| reason.contains("exited (signal: 9")), "{short:?}");
 }
 
 #[tokio::test]
-async fn a_run_that_is_given_up_leaves_no_server_behind() {
-    let _turn = TURNS.acquire().await;
+async fn canceled_run_leaves_no_server_running() {
+    let _permit = CLUSTER_PERMITS.acquire().await;
     let dir = dir();
     let path: PathBuf = dir.path().to_owned();
     let name = [SystemName::Etcd, SystemName::Cairn].into_iter().find(|name| name.contender(None).version().is_ok());
@@ -213,8 +213,8 @@ async fn a_run_that_is_given_up_leaves_no_server_behind() {
 }
 
 #[tokio::test]
-async fn a_stale_writer_is_refused_everywhere() {
-    let _turn = TURNS.acquire().await;
+async fn every_system_rejects_a_stale_writer() {
+    let _permit = CLUSTER_PERMITS.acquire().await;
     for name in
         [SystemName::Cairn, SystemName::Etcd, SystemName::Jetstream, SystemName::Postgresql, SystemName::PostgresqlGathered]
     {
@@ -224,19 +224,19 @@ async fn a_stale_writer_is_refused_everywhere() {
             continue;
         }
         let data = tempfile::tempdir_in(dir.path()).expect("a folder");
-        let system = contender.start(data.path()).await.expect("it starts");
-        let (payload, patience) = (cairn_bench::payload(100), Duration::from_secs(30));
-        let mut stale = system.writer("account", patience).await.expect("a writer");
-        stale.append(&payload, 2).await.expect("it is alone");
-        let mut fresh = system.writer("account", patience).await.expect("another writer");
-        assert_eq!(fresh.resume().await.expect("it is answered"), 2, "{name:?}");
-        fresh.append(&payload, 1).await.expect("it goes on");
-        assert!(stale.append(&payload, 1).await.is_err(), "{name:?}: the stale writer is refused");
-        assert_eq!(system.highest("account").await.expect("it is answered"), 3, "{name:?}");
-        assert_eq!(system.replay("account").await.expect("it is answered"), 3, "{name:?}");
-        assert_eq!(system.recover("account").await.expect("it is answered"), 3, "{name:?}");
+        let system = contender.start(data.path()).await.expect("start the cluster");
+        let (payload, attempt_timeout) = (cairn_bench::payload(100), Duration::from_secs(30));
+        let mut stale = system.writer("account", attempt_timeout).await.expect("a writer");
+        stale.append(&payload, 2).await.expect("the only writer appends");
+        let mut fresh = system.writer("account", attempt_timeout).await.expect("another writer");
+        assert_eq!(fresh.resume().await.expect("resume"), 2, "{name:?}");
+        fresh.append(&payload, 1).await.expect("the new writer appends");
+        assert!(stale.append(&payload, 1).await.is_err(), "{name:?}: the stale writer is rejected");
+        assert_eq!(system.highest("account").await.expect("read the highest number"), 3, "{name:?}");
+        assert_eq!(system.replay("account").await.expect("replay"), 3, "{name:?}");
+        assert_eq!(system.recover("account").await.expect("recover"), 3, "{name:?}");
         if matches!(name, SystemName::Cairn) {
-            assert!(fresh.append(&payload, 1).await.is_err(), "a recovery claims");
+            assert!(fresh.append(&payload, 1).await.is_err(), "recovery claims the journal");
         }
         system.stop().await;
     }

@@ -1,7 +1,7 @@
-//! Cairn: three processes of its binary, with the settings that a user gets who sets nothing.
+//! Cairn driver: three node processes with default settings.
 //!
-//! The client is one for the whole process; every journal is claimed, so that a stale writer is fenced; the client tries again by
-//! itself until an outcome is known.
+//! All writers share one client. Every journal is claimed, so stale writers are fenced. The client retries until the outcome is
+//! known.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -24,24 +24,24 @@ use crate::contender::{Contender, Skipped, System, Writer};
 use crate::plan::Point;
 use crate::process::{Server, all_still_run, stop_all, until_ready, version_of};
 
-/// Variables that would change every node.
+/// Environment variables with this prefix would override the nodes' settings.
 const VARIABLE_PREFIX: &str = "CAIRN_";
 
-/// Cairn's binary.
+/// The Cairn driver.
 #[derive(Debug)]
 pub struct Cairn {
     binary: Option<PathBuf>,
 }
 
 impl Cairn {
-    /// This binary, or the one beside the running program.
+    /// Uses `binary`, or else the one next to the running program.
     pub fn new(binary: Option<PathBuf>) -> Self {
-        Self { binary: binary.or_else(beside_this_program) }
+        Self { binary: binary.or_else(find_adjacent_binary) }
     }
 }
 
-/// A test's program is one folder deeper than the binaries.
-fn beside_this_program() -> Option<PathBuf> {
+/// Also searches the parent directory, because test executables are one level below the binaries.
+fn find_adjacent_binary() -> Option<PathBuf> {
     let program = std::env::current_exe().ok()?;
     program.ancestors().skip(1).take(2).map(|dir| dir.join("cairn")).find(|binary| binary.is_file())
 }
@@ -57,8 +57,11 @@ impl Contender for Cairn {
     }
 
     fn version(&self) -> Result<String, Skipped> {
-        let binary = self.binary.as_ref().ok_or_else(|| Skipped("its binary is not built: cargo build -p cairn".to_owned()))?;
-        version_of(binary, "--version").ok_or_else(|| Skipped(format!("{} does not run", binary.display())))
+        let binary = self
+            .binary
+            .as_ref()
+            .ok_or_else(|| Skipped("the binary is not built; run cargo build --profile dist -p cairn".to_owned()))?;
+        version_of(binary, "--version").ok_or_else(|| Skipped(format!("cannot run {}", binary.display())))
     }
 
     fn lacks(&self, _: Point) -> Option<&'static str> {
@@ -74,7 +77,7 @@ impl Contender for Cairn {
             data_dirs: nodes.iter().map(|node| launcher.data_dir(node)).collect(),
             addresses: nodes.into_iter().map(|node| node.client).collect(),
             launcher,
-            newcomer: OnceLock::new(),
+            replacement: OnceLock::new(),
             client: None,
         };
         let servers: Vec<_> = cluster.servers.iter().collect();
@@ -104,7 +107,7 @@ impl Launcher {
         self.dir.join(format!("node-{}", node.id))
     }
 
-    /// Without founders it waits to be taken in.
+    /// With no `founders`, the node waits to be added to a cluster.
     fn start(&self, node: &Addresses, founders: &[Addresses]) -> Result<Server> {
         let data_dir = self.data_dir(node);
         let settings = data_dir.with_extension("toml");
@@ -129,9 +132,9 @@ impl Addresses {
         Self { id, client: format!("127.0.0.1:{}", ports[0]), peer: format!("127.0.0.1:{}", ports[1]) }
     }
 
-    /// A settings file as a person writes it.
+    /// The node's TOML configuration.
     fn settings(&self, cluster_id: Uuid, founders: &[Self], data_dir: &Path) -> Result<String> {
-        let data_dir = data_dir.to_str().context("the folder's path is not UTF-8")?;
+        let data_dir = data_dir.to_str().context("the data directory's path is not UTF-8")?;
         let Self { id, client, peer } = self;
         let mut text = format!(
             "data_dir = {data_dir:?}\n[node]\nid = {id}\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\nhttp = \"\"\n[cluster]\n\
@@ -149,8 +152,8 @@ impl Addresses {
 struct Cluster {
     launcher: Launcher,
     servers: Vec<Server>,
-    /// The node that has replaced one of them.
-    newcomer: OnceLock<Server>,
+    /// The replacement node, if any.
+    replacement: OnceLock<Server>,
     data_dirs: Vec<PathBuf>,
     addresses: Vec<String>,
     client: Option<cairn_client::Cairn>,
@@ -161,23 +164,23 @@ impl Cluster {
         self.client.as_ref().context("the cluster is not ready yet")
     }
 
-    /// Waits for the server at this place.
-    async fn until_it_serves_again(&self, place: usize) -> Result<()> {
-        let (client, server, address) = (self.client()?, &self.servers[place], self.addresses[place].as_str());
+    /// Waits until the server at this index is ready.
+    async fn until_serving(&self, index: usize) -> Result<()> {
+        let (client, server, address) = (self.client()?, &self.servers[index], self.addresses[index].as_str());
         let ask = move || async move {
-            // At a closed port the client would try again by itself, with ever longer pauses.
+            // Check the port first: the client would retry a closed port with growing backoff.
             TcpStream::connect(address).await?;
             ready_status(client, address).await
         };
-        server.until_it_answers(ask).await
+        server.until_responding(ask).await
     }
 
-    /// The places of the servers, from the one that leads the fewest shards to the one that leads the most.
+    /// Server indexes, sorted by the number of shards led, ascending.
     async fn by_shards_led(&self) -> Result<Vec<usize>> {
         let status = self.client()?.cluster().at(&self.addresses[0]).status().await?;
-        let mut places: Vec<_> = (0..self.servers.len()).collect();
-        places.sort_by_key(|place| status.shard_states.iter().filter(|shard| shard.leader == *place as u64 + 1).count());
-        Ok(places)
+        let mut indexes: Vec<_> = (0..self.servers.len()).collect();
+        indexes.sort_by_key(|index| status.shard_states.iter().filter(|shard| shard.leader == *index as u64 + 1).count());
+        Ok(indexes)
     }
 }
 
@@ -211,7 +214,7 @@ impl System for Cluster {
         count(self.client()?.journal(journal)?.replay(..).start()).await
     }
 
-    /// The others look for no snapshot either.
+    /// Skips the snapshot lookup, as the other systems do.
     async fn recover(&self, journal: &str) -> Result<u64> {
         count(self.client()?.journal(journal)?.recover().without_snapshot().start().await?.events).await
     }
@@ -220,13 +223,13 @@ impl System for Cluster {
         Ok(self.client()?.journal(journal)?.highest().await?.highest.0)
     }
 
-    /// A node that is stopped flushes its tables.
+    /// Restarts the nodes, because a node flushes its state store on shutdown.
     async fn settle(&self) -> Result<()> {
         all_still_run(&self.servers)?;
         stop_all(&self.servers).await;
         self.servers.iter().try_for_each(Server::start_again)?;
-        for place in 0..self.servers.len() {
-            self.until_it_serves_again(place).await?;
+        for index in 0..self.servers.len() {
+            self.until_serving(index).await?;
         }
         Ok(())
     }
@@ -241,7 +244,7 @@ impl System for Cluster {
         self.servers[0].kill().await?;
         let started = Instant::now();
         self.servers[0].start_again()?;
-        self.until_it_serves_again(0).await?;
+        self.until_serving(0).await?;
         Ok(started.elapsed())
     }
 
@@ -252,21 +255,21 @@ impl System for Cluster {
         let server = self.launcher.start(&node, &[])?;
         self.client()?.cluster().replace(NodeId(lost as u64 + 1), node.peer).await.context("replace the node")?;
         let took = started.elapsed();
-        // It stays: its end would count for the writes that are under way.
-        self.newcomer.get_or_init(|| server).still_runs()?;
+        // Keep it running: stopping it would affect the writes in flight.
+        self.replacement.get_or_init(|| server).still_runs()?;
         Ok(took)
     }
 
     async fn stop(&self) {
-        if let Some(newcomer) = self.newcomer.get() {
-            // It may have ended by itself, which is what is wanted.
-            let _ = newcomer.kill().await;
+        if let Some(replacement) = self.replacement.get() {
+            // It may already have exited.
+            let _ = replacement.kill().await;
         }
         stop_all(&self.servers).await;
     }
 }
 
-/// A node's status, if it serves.
+/// Returns a node's status, or an error if it is not ready.
 async fn ready_status(client: &cairn_client::Cairn, address: &str) -> Result<StatusResponse> {
     let status = client.cluster().at(address).status().await?;
     ensure!(status.not_ready.is_empty(), "node {}: {}", status.node_id, status.not_ready.join(", "));

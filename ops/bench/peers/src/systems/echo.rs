@@ -1,7 +1,6 @@
-//! Floor: what gRPC costs. A server that gives back what it gets, asked one call at a time or on one stream for all.
+//! gRPC floor: an echo server, called with unary RPCs or over one shared stream.
 //!
-//! Server and clients are in this process, so that the client's processor time is that of both. One connection, as one client of
-//! a service has it.
+//! The server runs in this process, so the client's CPU time includes it. All requests share one connection.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -34,15 +33,15 @@ use api::Ball;
 use api::echo_client::EchoClient;
 use api::echo_server::EchoServer;
 
-/// Questions on their way at the same time: more than writers.
+/// Request queue capacity; larger than the number of writers.
 const IN_FLIGHT_MAX: usize = 4096;
 
-/// How the server is asked.
+/// How requests are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Echo {
-    /// A call for each question.
+    /// One RPC per request.
     Unary,
-    /// One stream for all.
+    /// One stream for all requests.
     Stream,
 }
 
@@ -71,28 +70,28 @@ impl Contender for Echo {
     }
 
     fn lacks(&self, point: Point) -> Option<&'static str> {
-        point.append().is_none_or(|append| append.batch > 1).then_some(super::A_FLOOR)
+        point.append().is_none_or(|append| append.batch > 1).then_some(super::FLOOR_REASON)
     }
 
     async fn start(&self, _: &Path) -> Result<Arc<dyn System>> {
         let listener = TcpListener::bind("127.0.0.1:0").await.context("listen")?;
         let endpoint = Endpoint::from_shared(format!("http://{}", listener.local_addr()?))?.tcp_nodelay(true);
-        let serve = tonic::transport::Server::builder().add_service(EchoServer::new(Wall));
+        let serve = tonic::transport::Server::builder().add_service(EchoServer::new(EchoService));
         let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
         let server = tokio::spawn(async move { serve.serve_with_incoming(incoming).await });
         let client = EchoClient::new(endpoint.connect().await.context("connect")?);
-        let asked = match self {
-            Self::Unary => Asked::Unary(client),
-            Self::Stream => Asked::Stream(Arc::new(One::open(client).await?)),
+        let transport = match self {
+            Self::Unary => Transport::Unary(client),
+            Self::Stream => Transport::Stream(Arc::new(SharedStream::open(client).await?)),
         };
-        Ok(Arc::new(Running { server, asked }))
+        Ok(Arc::new(Running { server, transport }))
     }
 }
 
-struct Wall;
+struct EchoService;
 
 #[async_trait]
-impl api::echo_server::Echo for Wall {
+impl api::echo_server::Echo for EchoService {
     async fn once(&self, request: Request<Ball>) -> Result<Response<Ball>, Status> {
         Ok(Response::new(request.into_inner()))
     }
@@ -105,57 +104,57 @@ impl api::echo_server::Echo for Wall {
 }
 
 #[derive(Clone)]
-enum Asked {
+enum Transport {
     Unary(EchoClient<Channel>),
-    Stream(Arc<One>),
+    Stream(Arc<SharedStream>),
 }
 
-/// The one stream: answers come in the order of the questions.
-struct One {
-    questions: mpsc::Sender<Ball>,
+/// The shared stream. Responses arrive in request order.
+struct SharedStream {
+    requests: mpsc::Sender<Ball>,
     waiting: Arc<Mutex<VecDeque<oneshot::Sender<Bytes>>>>,
-    answers: JoinHandle<()>,
+    response_task: JoinHandle<()>,
 }
 
-impl One {
+impl SharedStream {
     async fn open(mut client: EchoClient<Channel>) -> Result<Self> {
-        let (questions, asked) = mpsc::channel(IN_FLIGHT_MAX);
-        let mut answered = client.many(ReceiverStream::new(asked)).await.context("open a stream")?.into_inner();
+        let (requests, queued) = mpsc::channel(IN_FLIGHT_MAX);
+        let mut responses = client.many(ReceiverStream::new(queued)).await.context("open a stream")?.into_inner();
         let waiting = Arc::new(Mutex::new(VecDeque::<oneshot::Sender<Bytes>>::new()));
         let take = waiting.clone();
-        let answers = tokio::spawn(async move {
-            while let Ok(Some(ball)) = answered.message().await {
-                let asker = take.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
-                // A writer may have given up.
-                asker.map(|asker| asker.send(ball.payload));
+        let response_task = tokio::spawn(async move {
+            while let Ok(Some(ball)) = responses.message().await {
+                let caller = take.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+                // The writer may have been canceled.
+                caller.map(|caller| caller.send(ball.payload));
             }
             take.lock().unwrap_or_else(PoisonError::into_inner).clear();
         });
-        Ok(Self { questions, waiting, answers })
+        Ok(Self { requests, waiting, response_task })
     }
 
     async fn ask(&self, payload: Bytes) -> Result<Bytes> {
-        let room = self.questions.reserve().await.context("the stream has ended")?;
-        let (asker, answer) = oneshot::channel();
+        let permit = self.requests.reserve().await.context("the stream has ended")?;
+        let (caller, response) = oneshot::channel();
         {
-            // Both at once, so that the order is the same.
+            // Enqueue and send under one lock to keep both in the same order.
             let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-            waiting.push_back(asker);
-            room.send(Ball { payload });
+            waiting.push_back(caller);
+            permit.send(Ball { payload });
         }
-        answer.await.context("the stream has ended")
+        response.await.context("the stream has ended")
     }
 }
 
-impl Drop for One {
+impl Drop for SharedStream {
     fn drop(&mut self) {
-        self.answers.abort();
+        self.response_task.abort();
     }
 }
 
 struct Running {
     server: JoinHandle<Result<(), tonic::transport::Error>>,
-    asked: Asked,
+    transport: Transport,
 }
 
 impl Drop for Running {
@@ -171,7 +170,7 @@ impl System for Running {
     }
 
     async fn writer(&self, _: &str, _: Duration) -> Result<Box<dyn Writer>> {
-        Ok(Box::new(Player(self.asked.clone())))
+        Ok(Box::new(EchoWriter(self.transport.clone())))
     }
 
     async fn stop(&self) {
@@ -179,17 +178,17 @@ impl System for Running {
     }
 }
 
-struct Player(Asked);
+struct EchoWriter(Transport);
 
 #[async_trait]
-impl Writer for Player {
+impl Writer for EchoWriter {
     async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()> {
-        ensure!(events == 1, "a floor knows no batches");
+        ensure!(events == 1, "the echo floor does not support batches");
         let back = match &mut self.0 {
-            Asked::Unary(client) => client.once(Ball { payload: payload.clone() }).await?.into_inner().payload,
-            Asked::Stream(one) => one.ask(payload.clone()).await?,
+            Transport::Unary(client) => client.once(Ball { payload: payload.clone() }).await?.into_inner().payload,
+            Transport::Stream(one) => one.ask(payload.clone()).await?,
         };
-        ensure!(back.len() == payload.len(), "an echo gives back what it gets");
+        ensure!(back.len() == payload.len(), "the echo response has the wrong length");
         Ok(())
     }
 }

@@ -1,9 +1,9 @@
-//! etcd: three members, each event a key, `journal/number`.
+//! etcd driver: three members, with one key `journal/number` per event.
 //!
-//! An append is one transaction that compares the version of the first new key with zero: whoever wrote that number before wins. A
-//! journal's highest number is the last key of its range. Values come back in pages, since a message of gRPC has a limit. The leader
-//! is asked first, as etcd's own benchmark does; after an error the next member. Its API is spoken directly: the usual client needs
-//! protoc to be built.
+//! An append is a transaction that requires version 0 for its first key, so the first writer of a number wins. The highest
+//! sequence number is the last key in the journal's range. Replays are paged because gRPC messages are bounded. Requests go to
+//! the leader, as in etcd's own benchmark, and to the next member after an error. The client is generated here because the usual
+//! crate needs `protoc`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -29,24 +29,24 @@ mod api {
 use api::kv_client::KvClient;
 use api::maintenance_client::MaintenanceClient;
 
-/// Connections to each member: etcd's own benchmark wants many, and a few suffice on one machine.
+/// Connections per member. etcd's own benchmark uses many; a few suffice on one machine.
 const CONNECTIONS: usize = 16;
-/// Keys of one page: a megabyte of small events.
+/// Keys per page: about 1 MB of small events.
 const PAGE_KEYS: i64 = 4_000;
-/// What a page may hold, in bytes.
+/// Maximum response size, in bytes.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// How long a connection may take to be made.
+/// Connection timeout.
 const CONNECT_DEADLINE: Duration = Duration::from_millis(500);
-/// The largest store that etcd advises, in bytes.
+/// The largest database size that etcd recommends, in bytes.
 const QUOTA_BYTES: u64 = 8 << 30;
 
-/// etcd's binary.
+/// The etcd driver.
 pub struct Etcd {
     binary: Option<PathBuf>,
 }
 
 impl Etcd {
-    /// Where it is installed.
+    /// Locates the installed binary.
     pub fn find() -> Self {
         Self { binary: find_program("etcd", &["/usr/bin", "/usr/local/bin"]) }
     }
@@ -106,7 +106,7 @@ fn connect(url: String) -> Result<Channel> {
     Ok(Endpoint::from_shared(url)?.connect_timeout(CONNECT_DEADLINE).tcp_nodelay(true).connect_lazy())
 }
 
-/// Which member leads, by the word of all of them.
+/// The leader's index. Fails unless all members agree.
 async fn leader(members: &[Vec<Channel>]) -> Result<usize> {
     let mut found = Vec::new();
     for connections in members {
@@ -115,13 +115,13 @@ async fn leader(members: &[Vec<Channel>]) -> Result<usize> {
     }
     let leader = found[0].1;
     ensure!(leader != 0 && found.iter().all(|(_, named)| *named == leader), "the members do not agree on a leader");
-    found.iter().position(|(member, _)| *member == leader).context("the leader is no member")
+    found.iter().position(|(member, _)| *member == leader).context("the leader is not a member")
 }
 
 struct Cluster {
     servers: Vec<Server>,
     data_dirs: Vec<PathBuf>,
-    /// Connections to each member: the leader's first.
+    /// Connections per member, starting with the leader.
     members: Vec<Vec<Channel>>,
     next: AtomicUsize,
 }
@@ -142,12 +142,12 @@ fn client(channel: Channel) -> KvClient<Channel> {
     KvClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// A number is as wide as any, so that keys are in order.
+/// Zero-padded, so that keys sort by number.
 fn key(journal: &str, number: u64) -> Bytes {
     format!("{journal}/{number:020}").into()
 }
 
-/// The first key behind a journal's: `/` and its successor.
+/// The exclusive end of a journal's key range: `0` is the byte after `/`.
 fn end_of(journal: &str) -> Bytes {
     format!("{journal}0").into()
 }
@@ -180,9 +180,9 @@ impl System for Cluster {
         Some("member/wal")
     }
 
-    async fn writer(&self, journal: &str, patience: Duration) -> Result<Box<dyn Writer>> {
+    async fn writer(&self, journal: &str, attempt_timeout: Duration) -> Result<Box<dyn Writer>> {
         let clients = self.connections().into_iter().map(client).collect();
-        Ok(Box::new(Appender { journal: journal.to_owned(), clients, member: 0, highest: 0, patience }))
+        Ok(Box::new(Appender { journal: journal.to_owned(), clients, member: 0, highest: 0, attempt_timeout }))
     }
 
     async fn replay(&self, journal: &str) -> Result<u64> {
@@ -210,7 +210,7 @@ impl System for Cluster {
         highest(&mut self.client(), journal).await
     }
 
-    /// A batch leaves 3.4 with a large read buffer, which it copies for each request from then on; defragmenting drops it.
+    /// After a batch, etcd 3.4 keeps a large read buffer and copies it for every request. Defragmenting drops it.
     async fn tidy(&self) -> Result<()> {
         self.settle().await
     }
@@ -235,10 +235,10 @@ struct Appender {
     journal: String,
     /// One for each member.
     clients: Vec<KvClient<Channel>>,
-    /// Which of them is asked.
+    /// Index of the member in use.
     member: usize,
     highest: u64,
-    patience: Duration,
+    attempt_timeout: Duration,
 }
 
 #[async_trait]
@@ -257,16 +257,16 @@ impl Writer for Appender {
         };
         let success = (self.highest + 1..=self.highest + events).map(put).collect();
         let transaction = api::TxnRequest { compare: vec![not_there], success };
-        let asked = tokio::time::timeout(self.patience, self.clients[self.member].txn(transaction)).await;
-        let answer = match asked.context("no answer").and_then(|answer| Ok(answer?)) {
-            Ok(answer) => answer.into_inner(),
+        let attempt = tokio::time::timeout(self.attempt_timeout, self.clients[self.member].txn(transaction)).await;
+        let response = match attempt.context("timed out").and_then(|response| Ok(response?)) {
+            Ok(response) => response.into_inner(),
             Err(error) => {
                 self.member = (self.member + 1) % self.clients.len();
                 return Err(error);
             }
         };
-        if !answer.succeeded {
-            bail!("somebody else has written event {} of {}", self.highest + 1, self.journal);
+        if !response.succeeded {
+            bail!("another writer has written event {} of {}", self.highest + 1, self.journal);
         }
         self.highest += events;
         Ok(())
@@ -274,7 +274,7 @@ impl Writer for Appender {
 
     async fn resume(&mut self) -> Result<u64> {
         let found = highest(&mut self.clients[self.member], &self.journal);
-        self.highest = tokio::time::timeout(self.patience, found).await.context("no answer")??;
+        self.highest = tokio::time::timeout(self.attempt_timeout, found).await.context("timed out")??;
         Ok(self.highest)
     }
 }

@@ -1,10 +1,11 @@
-//! NATS JetStream: three servers, one stream with three replicas on files, each journal a subject.
+//! NATS JetStream driver: three servers, one file-backed stream with three replicas, and one subject per journal.
 //!
-//! An append expects the subject's last sequence, so that a stale writer is refused. A batch is sent at once and its messages are
-//! stored one by one: this is no atomic write, which JetStream had not before 2.12. A replay is an ordered push consumer and may be
-//! served by a replica that lags; a highest number is asked of the stream's leader. As shipped it syncs every two minutes and not
-//! before it answers. Synchronous writes are its own `sync_interval: always` where the server knows that, and else the attribute of
-//! its folder that makes the file system sync every write, which new files inherit.
+//! An append expects the subject's last sequence, which rejects stale writers. A batch is pipelined and is not atomic; JetStream
+//! has atomic batches only from 2.12. A replay uses an ordered push consumer, which a lagging replica may serve. The stream's
+//! leader serves highest sequence numbers.
+//!
+//! By default JetStream syncs every two minutes, not before it acknowledges. The synced variant uses `sync_interval: always` if
+//! the server supports it, and otherwise the inherited synchronous-write attribute of its directory.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -30,53 +31,54 @@ use crate::plan::Point;
 use crate::process::{Server, find_program, stop_all, until_ready, version_of};
 
 const STREAM: &str = "events";
-/// Connections, to the stream's leader: one is what most users have; a few let more than one reader of a socket work.
+/// Connections to the stream's leader. Most users have one; a few let several socket readers work in parallel.
 const CONNECTIONS: usize = 3;
-/// How long the client itself waits for an answer: longer than the patience of any writer, which is what counts.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
-/// How long the deletion of a consumer is waited for: its server may have been killed.
+/// The NATS client's own timeout. Longer than any writer's attempt timeout, so that the latter applies.
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(60);
+/// Timeout for deleting a consumer, whose server may have been killed.
 const DELETION_DEADLINE: Duration = Duration::from_secs(10);
-/// How long the client waits before it connects to another server, beside what the driver waits.
+/// The NATS client's delay before it connects to another server.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(5);
-/// The event's number stands in front of its payload.
+/// Size of the sequence number that prefixes each payload.
 const NUMBER_BYTES: usize = 8;
 
-/// When it syncs.
+/// When the server syncs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sync {
-    /// As shipped.
-    NowAndThen,
-    /// Every write.
-    BeforeTheAnswer,
+    /// Periodically: the default.
+    Periodic,
+    /// Before every acknowledgement.
+    BeforeAck,
 }
 
 /// How synchronous writes are forced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Forced {
     BySetting,
-    ByFolder,
+    ByDirectory,
 }
 
-/// The server's binary.
+/// The JetStream driver.
 pub struct Jetstream {
     binary: Option<PathBuf>,
     sync: Sync,
 }
 
 impl Jetstream {
-    /// Where it is installed.
+    /// Locates the installed binary.
     pub fn find(sync: Sync) -> Self {
         Self { binary: find_program("nats-server", &["/usr/sbin", "/usr/local/bin"]), sync }
     }
 
-    /// Whether the server knows the setting; it tests a file by itself.
+    /// Checks whether the server supports `sync_interval: always`, using its configuration test.
     fn forced(&self) -> Result<Forced> {
         let binary = self.binary.as_ref().context("not installed")?;
-        let dir = tempfile::tempdir().context("make a temporary folder")?;
+        let dir = tempfile::tempdir().context("create a temporary directory")?;
         let file = dir.path().join("settings");
         fs::write(&file, "jetstream { sync_interval: always }\n").context("write settings")?;
-        let tested = Command::new(binary).arg("-t").arg("-c").arg(&file).output().context("ask the server")?;
-        Ok(if tested.status.success() { Forced::BySetting } else { Forced::ByFolder })
+        let tested =
+            Command::new(binary).arg("-t").arg("-c").arg(&file).output().context("run the server's configuration test")?;
+        Ok(if tested.status.success() { Forced::BySetting } else { Forced::ByDirectory })
     }
 }
 
@@ -84,15 +86,15 @@ impl Jetstream {
 impl Contender for Jetstream {
     fn name(&self) -> &'static str {
         match self.sync {
-            Sync::NowAndThen => "jetstream",
-            Sync::BeforeTheAnswer => "jetstream-synced",
+            Sync::Periodic => "jetstream",
+            Sync::BeforeAck => "jetstream-synced",
         }
     }
 
     fn title(&self) -> &'static str {
         match self.sync {
-            Sync::NowAndThen => "JetStream, unsynced",
-            Sync::BeforeTheAnswer => "JetStream, synced",
+            Sync::Periodic => "JetStream, unsynced",
+            Sync::BeforeAck => "JetStream, synced",
         }
     }
 
@@ -100,21 +102,21 @@ impl Contender for Jetstream {
         let version = self.binary.as_deref().and_then(|binary| version_of(binary, "--version"));
         let version = version.ok_or_else(|| Skipped("NATS is not installed (Debian: nats-server)".to_owned()))?;
         let version = version.trim_start_matches("nats-server: v");
-        if self.sync == Sync::NowAndThen {
+        if self.sync == Sync::Periodic {
             return Ok(version.to_owned());
         }
         Ok(match self.forced().map_err(|error| Skipped(format!("{error:#}")))? {
             Forced::BySetting => format!("{version}, sync_interval: always"),
-            Forced::ByFolder => format!("{version}, folder with synchronous writes"),
+            Forced::ByDirectory => format!("{version}, directory with synchronous writes"),
         })
     }
 
     fn lacks(&self, point: Point) -> Option<&'static str> {
         match point {
-            _ if point.is_ours_alone() => Some(NOT_MEASURED),
-            _ if self.sync == Sync::NowAndThen || point.append().is_some() => None,
+            _ if point.is_cairn_only() => Some(NOT_MEASURED),
+            _ if self.sync == Sync::Periodic || point.append().is_some() => None,
             Point::Mixed | Point::Storm | Point::Failover => None,
-            // To reach each journal once would take minutes.
+            // Writing to each journal once would take minutes.
             Point::Scattered => Some(NOT_MEASURED),
             _ => Some("as unsynced"),
         }
@@ -126,14 +128,14 @@ impl Contender for Jetstream {
         let (client_ports, route_ports) = ports.split_at(3);
         let routes: Vec<_> = route_ports.iter().map(|port| format!("\"nats://127.0.0.1:{port}\"")).collect();
         let forced = match self.sync {
-            Sync::NowAndThen => None,
-            Sync::BeforeTheAnswer => Some(self.forced()?),
+            Sync::Periodic => None,
+            Sync::BeforeAck => Some(self.forced()?),
         };
         let (mut servers, mut data_dirs) = (Vec::new(), Vec::new());
         for index in 0..3 {
             let data_dir = dir.join(format!("n{index}"));
-            fs::create_dir(&data_dir).context("make a folder")?;
-            if forced == Some(Forced::ByFolder) {
+            fs::create_dir(&data_dir).context("create a data directory")?;
+            if forced == Some(Forced::ByDirectory) {
                 sync_every_write(&data_dir)?;
             }
             let sync = if forced == Some(Forced::BySetting) { "sync_interval: always" } else { "" };
@@ -155,7 +157,7 @@ impl Contender for Jetstream {
         let all: Vec<_> = servers.iter().collect();
         let context_of = async |addresses: &[String]| {
             let client = until_ready("NATS serves", &all, async || connect(addresses).await).await?;
-            anyhow::Ok(ContextBuilder::new().timeout(ANSWER_DEADLINE).ack_timeout(ANSWER_DEADLINE).build(client))
+            anyhow::Ok(ContextBuilder::new().timeout(RESPONSE_DEADLINE).ack_timeout(RESPONSE_DEADLINE).build(client))
         };
         let first = context_of(&addresses).await?;
         let config = || Config {
@@ -166,45 +168,46 @@ impl Contender for Jetstream {
             ..Config::default()
         };
         let stream = until_ready("JetStream serves", &all, async || {
-            // Before there is a leader nobody answers at all.
-            let asked = tokio::time::timeout(Duration::from_secs(2), first.get_or_create_stream(config()));
-            let stream = asked.await.context("no answer")??;
+            // Requests get no response until there is a leader.
+            let attempt = tokio::time::timeout(Duration::from_secs(2), first.get_or_create_stream(config()));
+            let stream = attempt.await.context("timed out")??;
             let cluster = stream.get_info().await?.cluster.context("no cluster")?;
             ensure!(cluster.replicas.len() == 2 && cluster.replicas.iter().all(|replica| replica.current), "replicas lag");
             Ok(stream)
         });
-        // They go on with the others when that is lost.
+        // Connect to the leader first. Clients fail over to the other servers.
         addresses.rotate_left(leader(&stream.await?).await?);
-        hang_up(first.client()).await;
+        disconnect(first.client()).await;
         let contexts = futures::future::try_join_all((0..CONNECTIONS).map(|_| context_of(&addresses))).await?;
         let stream = contexts[0].get_stream(STREAM).await?;
         Ok(Arc::new(Cluster { servers, data_dirs, contexts, stream, next: AtomicUsize::new(0) }))
     }
 }
 
-/// The place of the server that leads a stream.
+/// The index of the server that leads the stream.
 async fn leader(stream: &Stream) -> Result<usize> {
     let leader = stream.get_info().await?.cluster.and_then(|cluster| cluster.leader).context("no leader")?;
-    leader.trim_start_matches('n').parse().with_context(|| format!("{leader} is none of ours"))
+    leader.trim_start_matches('n').parse().with_context(|| format!("unknown server {leader}"))
 }
 
 async fn connect(addresses: &[String]) -> Result<Client> {
     let options = ConnectOptions::new().retain_servers_order().reconnect_delay_callback(|_| RECONNECT_PAUSE);
-    // Errors of a connection reach those who wait for answers.
+    // Connection errors are reported to the pending requests.
     Ok(options
         .event_callback(|_| async {})
         .connect(addresses.iter().map(|address| address.parse()).collect::<Result<Vec<async_nats::ServerAddr>, _>>()?)
         .await?)
 }
 
-/// Ends a connection while a server is there. One that has lost its servers calls them for ever, also when it is dropped.
-async fn hang_up(client: Client) {
+/// Closes a connection while its server is still up. A client that has lost its servers reconnects indefinitely, even after it is
+/// dropped.
+async fn disconnect(client: Client) {
     if client.drain().await.is_ok() {
         while client.flush().await.is_ok() {}
     }
 }
 
-/// Sets the attribute that makes the file system sync every write to the folder's files, also to those to come.
+/// Sets the directory attribute that makes every write to its files synchronous, including future files.
 fn sync_every_write(dir: &Path) -> Result<()> {
     let folder = File::open(dir).with_context(|| format!("open {}", dir.display()))?;
     let set = ioctl_getflags(&folder).and_then(|flags| ioctl_setflags(&folder, flags | IFlags::SYNC));
@@ -225,7 +228,7 @@ impl Cluster {
     }
 }
 
-/// The place in the stream and the number of a journal's last event; zeros if there is none.
+/// The stream sequence and sequence number of a journal's last event, or zeros if it has none.
 async fn last(stream: &Stream<()>, subject: &str) -> Result<(u64, u64)> {
     match stream.get_last_raw_message_by_subject(subject).await {
         Ok(message) => {
@@ -255,10 +258,10 @@ impl System for Cluster {
         Some("jetstream/$SYS")
     }
 
-    async fn writer(&self, journal: &str, patience: Duration) -> Result<Box<dyn Writer>> {
+    async fn writer(&self, journal: &str, attempt_timeout: Duration) -> Result<Box<dyn Writer>> {
         let context = self.context();
         let stream = context.get_stream_no_info(STREAM).await?;
-        let writer = Publisher { subject: subject(journal), context, stream, sequence: 0, highest: 0, patience };
+        let writer = Publisher { subject: subject(journal), context, stream, sequence: 0, highest: 0, attempt_timeout };
         Ok(Box::new(BatchesOnce::new(writer)))
     }
 
@@ -280,7 +283,7 @@ impl System for Cluster {
                 break;
             }
         }
-        // Left alone it would stay for half a minute, and thousands would burden what is measured next. No reader need wait for its end.
+        // Delete the consumer in the background. It would otherwise linger for 30 s, and thousands would skew later points.
         tokio::spawn(tokio::time::timeout(DELETION_DEADLINE, async move { stream.delete_consumer(&name).await.is_ok() }));
         Ok(count)
     }
@@ -296,8 +299,8 @@ impl System for Cluster {
 
     async fn stop(&self) {
         for context in &self.contexts {
-            // What is left over is told by whoever runs this.
-            let _ = tokio::time::timeout(ANSWER_DEADLINE, hang_up(context.client())).await;
+            // The runner reports any leftover tasks.
+            let _ = tokio::time::timeout(RESPONSE_DEADLINE, disconnect(context.client())).await;
         }
         stop_all(&self.servers).await;
     }
@@ -307,10 +310,10 @@ struct Publisher {
     subject: String,
     context: Context,
     stream: Stream<()>,
-    /// The last event's place in the stream: what the next one expects.
+    /// Stream sequence of the last event, which the next append expects.
     sequence: u64,
     highest: u64,
-    patience: Duration,
+    attempt_timeout: Duration,
 }
 
 #[async_trait]
@@ -331,13 +334,13 @@ impl Writer for Publisher {
             let stored = futures::stream::iter(stored).then(IntoFuture::into_future).try_collect::<Vec<_>>().await?;
             Ok::<_, anyhow::Error>(stored.last().context("no events")?.sequence)
         };
-        self.sequence = tokio::time::timeout(self.patience, published).await.context("no answer")??;
+        self.sequence = tokio::time::timeout(self.attempt_timeout, published).await.context("timed out")??;
         self.highest += events as u64;
         Ok(())
     }
 
     async fn resume(&mut self) -> Result<u64> {
-        let found = tokio::time::timeout(self.patience, last(&self.stream, &self.subject)).await.context("no answer")?;
+        let found = tokio::time::timeout(self.attempt_timeout, last(&self.stream, &self.subject)).await.context("timed out")?;
         (self.sequence, self.highest) = found?;
         Ok(self.highest)
     }

@@ -1,6 +1,6 @@
-//! The systems: each starts its cluster and speaks to it as its users would.
+//! One driver per system. Each starts a cluster and uses it as a typical application would.
 //!
-//! One file a system. What a driver promises, and what it does not, stands at its head, and in `ops/docs/performance.md`.
+//! Each module header describes the driver's guarantees. `ops/docs/performance.md` compares them.
 
 mod cairn;
 mod echo;
@@ -15,43 +15,43 @@ use clap::ValueEnum;
 
 use crate::contender::Contender;
 
-/// Every system that can be asked for.
+/// The systems that can be selected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum SystemName {
     /// Cairn.
     Cairn,
     /// etcd.
     Etcd,
-    /// NATS JetStream, which syncs now and then.
+    /// NATS JetStream with its default periodic sync.
     Jetstream,
-    /// NATS JetStream that syncs before it answers.
+    /// NATS JetStream, syncing before each acknowledgement.
     JetstreamSynced,
     /// PostgreSQL with two synchronous standbys.
     Postgresql,
-    /// The same, with the events of many writers in one statement.
+    /// PostgreSQL with the events of many writers batched into one statement.
     PostgresqlGathered,
-    /// Floor: syncs of files.
+    /// Floor: fsync of two out of three files.
     SyncFloor,
-    /// Floor: gRPC, a call at a time.
+    /// Floor: gRPC echo with unary calls.
     EchoUnary,
-    /// Floor: gRPC, one stream.
+    /// Floor: gRPC echo over one stream.
     EchoStream,
 }
 
-/// Which of the names is ours: what the others are compared with.
+/// The name of the system that the others are compared with.
 pub const OURS: &str = "cairn";
 
 impl SystemName {
-    /// What runs under this name; `cairn` is the binary of ours.
+    /// The driver for this system. `cairn` is the path to the cairn binary.
     #[must_use]
     pub fn contender(self, cairn: Option<PathBuf>) -> Box<dyn Contender> {
         match self {
             Self::Cairn => Box::new(cairn::Cairn::new(cairn)),
             Self::Etcd => Box::new(etcd::Etcd::find()),
-            Self::Jetstream => Box::new(jetstream::Jetstream::find(jetstream::Sync::NowAndThen)),
-            Self::JetstreamSynced => Box::new(jetstream::Jetstream::find(jetstream::Sync::BeforeTheAnswer)),
-            Self::Postgresql => Box::new(postgresql::Postgresql::find(postgresql::Statements::OneAWrite)),
-            Self::PostgresqlGathered => Box::new(postgresql::Postgresql::find(postgresql::Statements::Gathered)),
+            Self::Jetstream => Box::new(jetstream::Jetstream::find(jetstream::Sync::Periodic)),
+            Self::JetstreamSynced => Box::new(jetstream::Jetstream::find(jetstream::Sync::BeforeAck)),
+            Self::Postgresql => Box::new(postgresql::Postgresql::find(postgresql::Statements::OnePerWrite)),
+            Self::PostgresqlGathered => Box::new(postgresql::Postgresql::find(postgresql::Statements::Batched)),
             Self::SyncFloor => Box::new(sync_floor::SyncFloor),
             Self::EchoUnary => Box::new(echo::Echo::Unary),
             Self::EchoStream => Box::new(echo::Echo::Stream),
@@ -59,8 +59,8 @@ impl SystemName {
     }
 }
 
-/// Why a floor does not do some work.
-const A_FLOOR: &str = "a floor";
+/// The reason shown when a floor skips a point.
+const FLOOR_REASON: &str = "a floor";
 
 #[cfg(test)]
 mod tests {
@@ -68,7 +68,7 @@ mod tests {
     use crate::plan::Point;
 
     #[test]
-    fn every_name_is_its_contenders() {
+    fn cli_names_match_driver_names() {
         for name in SystemName::value_variants() {
             let value = name.to_possible_value().expect("a name");
             assert_eq!(name.contender(None).name(), value.get_name());
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn cairn_does_everything_and_floors_only_append() {
+    fn cairn_runs_every_point_and_floors_only_append() {
         for point in Point::value_variants() {
             assert_eq!(SystemName::Cairn.contender(None).lacks(*point), None);
             let is_single = Point::GROWING.contains(point) || *point == Point::AppendLarge;

@@ -1,10 +1,10 @@
-//! PostgreSQL: a primary and two standbys, of which any one must have synced a commit.
+//! PostgreSQL driver: a primary and two standbys, one of which must sync each commit.
 //!
-//! Each event is a row; the primary key (persistence id, number) refuses the stale writer. A batch is one statement, so it is stored
-//! whole. Statements are prepared, connections are kept, and there are not more of them than a pool has: beyond that writers share.
-//! Replays have a pool of their own, so that none waits behind a commit. There is no automatic failover: that is the work of other programs.
+//! Each event is a row, and the primary key (persistence id, number) rejects stale writers. A batch is one statement, so it is
+//! atomic. Statements are prepared. Writers share a fixed connection pool, and replays have their own so that they never wait
+//! behind a commit. There is no automatic failover.
 
-mod gathering;
+mod batcher;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -27,20 +27,20 @@ use tokio_postgres::{Client, Config, NoTls, Statement};
 use crate::contender::{Contender, NOT_MEASURED, Skipped, System, Writer};
 use crate::plan::Point;
 use crate::process::{Server, find_program, run, stop_all, until_ready, version_of};
-use gathering::Gathering;
+use batcher::Batcher;
 
-/// Where distributions keep it, with the major version in between.
-const PLACES: &[(&str, &str)] = &[("/usr/lib/postgresql", "bin"), ("/usr/local/pgsql", "bin")];
-/// Whose processes they are when we are root: PostgreSQL refuses to run as root.
+/// Installation paths, as the parts before and after the major version.
+const INSTALL_DIRS: &[(&str, &str)] = &[("/usr/lib/postgresql", "bin"), ("/usr/local/pgsql", "bin")];
+/// The user that runs the servers under root, which PostgreSQL refuses to run as.
 const USER: &str = "postgres";
-/// Connections of the writers, and of those who ask for highest numbers.
+/// Pool size for writes and highest-number reads.
 const CONNECTIONS: usize = 128;
-/// Connections of the replays.
+/// Pool size for replays.
 const REPLAY_CONNECTIONS: usize = 32;
-/// Connections that the server takes.
+/// The server's `max_connections`.
 const CONNECTIONS_MAX: usize = 200;
-/// Segments of its log, of 16 MiB, that are made at the start: it uses them again after a checkpoint, and fills a new one with zeros
-/// while commits wait.
+/// Number of 16 MiB WAL segments to preallocate. PostgreSQL recycles them after a checkpoint, and commits wait while it
+/// zero-fills a new one.
 const WAL_SEGMENTS: usize = 16;
 
 const SCHEMA: &str = "CREATE TABLE event (
@@ -52,26 +52,26 @@ const INSERT_MANY: &str = "INSERT INTO event (persistence_id, number, payload)
 const REPLAY: &str = "SELECT number, payload FROM event WHERE persistence_id = $1 ORDER BY number";
 const HIGHEST: &str = "SELECT coalesce(max(number), 0) FROM event WHERE persistence_id = $1";
 
-/// How writes of one event get there.
+/// How single-event writes map to statements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Statements {
-    /// Each is one.
-    OneAWrite,
-    /// Those that wait together are one.
-    Gathered,
+    /// One statement per write.
+    OnePerWrite,
+    /// Concurrent writes are batched into one statement.
+    Batched,
 }
 
-/// PostgreSQL's programs.
+/// The PostgreSQL driver.
 pub struct Postgresql {
     programs: Option<PathBuf>,
     statements: Statements,
 }
 
 impl Postgresql {
-    /// Where it is installed: the newest of several.
+    /// Locates the newest installed version.
     pub fn find(statements: Statements) -> Self {
         let mut found = BTreeMap::new();
-        for (place, programs) in PLACES {
+        for (place, programs) in INSTALL_DIRS {
             for entry in std::fs::read_dir(place).into_iter().flatten().filter_map(Result::ok) {
                 let (dir, version) = (entry.path().join(programs), entry.file_name().to_string_lossy().parse::<u32>());
                 if let (true, Ok(version)) = (dir.join("postgres").is_file(), version) {
@@ -88,15 +88,15 @@ impl Postgresql {
 impl Contender for Postgresql {
     fn name(&self) -> &'static str {
         match self.statements {
-            Statements::OneAWrite => "postgresql",
-            Statements::Gathered => "postgresql-gathered",
+            Statements::OnePerWrite => "postgresql",
+            Statements::Batched => "postgresql-gathered",
         }
     }
 
     fn title(&self) -> &'static str {
         match self.statements {
-            Statements::OneAWrite => "PostgreSQL",
-            Statements::Gathered => "PostgreSQL, gathered",
+            Statements::OnePerWrite => "PostgreSQL",
+            Statements::Batched => "PostgreSQL, batched",
         }
     }
 
@@ -110,9 +110,9 @@ impl Contender for Postgresql {
     fn lacks(&self, point: Point) -> Option<&'static str> {
         match point {
             Point::Failover => Some("no automatic failover"),
-            _ if point.is_ours_alone() => Some(NOT_MEASURED),
+            _ if point.is_cairn_only() => Some(NOT_MEASURED),
             Point::Mixed | Point::Storm | Point::Scattered => None,
-            _ if self.statements == Statements::OneAWrite => None,
+            _ if self.statements == Statements::OnePerWrite => None,
             _ => point.append().is_none_or(|append| append.batch > 1).then_some("as PostgreSQL"),
         }
     }
@@ -120,7 +120,7 @@ impl Contender for Postgresql {
     async fn start(&self, dir: &Path) -> Result<Arc<dyn System>> {
         let programs = self.programs.as_ref().context("not installed")?;
         let owner = Owner::find()?;
-        owner.give(dir)?;
+        owner.assign(dir)?;
         let ports = free_ports(3)?;
         let data_dirs: Vec<_> = (0..3).map(|index| dir.join(format!("data-{index}"))).collect();
         let mut initdb = owner.command(&programs.join("initdb"));
@@ -163,38 +163,38 @@ impl Contender for Postgresql {
             run(backup).await?;
             let mark = data_dir.join("standby.signal");
             std::fs::write(&mark, "").with_context(|| format!("write {}", mark.display()))?;
-            owner.give(&mark)?;
+            owner.assign(&mark)?;
             let primary =
                 format!("primary_conninfo=host=127.0.0.1 port={} user={USER} application_name=standby{index}", ports[0]);
             servers.push(server(index, &[primary])?);
         }
         let all: Vec<_> = servers.iter().collect();
-        until_ready("two standbys follow", &all, async || {
+        until_ready("two standbys are streaming", &all, async || {
             let count = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'";
             let count: i64 = client.query_one(count, &[]).await?.get(0);
-            ensure!(count == 2, "{count} standbys follow");
+            ensure!(count == 2, "{count} standbys are streaming");
             Ok(())
         })
         .await?;
-        client.batch_execute(SCHEMA).await.context("make the table")?;
+        client.batch_execute(SCHEMA).await.context("create the table")?;
         for _ in 0..WAL_SEGMENTS {
             let fill = "SELECT pg_logical_emit_message(true, 'fill', ''), pg_switch_wal()";
-            client.batch_execute(fill).await.context("make segments of the log")?;
+            client.batch_execute(fill).await.context("preallocate WAL segments")?;
         }
         let (sessions, replays) = (Arc::new(Pool::new(ports[0], CONNECTIONS)), Pool::new(ports[0], REPLAY_CONNECTIONS));
-        let gathering = match self.statements {
-            Statements::OneAWrite => None,
-            Statements::Gathered => Some(Gathering::start(ports[0]).await?),
+        let batcher = match self.statements {
+            Statements::OnePerWrite => None,
+            Statements::Batched => Some(Batcher::start(ports[0]).await?),
         };
-        Ok(Arc::new(Cluster { servers, data_dirs, ports, sessions, replays, gathering }))
+        Ok(Arc::new(Cluster { servers, data_dirs, ports, sessions, replays, batcher }))
     }
 }
 
-/// Who owns the servers and their files.
+/// The uid and gid that own the servers and their files, if not the current user.
 struct Owner(Option<(u32, u32)>);
 
 impl Owner {
-    /// The user for it if we are root, else ourselves.
+    /// The `postgres` user under root, otherwise the current user.
     fn find() -> Result<Self> {
         if !rustix::process::geteuid().is_root() {
             return Ok(Self(None));
@@ -202,7 +202,7 @@ impl Owner {
         let users = std::fs::read_to_string("/etc/passwd").context("read /etc/passwd")?;
         let fields = users.lines().map(|line| line.split(':').collect::<Vec<_>>()).find(|fields| fields[0] == USER);
         let fields = fields.with_context(|| format!("PostgreSQL does not run as root, and there is no user {USER}"))?;
-        let [_, _, user, group, ..] = fields[..] else { bail!("/etc/passwd: the line of {USER} is short") };
+        let [_, _, user, group, ..] = fields[..] else { bail!("/etc/passwd: the entry for {USER} has too few fields") };
         Ok(Self(Some((user.parse()?, group.parse()?))))
     }
 
@@ -211,20 +211,20 @@ impl Owner {
         if let Self(Some((user, group))) = *self {
             command.uid(user).gid(group);
         }
-        // It must not be looked up where its owner may not go.
+        // The owner may not have access to the current directory.
         command.current_dir("/").env("TZ", "UTC");
         command
     }
 
-    /// Makes it theirs, in a folder that they may enter.
-    fn give(&self, path: &Path) -> Result<()> {
+    /// Changes the owner of `path`, and checks that the owner can traverse its parent.
+    fn assign(&self, path: &Path) -> Result<()> {
         if let Self(Some((user, group))) = *self {
-            chown(path, Some(user), Some(group)).with_context(|| format!("give {} to {USER}", path.display()))?;
+            chown(path, Some(user), Some(group)).with_context(|| format!("chown {} to {USER}", path.display()))?;
             if path.is_dir()
                 && let Some(parent) = path.parent()
             {
                 let mode = std::fs::metadata(parent)?.permissions().mode();
-                ensure!(mode & 0o001 != 0, "{USER} may not enter {}", parent.display());
+                ensure!(mode & 0o001 != 0, "{USER} cannot traverse {}", parent.display());
             }
         }
         Ok(())
@@ -234,13 +234,13 @@ impl Owner {
 async fn connect(port: u16) -> Result<Client, tokio_postgres::Error> {
     let (client, connection) = Config::new().host("127.0.0.1").port(port).user(USER).dbname(USER).connect(NoTls).await?;
     tokio::spawn(async move {
-        // Its error is every caller's too.
+        // Callers see the same error.
         let _ = connection.await;
     });
     Ok(client)
 }
 
-/// A connection with its statements.
+/// A connection and its prepared statements.
 struct Session {
     client: Client,
     insert: Statement,
@@ -267,7 +267,7 @@ impl Session {
     }
 }
 
-/// Connections that are handed out in turn, each opened when it is first used.
+/// A round-robin pool of lazily opened connections.
 struct Pool {
     port: u16,
     sessions: Vec<OnceCell<Arc<Session>>>,
@@ -291,7 +291,7 @@ struct Cluster {
     ports: Vec<u16>,
     sessions: Arc<Pool>,
     replays: Pool,
-    gathering: Option<Gathering>,
+    batcher: Option<Batcher>,
 }
 
 #[async_trait]
@@ -308,12 +308,12 @@ impl System for Cluster {
         Some("pg_wal")
     }
 
-    async fn writer(&self, journal: &str, patience: Duration) -> Result<Box<dyn Writer>> {
-        let way = match &self.gathering {
-            Some(gathering) => Way::Gathered(gathering.clone(), self.sessions.clone()),
-            None => Way::Own(self.sessions.session().await?),
+    async fn writer(&self, journal: &str, attempt_timeout: Duration) -> Result<Box<dyn Writer>> {
+        let route = match &self.batcher {
+            Some(batcher) => Route::Batched(batcher.clone(), self.sessions.clone()),
+            None => Route::Own(self.sessions.session().await?),
         };
-        Ok(Box::new(Appender { journal: journal.to_owned(), way, highest: 0, patience }))
+        Ok(Box::new(Appender { journal: journal.to_owned(), route, highest: 0, attempt_timeout }))
     }
 
     async fn replay(&self, journal: &str) -> Result<u64> {
@@ -353,37 +353,37 @@ impl System for Cluster {
     }
 }
 
-/// How a writer gets to the server.
-enum Way {
+/// How a writer reaches the server.
+enum Route {
     Own(Arc<Session>),
-    /// The pool is for what is not gathered: none of its connections is opened before.
-    Gathered(Gathering, Arc<Pool>),
+    /// The pool serves requests that are not batched. Its connections are opened only when needed.
+    Batched(Batcher, Arc<Pool>),
 }
 
-impl Way {
+impl Route {
     async fn session(&self) -> Result<Arc<Session>> {
         match self {
             Self::Own(session) => Ok(session.clone()),
-            Self::Gathered(_, pool) => pool.session().await,
+            Self::Batched(_, pool) => pool.session().await,
         }
     }
 }
 
 struct Appender {
     journal: String,
-    way: Way,
+    route: Route,
     highest: u64,
-    patience: Duration,
+    attempt_timeout: Duration,
 }
 
 impl Appender {
-    /// How many rows are stored.
+    /// Returns the number of rows inserted.
     async fn insert(&self, payload: &Bytes, events: usize) -> Result<u64> {
         let first = i64::try_from(self.highest + 1)?;
-        if let (1, Way::Gathered(gathering, _)) = (events, &self.way) {
-            return gathering.store(&self.journal, first, payload).await.map(|()| 1);
+        if let (1, Route::Batched(batcher, _)) = (events, &self.route) {
+            return batcher.store(&self.journal, first, payload).await.map(|()| 1);
         }
-        let Session { client, insert, insert_many, .. } = &*self.way.session().await?;
+        let Session { client, insert, insert_many, .. } = &*self.route.session().await?;
         Ok(match events {
             1 => client.execute(insert, &[&self.journal, &first, &&payload[..]]).await?,
             _ => client.execute(insert_many, &[&self.journal, &first, &vec![&payload[..]; events]]).await?,
@@ -394,15 +394,16 @@ impl Appender {
 #[async_trait]
 impl Writer for Appender {
     async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()> {
-        let rows = tokio::time::timeout(self.patience, self.insert(payload, events)).await.context("no answer")??;
+        let rows = tokio::time::timeout(self.attempt_timeout, self.insert(payload, events)).await.context("timed out")??;
         ensure!(rows == events as u64, "{rows} of {events} events were stored");
         self.highest += events as u64;
         Ok(())
     }
 
     async fn resume(&mut self) -> Result<u64> {
-        let session = self.way.session().await?;
-        self.highest = tokio::time::timeout(self.patience, session.highest(&self.journal)).await.context("no answer")??;
+        let session = self.route.session().await?;
+        self.highest =
+            tokio::time::timeout(self.attempt_timeout, session.highest(&self.journal)).await.context("timed out")??;
         Ok(self.highest)
     }
 }

@@ -1,7 +1,7 @@
-//! Floor: what the disk gives. Writers share syncs of three preallocated files, and hear of it when two are synced.
+//! fsync floor: group commit to three preallocated files, acknowledged when two are synced.
 //!
-//! One batch is under way while the next gathers. The file that lags takes what has come together meanwhile in one sync of its own.
-//! No order is kept between processes, nothing is checked, nothing can be read: no system can do less.
+//! One batch is in flight while the next accumulates. A lagging file catches up with a single sync. There is no network,
+//! validation or read path, so no replicated system can do less work.
 
 use std::fs::File;
 use std::io::Write;
@@ -22,10 +22,10 @@ use crate::plan::Point;
 
 const FILES: usize = 3;
 const MAJORITY: usize = 2;
-/// Each file is this long, in bytes, and begins anew at its end.
+/// File size in bytes. Writes wrap around at the end.
 const FILE_BYTES: u64 = 64 << 20;
 
-/// The floor.
+/// The fsync floor.
 pub struct SyncFloor;
 
 #[async_trait(?Send)]
@@ -47,8 +47,8 @@ impl Contender for SyncFloor {
     }
 
     fn lacks(&self, point: Point) -> Option<&'static str> {
-        // How long the disk itself stalls is what the stalls of a system are held against.
-        (point.append().is_none() && point != Point::Steady).then_some(super::A_FLOOR)
+        // The steady point uses the disk's own stalls as its baseline.
+        (point.append().is_none() && point != Point::Steady).then_some(super::FLOOR_REASON)
     }
 
     async fn start(&self, dir: &Path) -> Result<Arc<dyn System>> {
@@ -60,11 +60,11 @@ impl Contender for SyncFloor {
             std::thread::Builder::new().name(name).spawn(move || sync_batches(&file, &batches)).context("start a thread")?;
             queues.push(queue);
         }
-        Ok(Arc::new(Files(Arc::new(Gatherer { queues, waiting: Mutex::default() }))))
+        Ok(Arc::new(Files(Arc::new(Batcher { queues, waiting: Mutex::default() }))))
     }
 }
 
-/// Zeros, written and synced, so that a later sync writes data alone.
+/// Zero-fills and syncs a file, so that later syncs write no metadata.
 fn preallocate(path: &Path) -> std::io::Result<File> {
     let mut file = File::create(path)?;
     let zeros = vec![0; 1 << 20];
@@ -75,9 +75,9 @@ fn preallocate(path: &Path) -> std::io::Result<File> {
     Ok(file)
 }
 
-struct Files(Arc<Gatherer>);
+struct Files(Arc<Batcher>);
 
-struct Gatherer {
+struct Batcher {
     queues: Vec<Sender<Arc<Batch>>>,
     waiting: Mutex<Waiting>,
 }
@@ -86,7 +86,7 @@ struct Gatherer {
 struct Waiting {
     records: Vec<u8>,
     writers: Vec<oneshot::Sender<()>>,
-    /// Whether a batch is under way.
+    /// Whether a batch is in flight.
     busy: bool,
 }
 
@@ -94,11 +94,11 @@ struct Batch {
     records: Vec<u8>,
     writers: Mutex<Vec<oneshot::Sender<()>>>,
     synced: AtomicUsize,
-    /// Weak: the threads end with the last writer.
-    gatherer: Weak<Gatherer>,
+    /// Weak, so that the threads exit after the last writer is dropped.
+    batcher: Weak<Batcher>,
 }
 
-impl Gatherer {
+impl Batcher {
     fn submit(self: &Arc<Self>, payload: &[u8], events: usize) -> oneshot::Receiver<()> {
         let (done, stored) = oneshot::channel();
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
@@ -110,36 +110,36 @@ impl Gatherer {
         stored
     }
 
-    /// Sends what waits; with nothing to send, the next writer begins.
+    /// Sends the pending records. If there are none, the next writer starts a batch.
     fn send(self: &Arc<Self>, waiting: &mut Waiting) {
         waiting.busy = !waiting.writers.is_empty();
         if !waiting.busy {
             return;
         }
         let (records, writers) = (std::mem::take(&mut waiting.records), Mutex::new(std::mem::take(&mut waiting.writers)));
-        let batch = Arc::new(Batch { records, writers, synced: AtomicUsize::new(0), gatherer: Arc::downgrade(self) });
-        // A thread that failed has ended: with two of three gone, writers hear that nobody answers.
+        let batch = Arc::new(Batch { records, writers, synced: AtomicUsize::new(0), batcher: Arc::downgrade(self) });
+        // A failed thread has exited. If two have, the writers' channels are dropped and they get an error.
         self.queues.iter().for_each(|queue| drop(queue.send(batch.clone())));
     }
 }
 
 impl Batch {
-    fn is_synced(&self) {
+    fn mark_synced(&self) {
         if self.synced.fetch_add(1, Ordering::AcqRel) + 1 != MAJORITY {
             return;
         }
         let writers = std::mem::take(&mut *self.writers.lock().unwrap_or_else(PoisonError::into_inner));
-        if let Some(gatherer) = self.gatherer.upgrade() {
-            gatherer.send(&mut gatherer.waiting.lock().unwrap_or_else(PoisonError::into_inner));
+        if let Some(batcher) = self.batcher.upgrade() {
+            batcher.send(&mut batcher.waiting.lock().unwrap_or_else(PoisonError::into_inner));
         }
         for writer in writers {
-            // It may have given up.
+            // The writer may have been canceled.
             let _ = writer.send(());
         }
     }
 }
 
-/// The life of one file's thread: it ends with the queue, or when the disk fails.
+/// One file's sync loop. Exits when the queue closes or the disk fails.
 fn sync_batches(file: &File, batches: &Receiver<Arc<Batch>>) {
     let mut at = 0;
     while let Ok(first) = batches.recv() {
@@ -156,7 +156,7 @@ fn sync_batches(file: &File, batches: &Receiver<Arc<Batch>>) {
         if file.sync_data().is_err() {
             return;
         }
-        all.iter().for_each(|batch| batch.is_synced());
+        all.iter().for_each(|batch| batch.mark_synced());
     }
 }
 
@@ -173,7 +173,7 @@ impl System for Files {
     async fn stop(&self) {}
 }
 
-struct Submitter(Arc<Gatherer>);
+struct Submitter(Arc<Batcher>);
 
 #[async_trait]
 impl Writer for Submitter {

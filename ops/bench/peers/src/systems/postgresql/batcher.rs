@@ -1,5 +1,5 @@
-//! Events of many writers in one statement, as the JDBC journal of Akka and Pekko stores them: a queue, and a few connections that each take
-//! all that waits. Nothing lingers. One that is refused fails all of its statement.
+//! Batches the events of many writers into one statement, like the JDBC journal of Akka and Pekko. A few connections each take
+//! everything that is queued, without lingering. One rejected event fails its whole statement.
 
 use std::sync::Arc;
 
@@ -10,9 +10,9 @@ use tokio_postgres::{Client, Statement};
 
 use super::connect;
 
-/// Statements under way at a time; the default of that journal's `parallelism`. One, two and four are about as good.
+/// Concurrent statements: the JDBC journal's default `parallelism`. One, two and four perform about the same.
 const CONNECTIONS: usize = 8;
-/// Events in one statement, and in the queue; the default of that journal's `batchSize`.
+/// Maximum events per statement and in the queue: the JDBC journal's default `batchSize`.
 const EVENTS_MAX: usize = 400;
 
 const INSERT: &str =
@@ -25,11 +25,11 @@ struct Waiting {
     stored: oneshot::Sender<Result<(), String>>,
 }
 
-/// The queue; its tasks end with the last handle.
+/// Handle to the queue. Its tasks end when the last handle is dropped.
 #[derive(Clone)]
-pub(super) struct Gathering(mpsc::Sender<Waiting>);
+pub(super) struct Batcher(mpsc::Sender<Waiting>);
 
-impl Gathering {
+impl Batcher {
     pub async fn start(port: u16) -> Result<Self> {
         let (queue, waiting) = mpsc::channel(EVENTS_MAX);
         let waiting = Arc::new(Mutex::new(waiting));
@@ -43,10 +43,10 @@ impl Gathering {
 
     /// Returns when the event is committed.
     pub async fn store(&self, journal: &str, number: i64, payload: &Bytes) -> Result<()> {
-        let (stored, answer) = oneshot::channel();
+        let (stored, response) = oneshot::channel();
         let waiting = Waiting { journal: journal.to_owned(), number, payload: payload.clone(), stored };
         self.0.send(waiting).await.ok().context("the connections have ended")?;
-        answer.await?.map_err(|refusal| anyhow!(refusal))
+        response.await?.map_err(|rejection| anyhow!(rejection))
     }
 }
 
@@ -59,7 +59,7 @@ async fn serve(client: Client, insert: Statement, waiting: Arc<Mutex<mpsc::Recei
         let outcome =
             client.execute(&insert, &[&journals, &numbers, &payloads]).await.map(drop).map_err(|error| error.to_string());
         for event in events.drain(..) {
-            // Its writer may have lost patience.
+            // The writer may have timed out.
             drop(event.stored.send(outcome.clone()));
         }
     }
