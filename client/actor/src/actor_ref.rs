@@ -1,8 +1,9 @@
-//! How commands reach an actor, and answers come back.
+//! Actor references: sending commands to an actor and receiving its replies.
 //!
-//! Invariants
-//! - Commands of one sender, each awaited, are handled in the order in which they were sent.
-//! - Who asks is answered, or told that there will be no answer, or that the time is over: never left waiting.
+//! # Guarantees
+//!
+//! - Commands from one sender are handled in the order sent, provided that the sender awaits each send.
+//! - An [`ask`](ActorRef::ask) never hangs. It ends with a reply, with notice that no reply will come, or with a timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::mailbox::{Asked, Mailbox};
 
-/// A reference to an actor: cheap to clone, and valid while the actor rests, restarts or recovers.
+/// A handle to an actor. It is cheap to clone, and stays valid across passivation, restart and recovery.
 ///
 /// Akka: `ActorRef`, `ActorRef[Command]`, and for an actor of [`Entities`](crate::registry::Entities) `EntityRef[Command]`.
 #[derive(derive_more::Debug)]
@@ -28,19 +29,19 @@ impl<C> Clone for ActorRef<C> {
     }
 }
 
-/// Why a command was not sent. It is given back.
+/// Error returned when a command could not be sent. Contains the command.
 #[derive(PartialEq, Eq, thiserror::Error)]
 pub enum TellError<C> {
-    /// The mailbox has no room.
-    #[error("the mailbox of the actor is full")]
+    /// The mailbox is full.
+    #[error("the actor's mailbox is full")]
     Full(C),
-    /// The actor has stopped for good.
+    /// The actor has stopped permanently.
     #[error("the actor has stopped")]
     Stopped(C),
 }
 
 impl<C> std::fmt::Debug for TellError<C> {
-    /// Without the command, which need not be printable.
+    /// Omits the command, so that `C` need not implement `Debug`.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Full(_) => "Full",
@@ -50,7 +51,7 @@ impl<C> std::fmt::Debug for TellError<C> {
 }
 
 impl<C> TellError<C> {
-    /// The command that was not sent.
+    /// Returns the command that was not sent.
     pub fn into_command(self) -> C {
         match self {
             Self::Full(command) | Self::Stopped(command) => command,
@@ -58,35 +59,35 @@ impl<C> TellError<C> {
     }
 }
 
-/// Why a question has no answer.
+/// Error returned by [`ActorRef::ask`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AskError {
-    /// The time is over. What was asked for may still happen, or have happened.
-    #[error("no answer came in time")]
+    /// No reply arrived before the deadline. The command may have taken effect, or may still do so.
+    #[error("timed out waiting for a reply")]
     TimedOut,
-    /// The actor let go of the question: it failed, its write was rejected or its outcome is unknown, or it does not answer this.
-    /// What was asked for may have happened.
-    #[error("the actor gave no answer")]
+    /// The [`ReplyTo`] was dropped without a reply: the actor failed, its write was rejected or has an unknown outcome, or the
+    /// handler does not reply to this command. The command may have taken effect.
+    #[error("the actor did not reply")]
     NoAnswer,
-    /// The mailbox has no room, and the actor's kind refuses then: nothing was asked.
-    #[error("the mailbox of the actor is full")]
+    /// The mailbox is full, and the actor's kind is configured to refuse further commands. The command was not sent.
+    #[error("the actor's mailbox is full")]
     Full,
-    /// The actor has stopped for good: nothing was asked.
+    /// The actor has stopped permanently. The command was not sent.
     #[error("the actor has stopped")]
     Stopped,
 }
 
-/// Why an actor stopped for good.
+/// The reason why an actor stopped permanently.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StopReason {
-    /// It was to: by an effect, or by its owner.
+    /// The actor stopped normally, through an effect or at its owner's request.
     #[error("the actor was stopped")]
     Done,
-    /// It failed, and its supervision does not restart it, or not any more.
+    /// The actor failed, and its supervision strategy allows no further restart.
     #[error("the actor has failed: {0}")]
     Failed(String),
-    /// Another incarnation has taken the journal, perhaps in another process.
-    #[error("another incarnation of the actor has taken its journal")]
+    /// Another incarnation, possibly in another process, has claimed the journal.
+    #[error("another incarnation of the actor has claimed its journal")]
     Superseded,
 }
 
@@ -95,32 +96,33 @@ impl<C> ActorRef<C> {
         Self { mailbox }
     }
 
-    /// Whose commands these are.
+    /// Returns the actor's persistence id.
     #[must_use]
     pub fn persistence_id(&self) -> &PersistenceId {
         self.mailbox.persistence_id()
     }
 
-    /// Sends a command, as soon as the mailbox has room. That it was sent does not say that it was handled.
+    /// Sends a command, waiting for mailbox capacity if necessary. Success means that the command was enqueued, not that it was
+    /// handled.
     ///
     /// Akka: `tell`, `!`
     ///
     /// # Errors
-    /// [`TellError::Stopped`] if the actor has stopped for good; [`TellError::Full`] if there is no room, and its kind
-    /// [refuses](crate::kind::MailboxOverflow) then.
+    /// [`TellError::Stopped`] if the actor has stopped permanently. [`TellError::Full`] if the mailbox is full and the actor's
+    /// kind is configured to [refuse](crate::kind::MailboxOverflow) commands instead of waiting.
     pub async fn tell(&self, command: C) -> Result<(), TellError<C>> {
         self.mailbox.push(command).await
     }
 
-    /// Sends a command, if the mailbox has room.
+    /// Sends a command without waiting for mailbox capacity.
     ///
     /// # Errors
-    /// [`TellError::Full`] if it has none, [`TellError::Stopped`] if the actor has stopped for good.
+    /// [`TellError::Full`] if the mailbox is full, or [`TellError::Stopped`] if the actor has stopped permanently.
     pub fn try_tell(&self, command: C) -> Result<(), TellError<C>> {
         self.mailbox.try_push(command)
     }
 
-    /// Sends a command that carries where to answer, and waits for the answer; for room in the mailbox, too.
+    /// Sends a command that carries a [`ReplyTo`], and waits for the reply. The deadline includes any wait for mailbox capacity.
     ///
     /// Akka: `ask`, `?`
     ///
@@ -128,20 +130,21 @@ impl<C> ActorRef<C> {
     /// See [`AskError`].
     ///
     /// # Panics
-    /// Outside of a runtime with timers, which keeps the deadline; the command may have been sent by then. There, [tell](Self::try_tell) a command
-    /// with a [new place](ReplyTo::new) for its answer.
+    /// If called outside a Tokio runtime with timers enabled. The command may already have been sent by then. Without such a
+    /// runtime, create a reply channel with [`ReplyTo::new`] and use [`try_tell`](Self::try_tell).
     pub async fn ask<R>(&self, deadline: Duration, command: impl FnOnce(ReplyTo<R>) -> C) -> Result<R, AskError> {
         let (reply_to, answer) = ReplyTo::new();
         let deadline = deadline_in(deadline);
-        // In a box: it is seldom needed, and thousands ask at once.
-        let told = self.try_tell(command(reply_to)).map_err(|refused| Box::pin(self.tell_by(deadline, refused.into_command())));
-        if let Err(telling) = told {
-            telling.await?;
+        // Boxed to keep this future small: the slow path is rare, and thousands of asks may be pending.
+        let sent =
+            self.try_tell(command(reply_to)).map_err(|refused| Box::pin(self.tell_until(deadline, refused.into_command())));
+        if let Err(sending) = sent {
+            sending.await?;
         }
         answer_by(deadline, answer).await.ok_or(AskError::TimedOut)?.map_err(|_| AskError::NoAnswer)
     }
 
-    async fn tell_by(&self, deadline: Instant, command: C) -> Result<(), AskError> {
+    async fn tell_until(&self, deadline: Instant, command: C) -> Result<(), AskError> {
         match timeout_at(deadline, self.tell(command)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(TellError::Full(_))) => Err(AskError::Full),
@@ -150,9 +153,12 @@ impl<C> ActorRef<C> {
         }
     }
 
-    /// Asks the actor to stop when it has handled what it was sent before; it takes nothing more. One that can be woken again
-    /// is stopped for good, too. Handlers that persist without end hold that up, unless they [ask](crate::Context::is_stopping).
-    /// One that has not had its journal yet, and for which no command waits, gives up a recovery whose claim and snapshot take more than a second.
+    /// Asks the actor to stop after it has handled the commands already sent. Further commands are refused. The stop is
+    /// permanent, even for an entity that a command would otherwise restart.
+    ///
+    /// Handlers that keep persisting delay the stop indefinitely unless they check
+    /// [`Context::is_stopping`](crate::Context::is_stopping). If the actor has never claimed its journal and no command is
+    /// waiting, it cancels a recovery whose claim and snapshot load take longer than 1 s.
     ///
     /// Akka: `PoisonPill`, `context.stop`
     pub fn stop(&self) {
@@ -163,26 +169,30 @@ impl<C> ActorRef<C> {
         self.mailbox.is_stopping()
     }
 
-    /// As [`stop`](Self::stop), for an actor whose work nobody wants any more. One that has not had its journal yet drops what waits, and so
-    /// gives up a claim that takes more than a second: it would take the journal from whoever follows.
+    /// Like [`stop`](Self::stop), for an actor whose work is no longer needed.
+    ///
+    /// If the actor has never claimed its journal, its queued commands are dropped. It then cancels a claim that takes longer
+    /// than 1 s, because a late claim would fence its successor.
     pub fn abandon(&self) {
-        // First, as senders may wait for the room.
+        // Stop first: blocked senders would refill the mailbox as it is cleared.
         self.stop();
         if !self.mailbox.has_had_journal() {
             self.mailbox.clear();
         }
     }
 
-    /// Waits until the actor has recovered for the first time, through whatever restarts that takes. It starts nothing: one of
-    /// [`Entities`](crate::registry::Entities) recovers with its first command. No sender needs this, as commands wait by themselves.
+    /// Waits until the actor has completed its first recovery, across any restarts that this takes.
+    ///
+    /// This does not start the actor: one that belongs to [`Entities`](crate::registry::Entities) recovers when it receives its
+    /// first command. Senders need not call this, because commands are queued during recovery.
     ///
     /// # Errors
-    /// Why it has stopped for good without having recovered.
+    /// The [`StopReason`], if the actor stopped permanently before it recovered.
     pub async fn recovered(&self) -> Result<(), StopReason> {
         self.mailbox.recovered().await
     }
 
-    /// Waits until the actor has stopped for good, and says why.
+    /// Waits until the actor has stopped permanently, and returns the reason.
     ///
     /// Akka: `watch`, `Terminated`
     pub async fn stopped(&self) -> StopReason {
@@ -190,7 +200,7 @@ impl<C> ActorRef<C> {
     }
 }
 
-/// Where to answer a question: once.
+/// The sending half of a one-shot reply channel.
 ///
 /// Akka: `ActorRef[Reply]` as `replyTo` in a command, `sender()`
 #[derive(Debug)]
@@ -199,19 +209,19 @@ pub struct ReplyTo<R> {
 }
 
 impl<R> ReplyTo<R> {
-    /// A place for an answer, and what waits for it.
+    /// Creates a reply channel, and returns its sender and receiver.
     #[must_use]
     pub fn new() -> (Self, oneshot::Receiver<R>) {
         let (sender, receiver) = oneshot::channel();
         (Self { sender }, receiver)
     }
 
-    /// Answers. Nobody hears it if whoever asked has given up.
+    /// Sends the reply. It is discarded if the caller is no longer waiting.
     pub fn send(self, answer: R) {
         drop(self.sender.send(answer));
     }
 
-    /// Whether nobody waits any more.
+    /// Returns `true` if the receiver was dropped, for example because the caller timed out.
     #[must_use]
     pub fn is_given_up(&self) -> bool {
         self.sender.is_closed()

@@ -1,17 +1,16 @@
-//! Event adapters: what stands between the events of an actor and those that are stored.
+//! Event adapters: conversion between an actor's domain events and the events stored in its journal.
 //!
-//! They keep the two apart: a stored event of long ago becomes what the actor knows today, one event becomes several, or none, a model
-//! for the journal stays free of the domain. Schema changes of one type are done more simply by
-//! [`Versioned`](crate::codec::Versioned); adapters are for what changes meaning.
+//! An adapter can upgrade an old stored event, split one event into several, drop it, or keep the journal model separate from the
+//! domain model. Use adapters for changes of meaning. For schema changes within one type, [`Versioned`](crate::codec::Versioned)
+//! is simpler.
 //!
-//! Adapters are bound to *kinds*, which are paths: `account/deposited` is a kind of `account`, and every kind is one of the empty path.
-//! The most specific binding counts, and only that one. On each side of it all adapters that have that side take part, in the order
-//! of their binding, each with results of its own. Where none has, the event stays what it is, or goes [`through`](EventAdapters::through) the
-//! adapter for all events if there is one.
+//! Adapters are bound to *kinds*, which are hierarchical paths: `account/deposited` belongs to `account`, and every kind belongs
+//! to the empty path. Only the most specific binding applies. In each direction (write or read), all adapters of that binding
+//! that support the direction run in the order in which they were bound, and their results are concatenated. If none supports it,
+//! the event is left unchanged, or goes through the default adapter set with [`through`](EventAdapters::through).
 //!
-//! Invariants
-//! - Whatever an adapter writes is stored all or none.
-//! - Every side is a pure function: the same event is the same at every replay.
+//! The events that adapters produce for one domain event are stored atomically. Adapters must be pure functions, so that every
+//! replay yields the same events.
 //!
 //! ```
 //! use cairn_actor::adapter::{Adapter, EventAdapters, Format, Kind};
@@ -28,7 +27,7 @@
 //!     }
 //! }
 //!
-//! // Names are personal and are not stored; what is paid is stored with a tag.
+//! // Names are personal data and are not stored. Payments are stored with a tag.
 //! let adapters = EventAdapters::<Event>::identity()
 //!     .bind("account/renamed", Adapter::write(|_: &Event| Ok(Vec::new())));
 //! let format = Format::with_adapters(Cbor, adapters).tagged_by(|_: &Event| vec!["account".to_owned()]);
@@ -48,27 +47,27 @@ pub use format::{Format, Tagger};
 
 use crate::format::{Codec, FormatError, Refusal};
 
-/// Says which kind of event a value is: a path, the general before the specific, such as `account/deposited`.
+/// Classifies an event by a path that runs from general to specific, such as `account/deposited`.
 ///
 /// Akka: the class of an event, and its supertypes, in `event-adapter-bindings`.
 pub trait Kind {
-    /// The path, without a slash at its ends.
+    /// Returns the path, without a leading or trailing slash.
     fn kind(&self) -> &str;
 }
 
-/// An event as it goes to the journal, with tags that its adapter gives it.
+/// An event to be stored, with the tags that its adapter assigned.
 ///
 /// Akka: `Tagged`, `Tagged.payload`, `Tagged.tags`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tagged<J> {
-    /// What is stored.
+    /// The event to store.
     pub event: J,
-    /// Tags, besides those of the [`Tagger`].
+    /// Tags, in addition to those from the [`Tagger`].
     pub tags: Vec<String>,
 }
 
 impl<J> Tagged<J> {
-    /// An event with tags.
+    /// Creates a tagged event.
     pub fn new(event: J, tags: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self { event, tags: tags.into_iter().map(Into::into).collect() }
     }
@@ -80,11 +79,13 @@ impl<J> From<J> for Tagged<J> {
     }
 }
 
-/// Makes of an event `E` what is stored of it. Functions from an event to such a list are adapters.
+/// Converts a domain event `E` into the journal events `J` to store. Implemented for functions with the signature of
+/// [`to_journal`](Self::to_journal).
 ///
 /// Akka: `WriteEventAdapter`, `IWriteEventAdapter`.
 pub trait WriteEventAdapter<E, J = E>: Send + Sync + 'static {
-    /// Kept with what is stored and handed to the reading side; independent of the serializer's. Empty = none.
+    /// Returns the adapter manifest, which is stored with the event and passed to the read adapter. It is independent of the
+    /// serializer's manifest. The default is the empty string, meaning no manifest.
     ///
     /// Akka: `WriteEventAdapter.manifest`.
     fn manifest(&self, event: &E) -> String {
@@ -92,32 +93,33 @@ pub trait WriteEventAdapter<E, J = E>: Send + Sync + 'static {
         String::new()
     }
 
-    /// None stores nothing and takes no number, and the event is handled all the same; several take consecutive numbers in one atomic
-    /// write.
+    /// Returns the events to store. If the list is empty, nothing is stored and no sequence number is used, but the actor still
+    /// applies the event. Multiple events get consecutive sequence numbers in one atomic write.
     ///
     /// Akka: `WriteEventAdapter.toJournal`.
     ///
     /// # Errors
-    /// The event is rejected.
+    /// An error rejects the event.
     fn to_journal(&self, event: &E) -> Result<Vec<Tagged<J>>, Refusal>;
 }
 
-/// Makes of what is stored the events that the actor sees. Functions from a stored event and a manifest to such a list are adapters.
+/// Converts a journal event `J` into the domain events `E` that the actor sees. Implemented for functions with the signature of
+/// [`from_journal`](Self::from_journal).
 ///
 /// Akka: `ReadEventAdapter`, `IReadEventAdapter`.
 pub trait ReadEventAdapter<E, J = E>: Send + Sync + 'static {
-    /// None skips it; several have the same number.
+    /// Returns the domain events for a stored event. An empty list skips it. Multiple events share its sequence number.
     ///
     /// Akka: `ReadEventAdapter.fromJournal`, `EventSeq` with `EventSeq.empty`, `EventSeq.single` and `EventSeq.many`, `SingleEventSeq`,
     /// `EmptyEventSeq`, `EventsSeq`, `EventSeq.events`.
     ///
     /// # Errors
-    /// The replay fails.
-    #[expect(clippy::wrong_self_convention, reason = "it is called so wherever there are event adapters")]
+    /// An error fails the replay.
+    #[expect(clippy::wrong_self_convention, reason = "the conventional name for event adapters")]
     fn from_journal(&self, stored: &J, manifest: &str) -> Result<Vec<E>, Refusal>;
 }
 
-/// Both sides in one.
+/// An adapter for both directions. Implemented for every type that is both a write adapter and a read adapter.
 ///
 /// Akka: `EventAdapter`, `IEventAdapter`.
 pub trait EventAdapter<E, J = E>: WriteEventAdapter<E, J> + ReadEventAdapter<E, J> {}
@@ -136,7 +138,7 @@ impl<E, J, F: Fn(&J, &str) -> Result<Vec<E>, Refusal> + Send + Sync + 'static> R
     }
 }
 
-/// An adapter with the sides that it has, ready to be bound, to several kinds if it is cloned.
+/// A write adapter, a read adapter or both, ready for [`EventAdapters::bind`]. Clone it to bind it to several kinds.
 ///
 /// Akka: an entry of `event-adapters`.
 #[derive(derive_more::Debug)]
@@ -153,7 +155,7 @@ impl<E, J> Clone for Adapter<E, J> {
 }
 
 impl<E, J> Adapter<E, J> {
-    /// Only to the journal.
+    /// Creates an adapter that applies only when writing.
     ///
     /// Akka: `NoopReadEventAdapter`.
     #[must_use]
@@ -161,7 +163,7 @@ impl<E, J> Adapter<E, J> {
         Self { write: Some(Arc::new(adapter)), read: None }
     }
 
-    /// Only from the journal.
+    /// Creates an adapter that applies only when reading.
     ///
     /// Akka: `NoopWriteEventAdapter`.
     #[must_use]
@@ -169,7 +171,7 @@ impl<E, J> Adapter<E, J> {
         Self { write: None, read: Some(Arc::new(adapter)) }
     }
 
-    /// Both ways.
+    /// Creates an adapter that applies in both directions.
     #[must_use]
     pub fn both(adapter: impl EventAdapter<E, J>) -> Self {
         let both = Arc::new(adapter);
@@ -177,7 +179,7 @@ impl<E, J> Adapter<E, J> {
     }
 }
 
-/// How the kinds of both sides are told.
+/// The [`Kind::kind`] functions of the domain and journal event types.
 struct Kinds<E, J> {
     event: fn(&E) -> &str,
     stored: fn(&J) -> &str,
@@ -186,7 +188,7 @@ struct Kinds<E, J> {
 type Write<E, J> = Box<dyn Fn(&E, &dyn Codec<J>) -> Result<Vec<NewEvent>, FormatError> + Send + Sync>;
 type Read<E, J> = Box<dyn Fn(J, &str) -> Result<Vec<E>, Refusal> + Send + Sync>;
 
-/// Which adapters take part for which events.
+/// A set of adapters and the event kinds that they are bound to.
 ///
 /// Akka: `EventAdapters`; `event-adapter-bindings`.
 #[derive(derive_more::Debug)]
@@ -194,13 +196,13 @@ type Read<E, J> = Box<dyn Fn(J, &str) -> Result<Vec<E>, Refusal> + Send + Sync>;
 pub struct EventAdapters<E, J = E> {
     write_unbound: Write<E, J>,
     read_unbound: Read<E, J>,
-    /// Set by the first binding, which is where both types are known to have kinds.
+    /// Set by the first `bind`, the only place where both types are known to implement [`Kind`].
     kinds: Option<Kinds<E, J>>,
     bindings: BTreeMap<String, Vec<Adapter<E, J>>>,
 }
 
 impl<E: 'static> EventAdapters<E> {
-    /// Events are stored as they are, where no adapter is bound.
+    /// Creates a set that stores events unchanged unless an adapter is bound to their kind.
     ///
     /// Akka: `IdentityEventAdapter`.
     #[must_use]
@@ -215,8 +217,10 @@ impl<E: 'static> EventAdapters<E> {
 }
 
 impl<E: 'static, J: 'static> EventAdapters<E, J> {
-    /// Every event goes through this adapter, on each side for which none is bound. So it reads what an adapter has stored that is bound for
-    /// [writing](Adapter::write) alone, and has not written it: one that seals events needs the others bound for both sides.
+    /// Creates a set with a default adapter, which is used in each direction that has no bound adapter.
+    ///
+    /// Note that the default adapter also reads the events written by a [write-only](Adapter::write) binding, although it never
+    /// saw them. If it encrypts events, for example, bind the other adapters for both directions.
     ///
     /// Akka: `EventSourcedBehavior.eventAdapter`.
     #[must_use]
@@ -231,13 +235,14 @@ impl<E: 'static, J: 'static> EventAdapters<E, J> {
         }
     }
 
-    /// Binds an adapter to a kind, and to all kinds of it that have no binding of their own; empty = everything. Another one for
-    /// the same kind comes after it.
+    /// Binds an adapter to a kind, and to every more specific kind that has no binding of its own. The empty kind matches all
+    /// events. Adapters bound to the same kind run in the order in which they were bound.
     ///
-    /// Akka: an entry of `event-adapter-bindings`, `CombinedReadEventAdapter`. Adapters are bound as values: no name of one can be wrong.
+    /// Akka: an entry of `event-adapter-bindings`, `CombinedReadEventAdapter`. Adapters are bound by value, not by name.
     ///
     /// # Panics
-    /// If the kind begins or ends with `/`, as no [kind](Kind::kind) does: its events would be stored without the adapter.
+    /// If `kind` starts or ends with `/`. No [event kind](Kind::kind) would match it, so events would be stored without the
+    /// adapter.
     #[must_use]
     pub fn bind(mut self, kind: impl Into<String>, adapter: Adapter<E, J>) -> Self
     where
@@ -245,13 +250,13 @@ impl<E: 'static, J: 'static> EventAdapters<E, J> {
         J: Kind,
     {
         let kind = kind.into();
-        assert!(!kind.starts_with('/') && !kind.ends_with('/'), "no event is of the kind {kind:?}: `/` stands between names");
+        assert!(!kind.starts_with('/') && !kind.ends_with('/'), "invalid event kind {kind:?}: it must not start or end with `/`");
         self.kinds = Some(Kinds { event: E::kind, stored: J::kind });
         self.bindings.entry(kind).or_default().push(adapter);
         self
     }
 
-    /// The adapters of the most specific binding; none if nothing is bound.
+    /// Returns the adapters of the most specific matching binding, if any.
     fn bound(&self, mut kind: &str) -> &[Adapter<E, J>] {
         loop {
             if let Some(adapters) = self.bindings.get(kind) {
@@ -277,7 +282,7 @@ impl<E: 'static, J: 'static> EventAdapters<E, J> {
         Ok(events)
     }
 
-    #[expect(clippy::wrong_self_convention, reason = "it is called so wherever there are event adapters")]
+    #[expect(clippy::wrong_self_convention, reason = "the conventional name for event adapters")]
     fn from_journal(&self, stored: J, manifest: &str) -> Result<Vec<E>, Refusal> {
         let kind = self.kinds.as_ref().map_or("", |kinds| (kinds.stored)(&stored));
         let mut readers = self.bound(kind).iter().filter_map(|adapter| adapter.read.as_deref()).peekable();
@@ -292,14 +297,14 @@ impl<E: 'static, J: 'static> EventAdapters<E, J> {
     }
 }
 
-/// What one adapter writes of an event.
+/// Runs one write adapter and encodes its output.
 fn adapted<E, J: 'static>(
     adapter: &(impl WriteEventAdapter<E, J> + ?Sized),
     event: &E,
     codec: &dyn Codec<J>,
 ) -> Result<Vec<NewEvent>, FormatError> {
     let outcomes = adapter.to_journal(event).map_err(|refusal| {
-        // There is no payload yet that the error could speak of.
+        // Nothing is encoded yet, so the error has no payload to describe.
         FormatError::about(&Payload::default(), format!("event adapter: {refusal}"))
     })?;
     let adapter_manifest = adapter.manifest(event);

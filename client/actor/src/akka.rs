@@ -1,5 +1,5 @@
-//! What members of Akka's persistence, classic and typed, of Akka.NET's and of their plugins are called here.
+//! A lookup table from the names in Akka Persistence (classic and typed), Akka.NET and their plugins to the names in this crate.
 //!
-//! How they are used, and what they promise here, tells the [`book`](crate::book).
+//! See the [`book`](crate::book) for usage and guarantees.
 //!
 #![doc = include_str!("akka.md")]

@@ -1,29 +1,31 @@
-//! How long to wait before the next try: longer each time, up to a bound, and not the same for all who failed together.
+//! Exponential backoff with jitter, so that callers that failed together do not retry together.
 
 use std::time::Duration;
 
-/// Without any wait what fails at once would keep a runtime busy, and a paused clock would never come to the end of the time for trying.
+/// A zero delay would busy-loop on an immediate failure, and a paused clock would never reach the retry deadline.
 const DELAY_MIN: Duration = Duration::from_millis(1);
 
-/// Waiting times that double.
+/// Exponential backoff settings. The delay doubles with each retry.
 ///
 /// Akka: `BackoffOpts`, `SupervisorStrategy.restartWithBackoff`
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Backoff {
-    /// Before the first try again.
+    /// The delay before the first retry.
     pub first: Duration,
-    /// At most, before jitter.
+    /// The maximum delay, before jitter is added.
     pub longest: Duration,
-    /// At most this share of the time is added, by chance: from 0 to 1. More counts as 1, anything else as 0.
+    /// The maximum random fraction of the delay to add, from 0 to 1. Larger values are treated as 1; negative values and NaN as
+    /// 0.
     pub jitter: f64,
 }
 
 impl Backoff {
-    /// The time before a try again, of which there were so many before; a millisecond at least.
+    /// Returns the delay before a retry, given the number of earlier retries and a uniformly distributed `random` value. The
+    /// delay is at least 1 ms.
     #[must_use]
     pub fn delay(&self, tries_before: u32, random: u64) -> Duration {
         let doubled = self.first.saturating_mul(2_u32.saturating_pow(tries_before));
-        // 53 bits: all that a fraction of this kind holds.
+        // An `f64` has 53 bits of precision.
         let fraction = (random >> 11) as f64 / (1_u64 << 53) as f64;
         let jitter = if self.jitter > 0.0 { self.jitter.min(1.0) } else { 0.0 };
         let seconds = doubled.min(self.longest).as_secs_f64() * (1.0 + jitter * fraction);
@@ -38,7 +40,7 @@ mod tests {
     const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(1), jitter: 0.2 };
 
     #[test]
-    fn doubles_up_to_the_longest() {
+    fn delay_doubles_up_to_maximum() {
         let delays: Vec<_> = (0..6).map(|tries| BACKOFF.delay(tries, 0).as_millis()).collect();
         assert_eq!(delays, [100, 200, 400, 800, 1000, 1000]);
         assert_eq!(BACKOFF.delay(u32::MAX, 0), Duration::from_secs(1));
@@ -46,13 +48,13 @@ mod tests {
     }
 
     #[test]
-    fn jitter_adds_its_share_at_most() {
+    fn jitter_adds_at_most_its_fraction() {
         assert!(BACKOFF.delay(0, u64::MAX) <= Duration::from_millis(120));
         assert!(BACKOFF.delay(0, u64::MAX) > Duration::from_millis(119));
     }
 
     #[test]
-    fn a_jitter_that_is_no_share_leaves_the_delay_within_its_bounds() {
+    fn out_of_range_jitter_is_clamped() {
         let delay_ms = |jitter| Backoff { jitter, ..BACKOFF }.delay(0, 1 << 63).as_millis();
         assert_eq!([f64::NAN, -1.0, f64::INFINITY].map(delay_ms), [100, 100, 150]);
     }

@@ -1,8 +1,8 @@
-//! What an actor is: its state, its commands, its events, and how they belong together.
+//! The [`Behavior`] trait, which defines an event-sourced actor: its state, commands, events and handlers.
 //!
-//! A command is judged by [`Behavior::handle`], which sees the state and says with an [`Effect`] what shall happen. What happened
-//! is an event: it is stored, and only then [`Behavior::apply`] changes the state, and only then the handlers of the effect run and
-//! answers go out. After a crash the same events give the same state.
+//! [`Behavior::handle`] validates a command against the current state and returns an [`Effect`], which typically persists events.
+//! Once an event is stored, [`Behavior::apply`] updates the state. Only then do the effect's handlers run and send replies. After
+//! a crash, replaying the same events rebuilds the same state.
 //!
 //! ```
 //! use std::time::Duration;
@@ -64,71 +64,75 @@ use crate::outbox::Redelivery;
 use crate::recovery::RecoveryFailure;
 use crate::signal::Signal;
 
-/// A kind of persistent actor.
+/// The behavior of an event-sourced actor.
 ///
 /// Akka: `EventSourcedBehavior`, `EventSourcedBehaviorWithEnforcedReplies`, `PersistentActor`, `AbstractPersistentActor`,
 /// `ReceivePersistentActor`, `UntypedPersistentActor`
 pub trait Behavior: Sized + Send + 'static {
-    /// What the events add up to.
+    /// The state, which is built from the events.
     type State: Send + 'static;
-    /// What it is asked for.
+    /// The commands that the actor accepts.
     type Command: Send + 'static;
-    /// What happened.
+    /// The events that the actor persists.
     type Event: Send + 'static;
 
-    /// The state before the first event.
+    /// Returns the state before the first event.
     ///
     /// Akka: `emptyState`, `withMutableState`, `withEnforcedRepliesMutableState`
     fn empty_state(&self) -> Self::State;
 
-    /// Changes the state by an event, for a fresh one after it was stored and for each one at recovery: nothing but that. It must
-    /// not panic: a state that cannot take its events cannot be recovered.
+    /// The event handler: updates the state with an event. Called for each new event after it is stored, and for each replayed
+    /// event during recovery.
+    ///
+    /// It must have no side effects and must not panic: an actor that cannot apply its events cannot recover.
     ///
     /// Akka: `eventHandler`, `EventHandler`, `receiveRecover`, `createReceiveRecover`, `ReceiveRecover`, `Recover`, `UpdateState`,
     /// `OnRecover`, `RecoverAny`
     fn apply(state: &mut Self::State, event: &Self::Event);
 
-    /// Judges a command.
+    /// The command handler: validates a command against the state and returns the effect to run.
     ///
     /// Akka: `commandHandler`, `CommandHandler`, `CommandHandlerWithReply`, `receiveCommand`, `createReceive`, `ReceiveCommand`, `Receive`,
     /// `Command`, `OnCommand`, `CommandHandler.command`
     fn handle(&mut self, state: &Self::State, command: Self::Command, context: &mut Context<Self>) -> Effect<Self>;
 
-    /// Told of each event after it was applied, at recovery ([`Context::is_recovering`]) and live: where messages are
-    /// [delivered](crate::outbox::Outbox::deliver) and confirmed. Does nothing unless it is overridden.
+    /// Called after each event is applied, both during recovery (see [`Context::is_recovering`]) and live. This is the place to
+    /// [deliver](crate::outbox::Outbox::deliver) and confirm messages. The default does nothing.
     ///
     /// Akka: `updateState` of an `AtLeastOnceDelivery`
     ///
     /// # Errors
-    /// Fails the recovery, or the actor.
+    /// An error fails the recovery, or the actor if it has already recovered.
     fn applied(&mut self, state: &Self::State, event: &Self::Event, context: &mut Context<Self>) -> Result<(), Refusal> {
         let _ = (state, event, context);
         Ok(())
     }
 
-    /// The actor's deliveries: what is overdue is sent again in their name. None unless it is overridden.
+    /// Returns the actor's outbox, so that the runtime can redeliver overdue messages. The default is `None`.
     ///
     /// Akka: `AtLeastOnceDelivery`, `AbstractPersistentActorWithAtLeastOnceDelivery`, `GuaranteedDeliveryActor`, `AtLeastOnceDeliveryLike`
     fn outbox(&mut self) -> Option<&mut dyn Redelivery<Self::Command>> {
         None
     }
 
-    /// Puts into the state what a snapshot of it shall hold, too: deliveries, say. Does nothing unless it is overridden.
+    /// Called before a snapshot is saved, to copy additional data such as unconfirmed deliveries into the state. The default does
+    /// nothing.
     ///
     /// Akka: `getDeliverySnapshot`
     fn before_snapshot(&self, state: &mut Self::State) {
         let _ = state;
     }
 
-    /// Takes from a recovered snapshot what [`before_snapshot`](Self::before_snapshot) put there. Does nothing unless it is
-    /// overridden.
+    /// Called after a snapshot is recovered, to restore the data that [`before_snapshot`](Self::before_snapshot) added. The
+    /// default does nothing.
     ///
     /// Akka: `setDeliverySnapshot`, `SnapshotRecovered`
     fn after_snapshot(&mut self, state: &mut Self::State) {
         let _ = state;
     }
 
-    /// Whether a snapshot that was read shall be the state; if not, an older one is, or all events are replayed. Yes unless it is overridden.
+    /// Decides whether to recover from a loaded snapshot. If this returns `false`, recovery tries an older snapshot or replays
+    /// all events. The default accepts every snapshot.
     ///
     /// Akka: `SnapshotOffer`, `RecoverSnapshot`
     fn accepts_snapshot(&self, snapshot: &Self::State, number: SequenceNumber) -> bool {
@@ -136,7 +140,8 @@ pub trait Behavior: Sized + Send + 'static {
         true
     }
 
-    /// Told once that recovery is over, before the first command. May persist. Does nothing unless it is overridden.
+    /// Called once when recovery has completed, before the first command. The effect may persist events. The default does
+    /// nothing.
     ///
     /// Akka: `RecoveryCompleted`, `OnReplaySuccess`, `onRecoveryCompleted`
     fn recovery_completed(&mut self, state: &Self::State, context: &mut Context<Self>) -> Effect<Self> {
@@ -144,7 +149,7 @@ pub trait Behavior: Sized + Send + 'static {
         Effect::none()
     }
 
-    /// Told that recovery failed; the incarnation ends then. Logs unless it is overridden.
+    /// Called when recovery has failed. The incarnation ends afterwards. The default logs the failure.
     ///
     /// Akka: `onRecoveryFailure`, `RecoveryFailed`, `RecoveryFailure`, `OnRecoveryFailure`, `OnReplayFailure`,
     /// `ReplayMessagesFailure`
@@ -152,8 +157,9 @@ pub trait Behavior: Sized + Send + 'static {
         failure.log(persistence_id);
     }
 
-    /// Told, in its place among the handlers, that an atomic write was rejected: it is not stored, took no number, was not
-    /// applied, and its handlers are skipped. The actor goes on. Logs unless it is overridden.
+    /// Called when an atomic write was rejected, at the point where its handlers would have run. The events were not stored or
+    /// applied and used no sequence numbers, and the handlers are skipped. The actor keeps running. The default logs the
+    /// rejection.
     ///
     /// Akka: `onPersistRejected`, `JournalPersistRejected`, `OnPersistRejected`, `EventRejectedException`, `PersistRejected`
     fn on_persist_rejected(
@@ -167,19 +173,22 @@ pub trait Behavior: Sized + Send + 'static {
         Effect::none()
     }
 
-    /// Told that a write ended without success; the incarnation ends then. Logs unless it is overridden.
+    /// Called when a write has failed. The incarnation ends afterwards. The default logs the failure.
     ///
     /// Akka: `onPersistFailure`, `JournalPersistFailed`, `OnPersistFailure`, `JournalFailureException`, `WriteMessageFailure`, `PersistFailed`
     fn on_persist_failure(&mut self, failure: &PersistFailure<'_, Self::Event>, context: &mut Context<Self>) {
         failure.log(context.persistence_id());
     }
 
-    /// Told how a snapshot's save, load or deletion ended, or a deletion of events. Logs failures unless it is overridden:
-    /// an override calls [`Signal::log_failure`] for what it does not handle, or saves that fail go unnoticed.
+    /// Called with the result of saving, loading or deleting a snapshot, or of deleting events. The default logs failures. An
+    /// override should call [`Signal::log_failure`] for the signals that it does not handle, or failed saves go unnoticed.
     ///
-    /// Like a command it waits for the handlers of a [`persist`](Effect::persist), so that it decides by a state with those events. Where handlers
-    /// persist on and on, the newest 4096 signals are kept for it; where the incarnation fails first, failures among them are logged. A signal which says
-    /// that another incarnation has the journal waits for no write, nor do those before it: nothing is stored any more.
+    /// Like a command, a signal waits for the handlers of a pending [`persist`](Effect::persist), so `state` includes those
+    /// events. If handlers keep persisting, the newest 4096 signals are buffered. If the incarnation fails first, the failures
+    /// among the buffered signals are logged.
+    ///
+    /// A signal reporting that another incarnation has claimed the journal does not wait for writes, and neither do the signals
+    /// before it, because nothing more can be stored.
     ///
     /// Akka: `receiveSignal`, `signalHandler`, `SignalHandler`, `SaveSnapshotSuccess`, `SaveSnapshotFailure`, and the others that [`Signal`] names
     fn on_signal(&mut self, signal: Signal<Self::State>, state: &Self::State, context: &mut Context<Self>) -> Effect<Self> {
@@ -189,48 +198,48 @@ pub trait Behavior: Sized + Send + 'static {
     }
 }
 
-/// Events that were not stored, and never will be.
+/// An atomic write that was rejected. Its events were not stored and never will be.
 #[derive(Debug)]
 pub struct PersistRejected<E> {
     /// The events of the atomic write.
     pub events: Vec<E>,
-    /// Why.
+    /// The reason for the rejection.
     pub error: RejectedError,
 }
 
 impl<E> PersistRejected<E> {
-    /// Logs it, as its hook does by default.
+    /// Logs the rejection, as [`Behavior::on_persist_rejected`] does by default.
     pub fn log(&self, persistence_id: &PersistenceId) {
         tracing::error!(?persistence_id, error = %self.error, "events were rejected");
     }
 }
 
-/// Why events were rejected.
+/// The reason why events were rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RejectedError {
-    /// An event did not become bytes.
+    /// An event could not be serialized.
     #[error(transparent)]
     Format(#[from] FormatError),
-    /// No journal would take them.
+    /// The events failed validation, so no journal would accept them.
     #[error(transparent)]
     Invalid(#[from] Invalid),
-    /// The store does not [admit](crate::store::JournalStore::admit) them.
+    /// The store did not [admit](crate::store::JournalStore::admit) the events.
     #[error("not admitted: {0}")]
     NotAdmitted(String),
 }
 
-/// A write that ended without success.
+/// A failed write.
 #[derive(Debug)]
 pub struct PersistFailure<'a, E> {
     /// The last error.
     pub error: &'a Error,
-    /// What the write held, and what was to be written after it, in order; at least one.
+    /// The atomic writes of the failed write, followed by those queued behind it, in order. Never empty.
     pub atomic_writes: Vec<FailedAtomicWrite<'a, E>>,
 }
 
 impl<E> PersistFailure<'_, E> {
-    /// Logs it, as its hook does by default.
+    /// Logs the failure, as [`Behavior::on_persist_failure`] does by default.
     pub fn log(&self, persistence_id: &PersistenceId) {
         let [first, behind @ ..] = &self.atomic_writes[..] else { return };
         tracing::error!(
@@ -245,24 +254,24 @@ impl<E> PersistFailure<'_, E> {
     }
 }
 
-/// The events of one `persist` or `persist_all`, none of which was applied.
+/// The events of one failed `persist` or `persist_all`. None of them was applied.
 #[derive(Debug)]
 pub struct FailedAtomicWrite<'a, E> {
-    /// What is known of them, all together.
+    /// The outcome, which is the same for all of the events.
     pub outcome: PersistOutcome,
-    /// As they were to be persisted.
+    /// The events, as passed to the effect.
     pub events: &'a [E],
-    /// The sequence numbers that were meant for them: as many as there are events, unless their format stores one as several, or as none.
+    /// The sequence numbers assigned to the events: one per event, unless the format stores an event as several or as none.
     pub numbers: RangeInclusive<u64>,
 }
 
-/// What is known of events whose write ended without success.
+/// The outcome of a failed write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PersistOutcome {
-    /// They are not stored, and never will be.
+    /// The events were not stored and never will be.
     NotStored,
-    /// They are not stored, and never will be: another incarnation has taken the journal.
+    /// The events were not stored and never will be, because another incarnation has claimed the journal.
     Superseded,
-    /// They may be stored, or may be later.
+    /// The events may have been stored, or may still be stored later.
     Unknown,
 }

@@ -28,7 +28,7 @@ pub mod read_side {
 
 pub mod testing {
     #![doc = include_str!("book/testing.md")]
-    // Run by the tests of the simulation, which is built on this crate.
+    // Shown as text: the simulation crate, which depends on this one, runs it in its tests.
     #![doc = concat!("```text\n", include_str!("book/partition.rs"), "```\n")]
     #![doc = include_str!("book/testing_swarm.md")]
 }

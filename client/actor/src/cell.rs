@@ -1,19 +1,20 @@
-//! One incarnation of an actor: it recovers, and then handles one thing after the other.
+//! Actor cell: the event loop of one incarnation. It recovers, then handles inputs one at a time.
 //!
 //! Invariants
-//! - One write is outstanding; all that is registered meanwhile goes in the next one, each atomic write all or none.
-//! - An event takes its number when it is registered, after it has become bytes; numbers have no gaps.
-//! - The state changes only by events that are stored, in the order of their numbers.
-//! - Handlers run strictly in the order of registration.
-//! - Between the registration of what keeps commands back and its handlers, no command is handled, and no signal while anything can
-//!   still be stored.
-//! - While a snapshot of the retention is waited for, nothing is handled, applied or written (contract 3.7).
+//! - At most one write is in flight. Events registered meanwhile are batched into the next one, and each atomic write stays
+//!   atomic.
+//! - An event gets its sequence number at registration, after it is encoded, so numbers have no gaps.
+//! - Only stored events change the state, in sequence number order.
+//! - Handlers run strictly in registration order.
+//! - From the registration of a blocking (stashing) entry until its handlers have run, no command is handled. Signals wait too,
+//!   unless nothing more can be stored.
+//! - While the actor waits for a retention snapshot, nothing is handled, applied or written.
 
 pub(crate) mod encoding;
 mod pending;
-mod redelivering;
-mod retaining;
-mod signalling;
+mod redelivery;
+mod retention;
+mod signals;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -29,35 +30,35 @@ use crate::context::Context;
 use crate::effect::{Defer, Effect, Few, Handler, Persist, Step};
 use crate::kind::{ActorKind, StashOverflow};
 use crate::mailbox::{Asked, Mailbox, Taken};
-use crate::maintenance::{Maintenance, Origin, Stores};
 use crate::recovery::{Recovery, RecoveryFailure, Restored, claims_in_vain, recover};
-use crate::restarts::{Failure, panic_message};
+use crate::restart_policy::{Failure, panic_message};
 use crate::retention::{RetentionCycle, SnapshotDue};
 use crate::signal::Signal;
 use crate::stash::Stash;
 use crate::store::Claim;
+use crate::store_queue::{Maintenance, Origin, Stores};
 use crate::system::ActorSystem;
-use crate::writing::{WriteFailure, Writing, may_pass};
+use crate::write_retry::{WriteFailure, Writing, may_pass};
 
 use encoding::{Encoded, encode};
 use pending::{Entry, Front, Pending, Persisted, Storing, Work};
-use redelivering::Redelivering;
-use retaining::Save;
+use redelivery::Redelivering;
+use retention::Save;
 
-/// Handlers that may be pending before commands are kept back, whatever kind they are.
+/// Back-pressure: with this many pending entries, blocking or not, the actor takes no more commands.
 const PENDING_MAX: usize = 4096;
 
 /// How an incarnation ended.
 pub(crate) enum Ending {
-    /// It has nothing to do.
+    /// Passivated because it had no work.
     Rests,
-    /// By its own effect.
+    /// Stopped by its own effect.
     Done,
-    /// The same, before it was through with any command.
+    /// Stopped by its own effect before it finished any command.
     DoneAtOnce,
-    /// Its owner asked for it.
+    /// Stopped by its owner.
     Stopped,
-    /// Another incarnation has taken the journal.
+    /// Another incarnation has claimed the journal.
     Superseded,
     Failed(Failure),
 }
@@ -67,64 +68,64 @@ pub(crate) struct Cell<B: Behavior> {
     kind: ActorKind<B>,
     behavior: B,
     state: B::State,
-    /// Whether the state lacks events that are stored: then no snapshot is made of it.
+    /// The state lacks some stored events, so it must not be snapshotted.
     is_partial: bool,
     context: Context<B>,
     stores: Stores,
-    /// The highest number that an event has taken.
+    /// The highest sequence number assigned to an event.
     numbered: SequenceNumber,
-    /// The journal's highest number, as the next write expects it.
+    /// The journal's highest sequence number, as expected by the next write.
     highest: SequenceNumber,
     pending: Pending<B>,
-    /// Whether handlers of pending entries are running: what they register goes behind all others.
+    /// Handlers of pending entries are running. Entries that they register go to the back of the queue.
     is_draining: bool,
     write: Option<InFlight>,
-    /// Ends when a write has been in flight for too long.
+    /// Fires when the write in flight reaches its deadline.
     patience: LazyTimer,
     maintenance: Maintenance<B::State>,
-    /// In a box, and from when it is needed: most actors keep no room for it.
+    /// Boxed and allocated on first use, because most actors never need it.
     retention: Option<Box<RetentionCycle>>,
-    /// Whether events before the last one are being removed, of a kind without history.
+    /// For a kind that keeps no history: a deletion of all but the last event is in flight.
     is_removing_history: bool,
     redelivering: Redelivering,
     stash: Stash<B::Command>,
     idle: Idle,
-    /// The store's answer that others have taken the journal, whatever it was asked: what a write in flight comes to is still told, and
-    /// then the incarnation ends.
+    /// The fencing error from any store request. The result of a write in flight is still reported, and then the incarnation
+    /// ends.
     superseded: Option<Box<Error>>,
-    /// Nothing more is done once there is one, as after a panic.
+    /// Once set, no further step or handler runs, as after a panic.
     ending: Option<Ending>,
 }
 
 struct InFlight {
     writing: Writing,
-    /// The number of its last event.
+    /// The sequence number of the write's last event.
     last: SequenceNumber,
-    /// When its outcome is given up as unknown; none if no clock comes to it.
+    /// When to stop retrying and report an unknown outcome. `None` if the deadline overflows `Instant`.
     deadline: Option<Instant>,
 }
 
-/// Since when there was nothing to do.
+/// Idle tracking for passivation.
 struct Idle {
     since: Instant,
     timer: LazyTimer,
 }
 
-/// What comes to an actor.
+/// An input of the event loop.
 enum Input<B: Behavior> {
     Written(Result<WriteReply, WriteFailure>, SequenceNumber),
     Signal(Origin, Signal<B::State>),
     /// A delivery may be overdue.
     Redeliver,
-    /// It is the turn of the deliveries whose time was over then.
-    GiveUp(Instant),
+    /// Abandon the deliveries that had expired at this instant.
+    Expired(Instant),
     Command(B::Command),
     Asked(Asked),
     Idle,
 }
 
 impl<B: Behavior> Cell<B> {
-    /// Recovers, as soon as one more may.
+    /// Waits for a recovery permit, then recovers.
     pub(crate) async fn start(
         system: &ActorSystem,
         kind: &ActorKind<B>,
@@ -134,7 +135,7 @@ impl<B: Behavior> Cell<B> {
         let permit = tokio::select! {
             biased;
             permit = system.recovery_permit() => permit,
-            // Its turn may come when another process has the journal.
+            // By the time a permit is free, another process may own the journal.
             () = std::future::poll_fn(|cx| mailbox.poll_nothing_left(cx)) => return Err(Ending::Stopped),
         };
         let mut behavior = kind.make(mailbox.persistence_id());
@@ -148,8 +149,8 @@ impl<B: Behavior> Cell<B> {
         let restored = match recovered {
             Ok(restored) => restored,
             Err(failure) => {
-                let told = AssertUnwindSafe(|| behavior.recovery_failed(&failure, mailbox.persistence_id()));
-                return Err(match catch_unwind(told) {
+                let hook = AssertUnwindSafe(|| behavior.recovery_failed(&failure, mailbox.persistence_id()));
+                return Err(match catch_unwind(hook) {
                     _ if failure.is_superseded() => Ending::Superseded,
                     Err(panic) => Ending::Failed(Failure::of_panic(panic.as_ref())),
                     Ok(()) => Ending::Failed(Failure { reason: failure.to_string(), is_outage: failure.is_outage() }),
@@ -185,20 +186,20 @@ impl<B: Behavior> Cell<B> {
         });
         cell.on_recovered(replayed);
         drop(permit);
-        // Who fails there has not recovered, as one that panics there.
+        // A failure in `on_recovered` counts as a failed recovery, as a panic there does.
         let Some(ending) = cell.ending.take() else { return Ok(cell) };
-        cell.log_untold();
+        cell.log_undispatched();
         Err(ending)
     }
 
-    /// Handles what comes, until the incarnation ends.
+    /// Runs the event loop until the incarnation ends.
     pub(crate) async fn run(mut self: Box<Self>) -> Ending {
         let ended = AssertUnwindSafe(self.handle_all()).catch_unwind().await;
-        self.log_untold();
+        self.log_undispatched();
         match ended {
             Ok(Ending::Done) if !self.stash.has_finished_any() => Ending::DoneAtOnce,
             Ok(ending) => ending,
-            // Whatever it does when it is told so: if it were started again, it would take the journal back.
+            // A superseded actor must not restart even if its hook panics: it would claim the journal back.
             Err(_) if self.superseded.is_some() => Ending::Superseded,
             Err(panic) => Ending::Failed(Failure::of_panic(panic.as_ref())),
         }
@@ -206,7 +207,7 @@ impl<B: Behavior> Cell<B> {
 
     async fn handle_all(&mut self) -> Ending {
         loop {
-            // Only here, when whole effects are carried out: what they have asked of the stores behind a stop is waited for, too.
+            // Checked only between complete effects, so that store requests issued after the stop step are awaited too.
             if matches!(self.pending.front(), Front::Stop) && self.maintenance.lets_stop() {
                 self.end(Ending::Done);
             }
@@ -222,12 +223,12 @@ impl<B: Behavior> Cell<B> {
             });
             let input = input.await;
             self.on_input(input);
-            // A busy actor lets others have their turn.
+            // Yield to other tasks when busy.
             tokio::task::coop::consume_budget().await;
         }
     }
 
-    /// Asks for the memory that an answer and the next command need, all at once: it has left the processor's cache while the actor waited.
+    /// Prefetches the memory needed for a write response and the next command, which left the CPU cache while the actor waited.
     fn prefetch(&self) {
         prefetch(self);
         if let Some(InFlight { writing: Writing::First(answer), .. }) = &self.write {
@@ -235,15 +236,15 @@ impl<B: Behavior> Cell<B> {
         }
         self.patience.prefetch();
         self.pending.prefetch_front();
-        // Last, as these wait for what tells them where to look.
+        // Last, because these follow pointers loaded above.
         self.stash.prefetch();
         self.pending.prefetch_handlers();
     }
 
     fn on_recovered(&mut self, replayed: u64) {
-        // Before the user's code, which may panic at each start.
+        // Before user code, which may panic on every start.
         self.note_owed();
-        if self.snapshot_if(self.kind.shared().retention.due_after_recovery(replayed)) == Save::IsWaitedFor {
+        if self.snapshot_if(self.kind.shared().retention.due_after_recovery(replayed)) == Save::Blocking {
             self.pending.wait_for_save(Few::default());
         }
         if replayed > 1 {
@@ -266,7 +267,7 @@ impl<B: Behavior> Cell<B> {
         if self.superseded.is_some() {
             return Poll::Pending;
         }
-        // So long after a write that the next one may be far away.
+        // No write for a while, so free the spare buffers.
         if self.write.is_none() && self.patience.release_elapsed() {
             self.pending.release();
             self.stash.release();
@@ -274,17 +275,17 @@ impl<B: Behavior> Cell<B> {
         if let Poll::Ready((origin, signal)) = self.maintenance.poll(cx) {
             return Poll::Ready(Input::Signal(origin, signal));
         }
-        if let Poll::Ready(error) = self.redelivering.poll_taken(cx) {
+        if let Poll::Ready(error) = self.redelivering.poll_fencing_check(cx) {
             return Poll::Ready(Input::Signal(Origin::Actor, Signal::Superseded { error: *error }));
         }
         if self.redelivering.poll(self.behavior.outbox(), cx).is_ready() {
             return Poll::Ready(Input::Redeliver);
         }
-        if self.pending.keeps_commands_back() || self.pending.len() >= PENDING_MAX {
+        if self.pending.blocks_commands() || self.pending.len() >= PENDING_MAX {
             return Poll::Pending;
         }
-        if let Some(turn) = self.poll_giving_up() {
-            return turn.map(Input::GiveUp);
+        if let Some(turn) = self.poll_expiry() {
+            return turn.map(Input::Expired);
         }
         match self.stash.poll_take_beside(&mut self.context.timers, cx) {
             Poll::Ready(Taken::Command(command)) => Poll::Ready(Input::Command(command)),
@@ -303,7 +304,7 @@ impl<B: Behavior> Cell<B> {
         self.patience.poll_until(deadline, cx).map(|()| (Err(WriteFailure::out_of_time()), *last))
     }
 
-    /// An actor that has put commands aside, or waits for confirmations, does not rest.
+    /// An actor with stashed commands or unconfirmed deliveries is not passivated.
     fn can_rest(&mut self) -> bool {
         let confirmed = self.behavior.outbox().is_none_or(|outbox| outbox.next_tick().is_none());
         confirmed && self.stash.is_empty() && self.pending.is_empty() && self.maintenance.is_idle()
@@ -324,14 +325,14 @@ impl<B: Behavior> Cell<B> {
     }
 
     fn on_input(&mut self, input: Input<B>) {
-        if self.kind.shared().passivate_after.is_some() && !matches!(input, Input::Redeliver | Input::GiveUp(_)) {
+        if self.kind.shared().passivate_after.is_some() && !matches!(input, Input::Redeliver | Input::Expired(_)) {
             self.idle.since = Instant::now();
         }
         match input {
             Input::Written(answer, last) => self.on_written(answer, last),
             Input::Signal(origin, signal) => self.on_signal(origin, signal),
             Input::Redeliver => self.redeliver(),
-            Input::GiveUp(moment) => self.give_up(moment),
+            Input::Expired(moment) => self.give_up(moment),
             Input::Command(command) => {
                 let effect = self.behavior.handle(&self.state, command, &mut self.context);
                 self.carry_out(effect);
@@ -342,7 +343,7 @@ impl<B: Behavior> Cell<B> {
         self.flush();
     }
 
-    /// Carries out the steps of an effect, in order, up to one that fails.
+    /// Runs the steps of an effect in order, stopping at the first failure.
     fn carry_out(&mut self, effect: Effect<B>) {
         for step in effect.steps {
             if self.ending.is_some() {
@@ -365,7 +366,7 @@ impl<B: Behavior> Cell<B> {
         }
     }
 
-    /// The first reason to end is the one that counts, but none counts more than that others have taken the journal.
+    /// The first reason to end wins, but is recorded as `Superseded` if the actor is known to be fenced.
     fn end(&mut self, ending: Ending) {
         self.ending.get_or_insert(if self.superseded.is_some() { Ending::Superseded } else { ending });
     }
@@ -388,13 +389,13 @@ impl<B: Behavior> Cell<B> {
         }
         match settings.stash_overflow {
             StashOverflow::Drop => {
-                tracing::warn!(persistence_id = ?self.context.persistence_id(), "a command is dropped: the stash is full");
+                tracing::warn!(persistence_id = ?self.context.persistence_id(), "dropping a command: the stash is full");
             }
             StashOverflow::Fail => self.fail(Failure::own("the stash is full")),
         }
     }
 
-    /// Makes events bytes, and gives them their numbers.
+    /// Encodes the events, assigns their sequence numbers and queues them.
     fn register_events(&mut self, persist: Persist<B>) {
         let Persist { events, stashes, each, then } = persist;
         let encoded = match self.encode_admitted(&events) {
@@ -411,7 +412,7 @@ impl<B: Behavior> Cell<B> {
         self.register(Entry { stashes, work: Work::Persist(Persisted { events, numbers, storing, each, then }) });
     }
 
-    /// The events of an atomic write as they are stored, if the store can take them.
+    /// Encodes an atomic write and checks that the store admits it.
     fn encode_admitted(&self, events: &[B::Event]) -> Result<Encoded, RejectedError> {
         let encoded = encode(self.kind.shared().events.as_ref(), events, self.numbered)?;
         if !encoded.stored.is_empty() {
@@ -420,13 +421,13 @@ impl<B: Behavior> Cell<B> {
         Ok(encoded)
     }
 
-    /// Puts an entry behind all others. One that waits for nothing runs at once.
+    /// Queues an entry. It runs immediately if it has nothing to wait for.
     fn register(&mut self, entry: Entry<B>) {
         self.pending.push(entry);
         self.drain();
     }
 
-    /// Runs what waits for nothing, from the front on.
+    /// Completes ready entries from the front of the queue.
     fn drain(&mut self) {
         if std::mem::replace(&mut self.is_draining, true) {
             return;
@@ -441,7 +442,6 @@ impl<B: Behavior> Cell<B> {
         self.is_draining = false;
     }
 
-    /// Takes the front, and runs its handlers.
     fn complete_front(&mut self) {
         let Some(Entry { stashes, work }) = self.pending.pop() else { return };
         match work {
@@ -456,7 +456,7 @@ impl<B: Behavior> Cell<B> {
         self.pending.ran(stashes);
     }
 
-    /// Applies events that are stored, and runs their handlers.
+    /// Applies stored events and runs their handlers.
     fn apply(&mut self, persisted: Persisted<B>) {
         let Persisted { events, numbers, mut each, then, .. } = persisted;
         let mut due = SnapshotDue::No;
@@ -479,12 +479,12 @@ impl<B: Behavior> Cell<B> {
         let save = self.snapshot_if(due);
         self.remove_history();
         match save {
-            Save::IsWaitedFor => self.pending.wait_for_save(then),
-            Save::HoldsNothingUp => then.into_iter().for_each(|handler| self.run_handler(handler)),
+            Save::Blocking => self.pending.wait_for_save(then),
+            Save::NonBlocking => then.into_iter().for_each(|handler| self.run_handler(handler)),
         }
     }
 
-    /// Sends all that waits in one write, if none is outstanding.
+    /// Sends the queued atomic writes as one batch, unless a write is in flight.
     fn flush(&mut self) {
         if self.write.is_some() || self.superseded.is_some() || self.ending.is_some() {
             return;
@@ -515,19 +515,20 @@ impl<B: Behavior> Cell<B> {
             }
         }
         self.highest = last;
-        self.go_on_after_outcomes();
+        self.process_outcomes();
     }
 
-    fn go_on_after_outcomes(&mut self) {
+    fn process_outcomes(&mut self) {
         self.drain();
-        self.tell_signals();
-        // Not where a handler fails, or panics: what was stored with its event may be a message that is not applied yet.
+        self.dispatch_signals();
+        // Skipped if a handler fails or panics: events stored in the same batch but not yet applied may contain deliveries.
         if self.ending.is_none() {
             self.note_owed();
         }
     }
 
-    /// Ends after a signal has said that others have the journal. A write in flight may have come before the other claim: it is answered first.
+    /// Ends the incarnation once a signal has reported fencing. A write in flight may have preceded the other claim, so its
+    /// response is handled first.
     fn end_if_superseded(&mut self) {
         if self.write.is_some() || self.ending.is_some() {
             return;

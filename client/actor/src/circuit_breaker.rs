@@ -1,15 +1,17 @@
-//! A circuit breaker: while a store cannot be reached, calls fail at once instead of one after the other at their deadlines.
+//! Circuit breaker: while a store is unreachable, calls fail fast instead of each waiting for its deadline.
 //!
-//! [`CircuitBreaker`] is the state machine, pure, with time and chance handed in. [`Guard`] runs calls through one, and [`GuardedStore`]
-//! puts some before the journals of a store and some before its snapshots: one each, or one each a shard.
+//! [`CircuitBreaker`] is the pure state machine; the caller supplies time and randomness. [`Guard`] runs calls through a breaker.
+//! [`GuardedStore`] wraps a store with separate guards for journals and snapshots, optionally one pair per shard.
 //!
-//! What counts as a failure is only what says that the store is out of reach. A conflict, a fenced writer, a full disk
-//! are answers: whoever gets them has reached the store. A call that fails while the store says that it is overloaded, or serves others, counts for nothing.
+//! Only errors that indicate an unreachable store count as failures. A conflict, a fenced writer or a full disk is a response
+//! from a reachable store. A call that fails while the store reports overload, or while it is serving other calls, is not
+//! counted.
 //!
-//! Invariants
-//! - While it is open no call is begun. While it is half-open one is at a time.
-//! - What became of a call counts only in the period in which it was begun.
-//! - A refused call was not begun: it certainly took no effect.
+//! # Guarantees
+//!
+//! - No call starts while the breaker is open. While it is half-open, one call runs at a time.
+//! - A call's outcome is ignored if the breaker has changed state since the call started.
+//! - A refused call was never started, so it had no effect.
 
 mod guard;
 mod store;
@@ -24,40 +26,40 @@ use crate::store::is_outage;
 pub use guard::Guard;
 pub use store::GuardedStore;
 
-/// When a breaker opens, and for how long.
+/// When a circuit breaker opens, and for how long.
 ///
 /// Akka: `journal-plugin-fallback.circuit-breaker`, `snapshot-store-plugin-fallback.circuit-breaker`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct CircuitBreakerSettings {
-    /// After how many failures in a row it opens.
+    /// The number of consecutive failures that opens the breaker.
     ///
     /// Akka: `circuit-breaker.max-failures`.
     pub failures_max: u32,
-    /// How long a call may take; zero = as long as it likes.
+    /// The timeout of a call. Zero disables it.
     ///
     /// Akka: `circuit-breaker.call-timeout`.
     pub call_timeout: Duration,
-    /// How long it stays open, the first time.
+    /// How long the breaker stays open the first time.
     ///
     /// Akka: `circuit-breaker.reset-timeout`.
     pub reset_timeout: Duration,
-    /// By how much longer it stays open each next time, until a call succeeds.
+    /// The factor by which the open time grows each time the breaker reopens, until a call succeeds.
     ///
     /// Akka: `circuit-breaker.exponential-backoff-factor`, `withExponentialBackoff`, `circuit-breaker.exponential-backoff`.
     pub backoff_factor: f64,
-    /// Up to what part of itself that time is lengthened by chance, so that not all clients come back at the same moment.
+    /// Jitter: the maximum random fraction added to the open time as it grows, so that clients do not all retry together.
     ///
     /// Akka: `circuit-breaker.random-factor`.
     pub random_factor: f64,
-    /// The time stops growing before it reaches this.
+    /// The open time stops growing when its next value would reach this limit.
     ///
     /// Akka: `circuit-breaker.max-reset-timeout`.
     pub reset_timeout_max: Duration,
 }
 
 impl CircuitBreakerSettings {
-    /// For journals: opens after 10 failures for 30 s, a call taking at most 10 s; then for longer, up to a minute: so long
-    /// may it take at most until a cluster that is back is noticed.
+    /// The defaults for journals: a call timeout of 10 s, and an open time of 30 s after 10 consecutive failures. The open time
+    /// grows but stays below 60 s, which bounds how long a recovered cluster goes unnoticed.
     #[must_use]
     pub const fn journal() -> Self {
         Self {
@@ -70,70 +72,70 @@ impl CircuitBreakerSettings {
         }
     }
 
-    /// For snapshots: opens after 5 failures for 60 s, which is the longest time too, a call taking at most 20 s.
+    /// The defaults for snapshots: a call timeout of 20 s, and a constant open time of 60 s after 5 consecutive failures.
     #[must_use]
     pub const fn snapshots() -> Self {
         Self { failures_max: 5, call_timeout: Duration::from_secs(20), reset_timeout: Duration::from_secs(60), ..Self::journal() }
     }
 
-    /// Open for the same time each time, to the moment: as in Akka.
+    /// Disables backoff and jitter, so that the breaker always stays open for exactly `reset_timeout`, as in Akka.
     #[must_use]
     pub const fn without_backoff(self) -> Self {
         Self { backoff_factor: 1.0, random_factor: 0.0, ..self }
     }
 }
 
-/// Whether calls go through.
+/// The state of a circuit breaker.
 ///
 /// Akka: `CircuitBreaker.isClosed`, `isOpen`, `isHalfOpen`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CircuitState {
-    /// They do.
+    /// Calls are allowed.
     Closed,
-    /// They do not.
+    /// Calls are refused.
     Open,
-    /// One does, to see.
+    /// One probe call is allowed at a time.
     HalfOpen,
 }
 
-/// A call was not begun, as the breaker is open.
+/// Error returned when an open breaker refuses a call.
 ///
 /// Akka: `CircuitBreakerOpenException`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the circuit breaker is open for another {remaining:?}")]
 pub struct CircuitOpen {
-    /// How long it stays open; zero while another call finds out.
+    /// The remaining open time. Zero if the breaker is half-open and a probe is in flight.
     ///
     /// Akka: `CircuitBreakerOpenException.remainingDuration`.
     pub remaining: Duration,
 }
 
-/// What became of a call.
+/// The outcome of a call, as far as the breaker is concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CallOutcome {
-    /// The store was reached.
+    /// The store responded, possibly with an error.
     Reached,
-    /// The store was not reached, or has not answered in time.
+    /// The store was unreachable or did not respond in time.
     NotReached,
-    /// Nobody waited for the end, or that says nothing of the store.
+    /// The call was canceled, or its result says nothing about the store's availability.
     Abandoned,
 }
 
 impl CallOutcome {
-    /// What the end of a call says by itself.
+    /// Classifies a result without regard to other calls.
     pub(crate) fn of<T>(result: &Result<T, Error>) -> Self {
         if result.as_ref().is_err_and(is_outage) { Self::NotReached } else { Self::Reached }
     }
 }
 
-/// A call that may be begun; to be settled once it has ended.
+/// Permission to start a call. Pass it to [`CircuitBreaker::settle`] when the call ends.
 #[derive(Debug, PartialEq, Eq)]
 #[must_use = "a call that is not settled blocks a half-open breaker"]
 pub struct Permit {
     period: u64,
 }
 
-/// An open one has no end where no clock comes to it.
+/// `until` is `None` if it would overflow `Instant`.
 #[derive(Clone, Copy, Debug)]
 enum State {
     Closed { failures: u32 },
@@ -141,36 +143,42 @@ enum State {
     HalfOpen { is_probing: bool },
 }
 
-/// The breaker itself.
+/// The circuit breaker state machine.
 ///
 /// Akka: `CircuitBreaker`.
 #[derive(Debug)]
 pub struct CircuitBreaker {
     settings: CircuitBreakerSettings,
     state: State,
-    /// Each state has one of its own.
+    /// Incremented on every state change.
     period: u64,
-    /// For how long it opens the next time.
+    /// The open time to use next.
     reset_timeout: Duration,
 }
 
 impl CircuitBreaker {
-    /// A closed breaker.
+    /// Creates a closed breaker.
     ///
     /// # Panics
-    /// If it would open after no failure, or a factor is not a number from 1, or from 0 for the part by chance.
+    /// If `failures_max` is 0, `backoff_factor` is below 1, `random_factor` is negative, or either factor is not finite.
     #[must_use]
     pub fn new(settings: CircuitBreakerSettings) -> Self {
-        assert!(settings.failures_max > 0, "a breaker opens after failures");
-        assert!(settings.backoff_factor >= 1.0 && settings.backoff_factor.is_finite(), "the time grows");
-        assert!(settings.random_factor >= 0.0 && settings.random_factor.is_finite(), "the time grows by chance");
+        assert!(settings.failures_max > 0, "failures_max must be at least 1");
+        assert!(
+            settings.backoff_factor >= 1.0 && settings.backoff_factor.is_finite(),
+            "backoff_factor must be finite and at least 1"
+        );
+        assert!(
+            settings.random_factor >= 0.0 && settings.random_factor.is_finite(),
+            "random_factor must be finite and at least 0"
+        );
         Self { settings, state: State::Closed { failures: 0 }, period: 0, reset_timeout: settings.reset_timeout }
     }
 
-    /// Asks whether a call may be begun.
+    /// Requests permission to start a call.
     ///
     /// # Errors
-    /// [`CircuitOpen`] if it may not.
+    /// [`CircuitOpen`] if the breaker is open, or half-open with a probe in flight.
     pub fn begin(&mut self, now: Instant) -> Result<Permit, CircuitOpen> {
         if let State::Open { until } = self.state {
             let remaining = until.map_or(Duration::MAX, |until| until.saturating_duration_since(now));
@@ -187,7 +195,7 @@ impl CircuitBreaker {
         Ok(Permit { period: self.period })
     }
 
-    /// Says what became of a call. `chance` draws a number from 0 up to 1, without it.
+    /// Records the outcome of a call. `chance` must return a random number in `[0, 1)`, which is used for jitter.
     pub fn settle(&mut self, permit: Permit, outcome: CallOutcome, now: Instant, chance: impl FnOnce() -> f64) {
         if permit.period != self.period {
             return;
@@ -205,14 +213,14 @@ impl CircuitBreaker {
                 self.enter(State::Closed { failures: 0 });
             }
             (State::HalfOpen { .. }, CallOutcome::NotReached) => self.open(now, chance()),
-            // Nothing was found out: another call may.
+            // The probe was inconclusive, so allow another.
             (State::HalfOpen { is_probing }, CallOutcome::Abandoned) => *is_probing = false,
             (State::Closed { .. }, CallOutcome::Abandoned) => {}
-            (State::Open { .. }, _) => unreachable!("no call is begun in an open period"),
+            (State::Open { .. }, _) => unreachable!("no permit is issued while the breaker is open"),
         }
     }
 
-    /// How it stands at a moment.
+    /// Returns the state at `now`.
     #[must_use]
     pub fn state(&self, now: Instant) -> CircuitState {
         match self.state {
@@ -222,7 +230,7 @@ impl CircuitBreaker {
         }
     }
 
-    /// How many calls failed in a row; 0 unless it is closed.
+    /// Returns the number of consecutive failures, or 0 if the breaker is not closed.
     ///
     /// Akka: `CircuitBreaker.currentFailureCount`.
     #[must_use]
@@ -237,7 +245,7 @@ impl CircuitBreaker {
         self.enter(State::Open { until: now.checked_add(self.reset_timeout) });
         let lengthened = self.settings.backoff_factor * (1.0 + chance * self.settings.random_factor);
         let next = Duration::try_from_secs_f64(self.reset_timeout.as_secs_f64() * lengthened);
-        // It is not clamped to the maximum: it stops growing below it.
+        // Not clamped to the maximum: growth stops at the last value below it.
         self.reset_timeout = next.ok().filter(|next| *next < self.settings.reset_timeout_max).unwrap_or(self.reset_timeout);
     }
 

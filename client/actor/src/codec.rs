@@ -1,14 +1,15 @@
-//! Codecs: CBOR, JSON and protobuf, bare or with a name and a version.
+//! Codecs for CBOR, JSON and protobuf, optionally with a type name and version.
 //!
-//! [`Cbor`] is the choice if there is no reason for another: it has bytes, maps with any keys and numbers that are none. [`Json`] can be
-//! read by people and by other languages, [`Prost`] has a schema that others share.
-//! Wrap it in [`Versioned`] from the first day: then the stored bytes say what they are, and old ones can be read for ever.
+//! [`Cbor`] is the default choice: it supports byte strings, arbitrary map keys and non-finite floats. [`Json`] is human-readable
+//! and widely supported. [`Prost`] suits schemas that are shared with other programs. Wrap the codec in [`Versioned`] from the
+//! start, so that stored payloads identify their type and version, and stay readable as the type evolves.
 //!
-//! Invariants
-//! - Bytes are read by the codec that wrote them: another serializer id, or a manifest that is not known, is an error and never a try.
-//! - What is left over after a value is an error: it is no such value.
-//! - What is stored can be read: each codec here reads what its encoding wrote, and refuses a value where that fails. Whether the same value
-//!   comes back it cannot tell: see [`Cbor`].
+//! # Guarantees
+//!
+//! - A payload is decoded only by the codec that wrote it. A different serializer id or an unknown manifest is an error.
+//! - Trailing bytes after a value are an error.
+//! - Every stored value can be decoded: these codecs decode each value after encoding it, and reject it if that fails. They
+//!   cannot check that the decoded value equals the original; see [`Cbor`].
 
 mod versioned;
 
@@ -21,65 +22,81 @@ pub use versioned::Versioned;
 
 use crate::format::{Codec, FormatError, Refusal};
 
-/// Room for a value that is being written, in bytes: most events fit, and are kept in no more than their size. Those are read with as much, too.
-const WRITTEN_BYTES: usize = 512;
+/// Scratch buffer size in bytes. Most events fit, and are then copied to an exact-size allocation. Decoding uses a buffer of the
+/// same size.
+const SCRATCH_BYTES: usize = 512;
 
-/// Values of a type as plain bytes: what a [`Codec`] is made of.
+/// A serialization format for `T`, from which a [`Codec`] is built.
 ///
-/// Those that are here are codecs by themselves, with an empty manifest; [`Versioned`] makes one of any, with name and version.
+/// The built-in encodings are also codecs, with an empty manifest. [`Versioned`] turns any encoding into a codec with a name and
+/// a version.
 pub trait Encoding<T>: Send + Sync + 'static {
-    /// Says in the payload which encoding it is; above 1000, as actor systems keep low numbers to themselves.
+    /// Returns the id that identifies this encoding in payloads. Choose one above 1000, because actor frameworks reserve the low
+    /// ids.
     ///
     /// Akka: `Serializer.identifier`.
     fn serializer_id(&self) -> i32;
 
+    /// Serializes a value.
+    ///
     /// # Errors
-    /// If the value cannot be expressed.
+    /// If the encoding cannot represent the value.
     fn write(&self, value: &T) -> Result<Bytes, Refusal>;
 
+    /// Deserializes a value.
+    ///
     /// # Errors
-    /// If these are not the bytes of such a value.
+    /// If `bytes` is not a valid encoding of a `T`.
     fn read(&self, bytes: &[u8]) -> Result<T, Refusal>;
 }
 
-/// CBOR by serde (RFC 8949): the default. Fields are kept by name, so that one with `#[serde(default)]` can be added.
+/// CBOR (RFC 8949) through serde: the default codec. Fields are stored by name, so a field with `#[serde(default)]` can be added
+/// later.
 ///
-/// Some values come back as others, without an error, as serde has it. [`formatted_by`](crate::testing::given::Scenario::formatted_by) shows that in a test.
-/// - `Some` of what is written as `null`, such as `None` or `()`, as `None`. Give such a value an enum of its own.
-/// - A flattened option as `None`, if it holds what serde cannot read there: an integer of 128 bits, an IP address.
-/// - A variant of an untagged enum as the first one that fits, and a field that is skipped as its default.
-/// - In CBOR alone, a number in a `serde_json::Value` as a map, if it was written by a program with that crate's feature `arbitrary_precision` and is read by one without.
+/// Because of serde's data model, some values silently decode to a different value. Use
+/// [`formatted_by`](crate::testing::given::Scenario::formatted_by) to detect this in tests.
+///
+/// - `Some(x)` decodes as `None` if `x` is serialized as `null`, as `None` and `()` are. Use a dedicated enum instead.
+/// - A flattened `Option` decodes as `None` if it contains a type that serde cannot read there, such as a 128-bit integer or an
+///   IP address.
+/// - An untagged enum decodes as the first variant that matches, and a skipped field as its default.
+/// - In CBOR only, a number in a `serde_json::Value` decodes as a map if the writer enabled that crate's `arbitrary_precision`
+///   feature and the reader did not.
 ///
 /// Akka: `akka-serialization-jackson`, binding `jackson-cbor`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cbor;
 
-/// JSON by serde. It has no bytes, no map with keys other than texts, and neither infinity nor a number that is none: these would be
-/// `null`, and are refused where that cannot be read. Within `Some` they come back as `None`, and what is said of [`Cbor`] holds here too.
+/// JSON through serde.
+///
+/// JSON has no byte strings, non-string map keys or non-finite floats. NaN and infinity are written as `null`: the value is
+/// rejected if that cannot be decoded, and inside `Some` they decode as `None`. The caveats listed for [`Cbor`] apply too.
 ///
 /// Akka: `akka-serialization-jackson`, binding `jackson-json`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Json;
 
-/// Protobuf messages by prost 0.14. A message of any other type may well read as one of this: wrap it in [`Versioned`].
-/// A float that is not `optional` loses the sign of a zero.
+/// Protobuf through prost 0.14.
+///
+/// A message of another type often decodes without an error, so wrap this in [`Versioned`]. A float field that is not `optional`
+/// decodes `-0.0` as `0.0`.
 ///
 /// Akka: `akka.remote.serialization.ProtobufSerializer`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Prost;
 
 impl Cbor {
-    /// Persisted: never reuse.
+    /// The serializer id of CBOR payloads. It is persisted and must never be reused.
     pub const SERIALIZER_ID: i32 = 4201;
 }
 
 impl Json {
-    /// Persisted: never reuse.
+    /// The serializer id of JSON payloads. It is persisted and must never be reused.
     pub const SERIALIZER_ID: i32 = 4202;
 }
 
 impl Prost {
-    /// Persisted: never reuse.
+    /// The serializer id of protobuf payloads. It is persisted and must never be reused.
     pub const SERIALIZER_ID: i32 = 4203;
 }
 
@@ -89,19 +106,19 @@ impl<T: Serialize + DeserializeOwned> Encoding<T> for Cbor {
     }
 
     fn write(&self, value: &T) -> Result<Bytes, Refusal> {
-        let mut bytes = Vec::with_capacity(WRITTEN_BYTES);
+        let mut bytes = Vec::with_capacity(SCRATCH_BYTES);
         ciborium::into_writer(value, &mut bytes)?;
-        Ok(if bytes.len() > WRITTEN_BYTES { bytes.into() } else { Bytes::copy_from_slice(&bytes) })
+        Ok(if bytes.len() > SCRATCH_BYTES { bytes.into() } else { Bytes::copy_from_slice(&bytes) })
     }
 
     fn read(&self, mut bytes: &[u8]) -> Result<T, Refusal> {
-        // The decoder clears 4 KiB for texts unless it is given a place; no text is longer than the value that holds it.
-        let value = if bytes.len() <= WRITTEN_BYTES {
-            ciborium::de::from_reader_with_buffer(&mut bytes, &mut [0; WRITTEN_BYTES])?
+        // Without a buffer, the decoder zeroes 4 KiB for strings. No string is longer than the value that contains it.
+        let value = if bytes.len() <= SCRATCH_BYTES {
+            ciborium::de::from_reader_with_buffer(&mut bytes, &mut [0; SCRATCH_BYTES])?
         } else {
             ciborium::from_reader(&mut bytes)?
         };
-        if bytes.is_empty() { Ok(value) } else { Err(format!("{} bytes are left over", bytes.len()).into()) }
+        if bytes.is_empty() { Ok(value) } else { Err(format!("{} trailing bytes after the value", bytes.len()).into()) }
     }
 }
 
@@ -134,13 +151,13 @@ impl<T: prost::Message + Default> Encoding<T> for Prost {
 }
 
 impl Cbor {
-    /// Values as CBOR under a name, in their first version, where none was given one before: what is stored without a name is read, too.
+    /// Version 1 of a named CBOR type. Also reads payloads that were stored without a manifest.
     pub(crate) fn named<T: Serialize + DeserializeOwned + 'static>(name: &str) -> Versioned<T, Self> {
         Versioned::new(name, Self).also_reads("", Self, Ok)
     }
 }
 
-/// A blanket implementation for all encodings would leave [`Versioned`] none of its own.
+/// A blanket implementation for all encodings would conflict with the one for [`Versioned`].
 macro_rules! bare_codec {
     ($($encoding:ty),*) => {$(
         impl<T> Codec<T> for $encoding
@@ -153,7 +170,7 @@ macro_rules! bare_codec {
 
             fn decode(&self, payload: &Payload) -> Result<T, FormatError> {
                 if !payload.manifest.is_empty() {
-                    return Err(FormatError::about(payload, "a manifest, where none is known"));
+                    return Err(FormatError::about(payload, "the payload has a manifest, but this codec expects none"));
                 }
                 decode_as(self, payload)
             }
@@ -163,8 +180,8 @@ macro_rules! bare_codec {
 
 bare_codec!(Cbor, Json, Prost);
 
-/// The value as a payload with this manifest, if that can be read: decoders go less deep than encoders, serde_json writes a number that is none
-/// as `null`, and serde reads tagged and flattened types through a buffer that has no 128-bit integers.
+/// Encodes a value and verifies that it decodes. That can fail: decoders have lower nesting limits than encoders, serde_json
+/// writes NaN as `null`, and serde reads tagged and flattened types through a buffer without 128-bit integers.
 fn encode_as<T>(encoding: &impl Encoding<T>, manifest: String, value: &T) -> Result<Payload, FormatError> {
     let serializer_id = encoding.serializer_id();
     match encoding.write(value).and_then(|bytes| encoding.read(&bytes).map(|_| bytes)) {
@@ -173,15 +190,15 @@ fn encode_as<T>(encoding: &impl Encoding<T>, manifest: String, value: &T) -> Res
     }
 }
 
-/// The value of a payload whose manifest has been looked at.
+/// Decodes a payload whose manifest has already been checked.
 fn decode_as<T>(encoding: &impl Encoding<T>, payload: &Payload) -> Result<T, FormatError> {
     decode_under(encoding.serializer_id(), encoding, payload)
 }
 
-/// The same, where this serializer id stands for the encoding.
+/// Like `decode_as`, with an explicit serializer id for the encoding.
 fn decode_under<T>(known: i32, encoding: &impl Encoding<T>, payload: &Payload) -> Result<T, FormatError> {
     if payload.serializer_id != known {
-        return Err(FormatError::about(payload, format!("another serializer wrote this; it is read by {known}")));
+        return Err(FormatError::about(payload, format!("serializer id mismatch: this codec reads {known}")));
     }
     encoding.read(&payload.bytes).map_err(|refusal| FormatError::about(payload, refusal.to_string()))
 }

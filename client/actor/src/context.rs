@@ -1,4 +1,4 @@
-//! What an actor knows of itself while it handles something.
+//! The context passed to an actor's handlers: its identity, sequence numbers, timers and piped futures.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -14,17 +14,17 @@ use crate::behavior::Behavior;
 use crate::mailbox::Mailbox;
 use crate::timers::{Timer, Timers};
 
-/// Futures that were piped, and that nobody runs yet.
+/// Piped futures that have not been started.
 type Piped<C> = Mutex<Vec<BoxFuture<'static, C>>>;
 
-/// What an actor knows of itself.
+/// The context passed to an actor's handlers.
 ///
 /// Akka: `ActorContext`, and the members of `Eventsourced`
 #[derive(derive_more::Debug)]
 #[debug("Context {{ persistence_id: {:?}, last_sequence_number: {last_sequence_number:?}, .. }}", mailbox.persistence_id())]
 pub struct Context<B: Behavior> {
     mailbox: Arc<Mailbox<B::Command>>,
-    /// Where futures are kept that are not to be run; none in an actor, which has a runtime.
+    /// Collects piped futures in tests that have no runtime. `None` in a running actor.
     piped: Option<Box<Piped<B::Command>>>,
     pub(crate) timers: Timers<B::Command>,
     pub(crate) is_recovering: bool,
@@ -46,18 +46,18 @@ impl<B: Behavior> Context<B> {
         }
     }
 
-    /// That of a behavior without a runtime: what is piped is kept, until it is [taken](Self::take_piped).
+    /// Creates a context that collects piped futures for [`take_piped`](Self::take_piped) instead of spawning them.
     pub(crate) fn without_runtime(mailbox: Arc<Mailbox<B::Command>>) -> Self {
         Self { piped: Some(Box::default()), ..Self::new(mailbox) }
     }
 
-    /// The futures that were kept since this was asked last.
+    /// Takes the futures piped since the last call.
     pub(crate) fn take_piped(&mut self) -> Vec<BoxFuture<'static, B::Command>> {
         let Some(piped) = &mut self.piped else { return Vec::new() };
         std::mem::take(piped.get_mut().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Whose events these are.
+    /// Returns the actor's persistence id.
     ///
     /// Akka: `persistenceId`, `PersistenceId`, `PersistenceIdentity`, `PersistenceId.id`
     #[must_use]
@@ -65,7 +65,7 @@ impl<B: Behavior> Context<B> {
         self.mailbox.persistence_id()
     }
 
-    /// A reference to this actor.
+    /// Returns a reference to this actor.
     ///
     /// Akka: `self`, `Self`
     #[must_use]
@@ -73,7 +73,7 @@ impl<B: Behavior> Context<B> {
         ActorRef::new(self.mailbox.clone())
     }
 
-    /// Whether events are being replayed.
+    /// Returns `true` while events are being replayed.
     ///
     /// Akka: `recoveryRunning`, `IsRecovering`, the negation of `recoveryFinished`
     #[must_use]
@@ -81,7 +81,8 @@ impl<B: Behavior> Context<B> {
         self.is_recovering
     }
 
-    /// The number of the event that was applied last; after recovery the highest of the journal, whatever was replayed.
+    /// Returns the sequence number of the last applied event. After recovery this is the journal's highest sequence number, even
+    /// if replay stopped earlier.
     ///
     /// Akka: `lastSequenceNr`, `LastSequenceNr`, `EventSourcedBehavior.lastSequenceNumber`
     #[must_use]
@@ -89,7 +90,8 @@ impl<B: Behavior> Context<B> {
         self.last_sequence_number
     }
 
-    /// The number that a snapshot would have if it were saved now: that of the [last event](Self::last_sequence_number).
+    /// Returns the sequence number that a snapshot saved now would have, which is that of the [last
+    /// event](Self::last_sequence_number).
     ///
     /// Akka: `snapshotSequenceNr`, `SnapshotSequenceNr`
     #[must_use]
@@ -97,42 +99,46 @@ impl<B: Behavior> Context<B> {
         self.last_sequence_number
     }
 
-    /// The number of the snapshot that was recovered or saved last; 0 if there is none.
+    /// Returns the sequence number of the snapshot that was last recovered or saved, or 0 if there is none.
     #[must_use]
     pub fn last_snapshot_number(&self) -> SequenceNumber {
         self.last_snapshot_number
     }
 
-    /// How many events are being persisted, and are not in the state yet. A command meets some only after
-    /// [`persist_async`](crate::Effect::persist_async) and its kin.
+    /// Returns the number of events that are being persisted and have not been applied yet. A command handler sees a nonzero
+    /// count only after [`persist_async`](crate::Effect::persist_async) or a similar non-blocking effect.
     #[must_use]
     pub fn pending_events(&self) -> usize {
         self.pending_events
     }
 
-    /// Whether the actor could be woken again.
+    /// Whether the actor can be restarted after passivation.
     pub(crate) fn can_rest(&self) -> bool {
         self.mailbox.can_rest()
     }
 
-    /// Notes whether messages of the actor wait for confirmation: that counts when it is given up.
+    /// Records whether there are unconfirmed deliveries, which matters when supervision stops restarting the actor.
     pub(crate) fn set_owes(&self, owes: bool) {
         self.mailbox.set_owes(owes);
     }
 
-    /// Sends the actor a command after a while, once, in the place of the timer that has this key.
+    /// Starts a timer that sends `command` to this actor once, after `delay`. Replaces any timer with the same key.
     ///
-    /// Timers end with their incarnation, and when it is asked to stop: an actor that needs one after a restart starts it in
-    /// [`recovery_completed`](Behavior::recovery_completed). One that is not due keeps no entity from resting, and ends then; what must come
-    /// all the same is [piped](Self::pipe_to_self). Once it has come its command is one as any other: it ends idleness, and may be stashed.
+    /// Timers are canceled when the incarnation ends and when the actor is asked to stop. To have a timer after a restart, start
+    /// it in [`recovery_completed`](Behavior::recovery_completed). A timer that is not yet due does not prevent passivation,
+    /// which cancels it. For a command that must arrive regardless, use [`pipe_to_self`](Self::pipe_to_self).
+    ///
+    /// Once delivered, a timer's command is an ordinary command: it resets the idle time and can be stashed.
     ///
     /// Akka: `Timers`, `IWithTimers`, `AbstractPersistentActorWithTimers`, `startSingleTimer`
     pub fn start_timer(&mut self, key: impl Into<String>, delay: Duration, command: B::Command) {
         self.timers.start(key.into(), delay, Timer::Once(command));
     }
 
-    /// As [`start_timer`](Self::start_timer), again and again: each command comes a delay after the one before was taken, so that none pile up
-    /// behind a busy actor. An entity whose timer comes more often than it would rest never does. A delay below a millisecond counts as one.
+    /// Like [`start_timer`](Self::start_timer), but repeats with a fixed delay. The delay starts when the previous command is
+    /// taken, so commands do not pile up behind a busy actor. The minimum delay is 1 ms.
+    ///
+    /// An entity is never passivated if the delay is shorter than its passivation timeout.
     ///
     /// Akka: `startTimerWithFixedDelay`, `StartPeriodicTimer`
     pub fn start_repeated_timer(
@@ -141,26 +147,26 @@ impl<B: Behavior> Context<B> {
         delay: Duration,
         command: impl FnMut() -> B::Command + Send + 'static,
     ) {
-        // Without any it would always be due, and keep a processor busy.
+        // With a zero delay the timer would always be due and spin a CPU.
         let delay = delay.max(Duration::from_millis(1));
         self.timers.start(key.into(), delay, Timer::Repeated { delay, command: Box::new(command) });
     }
 
-    /// Ends a timer: its command does not come, even if it is due already. Says whether there was one.
+    /// Cancels a timer. Its command is not delivered, even if it is already due. Returns `true` if the timer existed.
     ///
     /// Akka: `TimerScheduler.cancel`
     pub fn cancel_timer(&mut self, key: &str) -> bool {
         self.timers.cancel(key).is_some()
     }
 
-    /// Ends every timer.
+    /// Cancels all timers.
     ///
     /// Akka: `TimerScheduler.cancelAll`
     pub fn cancel_all_timers(&mut self) {
         self.timers = Timers::new();
     }
 
-    /// Whether the command of a timer with this key is still to come.
+    /// Returns `true` if a timer with this key has a command still to deliver.
     ///
     /// Akka: `isTimerActive`
     #[must_use]
@@ -168,21 +174,28 @@ impl<B: Behavior> Context<B> {
         self.timers.is_active(key)
     }
 
-    /// Whether its owner has [asked it to stop](ActorRef::stop). A stop waits for all that handlers persist, and no command or timer comes
-    /// any more: so handlers that persist on and on look at this, and end.
+    /// Returns `true` if the actor has been [asked to stop](ActorRef::stop).
+    ///
+    /// A stop waits for everything that handlers persist, and no new commands or timers arrive. Handlers that persist in a loop
+    /// must therefore check this and end the loop.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.mailbox.is_stopping()
     }
 
-    /// Runs a future beside the actor, and sends the actor what it ends with, as soon as there is room, also where the kind refuses
-    /// others; nothing if the actor has stopped by then, was superseded, or was given up: so nothing that sleeps takes a journal back. It does
-    /// outlive a restart after a failure, and wakes an entity that was passivated, unless another incarnation has claimed its journal since.
-    /// Once the actor has stashed it, it is a command as any other: it outlives a stop, and the entity that it wakes claims its journal from anybody.
+    /// Spawns a future, and sends its output to this actor as a command. The send waits for mailbox capacity, even if the kind
+    /// refuses other senders when the mailbox is full.
     ///
-    /// A future that panics sends nothing, and the actor is not told: what must be known to have failed ends with a command that says
-    /// so, and an actor that waits for it sets itself a time. Nothing cancels a future, as it may be half way through an effect: also when its
-    /// actor has stopped it runs to its end, and keeps what it holds until then. One that waits for long sets itself a time, too.
+    /// The command is dropped if the actor has meanwhile stopped, been superseded or exhausted its restarts, so a late future
+    /// cannot take the journal back. It does survive a restart after a failure. It also wakes a passivated entity, unless another
+    /// incarnation has claimed the journal since. Once stashed, it is an ordinary command: it survives a stop, and the entity
+    /// that it wakes claims the journal unconditionally.
+    ///
+    /// If the future panics, nothing is sent and the actor is not notified. Map failures to a command, and use a timeout if the
+    /// actor waits for the result.
+    ///
+    /// The future is never canceled, because it may be in the middle of a side effect. It runs to completion and holds its
+    /// resources even after the actor has stopped, so give long waits a timeout.
     ///
     /// Akka: `pipeToSelf`, `PipeTo`
     pub fn pipe_to_self(&self, future: impl Future<Output = B::Command> + Send + 'static) {
@@ -191,9 +204,9 @@ impl<B: Behavior> Context<B> {
         }
         let (mailbox, run) = (self.mailbox.clone(), self.mailbox.run());
         tokio::spawn(async move {
-            // Caught here: a runtime may be made to end with any task that panics, as those of a simulation are.
+            // Catch the panic here: a runtime may be configured to shut down when any task panics, as in the simulation.
             let Ok(command) = AssertUnwindSafe(future).catch_unwind().await else { return };
-            // Nobody is there to try again: so it waits. An actor that has stopped has no use for it.
+            // Wait for capacity, because no caller could retry. The result is dropped if the actor has stopped.
             drop(mailbox.push_waiting(command, Some(run)).await);
         });
     }

@@ -1,19 +1,22 @@
-//! At-least-once delivery: a message is sent again until its receiver has confirmed it.
+//! At-least-once delivery: a message is resent until its receiver confirms it.
 //!
-//! A pure state machine, with time handed in: it says what to send and when to come back, and the actor does it. Nothing in it is
-//! durable. The actor persists an event for each message that it has to deliver and one for each confirmation, and calls
-//! [`deliver`](Delivery::deliver) and [`confirm`](Delivery::confirm) in its *event* handler, so that a replay leads to the same
-//! state; or it keeps a [snapshot](Delivery::snapshot) within its own.
+//! [`Delivery`] is a pure state machine. The caller supplies the time, sends the messages that it returns, and calls it again at
+//! the next tick. Actors normally use it through an [`Outbox`](crate::outbox::Outbox).
 //!
-//! A receiver can get a message several times, and out of order after one was lost.
+//! It stores nothing itself. The actor persists one event for each message and one for each confirmation, and calls
+//! [`deliver`](Delivery::deliver) and [`confirm`](Delivery::confirm) when it *applies* those events, so that a replay rebuilds
+//! the same state. It can also include a delivery [snapshot](Delivery::snapshot) in its own snapshots.
 //!
-//! Invariants
-//! - Ids are 1, 2, 3, ..: one sequence for all destinations, the same in every replay.
-//! - A message that is not confirmed is sent again after 1 to 1.5 intervals, save where the burst limit makes it wait for its turn.
-//! - What is confirmed is not sent again.
-//! - A snapshot holds what a replay would lead to: also what was given up, until that is confirmed.
-//! - In one pass messages go out in the order of their ids.
-//! - Where not all that is overdue can be sent in one pass, [`BurstOrder`] says which are: by default those with the least ids.
+//! A receiver may get a message more than once, and out of order after a loss.
+//!
+//! # Guarantees
+//!
+//! - Delivery ids start at 1 and form one sequence across all destinations. A replay assigns the same ids.
+//! - An unconfirmed message is resent after 1 to 1.5 redelivery intervals, unless the burst limit delays it.
+//! - A confirmed message is not resent.
+//! - A snapshot equals the result of a replay: it includes abandoned messages until they are confirmed.
+//! - Within one redelivery pass, messages are sent in id order.
+//! - If more messages are overdue than one pass may send, [`BurstOrder`] selects them. The default is lowest id first.
 //!
 //! ```
 //! use std::time::Duration;
@@ -27,7 +30,7 @@
 //! let sent = delivery.deliver("account-2", |id| format!("take 5 EUR, and confirm {id}"), start)?;
 //! assert_eq!(sent.unwrap().message, "take 5 EUR, and confirm 1");
 //!
-//! // No confirmation comes.
+//! // No confirmation arrives, so the message is resent.
 //! let tick = delivery.tick(start + Duration::from_secs(5));
 //! assert_eq!(tick.sends[0].message, "take 5 EUR, and confirm 1");
 //! assert!(delivery.confirm(tick.sends[0].id));
@@ -42,12 +45,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// Between ticks at least: a paused clock would never leave one that is due at once.
+/// With a zero interval, a tick would always be due and a paused clock would never advance.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(1);
-/// Between ticks at most: so short that a clock comes to the next one, whatever the interval.
+/// Keeps the next tick from overflowing `Instant`.
 const TICK_INTERVAL_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// Which message of an actor's deliveries; travels with it, and comes back in the confirmation.
+/// Identifies a message among an actor's deliveries. Include it in the message, and return it in the confirmation.
 ///
 /// Akka: the `deliveryId` of `AtLeastOnceDelivery`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -59,44 +62,46 @@ impl fmt::Display for DeliveryId {
     }
 }
 
-/// Which overdue messages a pass sends, where there are more than [it may](DeliverySettings::redelivery_burst_max).
+/// Selects the messages to resend when more are overdue than the [burst limit](DeliverySettings::redelivery_burst_max) allows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BurstOrder {
-    /// Those with the least ids, as Akka does. Messages to receivers that are gone, once there are as many as two passes send, keep all
-    /// later ones from being sent again.
+    /// Lowest ids first, as in Akka. Once messages to dead receivers fill two passes, later messages are never resent.
     #[default]
     LeastId,
-    /// Those that were never sent, then those that were sent longest ago: each has its turn, whatever becomes of the others.
+    /// Messages that were never sent first, then those sent longest ago. No message is starved.
     LongestWait,
 }
 
-/// How messages are delivered again.
+/// Redelivery settings.
 ///
 /// Akka: `PersistenceSettings`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeliverySettings {
-    /// How long a confirmation may take; 5 seconds by default.
+    /// How long to wait for a confirmation before resending. Defaults to 5 s.
     ///
     /// Akka: `at-least-once-delivery.redeliver-interval`, `redeliverInterval`.
     pub redeliver_interval: Duration,
-    /// How many messages are sent again in one pass; 10,000 by default. The others stay overdue.
+    /// The maximum number of messages resent in one pass. The rest stay overdue. Defaults to 10,000.
     ///
     /// Akka: `at-least-once-delivery.redelivery-burst-limit`, `redeliveryBurstLimit`, `RedeliveryBurstLimit`.
     pub redelivery_burst_max: usize,
-    /// Which messages those are; the ones with the least ids by default.
+    /// Which messages a pass resends when the burst limit applies. Defaults to lowest id first.
     pub burst_order: BurstOrder,
-    /// After how many attempts without confirmation there is a warning; 5 by default. Counted from 0 after a restart. It comes with the next
-    /// attempt: none, if it is above [`redeliveries_max`](Self::redeliveries_max). With 0, as in Akka, only what is first sent after a
-    /// recovery is warned of.
+    /// The number of unconfirmed attempts after which a warning is raised. Defaults to 5. The count resets on restart.
+    ///
+    /// The warning is raised with the next attempt, so there is none if this exceeds
+    /// [`redeliveries_max`](Self::redeliveries_max). With 0, as in Akka, only messages that are first sent after a recovery raise
+    /// a warning.
     ///
     /// Akka: `at-least-once-delivery.warn-after-number-of-unconfirmed-attempts`, `warnAfterNumberOfUnconfirmedAttempts`,
     /// `UnconfirmedDeliveryAttemptsToWarn`.
     pub warn_after_attempts: u32,
-    /// How many messages may wait for confirmation; 100,000 by default.
+    /// The maximum number of unconfirmed messages. Defaults to 100,000.
     ///
     /// Akka: `at-least-once-delivery.max-unconfirmed-messages`, `maxUnconfirmedMessages`, `MaxUnconfirmedMessages`.
     pub unconfirmed_max: usize,
-    /// After how many redeliveries a message is given up; none, the default, never gives one up. Counted from 0 after a restart.
+    /// The number of redeliveries after which a message is abandoned. The default, `None`, redelivers indefinitely. The count
+    /// resets on restart.
     ///
     /// Akka: the redelivery limit of `GuaranteedDeliveryActor`.
     pub redeliveries_max: Option<u32>,
@@ -115,57 +120,58 @@ impl Default for DeliverySettings {
     }
 }
 
-/// So many messages wait for confirmation that no more are taken. Nothing changed, and no id was used.
+/// Error returned when the limit on unconfirmed messages is reached. The message was not accepted, and no delivery id was used.
 ///
 /// Akka: `MaxUnconfirmedMessagesExceededException`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{unconfirmed} messages wait for confirmation; at most {unconfirmed_max} may: wait until some are confirmed")]
+#[error("{unconfirmed} messages are unconfirmed and at most {unconfirmed_max} are allowed; wait for confirmations")]
 pub struct TooManyUnconfirmed {
-    /// How many wait.
+    /// The number of unconfirmed messages.
     pub unconfirmed: usize,
-    /// How many may.
+    /// The configured limit.
     pub unconfirmed_max: usize,
 }
 
-/// A message that waits for confirmation.
+/// A message that has not been confirmed.
 ///
 /// Akka: `AtLeastOnceDelivery.UnconfirmedDelivery`, `UnconfirmedDelivery.destination`, `UnconfirmedDelivery.message`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnconfirmedDelivery<D, M> {
-    /// Its id.
+    /// The delivery id.
     pub id: DeliveryId,
-    /// Where to.
+    /// The destination.
     pub destination: D,
     /// The message.
     pub message: M,
 }
 
-/// All that is to be known of deliveries, to be kept within a snapshot of the actor.
+/// The delivery state, for inclusion in the actor's snapshot.
 ///
 /// Akka: `AtLeastOnceDeliverySnapshot`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeliverySnapshot<D, M> {
-    /// The id that was given last; 0 if none was.
+    /// The last delivery id assigned, or 0 if there is none.
     ///
     /// Akka: `currentDeliveryId`.
     pub current_delivery_id: u64,
-    /// In the order of their ids.
+    /// The unconfirmed messages, in id order.
     ///
     /// Akka: `unconfirmedDeliveries`.
     pub unconfirmed: Vec<UnconfirmedDelivery<D, M>>,
 }
 
-/// What a pass brought about.
+/// The result of a redelivery pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tick<D, M> {
-    /// To be sent now, in this order.
+    /// Messages to send now, in this order.
     pub sends: Vec<UnconfirmedDelivery<D, M>>,
-    /// Messages that were sent [so many times](DeliverySettings::warn_after_attempts) in vain; each is told once.
+    /// Messages that have reached the [warning threshold](DeliverySettings::warn_after_attempts). Each is reported once.
     ///
     /// Akka: `AtLeastOnceDelivery.UnconfirmedWarning`, `unconfirmedDeliveries`, `UnconfirmedDeliveries`.
     pub warnings: Vec<UnconfirmedDelivery<D, M>>,
-    /// Messages that will not be sent any more, and count as unconfirmed no more. They are kept until they are confirmed: an actor
-    /// that shall remember this after a restart persists it, and confirms them in its event handler.
+    /// Messages that were abandoned at the redelivery limit. They are no longer sent or counted as unconfirmed, but stay in
+    /// snapshots until they are confirmed. To keep them abandoned after a restart, persist an event and confirm them when it is
+    /// applied.
     pub given_up: Vec<UnconfirmedDelivery<D, M>>,
 }
 
@@ -179,12 +185,12 @@ impl<D, M> Default for Tick<D, M> {
 struct Waiting<D, M> {
     destination: D,
     message: M,
-    /// None = overdue: not sent by this incarnation.
+    /// `None` if this incarnation has not sent the message, which makes it overdue.
     sent_at: Option<Instant>,
     attempts: u32,
 }
 
-/// The deliveries of one actor. It begins in recovery, as its actor does.
+/// The at-least-once delivery state of one actor. Like the actor, it starts in recovery.
 ///
 /// Akka: `AtLeastOnceDelivery`, `GuaranteedDeliveryActor`.
 #[derive(Clone, Debug)]
@@ -192,32 +198,33 @@ pub struct Delivery<D, M> {
     settings: DeliverySettings,
     last_id: u64,
     waiting: BTreeMap<DeliveryId, Waiting<D, M>>,
-    /// No event says so yet: the next incarnation has to find them.
+    /// Abandoned messages that no event has confirmed yet. The next incarnation must see them.
     given_up: BTreeMap<DeliveryId, Waiting<D, M>>,
     is_recovering: bool,
     next_tick: Option<Instant>,
 }
 
 impl<D: Clone, M: Clone> Delivery<D, M> {
-    /// No messages yet; recovering.
+    /// Creates an empty state that is in recovery.
     ///
     /// # Panics
-    /// If there is no interval, or nothing may be sent in a pass.
+    /// If `redeliver_interval` or `redelivery_burst_max` is zero.
     #[must_use]
     pub fn new(settings: DeliverySettings) -> Self {
-        assert!(!settings.redeliver_interval.is_zero(), "there is time between redeliveries");
-        assert!(settings.redelivery_burst_max > 0, "a pass sends something");
+        assert!(!settings.redeliver_interval.is_zero(), "redeliver_interval must not be zero");
+        assert!(settings.redelivery_burst_max > 0, "redelivery_burst_max must be at least 1");
         Self { settings, last_id: 0, waiting: BTreeMap::new(), given_up: BTreeMap::new(), is_recovering: true, next_tick: None }
     }
 
-    /// Takes a message to deliver; what is returned is to be sent now. During recovery it is nothing yet: the confirmation may be
-    /// among the events that follow.
+    /// Registers a message, and returns it if it should be sent now. Returns `None` during recovery, because a later event may
+    /// confirm it.
     ///
-    /// Akka: `AtLeastOnceDelivery.deliver`, `Deliver`. Destinations are values: there is no path with a wildcard to refuse.
+    /// Akka: `AtLeastOnceDelivery.deliver`, `Deliver`. Destinations are values, so the restriction on wildcard paths does not
+    /// apply.
     ///
     /// # Errors
-    /// [`TooManyUnconfirmed`]; also in recovery, if more are stored than the bound and nothing is ever given up: as it was lowered, or as
-    /// an earlier run gave messages up without an event.
+    /// [`TooManyUnconfirmed`] if the limit is reached. During recovery the limit applies only if `redeliveries_max` is `None`. A
+    /// replay can exceed it if it was lowered, or if an earlier run abandoned messages without persisting an event.
     pub fn deliver(
         &mut self,
         destination: D,
@@ -225,7 +232,7 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         now: Instant,
     ) -> Result<Option<UnconfirmedDelivery<D, M>>, TooManyUnconfirmed> {
         let unconfirmed = self.waiting.len();
-        // A replay does not tell which of them had been given up when there was room for this one.
+        // A replay cannot tell which messages had been abandoned when this one was accepted.
         let is_count_unknown = self.is_recovering && self.settings.redeliveries_max.is_some();
         if unconfirmed >= self.settings.unconfirmed_max && !is_count_unknown {
             return Err(TooManyUnconfirmed { unconfirmed, unconfirmed_max: self.settings.unconfirmed_max });
@@ -239,33 +246,34 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         Ok(send)
     }
 
-    /// The receiver has confirmed a message: whether it was waiting. False says that it was confirmed or given up before, or is unknown.
+    /// Confirms a message. Returns `true` if it was awaiting confirmation, and `false` if it was already confirmed, was abandoned
+    /// or is unknown.
     ///
     /// Akka: `AtLeastOnceDelivery.confirmDelivery`, `ConfirmDelivery`.
     pub fn confirm(&mut self, id: DeliveryId) -> bool {
         self.given_up.remove(&id);
         let was_waiting = self.waiting.remove(&id).is_some();
-        self.rest_if_idle();
+        self.stop_ticking_if_idle();
         was_waiting
     }
 
-    /// Whether any message was ever given an id.
+    /// Whether a delivery id was ever assigned.
     pub(crate) fn has_delivered(&self) -> bool {
         self.last_id > 0
     }
 
-    /// Whether the next incarnation would have to send anything: also what was given up, until an event says so.
+    /// Whether the next incarnation would have messages to send, including abandoned ones that no event has confirmed.
     pub(crate) fn owes(&self) -> bool {
         !self.waiting.is_empty() || !self.given_up.is_empty()
     }
 
-    /// Whether a message waits for confirmation.
+    /// Returns `true` if the message is awaiting confirmation.
     #[must_use]
     pub fn is_waiting(&self, id: DeliveryId) -> bool {
         self.waiting.contains_key(&id)
     }
 
-    /// Recovery has ended: what was replayed and not confirmed goes out, before anything new.
+    /// Ends recovery, and returns the replayed messages that are still unconfirmed. Send them before any new message.
     pub fn recovered(&mut self, now: Instant) -> Tick<D, M> {
         self.is_recovering = false;
         let tick = self.redeliver_overdue(now);
@@ -273,35 +281,37 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         tick
     }
 
-    /// When to call [`tick`](Self::tick); none while nothing waits. Such a call is no activity of the actor.
+    /// Returns when to call [`tick`](Self::tick), or `None` if no message is unconfirmed. A tick does not count as activity of
+    /// the actor.
     #[must_use]
     pub fn next_tick(&self) -> Option<Instant> {
         self.next_tick
     }
 
-    /// Sends again what is overdue, or gives it up, if it is time. An [outbox](crate::outbox) makes two steps of that: confirmations may wait in
-    /// its actor's mailbox.
+    /// Runs a redelivery pass if one is due: resends overdue messages, and abandons those at the redelivery limit.
+    ///
+    /// An [outbox](crate::outbox) does this in two steps, because confirmations may be queued in its actor's mailbox.
     pub fn tick(&mut self, now: Instant) -> Tick<D, M> {
         let given_up = if self.is_due(now) { self.give_up(now) } else { Vec::new() };
         Tick { given_up, ..self.send_again(now) }
     }
 
-    /// Whether a message has had its last attempt, and the interval after it.
+    /// Whether any message has had its last attempt and the interval after it has elapsed.
     pub(crate) fn has_exhausted(&self, now: Instant) -> bool {
         self.exhausted(now).next().is_some()
     }
 
-    /// Gives up what [was exhausted](Self::has_exhausted) at a moment, and is not confirmed by now.
+    /// Abandons the messages that were [exhausted](Self::has_exhausted) at `moment` and are still unconfirmed.
     pub(crate) fn give_up(&mut self, moment: Instant) -> Vec<UnconfirmedDelivery<D, M>> {
         let given_up: Vec<_> = self.exhausted(moment).map(|(id, waiting)| waiting.delivery(*id)).collect();
         for delivery in &given_up {
             self.given_up.extend(self.waiting.remove_entry(&delivery.id));
         }
-        self.rest_if_idle();
+        self.stop_ticking_if_idle();
         given_up
     }
 
-    /// A [tick](Self::tick) that gives nothing up: what is exhausted is not sent, and can still be confirmed.
+    /// A [tick](Self::tick) that abandons nothing. Exhausted messages are not sent, but can still be confirmed.
     pub(crate) fn send_again(&mut self, now: Instant) -> Tick<D, M> {
         if !self.is_due(now) {
             return Tick::default();
@@ -312,7 +322,7 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         tick
     }
 
-    /// How many messages wait for confirmation.
+    /// Returns the number of unconfirmed messages.
     ///
     /// Akka: `AtLeastOnceDelivery.numberOfUnconfirmed`, `UnconfirmedCount`.
     #[must_use]
@@ -320,13 +330,13 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         self.waiting.len()
     }
 
-    /// Whether so many more messages could be delivered.
+    /// Returns `true` if this many more messages fit within the limit on unconfirmed messages.
     #[must_use]
     pub fn has_room(&self, messages: usize) -> bool {
         self.waiting.len().saturating_add(messages) <= self.settings.unconfirmed_max
     }
 
-    /// All that is to be known, for a snapshot of the actor.
+    /// Returns the delivery state, for inclusion in the actor's snapshot.
     ///
     /// Akka: `AtLeastOnceDelivery.getDeliverySnapshot`, `GetDeliverySnapshot`.
     #[must_use]
@@ -336,8 +346,8 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         DeliverySnapshot { current_delivery_id: self.last_id, unconfirmed }
     }
 
-    /// Replaces everything by what was in a snapshot, as never sent. Nothing goes out before the recovery has ended, or before the
-    /// next tick if it has.
+    /// Replaces the state with a snapshot, treating its messages as never sent. They are sent when recovery ends, or at the next
+    /// tick if it already has.
     ///
     /// Akka: `AtLeastOnceDelivery.setDeliverySnapshot`, `SetDeliverySnapshot`.
     pub fn restore(&mut self, snapshot: DeliverySnapshot<D, M>, now: Instant) {
@@ -348,11 +358,11 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         self.given_up.clear();
         self.last_id = snapshot.current_delivery_id;
         self.waiting = snapshot.unconfirmed.into_iter().map(waiting).collect();
-        self.rest_if_idle();
+        self.stop_ticking_if_idle();
         self.schedule(now);
     }
 
-    /// Whether the actor is still recovering.
+    /// Returns `true` until [`recovered`](Self::recovered) is called.
     #[must_use]
     pub fn is_recovering(&self) -> bool {
         self.is_recovering
@@ -368,13 +378,13 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
     }
 
     fn exhausted(&self, now: Instant) -> impl Iterator<Item = (&DeliveryId, &Waiting<D, M>)> {
-        // Without a limit there is nothing to look for.
+        // Skip the scan if there is no limit.
         let overdue = self.settings.redeliveries_max.map(|_| self.overdue(now)).into_iter().flatten();
         overdue.filter(|(_, waiting)| !self.has_attempts_left(waiting))
     }
 
     fn has_attempts_left(&self, waiting: &Waiting<D, M>) -> bool {
-        // The first attempt is no redelivery.
+        // The first attempt is not a redelivery.
         self.settings.redeliveries_max.is_none_or(|limit| waiting.attempts <= limit)
     }
 
@@ -382,7 +392,7 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         let mut tick = Tick::default();
         let overdue = self.overdue(now).filter(|(_, waiting)| self.has_attempts_left(waiting));
         let overdue = overdue.map(|(id, waiting)| (waiting.sent_at, *id)).collect();
-        for id in self.first_in_turn(overdue) {
+        for id in self.select_burst(overdue) {
             let Some(waiting) = self.waiting.get_mut(&id) else { continue };
             if waiting.attempts == self.settings.warn_after_attempts {
                 tick.warnings.push(waiting.delivery(id));
@@ -392,8 +402,8 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         tick
     }
 
-    /// As many as one pass may send. They come and go in the order of their ids.
-    fn first_in_turn(&self, mut overdue: Vec<(Option<Instant>, DeliveryId)>) -> Vec<DeliveryId> {
+    /// Selects the messages of one pass. Input and output are in id order.
+    fn select_burst(&self, mut overdue: Vec<(Option<Instant>, DeliveryId)>) -> Vec<DeliveryId> {
         let most = self.settings.redelivery_burst_max;
         if self.settings.burst_order == BurstOrder::LongestWait && overdue.len() > most {
             overdue.select_nth_unstable(most);
@@ -402,14 +412,14 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
         overdue.into_iter().take(most).map(|(_, id)| id).collect()
     }
 
-    /// Half an interval between ticks: at the first one after an interval has passed a message is overdue.
+    /// Ticks are half an interval apart, so a message is resent after 1 to 1.5 intervals.
     fn schedule(&mut self, now: Instant) {
         if self.next_tick.is_none() && !self.is_recovering && !self.waiting.is_empty() {
             self.next_tick = Some(now + (self.settings.redeliver_interval / 2).clamp(TICK_INTERVAL_MIN, TICK_INTERVAL_MAX));
         }
     }
 
-    fn rest_if_idle(&mut self) {
+    fn stop_ticking_if_idle(&mut self) {
         if self.waiting.is_empty() {
             self.next_tick = None;
         }

@@ -1,15 +1,16 @@
-//! Durable state: a value that is stored whole at each change, without its history (contract section 4.4).
+//! Durable state: a value that is stored in full on every change, without history.
 //!
-//! An actor has one by [`DurableBehavior`]; [`DurableStates`] reads and changes one without an actor; [`changes`] reads those of a query.
-//! The [book](crate::book::durable_state) has an example of each.
+//! Implement [`DurableBehavior`] for an actor with a durable state, use [`DurableStates`] to read and update states without an
+//! actor, and use [`changes`] to query their changes. The [book](crate::book::durable_state) has an example of each.
 //!
-//! The cluster knows nothing of this: a state is a journal whose events are its revisions (decision 47).
+//! The cluster has no special support for this: a state is a journal whose events are its revisions.
 //!
-//! Invariants
-//! - A revision is the sequence number of its event. A deletion is a revision as any other, so that none is used twice.
-//! - A revision is removed only after a later one is stored. What a failure has left goes with the next one.
-//! - A journal whose last event is no revision, or is deleted, is not read as a state, and neither gains nor loses an event. An actor finds
-//!   that out after it has claimed it.
+//! # Guarantees
+//!
+//! - A revision number is the sequence number of its event. A deletion is also a revision, so no number is reused.
+//! - A revision is removed only after a later one is stored. Revisions left behind by a failure are removed with the next change.
+//! - A journal whose last event is not a revision, or has been deleted, is never read as a state, and no events are added to it
+//!   or removed. An actor detects this only after it has claimed the journal.
 
 mod behavior;
 mod format;
@@ -24,13 +25,13 @@ pub use behavior::{Durable, DurableBehavior};
 pub use format::{StateFormat, changes};
 pub use store::{DurableStates, Revised, StateError};
 
-/// How often a state was stored or deleted; 0 = never.
+/// The number of times that a state has been stored or deleted. 0 means never.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Revision(pub u64);
 
 impl Revision {
-    /// That of the next change.
+    /// Returns the revision of the next change.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -49,19 +50,19 @@ impl fmt::Display for Revision {
     }
 }
 
-/// What a revision made of a state.
+/// A change to a durable state.
 ///
 /// Akka: `DurableStateChange`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change<S> {
-    /// It has this value. Akka: `UpdatedDurableState`
+    /// The state was set to this value. Akka: `UpdatedDurableState`
     Updated(S),
-    /// It has none. Akka: `DeletedDurableState`
+    /// The state was deleted. Akka: `DeletedDurableState`
     Deleted,
 }
 
 impl<S> Change<S> {
-    /// The value after it.
+    /// Returns the value after the change, or `None` for a deletion.
     pub fn into_value(self) -> Option<S> {
         match self {
             Self::Updated(value) => Some(value),

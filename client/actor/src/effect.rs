@@ -1,13 +1,18 @@
-//! What a handler wants to happen: said, not done, so that it can be tested without an actor.
+//! Effects: descriptions of what a handler wants to happen. Handlers return effects instead of performing them, so they can be
+//! tested without an actor.
 //!
-//! The steps of an effect are carried out in order. A step that persists or defers is only registered then: its handlers run when
-//! their turn comes. All that is registered, of whatever kind, runs strictly in the order of registration; what a handler registers
-//! goes behind all that is pending. Everything else is done at once.
+//! The steps of an effect run in order. A step that persists or defers is only queued, and its handlers run when it reaches the
+//! front of the queue. Queued steps run strictly in order, and steps that a handler queues go to the back. All other steps run
+//! immediately.
 //!
-//! | Effect | events | next commands |
+//! | Effect | Events | Later commands |
 //! | --- | --- | --- |
-//! | [`persist`](Effect::persist), [`persist_all`](Effect::persist_all), [`defer`](Effect::defer) | stored; stored all or none; none | wait |
-//! | [`persist_async`](Effect::persist_async), [`persist_all_async`](Effect::persist_all_async), [`defer_async`](Effect::defer_async) | the same | go on |
+//! | [`persist`](Effect::persist) | one | wait |
+//! | [`persist_all`](Effect::persist_all) | several, atomically | wait |
+//! | [`defer`](Effect::defer) | none | wait |
+//! | [`persist_async`](Effect::persist_async) | one | proceed |
+//! | [`persist_all_async`](Effect::persist_all_async) | several, atomically | proceed |
+//! | [`defer_async`](Effect::defer_async) | none | proceed |
 
 use cairn_client::{Criteria, Deletion, SequenceNumber};
 use smallvec::{SmallVec, smallvec};
@@ -16,15 +21,15 @@ use crate::actor_ref::ReplyTo;
 use crate::behavior::Behavior;
 use crate::context::Context;
 
-/// A list of one, as a rule: that one is in place. An effect is made for each command, and every allocation of it is a miss of the
-/// processor's cache where many actors take turns.
+/// A list with one inline element, which is the common case. Every command creates an effect, and with many actors each
+/// allocation is a cache miss.
 pub(crate) type Few<T> = SmallVec<[T; 1]>;
 
 pub(crate) type Handler<B> = Box<dyn FnOnce(&<B as Behavior>::State, &mut Context<B>) -> Effect<B> + Send>;
 pub(crate) type EachHandler<B> =
     Box<dyn FnMut(&<B as Behavior>::Event, &<B as Behavior>::State, &mut Context<B>) -> Effect<B> + Send>;
 
-/// What shall happen.
+/// The actions that a handler requests, such as persisting events, replying or stopping. See the [module documentation](self).
 ///
 /// Akka: `Effect`, `EffectBuilder`, `ReplyEffect`
 #[derive(derive_more::Debug)]
@@ -47,7 +52,7 @@ pub(crate) enum Step<B: Behavior> {
 
 pub(crate) struct Persist<B: Behavior> {
     pub(crate) events: Few<B::Event>,
-    /// Whether commands wait until the handlers have run.
+    /// Whether commands are blocked until the handlers have run.
     pub(crate) stashes: bool,
     pub(crate) each: Option<EachHandler<B>>,
     pub(crate) then: Few<Handler<B>>,
@@ -58,7 +63,7 @@ pub(crate) struct Defer<B: Behavior> {
     pub(crate) then: Few<Handler<B>>,
 }
 
-/// What an effect asks the stores for beside its events.
+/// A snapshot operation or event deletion requested by an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Maintain {
     /// [`Effect::save_snapshot`]
@@ -74,14 +79,14 @@ pub enum Maintain {
 }
 
 impl<B: Behavior> Effect<B> {
-    /// Nothing.
+    /// Does nothing.
     ///
-    /// Akka: `Effect.none`, `Effect.noReply`, `thenNoReply`: who is not to be answered is not answered
+    /// Akka: `Effect.none`, `Effect.noReply`, `thenNoReply`. Replies are not enforced.
     pub fn none() -> Self {
         Self { steps: Few::new() }
     }
 
-    /// The command is none for this state: nothing, but that it is logged.
+    /// Marks the command as unhandled in the current state. This only logs at debug level.
     ///
     /// Akka: `Effect.unhandled`
     pub fn unhandled() -> Self {
@@ -91,29 +96,31 @@ impl<B: Behavior> Effect<B> {
         })))
     }
 
-    /// Stores an event. No command is handled before it is stored and applied and its handlers have run.
+    /// Persists an event. No command is handled until the event is stored and applied and its handlers have run.
     ///
     /// Akka: `Effect.persist`, `persist`, `Persist`
     pub fn persist(event: B::Event) -> Self {
         Self::persist_all([event])
     }
 
-    /// Stores events, all or none. With no events nothing is stored and no command waits; what follows with [`then`](Self::then) runs in
-    /// its turn, which is at once if nothing is pending.
+    /// Like [`persist`](Self::persist), for several events that are stored atomically.
+    ///
+    /// With no events, nothing is stored and commands are not blocked. Handlers added with [`then`](Self::then) still run in
+    /// order, which is immediately if nothing is pending.
     ///
     /// Akka: `Effect.persist(events)`, `persistAll`, `PersistAll`
     pub fn persist_all(events: impl IntoIterator<Item = B::Event>) -> Self {
         Self::persisting(events, true)
     }
 
-    /// Stores an event; the next commands are handled meanwhile, on the state without it.
+    /// Persists an event without blocking commands. Commands handled in the meantime see the state without the event.
     ///
     /// Akka: `persistAsync`, `PersistAsync`
     pub fn persist_async(event: B::Event) -> Self {
         Self::persist_all_async([event])
     }
 
-    /// Stores events, all or none; the next commands are handled meanwhile, on the state without them.
+    /// Persists several events atomically without blocking commands. Commands handled in the meantime see the state without them.
     ///
     /// Akka: `persistAllAsync`, `PersistAllAsync`
     pub fn persist_all_async(events: impl IntoIterator<Item = B::Event>) -> Self {
@@ -122,20 +129,20 @@ impl<B: Behavior> Effect<B> {
 
     fn persisting(events: impl IntoIterator<Item = B::Event>, stashes: bool) -> Self {
         let events: Few<_> = events.into_iter().collect();
-        // A step also without events: the handlers that follow are its own, and not those of the step before it.
+        // Add a step even without events, so that later handlers attach to it and not to the previous step.
         let stashes = stashes && !events.is_empty();
         Self::step(Step::Persist(Persist { events, stashes, each: None, then: Few::new() }))
     }
 
-    /// Runs a handler after the handlers of all that was registered before; at once if nothing is pending. No command is handled
-    /// meanwhile. It does not run if a write before it fails.
+    /// Runs a handler after the handlers of all earlier persists and defers, or immediately if none is pending. No command is
+    /// handled in the meantime. The handler does not run if an earlier write fails.
     ///
     /// Akka: `defer`, `Defer`
     pub fn defer(handler: impl FnOnce(&B::State, &mut Context<B>) -> Self + Send + 'static) -> Self {
         Self::deferring(Box::new(handler), true)
     }
 
-    /// As [`defer`](Self::defer), but the next commands are handled meanwhile.
+    /// Like [`defer`](Self::defer), but does not block commands.
     ///
     /// Akka: `deferAsync`, `DeferAsync`
     pub fn defer_async(handler: impl FnOnce(&B::State, &mut Context<B>) -> Self + Send + 'static) -> Self {
@@ -146,7 +153,7 @@ impl<B: Behavior> Effect<B> {
         Self::step(Step::Defer(Defer { stashes, then: smallvec![handler] }))
     }
 
-    /// Answers at once.
+    /// Sends a reply immediately.
     ///
     /// Akka: `Effect.reply`, `sender() ! reply`, `Sender.Tell`
     pub fn reply<R: Send + 'static>(reply_to: ReplyTo<R>, answer: R) -> Self {
@@ -156,92 +163,104 @@ impl<B: Behavior> Effect<B> {
         })))
     }
 
-    /// Puts a command aside until it is unstashed.
+    /// Stashes a command until it is unstashed.
     ///
     /// Akka: `Effect.stash`, `stash`, `Stash.Stash`, `PersistenceStash`
     pub fn stash(command: B::Command) -> Self {
         Self::step(Step::Stash(command))
     }
 
-    /// Brings back the command that was put aside first: it is handled before any that came after it, but after a `persist` that is under way.
+    /// Unstashes the oldest stashed command. It is handled after any pending `persist`, and before commands that arrived later.
     ///
     /// Akka: `Stash.unstash`, `Stash.Unstash`
     pub fn unstash() -> Self {
         Self::step(Step::Unstash(1))
     }
 
-    /// Brings back all that were put aside, in their order.
+    /// Unstashes all commands, in the order in which they were stashed.
     ///
     /// Akka: `Effect.unstashAll`, `unstashAll`, `Stash.UnstashAll`
     pub fn unstash_all() -> Self {
         Self::step(Step::Unstash(usize::MAX))
     }
 
-    /// Stops the actor after all that was registered before; what is registered later is not done. One of
-    /// [`Entities`](crate::registry::Entities) starts again with the next command, and delivers nothing until then. If it stops twice in a row
-    /// before it is through with any command but its own (piped, of its timers, of its outbox), as one may in `recovery_completed`, those that wait are dropped.
+    /// Stops the actor after all earlier persists and defers have completed. Those queued later are not run.
+    ///
+    /// An actor of [`Entities`](crate::registry::Entities) starts again on its next command, and redelivers nothing until then.
+    /// If it stops twice in a row without finishing an external command, for example because it stops in `recovery_completed`,
+    /// its queued commands are dropped. Commands from its own piped futures, timers and outbox do not count as external.
     ///
     /// Akka: `Effect.stop`, `context.stop(self)`, `Context.Stop`
     pub fn stop() -> Self {
         Self::step(Step::Stop)
     }
 
-    /// Fails the actor at once, as a panic would: what the same effect says behind it is not done, and its supervision decides what comes next.
+    /// Fails the actor immediately, as a panic would. The effect's remaining steps are skipped, and supervision decides whether
+    /// the actor restarts.
     ///
     /// Akka: an exception that a handler throws
     pub fn fail(reason: impl Into<String>) -> Self {
         Self::step(Step::Fail(reason.into()))
     }
 
-    /// Saves the state as it is now as a snapshot at [`Context::last_sequence_number`]; commands go on.
+    /// Saves a snapshot of the current state at [`Context::last_sequence_number`]. Does not block commands.
     ///
     /// Akka: `saveSnapshot`, `SaveSnapshot`, `Snapshotter`
     pub fn save_snapshot() -> Self {
         Self::step(Step::Maintain(Maintain::SaveSnapshot))
     }
 
-    /// Loads a snapshot: [`Signal::SnapshotLoaded`](crate::signal::Signal::SnapshotLoaded) brings it.
+    /// Loads a snapshot, which arrives as [`Signal::SnapshotLoaded`](crate::signal::Signal::SnapshotLoaded).
     ///
     /// Akka: `loadSnapshot`, `LoadSnapshot`
     pub fn load_snapshot(criteria: Criteria) -> Self {
         Self::step(Step::Maintain(Maintain::LoadSnapshot(criteria)))
     }
 
-    /// Deletes the snapshot at a number.
+    /// Deletes the snapshot with this sequence number.
     ///
     /// Akka: `deleteSnapshot`, `DeleteSnapshot`
     pub fn delete_snapshot(number: SequenceNumber) -> Self {
         Self::step(Step::Maintain(Maintain::DeleteSnapshot(number)))
     }
 
-    /// Deletes all snapshots within the bounds.
+    /// Deletes all snapshots that match the criteria.
     ///
     /// Akka: `deleteSnapshots`, `DeleteSnapshots`
     pub fn delete_snapshots(criteria: Criteria) -> Self {
         Self::step(Step::Maintain(Maintain::DeleteSnapshots(criteria)))
     }
 
-    /// Deletes the events up to a number, inclusive; [`SequenceNumber::MAX`] = all that are applied, and none that is applied later, as
-    /// one of `persist_async` may be: a snapshot of the state lacks it. No recovery shows them again; what is deleted
-    /// [logically](Deletion::Logical) stays on disk, for who asks for it. Behind a
-    /// [save](Self::save_snapshot) of whose end the actor has not heard, it is [not made](crate::signal::DeleteError::BehindFailedSave) if
-    /// that fails; nor is a deletion of snapshots, which is not made either behind any deletion of events that fails so, also one of retention.
-    /// An actor that has delivered messages deletes [only behind a snapshot](crate::signal::DeleteError::HoldsDeliveries).
+    /// Deletes the events up to and including sequence number `to`, so that no recovery replays them.
+    /// [Logically](Deletion::Logical) deleted events stay on disk and can still be read on request.
+    ///
+    /// [`SequenceNumber::MAX`] means all events applied so far. It excludes those applied later, such as a pending
+    /// `persist_async`, because a snapshot of the current state would lack them.
+    ///
+    /// If the deletion follows a [save](Self::save_snapshot) whose result the actor has not received yet, and that save fails,
+    /// the deletion is [skipped](crate::signal::DeleteError::BehindFailedSave). The same applies to a deletion of snapshots,
+    /// which is also skipped after any failed deletion of events whose result the actor has not received, including one made by
+    /// retention.
+    ///
+    /// An actor that has delivered messages can delete [only events that a snapshot
+    /// covers](crate::signal::DeleteError::HoldsDeliveries).
     ///
     /// Akka: `deleteMessages`, `DeleteMessages`
     pub fn delete_events(to: SequenceNumber, deletion: Deletion) -> Self {
         Self::step(Step::Maintain(Maintain::DeleteEvents(to, deletion)))
     }
 
-    /// First this, then that. Only what persists, defers or stops waits until the events before it are stored: all else that is to, goes into
+    /// Appends the steps of `next` to this effect.
+    ///
+    /// Only steps that persist, defer or stop wait for earlier events to be stored. To make any other step wait, use
     /// [`then`](Self::then).
     pub fn and(mut self, next: Self) -> Self {
         self.steps.extend(next.steps);
         self
     }
 
-    /// Runs a handler for each event of the last step that persists, after it was applied and before the next one is. Several run
-    /// in their order, and then what they give back is done.
+    /// Runs a handler for each event of the last persist step, after that event is applied and before the next one is. If several
+    /// handlers are added, they run in order, and then the effects that they return are run.
     ///
     /// Akka: the handler of `persistAll`
     pub fn for_each(mut self, mut handler: impl FnMut(&B::Event, &B::State, &mut Context<B>) -> Self + Send + 'static) -> Self {
@@ -256,8 +275,8 @@ impl<B: Behavior> Effect<B> {
         self
     }
 
-    /// Runs a handler after the last step that persists or defers, when its events are applied and its turn has come, whatever other steps stand
-    /// between; at once if the effect has none. What the handler gives back is done, too.
+    /// Runs a handler once the effect's last persist or defer step has completed, regardless of any other steps after it. If
+    /// there is no such step, the handler runs immediately. The effect that it returns is run as well.
     ///
     /// Akka: the handler of `persist`, `thenRun`
     pub fn then(mut self, handler: impl FnOnce(&B::State, &mut Context<B>) -> Self + Send + 'static) -> Self {
@@ -269,7 +288,7 @@ impl<B: Behavior> Effect<B> {
         self
     }
 
-    /// Runs something on the state, when [`then`](Self::then) would.
+    /// Like [`then`](Self::then), for a side effect that only reads the state.
     ///
     /// Akka: `thenRun`
     pub fn then_run(self, run: impl FnOnce(&B::State) + Send + 'static) -> Self {
@@ -279,7 +298,7 @@ impl<B: Behavior> Effect<B> {
         })
     }
 
-    /// Answers, when [`then`](Self::then) would.
+    /// Sends a reply computed from the state, at the point where a [`then`](Self::then) handler would run.
     ///
     /// Akka: `thenReply`
     pub fn then_reply<R: Send + 'static>(
@@ -290,14 +309,14 @@ impl<B: Behavior> Effect<B> {
         self.then_run(move |state| reply_to.send(answer(state)))
     }
 
-    /// Brings back all commands that were put aside, when [`then`](Self::then) would.
+    /// Unstashes all commands, at the point where a [`then`](Self::then) handler would run.
     ///
     /// Akka: `thenUnstashAll`
     pub fn then_unstash_all(self) -> Self {
         self.then(|_, _| Self::unstash_all())
     }
 
-    /// Stops the actor, when [`then`](Self::then) would.
+    /// Stops the actor, at the point where a [`then`](Self::then) handler would run.
     ///
     /// Akka: `thenStop`
     pub fn then_stop(self) -> Self {

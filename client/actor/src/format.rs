@@ -1,55 +1,59 @@
-//! How values become bytes, and bytes values again.
+//! Serialization traits for events and snapshots.
 //!
-//! Invariants
-//! - What is stored says by itself how to read it: serializer id and manifest travel with the bytes.
-//! - Nothing is given a number before it is bytes: an event that cannot be serialised leaves no gap.
+//! # Guarantees
+//!
+//! - Stored payloads are self-describing: the serializer id and manifest are stored with the bytes.
+//! - An event is serialized before it gets a sequence number, so one that fails to serialize leaves no gap.
 
 use std::sync::Arc;
 
 use cairn_client::{NewEvent, Payload, StoredEvent};
 
-/// Why a value did not become bytes, or bytes no value.
+/// Error returned when a value cannot be encoded or a payload cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message} (serializer {serializer_id}, manifest {manifest:?})")]
 pub struct FormatError {
-    /// What went wrong.
+    /// A description of the error.
     pub message: String,
-    /// The serializer that the payload names, or would have named.
+    /// The serializer id that the payload has, or would have had.
     pub serializer_id: i32,
     /// The manifest of the payload.
     pub manifest: String,
 }
 
-/// What a user's own function says if it cannot do its work: any error, or a text by `"why".into()`.
+/// The error type of user-supplied functions. Use `?` to convert any error, or `"reason".into()` for a message.
 pub type Refusal = Box<dyn std::error::Error + Send + Sync>;
 
 impl FormatError {
-    /// An error about a payload that is there. Decoders quote what they find, and errors are logged: of a long message both ends are kept, and
-    /// control characters are escaped.
+    /// Creates an error about a payload.
+    ///
+    /// Decoders quote their input and these errors are logged, so control characters are escaped, and a long message is cut to
+    /// its first and last 256 characters.
     #[must_use]
     pub fn about(payload: &Payload, message: impl Into<String>) -> Self {
         Self::under(payload.serializer_id, payload.manifest.clone(), &message.into())
     }
 
-    /// The same about a payload that would have had this serializer and manifest.
+    /// Like [`about`](Self::about), for a payload that could not be created.
     pub(crate) fn under(serializer_id: i32, manifest: String, message: &str) -> Self {
-        Self { message: for_a_log_line(message), serializer_id, manifest }
+        Self { message: sanitize_for_log(message), serializer_id, manifest }
     }
 
-    /// A durable state keeps its last revision, also if that is a deletion: a journal without any may be that of an actor with snapshots.
+    /// A durable state always keeps its last revision, even a deletion. A journal without any may belong to an actor with
+    /// snapshots.
     pub(crate) fn of_emptied_journal() -> Self {
-        Self::under(0, String::new(), "all events of the journal are deleted: it holds no durable state")
+        Self::under(0, String::new(), "all events of the journal are deleted, so it holds no durable state")
     }
 }
 
-fn for_a_log_line(message: &str) -> String {
-    /// At each end.
+fn sanitize_for_log(message: &str) -> String {
+    /// Kept at each end.
     const KEPT_CHARACTERS: usize = 256;
     let left_out = KEPT_CHARACTERS..message.chars().count().saturating_sub(KEPT_CHARACTERS);
     let mut line = String::new();
-    for (place, character) in message.chars().enumerate() {
+    for (index, character) in message.chars().enumerate() {
         match character {
-            _ if left_out.contains(&place) => line.extend((place == left_out.start).then_some('…')),
+            _ if left_out.contains(&index) => line.extend((index == left_out.start).then_some('…')),
             control if control.is_control() => line.extend(control.escape_default()),
             other => line.push(other),
         }
@@ -57,18 +61,23 @@ fn for_a_log_line(message: &str) -> String {
     line
 }
 
-/// One kind of value as bytes: the state of an actor, say.
+/// Converts values of one type, such as an actor's state, to and from payloads.
 pub trait Codec<T>: Send + Sync + 'static {
+    /// Encodes a value.
+    ///
     /// # Errors
-    /// [`FormatError`] if the value cannot be expressed.
+    /// [`FormatError`] if the value cannot be represented.
     ///
     /// Akka: `SnapshotAdapter.toJournal`
     fn encode(&self, value: &T) -> Result<Payload, FormatError>;
 
-    /// What is kept of the bytes is to be copied: they share their memory with all that came in one message, of other journals too.
+    /// Decodes a payload.
+    ///
+    /// Copy any bytes that the value keeps. The payload shares its buffer with the whole response, which may include other
+    /// journals.
     ///
     /// # Errors
-    /// [`FormatError`] if these are no bytes of such a value, or of a version that is not known.
+    /// [`FormatError`] if the payload is not a valid `T` or has an unknown version.
     ///
     /// Akka: `SnapshotAdapter.fromJournal`
     fn decode(&self, payload: &Payload) -> Result<T, FormatError>;
@@ -84,25 +93,26 @@ impl<T, C: Codec<T> + ?Sized> Codec<T> for Arc<C> {
     }
 }
 
-/// The events of an actor as the journal holds them: codec, adapters and tags in one.
+/// Converts an actor's events to and from journal events. It covers serialization, adapters and tags.
 pub trait EventFormat<E>: Send + Sync + 'static {
-    /// What is stored for an event: none stores nothing and takes no number; several take consecutive numbers, all or none.
+    /// Returns the journal events to store for `event`. An empty list stores nothing and uses no sequence number. Multiple events
+    /// get consecutive numbers and are stored atomically.
     ///
     /// # Errors
-    /// [`FormatError`]: the event is rejected, and takes no number.
+    /// A [`FormatError`] rejects the event, which then uses no sequence number.
     ///
     /// Akka: `SerializedEvent`
     fn to_journal(&self, event: &E) -> Result<Vec<NewEvent>, FormatError>;
 
-    /// The events that a stored one stands for, in order.
+    /// Returns the domain events that a stored event represents, in order.
     ///
     /// # Errors
-    /// [`FormatError`]: the replay fails.
-    #[expect(clippy::wrong_self_convention, reason = "it is called so wherever there are event adapters")]
+    /// A [`FormatError`] fails the replay.
+    #[expect(clippy::wrong_self_convention, reason = "the conventional name for event adapters")]
     fn from_journal(&self, stored: &StoredEvent) -> Result<Vec<E>, FormatError>;
 }
 
-/// One format for an actor, its views and its [queries](crate::query::typed); or one that is chosen while the program runs.
+/// Lets an actor, its views and its [queries](crate::query::typed) share one format, and allows choosing a format at run time.
 impl<E, F: EventFormat<E> + ?Sized> EventFormat<E> for Arc<F> {
     fn to_journal(&self, event: &E) -> Result<Vec<NewEvent>, FormatError> {
         (**self).to_journal(event)

@@ -1,4 +1,4 @@
-//! What all actors of one kind share: how they are made, how their values become bytes, their bounds and times.
+//! Actor kinds: the configuration shared by all actors of one type, such as the behavior factory, formats, limits and timeouts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,21 +17,21 @@ use crate::recovery::Recovery;
 use crate::replay_filter::{Anomaly, Filtering, ReplayFilterSettings};
 use crate::retention::Retention;
 
-/// Commands that may wait for an actor, and messages for a view, by default (contract 3.5).
-pub(crate) const ROOM_DEFAULT: usize = 4096;
-/// How long the store may be silent by default while an actor recovers or a view replays (contract 3.4).
+/// The default capacity of mailboxes and stashes, for actors and views.
+pub(crate) const CAPACITY_DEFAULT: usize = 4096;
+/// The default idle timeout of an actor's recovery and a view's replay.
 pub(crate) const IDLE_DEFAULT: Duration = Duration::from_secs(30);
-/// How long a write is tried by default.
+/// The default total time for which a write is retried.
 const WRITE_TIME_DEFAULT: Duration = Duration::from_secs(120);
 
-/// The name of events that were given none. Persisted.
+/// The default type name in event manifests. Part of the stored format.
 pub(crate) const EVENT_NAME: &str = "event";
-/// The name of states that were given none. Persisted.
+/// The default type name in state manifests. Part of the stored format.
 pub(crate) const STATE_NAME: &str = "state";
 
-/// A kind of actor. Cheap to clone.
+/// The behavior factory and settings for actors of one type. Cheap to clone.
 ///
-/// Akka: `EventSourcedBehavior.apply` and what changes what it gives, `Props`
+/// Akka: `EventSourcedBehavior.apply` and its builder methods, `Props`
 #[derive(derive_more::Debug)]
 #[debug("ActorKind {{ .. }}")]
 pub struct ActorKind<B: Behavior> {
@@ -55,12 +55,13 @@ pub(crate) struct Shared<B: Behavior> {
     pub(crate) history: History,
 }
 
-/// What becomes of the events before the last one.
+/// Whether events before the last one are kept.
 #[derive(Clone, Copy)]
 pub(crate) enum History {
-    /// They make the state.
+    /// Event sourcing: all events contribute to the state.
     Kept,
-    /// The last one says all: they are not applied, and are removed. One that fails the check is somebody else's, and fails the recovery.
+    /// Durable state: only the last event is applied, and earlier ones are removed. An event that fails `check` is foreign and
+    /// fails the recovery.
     Removed { check: fn(&StoredEvent) -> Result<(), FormatError> },
 }
 
@@ -70,60 +71,66 @@ impl History {
     }
 }
 
-/// What becomes of a command for which a mailbox has no room.
+/// What happens when a command is sent to a full mailbox.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MailboxOverflow {
-    /// Whoever sends it waits until there is room.
+    /// The sender waits for capacity (back-pressure).
     #[default]
     Wait,
-    /// It is refused at once, with [`TellError::Full`](crate::actor_ref::TellError::Full). Akka: `ReplyToStrategy`
+    /// The send fails immediately with [`TellError::Full`](crate::actor_ref::TellError::Full). Akka: `ReplyToStrategy`
     Refuse,
 }
 
-/// What becomes of a command that is put aside where no more have room.
+/// What happens when a command is stashed while the stash is full.
 ///
 /// Akka: `stash-overflow-strategy`, `StashOverflowStrategy`, `StashOverflowStrategyConfigurator`
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StashOverflow {
-    /// It is dropped, with a warning; whoever asked is told that there is no answer. Akka: `DiscardToDeadLetterStrategy`,
-    /// `DiscardConfigurator`
+    /// The command is dropped and a warning is logged. A pending ask fails with
+    /// [`AskError::NoAnswer`](crate::AskError::NoAnswer).
+    ///
+    /// Akka: `DiscardToDeadLetterStrategy`, `DiscardConfigurator`
     #[default]
     Drop,
     /// The actor fails. Akka: `ThrowOverflowExceptionStrategy`, `ThrowExceptionConfigurator`
     Fail,
 }
 
-/// How long a write whose outcome is not known is handed in again.
+/// The retry policy for a write whose outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct WriteRetry {
-    /// Between the tries.
+    /// The delay between attempts.
     pub backoff: Backoff,
-    /// All tries together: then the outcome is called unknown, and the incarnation ends. [`Duration::MAX`] = for as long as it takes.
+    /// The total time for all attempts. After that, the outcome is reported as unknown and the incarnation ends.
+    /// [`Duration::MAX`] retries indefinitely.
     pub time: Duration,
 }
 
-/// What becomes of an actor that failed.
+/// The restart policy for an actor that fails.
 ///
-/// A store that cannot be reached is no fault of an actor's: past the last restart one that was [spawned](crate::ActorSystem::spawn) drops the
-/// commands that wait, and is tried again, with a back-off that goes on as before, for as long as the outage lasts; not where `restarts_max` is 0.
+/// A store outage does not stop a [spawned](crate::ActorSystem::spawn) actor permanently. When its restarts are exhausted, it
+/// drops its queued commands but keeps retrying with backoff until the outage ends, unless `restarts_max` is 0.
 ///
-/// One that was [asked to stop](crate::ActorRef::stop) is started again only for commands that wait, and failures from then on are not forgotten.
+/// An actor that was [asked to stop](crate::ActorRef::stop) restarts only while commands are queued, and its failure count is no
+/// longer reset.
 ///
 /// Akka: `SupervisorStrategy`, `BackoffSupervisor`
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Supervision {
-    /// Before it is started again.
+    /// The delay before a restart.
     pub backoff: Backoff,
-    /// Failures in a row after which it is given up, its own or those of an outage, each counted by themselves: then the commands that wait
-    /// are dropped. An entity whose [messages](crate::outbox::Outbox) wait for confirmation drops the commands too, but is tried again, with
-    /// a back-off that goes on as before; not where this is 0.
+    /// The maximum number of restarts after consecutive failures. The actor's own failures and store outages are counted
+    /// separately. Beyond the limit, the actor is not restarted and its queued commands are dropped.
+    ///
+    /// An entity with unconfirmed [messages](crate::outbox::Outbox) also drops its commands, but keeps retrying with backoff,
+    /// unless this is 0.
     pub restarts_max: u32,
-    /// Who has run for so long after its recovery is well again: its failures are forgotten.
+    /// The failure count resets once the actor has run for this long after recovery.
     pub stable_after: Duration,
 }
 
 impl Supervision {
-    /// An actor that failed stays stopped.
+    /// Never restarts an actor that failed.
     ///
     /// Akka: `SupervisorStrategy.stop`
     pub const STOP: Self = Self {
@@ -145,7 +152,7 @@ impl Default for Supervision {
 
 impl WriteRetry {
     pub(crate) fn checked(self) -> Self {
-        assert!(!self.time.is_zero(), "the first try of a write has some time");
+        assert!(!self.time.is_zero(), "the write retry time must not be zero: it includes the first attempt");
         self
     }
 }
@@ -179,7 +186,7 @@ impl<B: Behavior> Clone for Shared<B> {
 }
 
 impl<B: Behavior> ActorKind<B> {
-    /// A kind whose actors are made anew by `make` for each incarnation.
+    /// Creates a kind with the given event format. `make` creates a new behavior for each incarnation.
     pub fn new(make: impl Fn(&PersistenceId) -> B + Send + Sync + 'static, events: impl EventFormat<B::Event>) -> Self {
         let shared = Shared {
             make: Arc::new(make),
@@ -187,8 +194,8 @@ impl<B: Behavior> ActorKind<B> {
             snapshots: None,
             recovery: Recovery::default(),
             recovery_idle: IDLE_DEFAULT,
-            mailbox: MailboxBound::waiting(ROOM_DEFAULT),
-            stash_room: ROOM_DEFAULT,
+            mailbox: MailboxBound::waiting(CAPACITY_DEFAULT),
+            stash_room: CAPACITY_DEFAULT,
             stash_overflow: StashOverflow::default(),
             write_retry: WriteRetry::default(),
             supervision: Supervision::default(),
@@ -200,12 +207,15 @@ impl<B: Behavior> ActorKind<B> {
         Self { shared: Arc::new(shared) }
     }
 
-    /// A kind whose events and snapshots are CBOR, each with a name and its first version: the manifests are `event#1` and `state#1`, as
-    /// [`Versioned`](crate::codec::Versioned) writes them. What a bare [`Cbor`] has stored is read, too.
+    /// Creates a kind that stores events and snapshots as CBOR, with the [`Versioned`](crate::codec::Versioned) manifests
+    /// `event#1` and `state#1`. It also reads payloads written by a bare [`Cbor`].
     ///
-    /// When a type changes, [`new`](Self::new) with the same name and the next version takes over:
-    /// `Format::new(Versioned::new("event", Cbor).then(upcast))`, and [`snapshots`](Self::snapshots) with `Versioned::new("state", Cbor)`;
-    /// with `.also_reads("", Cbor, Ok)` before the `then`, if a bare [`Cbor`] has ever written there. A name of the user's own, from the first day, says more in the journal.
+    /// When a type changes, switch to [`new`](Self::new) with the same name and the next version:
+    /// `Format::new(Versioned::new("event", Cbor).then(upcast))`. For the state, pass a codec that starts from
+    /// `Versioned::new("state", Cbor)` to [`snapshots`](Self::snapshots). If a bare [`Cbor`] ever wrote to the journal, add
+    /// `.also_reads("", Cbor, Ok)` before `then`.
+    ///
+    /// Choosing your own type names from the start makes the journal more informative.
     pub fn cbor(make: impl Fn(&PersistenceId) -> B + Send + Sync + 'static) -> Self
     where
         B::Event: Serialize + DeserializeOwned,
@@ -214,8 +224,8 @@ impl<B: Behavior> ActorKind<B> {
         Self::new(make, Format::cbor()).snapshots(Cbor::named(STATE_NAME))
     }
 
-    /// How states become snapshots. Without it no snapshot is saved or read, and an actor whose first events were deleted behind one does not
-    /// [recover](crate::recovery::RecoveryFailure::SnapshotNeeded).
+    /// Sets the snapshot codec. Without one, snapshots are neither saved nor loaded, and an actor whose early events were deleted
+    /// after a snapshot [cannot recover](crate::recovery::RecoveryFailure::SnapshotNeeded).
     ///
     /// Akka: `snapshotAdapter`, `SnapshotAdapter`
     #[must_use]
@@ -223,7 +233,7 @@ impl<B: Behavior> ActorKind<B> {
         self.with(|shared| shared.snapshots = Some(Arc::new(snapshots)))
     }
 
-    /// What is recovered at start.
+    /// Sets which snapshot and events are recovered at start.
     ///
     /// Akka: `withRecovery`, `recovery`, `Recovery`, `PersistenceRecovery`
     #[must_use]
@@ -231,8 +241,8 @@ impl<B: Behavior> ActorKind<B> {
         self.with(|shared| shared.recovery = recovery)
     }
 
-    /// When snapshots are taken, and what is deleted behind them; none and nothing by default. One value says it all: a second one takes
-    /// its place.
+    /// Sets when snapshots are saved automatically, and which older snapshots and events are then deleted. Disabled by default. A
+    /// second call replaces the whole policy.
     ///
     /// Akka: `withRetention`, `retentionCriteria`, `snapshotWhen`
     #[must_use]
@@ -240,10 +250,12 @@ impl<B: Behavior> ActorKind<B> {
         self.with(|shared| shared.retention = retention)
     }
 
-    /// Filters what is recovered: for other stores, in which writers can overlap; by default there is none. Leave it so on Cairn, also after
-    /// an import: there a writer that comes back, as the import does, is no old one, and a repair would drop its events.
+    /// Enables the replay filter, which detects overlapping writers in stores that do not fence them. Disabled by default.
     ///
-    /// The filter holds a window of events back: [`recovery_idle`](Self::recovery_idle) is the time for so many.
+    /// Leave it disabled on Cairn, even after an import. There, a writer that reappears, as the importer does, is legitimate, and
+    /// a repair would drop its events.
+    ///
+    /// The filter buffers a window of events, so [`recovery_idle`](Self::recovery_idle) must allow for reading a whole window.
     ///
     /// Akka: `replay-filter`
     #[must_use]
@@ -251,28 +263,33 @@ impl<B: Behavior> ActorKind<B> {
         self.with(|shared| shared.filtering.set(settings))
     }
 
-    /// Sees each anomaly that the [replay filter](Self::replay_filter) finds, beside the log, with the journal's name: to count them, say.
+    /// Sets a callback for each anomaly that the [replay filter](Self::replay_filter) finds, for example to count them. This is
+    /// in addition to logging.
     #[must_use]
     pub fn watch_anomalies(self, watch: impl Fn(&PersistenceId, &Anomaly) + Send + Sync + 'static) -> Self {
         self.with(|shared| shared.filtering.watch(watch))
     }
 
-    /// How long recovery may be silent before it has failed; 30 s by default. The claim and the snapshot, with all tries of older ones where it
-    /// cannot be used, come within this time as a whole, and each answer within the [deadline](cairn_client::Builder::deadline) of the client:
-    /// raise both for large snapshots on a slow link, which [all that recover at once](crate::system::Builder::recoveries_max) share.
+    /// Sets how long a recovery may go without progress before it fails. Defaults to 30 s.
+    ///
+    /// The claim and the snapshot load, including any fallback to older snapshots, must together complete within this time. Each
+    /// response must also arrive within the client's [deadline](cairn_client::Builder::deadline). Raise both for large snapshots
+    /// on a slow link, which all [concurrent recoveries](crate::system::Builder::recoveries_max) share.
     ///
     /// Akka: `recovery-event-timeout`, `recovery-timeout`
     ///
     /// # Panics
-    /// If it is no time at all.
+    /// If `recovery_idle` is zero.
     #[must_use]
     pub fn recovery_idle(self, recovery_idle: Duration) -> Self {
-        assert!(!recovery_idle.is_zero(), "a journal has some time");
+        assert!(!recovery_idle.is_zero(), "recovery_idle must not be zero");
         self.with(|shared| shared.recovery_idle = recovery_idle)
     }
 
-    /// How many commands may wait for an actor, also while it recovers or persists; 4096 by default, 1 at least. Who sends one more waits, or
-    /// is refused with [`try_tell`](crate::actor_ref::ActorRef::try_tell).
+    /// Sets the mailbox capacity: the number of commands that can be queued, including while the actor recovers or persists.
+    /// Defaults to 4096. The minimum is 1.
+    ///
+    /// When the mailbox is full, senders wait by default, and [`try_tell`](crate::actor_ref::ActorRef::try_tell) fails.
     ///
     /// Akka: `stash-capacity`, `withStashCapacity`, `stashCapacity`, `mailbox-capacity`
     #[must_use]
@@ -280,7 +297,7 @@ impl<B: Behavior> ActorKind<B> {
         self.with(|shared| shared.mailbox.room = commands)
     }
 
-    /// What becomes of a command for which the mailbox has no room; by default whoever sends it waits.
+    /// Sets what happens when the mailbox is full. By default the sender waits.
     ///
     /// Akka: `stash-overflow-strategy`, `internal-stash-overflow-strategy`, `internalStashOverflowStrategy`, `mailbox-push-timeout-time`,
     /// `defaultInternalStashOverflowStrategy`
@@ -289,7 +306,8 @@ impl<B: Behavior> ActorKind<B> {
         self.with(|shared| shared.mailbox.overflow = overflow)
     }
 
-    /// How many commands an actor may put aside, and what becomes of one more; 4096 by default, and dropped.
+    /// Sets the stash capacity, and what happens when it is exceeded. By default the capacity is 4096 and further commands are
+    /// dropped.
     ///
     /// Akka: `stash-capacity`, `stash-overflow-strategy`
     #[must_use]
@@ -300,16 +318,16 @@ impl<B: Behavior> ActorKind<B> {
         })
     }
 
-    /// How long a write whose outcome is not known is handed in again.
+    /// Sets how a write with an unknown outcome is retried. By default it is retried for 120 s.
     ///
     /// # Panics
-    /// If it has no time at all: the first try counts too.
+    /// If `write_retry.time` is zero. It includes the first attempt.
     #[must_use]
     pub fn write_retry(self, write_retry: WriteRetry) -> Self {
         self.with(|shared| shared.write_retry = write_retry.checked())
     }
 
-    /// What becomes of an actor that failed.
+    /// Sets the restart policy for actors that fail.
     ///
     /// Akka: `onPersistFailure(backoffStrategy)`, `Behaviors.supervise`
     #[must_use]
@@ -317,7 +335,7 @@ impl<B: Behavior> ActorKind<B> {
         self.with(|shared| shared.supervision = supervision)
     }
 
-    /// Lets actors of [`Entities`](crate::registry::Entities) rest that had nothing to do for so long; never by default.
+    /// Passivates actors of [`Entities`](crate::registry::Entities) after they have been idle for this long. Disabled by default.
     ///
     /// Akka: `setReceiveTimeout` with `Passivate`, `passivate-idle-entity-after`
     #[must_use]

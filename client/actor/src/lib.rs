@@ -1,13 +1,18 @@
-//! Persistent actors on Cairn: a state that is the sum of its events, and comes back after a crash.
+//! Persistent actors on Cairn. An actor's state is built from the events that it persists, and is recovered from them after a
+//! crash.
 //!
-//! Everything here goes through the public client: there is no private door to the cluster.
+//! Start with the [`book`], which explains how to write persistent actors and what they guarantee.
 //!
-//! Where to start reading: the [`book`] tells how to write persistent actors and what they promise, chapter by chapter.
+//! - [`behavior`] defines an actor and has a complete example. [`effect`] lists the actions that its handlers can request.
+//! - [`kind`] configures actors, and [`registry`] starts, passivates and restarts them.
+//! - [`format`](mod@format), [`codec`] and [`adapter`] serialize events.
+//! - [`outbox`] provides at-least-once delivery.
+//! - [`view`] and [`query`] are the read side.
+//! - [`durable_state`] stores a state without its history.
+//! - [`testing`] helps to test actors, and [`tck`] tests store implementations.
 //!
-//! Of the code, [`behavior`] is what an actor is and has a whole one; [`effect`] is what it can ask for, [`kind`] how all of a
-//! kind are set up, [`registry`] how they start, rest and start again. [`format`](mod@format), [`codec`] and [`adapter`] make events into bytes;
-//! [`outbox`] delivers at least once; [`view`] and [`query`] read; [`durable_state`] keeps a state without its history; [`testing`] and
-//! [`tck`] are for tests. Items that correspond to a member of Akka say so.
+//! Items with an Akka counterpart name it in their documentation, and [`akka`] has a lookup table. This crate uses only the
+//! public client API.
 
 #![warn(missing_debug_implementations)]
 
@@ -27,26 +32,26 @@ pub mod effect;
 pub mod format;
 pub mod kind;
 mod mailbox;
-mod maintenance;
-mod newest_snapshot;
 pub mod outbox;
 pub mod query;
 pub mod recovery;
 pub mod registry;
 pub mod replay_filter;
-mod restarts;
+mod restart_policy;
 pub mod retention;
 pub mod setup;
 pub mod signal;
+mod snapshot_loader;
 mod stash;
 pub mod store;
+mod store_queue;
 mod supervisor;
 pub mod system;
 pub mod tck;
 pub mod testing;
 mod timers;
 pub mod view;
-mod writing;
+mod write_retry;
 
 pub use actor_ref::{ActorRef, AskError, ReplyTo, StopReason, TellError};
 pub use behavior::Behavior;

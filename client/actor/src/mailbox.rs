@@ -1,15 +1,16 @@
-//! The commands that wait for an actor: they outlive its incarnations, so that none is lost when it stops for a while. So does what one
-//! incarnation leaves to the next.
+//! Bounded mailbox with back-pressure. It outlives the actor's incarnations, so queued commands survive restarts and passivation.
+//! It also carries the claim state from one incarnation to the next.
 //!
 //! Invariants
-//! - A command is in the mailbox from the moment that `push` succeeds until the actor takes it, or the actor is stopped for good.
-//! - At most so many wait as the mailbox has room for; whoever sends more waits, or is refused.
-//! - An actor goes to rest only while its mailbox is empty; the next command wakes it.
-//! - Nobody rests who was asked to stop: one that would is stopped for good.
-//! - Who comes back by itself claims the journal only from its own last incarnation, once it has had it; who is woken by a command of
-//!   somebody else, from anybody.
-//! - What an actor has piped to itself does not wake it once it has stopped itself, or was given up; what it has stashed is a command as any.
-//! - Of two incarnations that claim under one name the earlier one goes no further than that.
+//! - A command stays in the mailbox from a successful `push` until the actor takes it or stops permanently.
+//! - The queue never exceeds its capacity. Further senders wait or are refused.
+//! - An actor is passivated only while its mailbox is empty, and the next command wakes it.
+//! - An actor that was asked to stop is stopped permanently instead of being passivated.
+//! - An actor that restarts on its own, having held the journal, claims it only from its own previous incarnation. One that is
+//!   woken by an external command claims it unconditionally.
+//! - A piped command does not wake an actor that has stopped itself or exhausted its restarts. Once stashed, it is an ordinary
+//!   command.
+//! - If two incarnations claim with the same writer id, the earlier one does nothing after its claim.
 
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
@@ -24,10 +25,10 @@ use tokio::sync::{Notify, Semaphore};
 use crate::actor_ref::{StopReason, TellError};
 use crate::kind::MailboxOverflow;
 
-/// A queue that held more than so many gives its memory back when it is empty.
+/// A queue with more capacity than this is freed when it becomes empty.
 const QUEUE_KEPT: usize = 16;
 
-/// Takes the first of a queue; with the last one goes the memory of a queue that was long.
+/// Pops the front, and frees a large queue that has become empty.
 #[inline]
 pub(crate) fn take_first<T>(queue: &mut VecDeque<T>) -> Option<T> {
     let first = queue.pop_front()?;
@@ -37,7 +38,7 @@ pub(crate) fn take_first<T>(queue: &mut VecDeque<T>) -> Option<T> {
     Some(first)
 }
 
-/// Starts the actor of a mailbox that is at rest.
+/// Starts the actor of a passivated mailbox.
 pub(crate) trait Starter<C>: Send + Sync {
     fn start_rested(&self, mailbox: Arc<Mailbox<C>>);
 }
@@ -47,17 +48,16 @@ pub(crate) struct Mailbox<C> {
     state: Mutex<State<C>>,
     room: Semaphore,
     overflow: MailboxOverflow,
-    /// Whether messages of the actor wait for confirmation, or may be among what it was writing, as its last incarnation had it: outlives
-    /// that, as the commands do.
+    /// Whether the last incarnation had unconfirmed deliveries, or a write in flight that may contain some.
     owes: AtomicBool,
-    /// Tells that the actor has recovered, or is stopped for good.
+    /// Notified when the actor recovers or stops permanently.
     changed: Notify,
-    /// Starts the actor when a command comes while it rests; none for an actor that starts once.
+    /// Starts the actor when a command arrives while it is passivated. `None` for an actor that starts only once.
     starter: Option<Arc<dyn Starter<C>>>,
 }
 
 struct State<C> {
-    /// Before all others: what an earlier incarnation had stashed.
+    /// Commands that an earlier incarnation had stashed. They are taken before `queue`.
     returned: VecDeque<C>,
     queue: VecDeque<Queued<C>>,
     life: Life,
@@ -66,28 +66,29 @@ struct State<C> {
     asked: Asked,
     succession: Succession,
     run: Run,
-    /// Whether the next incarnation has been started, with a mailbox of its own.
+    /// The next incarnation has been started with its own mailbox.
     is_replaced: bool,
-    /// Whether any incarnation has.
+    /// At least one incarnation has recovered.
     has_recovered: bool,
 }
 
 pub(crate) struct Queued<C> {
     pub(crate) command: C,
-    /// Whether it is for the present run alone.
+    /// Piped commands are valid only in the current generation.
     pub(crate) is_piped: bool,
 }
 
-/// Counts how often an actor has stopped itself or was given up. Restarts and passivations are within one run.
+/// Incremented when the actor stops itself or exhausts its restarts. Restarts and passivation do not change it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Run(u32);
 
-/// What the next incarnation claims the journal with; nothing if it is the first, or was woken.
+/// The claim state for the next incarnation. Empty for the first one, and for one woken by an external command.
 #[derive(Clone, Default)]
 struct Succession {
-    /// The name of the last one, if it does not know whether it has claimed: under the same name the next one is not taken for another.
+    /// The previous writer id, if the outcome of its claim is unknown. Reusing it keeps the next incarnation from being treated
+    /// as a competitor.
     writer: Option<WriterId>,
-    /// The last epoch that one of them is known to have had.
+    /// The last epoch that an incarnation is known to have held.
     epoch: Option<WriterEpoch>,
 }
 
@@ -98,7 +99,7 @@ enum Life {
     Stopped(StopReason),
 }
 
-/// How many commands may wait, and what becomes of one more.
+/// Mailbox capacity and overflow policy.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MailboxBound {
     pub(crate) room: usize,
@@ -106,42 +107,43 @@ pub(crate) struct MailboxBound {
 }
 
 impl MailboxBound {
-    /// So many may wait, and who sends one more waits, too.
+    /// A bound that makes senders wait when the mailbox is full.
     pub(crate) const fn waiting(room: usize) -> Self {
         Self { room, overflow: MailboxOverflow::Wait }
     }
 }
 
-/// What its owner asked the actor to do.
+/// A lifecycle request from the actor's owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Asked {
-    /// To go on.
+    /// Keep running.
     Nothing,
-    /// To rest as soon as nothing is left to do.
+    /// Passivate once there is no more work.
     Rest,
-    /// To stop as soon as nothing is left to do; nothing new is taken.
+    /// Stop once there is no more work, and accept no new commands.
     Stop,
 }
 
-/// What the actor finds in its mailbox.
+/// The result of polling the mailbox.
 pub(crate) enum Taken<C> {
     Command(C),
-    /// There is nothing to do, and this is asked for.
+    /// The mailbox is empty and this request is pending.
     Asked(Asked),
 }
 
 impl<C> Mailbox<C> {
-    /// A mailbox whose actor runs already.
+    /// Creates a mailbox whose actor is already running.
     pub(crate) fn active(persistence_id: PersistenceId, bound: MailboxBound) -> Self {
         Self::new(persistence_id, bound, Life::Active, None)
     }
 
-    /// That of an actor which is started again. The last incarnation may still run, if it was killed.
+    /// Creates the mailbox of a restarted actor. The previous incarnation may still be running if it was killed.
     pub(crate) fn after(last: &Self, bound: MailboxBound, new_writer: impl FnOnce() -> WriterId) -> Self {
         let succession = {
             let mut last = last.lock();
             last.is_replaced = true;
-            // If it has not claimed yet it may do so at any time: under the name of both, so that it fences nobody.
+            // The previous incarnation may still claim at any time. Sharing the writer id keeps that claim from fencing its
+            // successor.
             last.succession.writer.get_or_insert_with(new_writer);
             last.succession.clone()
         };
@@ -150,7 +152,7 @@ impl<C> Mailbox<C> {
         mailbox
     }
 
-    /// A mailbox whose actor starts with the first command.
+    /// Creates a mailbox whose actor starts on the first command.
     pub(crate) fn resting(persistence_id: PersistenceId, bound: MailboxBound, starter: Arc<dyn Starter<C>>) -> Self {
         Self::new(persistence_id, bound, Life::Resting, Some(starter))
     }
@@ -175,12 +177,13 @@ impl<C> Mailbox<C> {
         &self.persistence_id
     }
 
-    /// Puts a command at the end as soon as there is room, or only if there is, as its kind has it.
+    /// Enqueues a command. If the mailbox is full, waits or fails according to the overflow policy.
     pub(crate) async fn push(self: &Arc<Self>, command: C) -> Result<(), TellError<C>> {
         if self.overflow == MailboxOverflow::Refuse { self.try_push(command) } else { self.push_waiting(command, None).await }
     }
 
-    /// Puts a command at the end as soon as there is room, whatever its kind has; one for a run only while that lasts.
+    /// Enqueues a command, waiting for capacity regardless of the overflow policy. A command for a given generation is refused
+    /// once that generation has ended.
     pub(crate) async fn push_waiting(self: &Arc<Self>, command: C, run: Option<Run>) -> Result<(), TellError<C>> {
         match self.room.acquire().await {
             Ok(permit) => permit.forget(),
@@ -189,7 +192,7 @@ impl<C> Mailbox<C> {
         self.put(command, run)
     }
 
-    /// Puts a command at the end if there is room.
+    /// Enqueues a command if there is capacity.
     pub(crate) fn try_push(self: &Arc<Self>, command: C) -> Result<(), TellError<C>> {
         match self.room.try_acquire() {
             Ok(permit) => permit.forget(),
@@ -226,12 +229,11 @@ impl<C> Mailbox<C> {
         Ok(())
     }
 
-    /// The present run.
     pub(crate) fn run(&self) -> Run {
         self.lock().run
     }
 
-    /// Drops what is for the present run, and takes no more of it. The next one claims the journal from anybody.
+    /// Ends the generation: drops its piped commands and refuses further ones. The next claim is unconditional.
     pub(crate) fn end_run(&self) {
         let mut state = self.lock();
         state.run = Run(state.run.0.wrapping_add(1));
@@ -242,13 +244,13 @@ impl<C> Mailbox<C> {
         self.room.add_permits(piped.len());
     }
 
-    /// Asks for the memory that taking the next command needs.
+    /// Prefetches the memory needed to take the next command.
     pub(crate) fn prefetch(&self) {
         prefetch(self);
         self.lock().queue.front().into_iter().for_each(prefetch);
     }
 
-    /// The next command, or what is asked for when there is none.
+    /// Returns the next command or, if there is none, the pending lifecycle request.
     pub(crate) fn poll_take(&self, cx: &mut Context<'_>) -> Poll<Taken<Queued<C>>> {
         let mut state = self.lock();
         if let Some(command) = take_first(&mut state.returned) {
@@ -259,20 +261,20 @@ impl<C> Mailbox<C> {
             self.room.add_permits(1);
             return Poll::Ready(Taken::Command(queued));
         }
-        // Also where something is asked for: whoever is busy comes back, and is woken by a command before that.
+        // Register the waker even if a request is pending: a busy actor cannot obey it yet, and must still be woken by a command.
         if !state.task.as_ref().is_some_and(|task| task.will_wake(cx.waker())) {
             state.task = Some(cx.waker().clone());
         }
         if state.asked == Asked::Nothing { Poll::Pending } else { Poll::Ready(Taken::Asked(state.asked)) }
     }
 
-    /// How many commands wait; none if no more are taken, as the actor was asked to stop.
+    /// The number of queued commands, or `None` if the actor was asked to stop.
     pub(crate) fn waiting_count(&self) -> Option<usize> {
         let state = self.lock();
         (state.asked != Asked::Stop).then(|| state.returned.len() + state.queue.len())
     }
 
-    /// Gives memory back that is kept for commands that may come.
+    /// Frees spare capacity.
     pub(crate) fn release(&self) {
         let mut state = self.lock();
         if state.queue.is_empty() {
@@ -280,7 +282,8 @@ impl<C> Mailbox<C> {
         }
     }
 
-    /// Puts commands back in front of all others: they had been taken, and their room was given back.
+    /// Returns commands to the front. They do not count against the capacity, because their permits were released when they were
+    /// taken.
     pub(crate) fn give_back(&self, commands: impl IntoIterator<Item = C>) {
         let mut state = self.lock();
         let mut commands: VecDeque<C> = commands.into_iter().collect();
@@ -288,7 +291,7 @@ impl<C> Mailbox<C> {
         state.returned = commands;
     }
 
-    /// Asks the actor to rest or to stop when nothing is left to do. One at rest has nothing to do.
+    /// Asks the actor to passivate or stop once it has no more work. A passivated actor stops immediately.
     pub(crate) fn ask(&self, asked: Asked) {
         if asked == Asked::Stop {
             self.room.close();
@@ -310,7 +313,7 @@ impl<C> Mailbox<C> {
         }
     }
 
-    /// Ready when its owner has asked the actor to stop, whatever waits.
+    /// Ready once the owner has asked the actor to stop, even if commands are queued.
     pub(crate) fn poll_stop(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.lock();
         if state.asked == Asked::Stop {
@@ -320,13 +323,13 @@ impl<C> Mailbox<C> {
         Poll::Pending
     }
 
-    /// Ready when its owner has asked the actor to stop, and no command waits: none comes then any more.
+    /// Ready once the owner has asked the actor to stop and the mailbox is empty. No command can arrive after that.
     pub(crate) fn poll_nothing_left(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.lock();
         if state.asked == Asked::Stop && state.queue.is_empty() && state.returned.is_empty() {
             return Poll::Ready(());
         }
-        // Also behind a stop: what waits may yet be dropped.
+        // Register even after a stop request, because the queued commands may still be dropped.
         state.task = Some(cx.waker().clone());
         Poll::Pending
     }
@@ -336,24 +339,24 @@ impl<C> Mailbox<C> {
         self.lock().asked == Asked::Stop
     }
 
-    /// Whether the next incarnation has been started, with a mailbox of its own.
+    /// Whether the next incarnation has been started with its own mailbox.
     pub(crate) fn is_replaced(&self) -> bool {
         self.lock().is_replaced
     }
 
-    /// Whether a claim was granted in this run.
+    /// Whether a claim was granted in this generation.
     pub(crate) fn has_had_journal(&self) -> bool {
         self.lock().succession.epoch.is_some()
     }
 
-    /// In whose name an incarnation claims the journal, and after which epoch alone; none if it takes the journal from anybody.
+    /// Returns the writer id to claim with and, for a conditional claim, the epoch that the journal must still have.
     pub(crate) fn claimant(&self, new_writer: impl FnOnce() -> WriterId) -> (WriterId, Option<WriterEpoch>) {
         let mut state = self.lock();
         let epoch = state.succession.epoch;
         (state.succession.writer.get_or_insert_with(new_writer).clone(), epoch)
     }
 
-    /// An incarnation has claimed the journal, and knows its epoch. False if the next one was started before: then the claim is that one's.
+    /// Records a granted claim. Returns `false` if the next incarnation has already been started, in which case the claim is its.
     pub(crate) fn set_claimed(&self, epoch: WriterEpoch) -> bool {
         let mut state = self.lock();
         if !state.is_replaced {
@@ -362,14 +365,14 @@ impl<C> Mailbox<C> {
         !state.is_replaced
     }
 
-    /// Lets the actor rest; if its owner has asked it to stop, it is stopped for good, for this reason. False if commands have come
-    /// meanwhile: then it must go on.
+    /// Passivates the actor, or stops it permanently with `reason` if it was asked to stop. Returns `false` if commands have
+    /// arrived, in which case it must keep running.
     pub(crate) fn rest(&self, reason: StopReason) -> bool {
         let mut state = self.lock();
         if !state.queue.is_empty() || !state.returned.is_empty() {
             return false;
         }
-        // Under the same lock as the question: whoever asks later finds it at rest.
+        // Checked under the same lock as `ask`, so a later stop request finds the actor passivated.
         let stops = state.asked == Asked::Stop;
         state.life = if stops { Life::Stopped(reason) } else { Life::Resting };
         state.asked = Asked::Nothing;
@@ -381,27 +384,28 @@ impl<C> Mailbox<C> {
         true
     }
 
-    /// Whether the actor could be woken again.
+    /// Whether the actor can be restarted after passivation.
     pub(crate) fn can_rest(&self) -> bool {
         self.starter.is_some()
     }
 
-    /// Notes whether messages of the actor wait for confirmation.
+    /// Records whether the actor has unconfirmed deliveries.
     pub(crate) fn set_owes(&self, owes: bool) {
         self.owes.store(owes, Ordering::Relaxed);
     }
 
-    /// Whether messages of the actor wait for confirmation, for which nobody would wake it; not if its owner has asked it to stop.
+    /// Whether this is an entity with unconfirmed deliveries, for which nothing would wake it. `false` if it was asked to stop.
     pub(crate) fn owes(&self) -> bool {
         self.can_rest() && self.owes.load(Ordering::Relaxed) && !self.is_stopping()
     }
 
-    /// Whether nobody could start the actor again if it stopped, and its owner has not asked it to.
+    /// Whether nothing could restart the actor if it stopped, and it was not asked to stop.
     pub(crate) fn is_without_starter(&self) -> bool {
         !self.can_rest() && !self.is_stopping()
     }
 
-    /// Drops all commands that wait: those who asked are told so, and so is a task that waits until [nothing is left](Self::poll_nothing_left).
+    /// Drops all queued commands, which fails their asks, and wakes a task waiting in
+    /// [`poll_nothing_left`](Self::poll_nothing_left).
     pub(crate) fn clear(&self) {
         let (returned, queue, task) = {
             let mut state = self.lock();
@@ -414,31 +418,31 @@ impl<C> Mailbox<C> {
         self.room.add_permits(queue.len());
     }
 
-    /// Ends it for good: all commands that wait are dropped, and nothing more is taken.
+    /// Stops the actor permanently: drops the queued commands and refuses new ones.
     pub(crate) fn stop(&self, reason: StopReason) {
         self.room.close();
         self.lock().life = Life::Stopped(reason);
-        // A command may panic as it is dropped.
+        // A command's destructor may panic.
         let cleared = std::panic::catch_unwind(AssertUnwindSafe(|| self.clear()));
         self.changed.notify_waiters();
         cleared.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     }
 
-    /// Waits until it is stopped for good.
+    /// Waits until the actor has stopped permanently.
     pub(crate) async fn stopped(&self) -> StopReason {
         self.wait_for(Self::stop_reason).await
     }
 
-    /// An incarnation has recovered.
+    /// Records that an incarnation has recovered.
     pub(crate) fn set_recovered(&self) {
         self.lock().has_recovered = true;
         self.changed.notify_waiters();
     }
 
-    /// Waits until an incarnation has recovered, or none will.
+    /// Waits until an incarnation has recovered or the actor has stopped permanently.
     pub(crate) async fn recovered(&self) -> Result<(), StopReason> {
         self.wait_for(|mailbox| {
-            // In this order: one that recovers and stops between the two looks has recovered.
+            // Read in this order, so that an actor that recovers and stops between the two reads counts as recovered.
             let reason = mailbox.stop_reason();
             if mailbox.lock().has_recovered { Some(Ok(())) } else { reason.map(Err) }
         })
@@ -496,7 +500,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stop_that_is_asked_for_before_an_actor_rests_is_not_lost() {
+    async fn stop_requested_before_passivation_is_not_lost() {
         let mailbox = woken();
         take(&mailbox);
         mailbox.ask(Asked::Stop);
@@ -512,8 +516,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_for_a_recovery_hears_of_it_or_of_the_stop_that_came_first() {
-        for (recovers, heard) in [(true, Ok(())), (false, Err(StopReason::Superseded))] {
+    async fn recovered_returns_ok_or_the_earlier_stop_reason() {
+        for (recovers, expected) in [(true, Ok(())), (false, Err(StopReason::Superseded))] {
             let mailbox = woken();
             let mut waiting = std::pin::pin!(mailbox.recovered());
             assert!(futures::poll!(&mut waiting).is_pending());
@@ -521,12 +525,12 @@ mod tests {
                 mailbox.set_recovered();
             }
             mailbox.stop(StopReason::Superseded);
-            assert_eq!(waiting.await, heard);
+            assert_eq!(waiting.await, expected);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn task_that_is_to_stop_hears_when_what_waits_is_dropped() {
+    async fn stopping_task_is_woken_when_mailbox_is_cleared() {
         let mailbox = woken();
         mailbox.ask(Asked::Stop);
         let of_task = mailbox.clone();
@@ -534,11 +538,11 @@ mod tests {
         tokio::task::yield_now().await;
         assert!(!waits.is_finished());
         mailbox.clear();
-        tokio::time::timeout(std::time::Duration::from_secs(1), waits).await.expect("it is woken").unwrap();
+        tokio::time::timeout(std::time::Duration::from_secs(1), waits).await.expect("the task is woken").unwrap();
     }
 
     #[test]
-    fn many_commands_that_were_given_back_take_no_memory_once_they_are_taken_again() {
+    fn returned_queue_is_freed_once_drained() {
         let mailbox = woken();
         mailbox.give_back(["stashed"; 100]);
         assert_eq!(std::iter::from_fn(|| take(&mailbox)).count(), 101);
@@ -546,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn stop_of_an_actor_at_rest_is_at_once() {
+    fn passivated_actor_stops_immediately() {
         let mailbox = woken();
         take(&mailbox);
         assert!(mailbox.rest(StopReason::Superseded));
@@ -556,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn actor_that_was_asked_to_stop_goes_on_while_commands_wait() {
+    fn stopping_actor_keeps_running_while_commands_are_queued() {
         let mailbox = woken();
         mailbox.ask(Asked::Stop);
         assert!(!mailbox.rest(StopReason::Done));

@@ -1,13 +1,14 @@
-//! At-least-once delivery as a part of an actor: it sends, and sends again until the receiver has confirmed.
+//! At-least-once delivery for actors: messages are resent until the receiver confirms them.
 //!
-//! An actor keeps an [`Outbox`] as a field, gives it to its cell by [`Behavior::outbox`](crate::behavior::Behavior::outbox), and
-//! calls [`deliver`](Outbox::deliver) and [`confirm`](Outbox::confirm) in
-//! [`Behavior::applied`](crate::behavior::Behavior::applied): so each message belongs to an event, and a replay leads to the same
-//! deliveries. What was not confirmed before a crash goes out when recovery is over.
+//! Keep an [`Outbox`] as a field of the behavior, and return it from [`Behavior::outbox`](crate::behavior::Behavior::outbox).
+//! Call [`deliver`](Outbox::deliver) and [`confirm`](Outbox::confirm) from
+//! [`Behavior::applied`](crate::behavior::Behavior::applied). Each message is then tied to an event, so a replay rebuilds the
+//! same deliveries. Messages that were unconfirmed before a crash are sent when recovery completes.
 //!
-//! Invariants
-//! - Nothing is sent before the event that it belongs to is stored, nor during recovery.
-//! - A message that cannot be sent now, as the receiver has no room, say, is one that was lost: it is sent again.
+//! # Guarantees
+//!
+//! - A message is never sent before its event is stored, or during recovery.
+//! - A message that cannot be sent, for example because the receiver's mailbox is full, is treated as lost and resent.
 
 use std::cell::Cell;
 
@@ -16,43 +17,45 @@ use tokio::time::Instant;
 
 use crate::delivery::{Delivery, DeliveryId, DeliverySettings, DeliverySnapshot, Tick, TooManyUnconfirmed, UnconfirmedDelivery};
 
-/// Messages in one command at most: an event for each of them is well within what an atomic write may hold.
-const TOLD_AT_ONCE_MAX: usize = 1000;
+/// The maximum number of messages per notification command. One event for each still fits easily in an atomic write.
+const MESSAGES_PER_COMMAND_MAX: usize = 1000;
 
 type Sender<D, M> = Box<dyn FnMut(UnconfirmedDelivery<D, M>) + Send>;
 type Tell<C, D, M> = Box<dyn FnMut(Vec<UnconfirmedDelivery<D, M>>) -> C + Send>;
 
-/// What the cell needs of an actor's deliveries, whatever they deliver.
+/// The interface through which the actor runtime drives an outbox, independent of its destination and message types.
 pub trait Redelivery<C> {
-    /// Recovery begins: somebody will say when it has ended, and when it is time to send again.
+    /// Called when recovery starts. Marks the outbox as driven by a runtime, which will report the end of recovery and trigger
+    /// redelivery.
     fn recovering(&mut self);
 
-    /// Recovery has ended: sends what is not confirmed. Gives the commands that the actor shall handle.
+    /// Called when recovery has completed. Sends the unconfirmed messages, and returns commands for the actor to handle.
     fn recovered(&mut self, now: Instant) -> Vec<C>;
 
-    /// When it is time to [send again](Self::send_again); none while nothing waits for confirmation.
+    /// Returns when to call [`send_again`](Self::send_again), or `None` if no message is unconfirmed.
     fn next_tick(&self) -> Option<Instant>;
 
-    /// Sends again what is overdue. Gives the commands that the actor shall handle.
+    /// Resends overdue messages, and returns commands for the actor to handle.
     fn send_again(&mut self, now: Instant) -> Vec<C>;
 
-    /// Whether a message has had its last attempt, and the interval after it. It can be confirmed until it is [given up](Self::give_up).
+    /// Returns `true` if a message has had its last attempt and the interval after it has elapsed. It can still be confirmed
+    /// until it is [abandoned](Self::give_up).
     fn has_exhausted(&self, now: Instant) -> bool;
 
-    /// Gives up what was exhausted at a moment, and is not confirmed by now. Gives the commands that the actor shall handle.
+    /// Abandons the messages that were exhausted at `moment` and are still unconfirmed. Returns commands for the actor to handle.
     fn give_up(&mut self, moment: Instant) -> Vec<C>;
 
-    /// Whether the next incarnation would have to send anything: also what was given up, until an event says so.
+    /// Returns `true` if the next incarnation would have messages to send, including abandoned ones that no event has confirmed.
     fn owes(&self) -> bool;
 
-    /// Whether any message was ever given an id: from then on a snapshot of the actor must hold the deliveries.
+    /// Returns `true` if a delivery id was ever assigned. From then on, the actor's snapshots must include the delivery state.
     fn has_delivered(&self) -> bool;
 
-    /// Whether the deliveries were put into a snapshot, or taken from one, since this was asked last.
+    /// Returns `true` if the delivery state was snapshotted or restored since the last call, and clears that flag.
     fn take_met_snapshot(&mut self) -> bool;
 }
 
-/// The deliveries of an actor with commands `C`, to destinations `D`, of messages `M`.
+/// At-least-once delivery of messages `M` to destinations `D`, for an actor with commands `C`.
 ///
 /// Akka: `AtLeastOnceDelivery`, `AtLeastOnceDeliveryActor`, `AtLeastOnceDeliveryReceiveActor`, `GuaranteedDeliveryActor`
 #[derive(derive_more::Debug)]
@@ -63,17 +66,17 @@ pub struct Outbox<C, D, M> {
     send: Sender<D, M>,
     on_warning: Option<Tell<C, D, M>>,
     on_given_up: Option<Tell<C, D, M>>,
-    /// In a cell: the hook that takes snapshots changes nothing else of its actor.
-    has_met_snapshot: Cell<bool>,
-    /// Whether anybody has it as a [`Redelivery`].
-    is_attended: bool,
+    /// Set by `snapshot` and `restore`. A `Cell`, because `before_snapshot` takes `&self`.
+    snapshot_flag: Cell<bool>,
+    /// Whether a runtime drives this outbox through [`Redelivery`].
+    is_registered: bool,
 }
 
 impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
-    /// An outbox of an actor, which sends with `send`: it must not wait.
+    /// Creates an outbox that sends messages by calling `send`, which must not block.
     ///
     /// # Panics
-    /// As [`Delivery::new`].
+    /// If the settings are invalid. See [`Delivery::new`].
     pub fn new(
         persistence_id: PersistenceId,
         settings: DeliverySettings,
@@ -85,65 +88,75 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
             send: Box::new(send),
             on_warning: None,
             on_given_up: None,
-            has_met_snapshot: Cell::new(false),
-            is_attended: false,
+            snapshot_flag: Cell::new(false),
+            is_registered: false,
         }
     }
 
-    /// Makes a command of messages that were sent too often in vain, a thousand at most; else there is a line in the log.
+    /// Sets a function that turns messages that have reached the warning threshold into a command for the actor, up to 1000
+    /// messages per command. Without it, a warning is logged.
     ///
     /// Akka: `UnconfirmedWarning`
     #[must_use]
-    pub fn on_warning(mut self, tell: impl FnMut(Vec<UnconfirmedDelivery<D, M>>) -> C + Send + 'static) -> Self {
-        self.on_warning = Some(Box::new(tell));
+    pub fn on_warning(mut self, notify: impl FnMut(Vec<UnconfirmedDelivery<D, M>>) -> C + Send + 'static) -> Self {
+        self.on_warning = Some(Box::new(notify));
         self
     }
 
-    /// Makes a command of messages that are given up, a thousand at most; else there is a line in the log. The actor persists that it gave them up,
-    /// and confirms them in [`applied`](crate::behavior::Behavior::applied): until then snapshots hold them, and a restart sends them again.
-    /// It holds none whose confirmation was in the mailbox in time, however long that waits there or for the store, unless the actor puts it
-    /// aside, or persists it only behind many handlers that persist. For that, commands wait until the events before it are stored, also behind
-    /// `persist_async`.
+    /// Sets a function that turns messages abandoned at the redelivery limit into a command for the actor, up to 1000 messages
+    /// per command. Without it, a warning is logged.
+    ///
+    /// The actor should persist an event for these messages and confirm them in [`applied`](crate::behavior::Behavior::applied).
+    /// Until then they stay in snapshots, and a restart resends them.
+    ///
+    /// A message is not abandoned if its confirmation reached the mailbox in time, however long the confirmation then waits there
+    /// or for the store. To ensure this, commands are blocked until the preceding events are stored, even with `persist_async`.
+    /// The exceptions are a confirmation that the actor stashes, and one that it persists only after a long chain of handlers
+    /// that persist.
     #[must_use]
-    pub fn on_given_up(mut self, tell: impl FnMut(Vec<UnconfirmedDelivery<D, M>>) -> C + Send + 'static) -> Self {
-        self.on_given_up = Some(Box::new(tell));
+    pub fn on_given_up(mut self, notify: impl FnMut(Vec<UnconfirmedDelivery<D, M>>) -> C + Send + 'static) -> Self {
+        self.on_given_up = Some(Box::new(notify));
         self
     }
 
-    /// Delivers a message, now and again until it is confirmed; during recovery when that is over.
+    /// Sends a message now, and resends it until it is confirmed. During recovery, sending is deferred until recovery completes.
     ///
     /// Akka: `deliver`, `Deliver`
     ///
     /// # Errors
-    /// [`TooManyUnconfirmed`]; see [`has_room`](Self::has_room), to be asked before the event is persisted. With a limit of redeliveries
-    /// a replay takes the message all the same: an actor that goes on behind this error has other ids than its next incarnation.
+    /// [`TooManyUnconfirmed`] if the limit is reached. Check [`has_room`](Self::has_room) before persisting the event. If a
+    /// redelivery limit is set, a replay accepts the message anyway, so an actor that ignores this error assigns different ids
+    /// than its next incarnation.
     ///
     /// # Panics
-    /// If [`Behavior::outbox`](crate::Behavior::outbox) has not given this outbox when the recovery began: no message would ever be sent.
+    /// If [`Behavior::outbox`](crate::Behavior::outbox) did not return this outbox when recovery started, because no message
+    /// would ever be sent.
     pub fn deliver(&mut self, destination: D, message: impl FnOnce(DeliveryId) -> M) -> Result<(), TooManyUnconfirmed> {
-        assert!(self.is_attended, "this outbox would never send: `Behavior::outbox` must give it, from the start of its actor");
+        assert!(self.is_registered, "this outbox would never send: `Behavior::outbox` must return it from the start of recovery");
         if let Some(delivery) = self.delivery.deliver(destination, message, Instant::now())? {
             (self.send)(delivery);
         }
         Ok(())
     }
 
-    /// The receiver has confirmed a message: whether it was waiting. One that was given up is not, but in a replay it is: let nothing that
-    /// is delivered depend on that.
+    /// Confirms a message, and returns `true` if it was awaiting confirmation.
+    ///
+    /// For an abandoned message this returns `false`, but `true` during a replay. Deliveries must therefore not depend on the
+    /// result.
     ///
     /// Akka: `confirmDelivery`, `ConfirmDelivery`
     pub fn confirm(&mut self, id: DeliveryId) -> bool {
         self.delivery.confirm(id)
     }
 
-    /// Whether a message waits for confirmation. To be asked before a confirmation is persisted: one that comes again is no news, and
-    /// would be an event each time.
+    /// Returns `true` if the message is awaiting confirmation. Check this before persisting a confirmation, so that duplicates do
+    /// not each store an event.
     #[must_use]
     pub fn is_waiting(&self, id: DeliveryId) -> bool {
         self.delivery.is_waiting(id)
     }
 
-    /// How many messages wait for confirmation.
+    /// Returns the number of unconfirmed messages.
     ///
     /// Akka: `numberOfUnconfirmed`, `UnconfirmedCount`
     #[must_use]
@@ -151,46 +164,57 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
         self.delivery.unconfirmed_count()
     }
 
-    /// Whether so many more messages could be delivered. It knows nothing of events that are not applied yet: who persists asynchronously
-    /// asks for room for the messages of the [pending events](crate::Context::pending_events) too.
+    /// Returns `true` if this many more messages fit within the limit on unconfirmed messages.
+    ///
+    /// Events that are not applied yet are not counted. An actor that persists asynchronously must include the messages of its
+    /// [pending events](crate::Context::pending_events).
     #[must_use]
     pub fn has_room(&self, messages: usize) -> bool {
         self.delivery.has_room(messages)
     }
 
-    /// All that is to be known of the deliveries, for a snapshot of the actor: [none is saved](crate::signal::SnapshotError::LacksDeliveries) unless
-    /// [`before_snapshot`](crate::Behavior::before_snapshot) asks for this, be it only to say that the state holds the deliveries anyway.
+    /// Returns the delivery state, for inclusion in the actor's snapshot.
+    ///
+    /// Once the actor has delivered a message, [saving a snapshot fails](crate::signal::SnapshotError::LacksDeliveries) unless
+    /// [`before_snapshot`](crate::Behavior::before_snapshot) calls this. Call it even if the state already records the deliveries
+    /// in another form.
     ///
     /// Akka: `getDeliverySnapshot`, `GetDeliverySnapshot`
     #[must_use]
     pub fn snapshot(&self) -> DeliverySnapshot<D, M> {
-        self.has_met_snapshot.set(true);
+        self.snapshot_flag.set(true);
         self.delivery.snapshot()
     }
 
-    /// Replaces all deliveries by those of a snapshot.
+    /// Replaces the delivery state with a snapshot.
     ///
     /// Akka: `setDeliverySnapshot`, `SetDeliverySnapshot`
     pub fn restore(&mut self, snapshot: DeliverySnapshot<D, M>) {
-        self.has_met_snapshot.set(true);
+        self.snapshot_flag.set(true);
         self.delivery.restore(snapshot, Instant::now());
     }
 
     fn carry_out(&mut self, tick: Tick<D, M>) -> Vec<C> {
         tick.sends.into_iter().for_each(&mut self.send);
         if self.on_given_up.is_none() {
-            // The actor does not hear of them, so that it would never confirm them.
+            // The actor is not notified, so it would never confirm them.
             for given_up in &tick.given_up {
                 self.delivery.confirm(given_up.id);
             }
         }
-        let warned = tell(&mut self.on_warning, &tick.warnings, &self.persistence_id, "messages are not confirmed");
-        let given_up = tell(&mut self.on_given_up, &tick.given_up, &self.persistence_id, "messages are given up");
+        let warned = notify(
+            &mut self.on_warning,
+            &tick.warnings,
+            &self.persistence_id,
+            "messages are still unconfirmed after repeated attempts",
+        );
+        let given_up =
+            notify(&mut self.on_given_up, &tick.given_up, &self.persistence_id, "messages abandoned at the redelivery limit");
         warned.into_iter().chain(given_up).collect()
     }
 }
 
-fn tell<C, D: Clone, M: Clone>(
+fn notify<C, D: Clone, M: Clone>(
     command: &mut Option<Tell<C, D, M>>,
     deliveries: &[UnconfirmedDelivery<D, M>],
     persistence_id: &PersistenceId,
@@ -201,16 +225,16 @@ fn tell<C, D: Clone, M: Clone>(
         tracing::warn!(?persistence_id, first = %first.id, count = deliveries.len(), "{what}");
         return Vec::new();
     };
-    deliveries.chunks(TOLD_AT_ONCE_MAX).map(|some| command(some.to_vec())).collect()
+    deliveries.chunks(MESSAGES_PER_COMMAND_MAX).map(|some| command(some.to_vec())).collect()
 }
 
 impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
     fn recovering(&mut self) {
-        self.is_attended = true;
+        self.is_registered = true;
     }
 
     fn recovered(&mut self, now: Instant) -> Vec<C> {
-        self.is_attended = true;
+        self.is_registered = true;
         let tick = self.delivery.recovered(now);
         self.carry_out(tick)
     }
@@ -242,7 +266,7 @@ impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
     }
 
     fn take_met_snapshot(&mut self) -> bool {
-        self.has_met_snapshot.take()
+        self.snapshot_flag.take()
     }
 }
 
@@ -251,14 +275,14 @@ mod tests {
     use super::*;
 
     #[test]
-    #[should_panic(expected = "`Behavior::outbox` must give it")]
-    fn an_outbox_that_nobody_attends_takes_no_message() {
+    #[should_panic(expected = "`Behavior::outbox` must return it")]
+    fn deliver_panics_on_unregistered_outbox() {
         let mut outbox = Outbox::<(), _, _>::new(PersistenceId::new("payer").unwrap(), DeliverySettings::default(), drop);
         let _ = outbox.deliver("payee", |id| id);
     }
 
     #[test]
-    fn what_is_given_up_is_kept_only_for_an_actor_that_hears_of_it() {
+    fn abandoned_messages_are_kept_only_if_actor_is_notified() {
         let settings = DeliverySettings { redeliveries_max: Some(0), ..DeliverySettings::default() };
         let new = || Outbox::new(PersistenceId::new("payer").unwrap(), settings, drop);
         for (mut outbox, kept) in [(new(), 0), (new().on_given_up(drop), 1)] {
@@ -270,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn many_messages_that_are_given_up_at_once_come_in_commands_that_can_be_persisted() {
+    fn abandoned_messages_are_split_into_commands_of_1000() {
         let settings = DeliverySettings { redeliveries_max: Some(0), ..DeliverySettings::default() };
         let mut outbox = Outbox::new(PersistenceId::new("payer").unwrap(), settings, drop).on_given_up(|all| all.len());
         outbox.recovered(Instant::now());

@@ -1,8 +1,8 @@
-//! The read side: the events of one journal, of a tag, of slices, or of all journals, and which journals there are.
+//! Persistence queries: events by persistence id, tag or slice, all events, and the list of persistence ids.
 //!
-//! [`ReadJournal`] asks; each question comes in two forms: *current* ends at the state of its start, the other one goes on with what
-//! is stored later, pushed by the cluster. Events of several journals carry an [`Offset`]; asking after the offset of an event gives
-//! what comes after it, without gap or duplicate.
+//! [`ReadJournal`] offers each query in two forms. A *current* query ends with the events that were stored when it started. A
+//! *live* query continues with new events, which the cluster pushes. Queries over several journals return an [`Offset`] with each
+//! event. Resuming from that offset returns the following events, without gaps or duplicates.
 //!
 //! ```
 //! use cairn_actor::query::{Offset, ReadJournal};
@@ -18,14 +18,15 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Invariants
-//! - Within a shard events come in commit order; so do those of one journal. Between shards there is no order.
-//! - Offsets are exclusive; numbers of one journal are inclusive.
-//! - An offset is behind what was passed over, too. A current question of many journals gives an item only when the next one has come, or the
-//!   end or an error: so the offset of its last one is behind all that there is.
-//! - Nothing is fetched beyond a page of each shard that nobody has taken yet: a slow reader holds nothing up and fills nothing.
-//! - A broken connection is mended by itself, and a current question ends at the state of its start all the same; an outage longer than the
-//!   client's deadline ends the stream with its error.
+//! # Guarantees
+//!
+//! - Events of one shard, and therefore of one journal, arrive in commit order. There is no order between shards.
+//! - Offsets are exclusive. Sequence number ranges are inclusive.
+//! - An offset also covers events that the query skipped. A current query over several journals holds each item back until the
+//!   next item, the end or an error arrives, so the offset of its last item covers everything stored.
+//! - At most one unconsumed page per shard is fetched, so a slow reader neither blocks others nor fills memory.
+//! - A query resumes automatically after a broken connection, and a current query keeps its original end. An outage longer than
+//!   the client's deadline ends the stream with an error.
 
 mod envelope;
 mod from_snapshots;
@@ -47,18 +48,19 @@ pub use offset::{Offset, OffsetError};
 
 use merged::{ALL_SLICES, Selection, Until, merged};
 
-/// Events with where they stand; ends after its first error.
+/// A stream of events with their offsets. It ends after its first error.
 pub type Envelopes = BoxStream<'static, Result<Envelope<StoredEvent>, Error>>;
 
-/// Names of journals; ends after its first error.
+/// A stream of persistence ids. It ends after its first error.
 pub type Names = BoxStream<'static, Result<PersistenceId, Error>>;
 
-/// Names of journals, each with the offset to go on after; ends after its first error.
+/// A stream of persistence ids, each with the offset to resume from. It ends after its first error.
 pub type NamesWithOffsets = BoxStream<'static, Result<(PersistenceId, Offset), Error>>;
 
-/// Asks a cluster what is stored.
+/// The entry point for persistence queries.
 ///
-/// Offsets are commit positions, so that nothing has to be read backwards for what became visible late (`TimestampOffset`, backtracking).
+/// Offsets are commit positions, so events never become visible behind an offset, and the backtracking needed with
+/// `TimestampOffset` is unnecessary.
 ///
 /// Akka: `PersistenceQuery.readJournalFor`, `ReadJournal`.
 #[derive(Clone, Debug)]
@@ -67,14 +69,14 @@ pub struct ReadJournal {
 }
 
 impl ReadJournal {
-    /// Asks through this client.
+    /// Creates a read journal that uses this client.
     #[must_use]
     pub fn new(cairn: Cairn) -> Self {
         Self { cairn }
     }
 
-    /// The events of a journal with these numbers, and those to come; ends when the last number is reached, also where its event is
-    /// deleted by then.
+    /// Streams a journal's stored and future events in a range of sequence numbers. The stream ends at the last number, even if
+    /// that event has been deleted.
     ///
     /// Akka: `EventsByPersistenceIdQuery.eventsByPersistenceId`.
     #[must_use]
@@ -85,7 +87,7 @@ impl ReadJournal {
         }
         let name = persistence_id.clone();
         let followed = self.cairn.journal_of(name.clone()).follow(from);
-        // Ends with the last number itself, and does not wait for the one after it.
+        // End at the last number without waiting for the event after it.
         let bounded = stream::try_unfold(Some(followed), move |followed| async move {
             let Some(mut followed) = followed else { return Ok(None) };
             let Some(stored) = next_up_to(&mut followed, to).await? else { return Ok(None) };
@@ -95,7 +97,8 @@ impl ReadJournal {
         bounded.map_ok(move |stored| Envelope::of_journal(name.clone(), stored)).boxed()
     }
 
-    /// The events of a journal with these numbers that are stored now, but for those that are deleted before the stream is first polled.
+    /// Streams a journal's currently stored events in a range of sequence numbers. Events deleted before the stream is first
+    /// polled are omitted.
     ///
     /// # Errors
     /// See [`Error`].
@@ -114,32 +117,36 @@ impl ReadJournal {
         Ok(replayed.map_ok(move |stored| Envelope::of_journal(name.clone(), stored)).boxed())
     }
 
-    /// The events with a tag after an offset, and those to come.
+    /// Streams the stored and future events with a tag, after `offset`.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for an offset of another cluster's form; [`Error::Unavailable`] if no node answers.
+    /// [`Error::Invalid`] if the offset's form does not match this cluster, or [`Error::Unavailable`] if no node responds.
     ///
     /// Akka: `EventsByTagQuery.eventsByTag`.
     pub async fn events_by_tag(&self, tag: impl Into<String>, offset: &Offset) -> Result<Envelopes, Error> {
         Selection::of_tag(tag).events(&self.cairn, offset, Until::Never).await
     }
 
-    /// The events with a tag after an offset that are stored now.
+    /// Streams the currently stored events with a tag, after `offset`.
     ///
     /// # Errors
-    /// As [`ReadJournal::events_by_tag`].
+    /// See [`ReadJournal::events_by_tag`].
     ///
     /// Akka: `CurrentEventsByTagQuery.currentEventsByTag`.
     pub async fn current_events_by_tag(&self, tag: impl Into<String>, offset: &Offset) -> Result<Envelopes, Error> {
         Selection::of_tag(tag).events(&self.cairn, offset, Until::Now).await
     }
 
-    /// The events of the journals of an entity type in slices, both inclusive, after an offset, and those to come. The type is what stands
-    /// before the first `|` of a name, `""` that of names without one; none = all. An offset comes with an event, and who asks again has all
-    /// read anew that was written since: for a type that is rare, give its events a tag, which has an index.
+    /// Streams the stored and future events of an entity type in an inclusive range of slices, after `offset`.
+    ///
+    /// The entity type is the part of a persistence id before the first `|`. `Some("")` selects ids without a `|`, and `None`
+    /// selects all types.
+    ///
+    /// Offsets are returned only with events, so a resumed query rescans everything written since its last match. For a rare
+    /// entity type, tag its events and query by tag, which is indexed.
     ///
     /// # Errors
-    /// As [`ReadJournal::events_by_tag`]; [`Error::Invalid`] for slices that are none.
+    /// See [`ReadJournal::events_by_tag`]. Also [`Error::Invalid`] if the slice range is invalid.
     ///
     /// Akka: `EventsBySliceQuery.eventsBySlices`.
     pub async fn events_by_slices(
@@ -151,10 +158,10 @@ impl ReadJournal {
         Selection::of_slices(entity_type, slices)?.events(&self.cairn, offset, Until::Never).await
     }
 
-    /// As [`ReadJournal::events_by_slices`], of those that are stored now.
+    /// Like [`ReadJournal::events_by_slices`], but ends with the currently stored events.
     ///
     /// # Errors
-    /// As [`ReadJournal::events_by_slices`].
+    /// See [`ReadJournal::events_by_slices`].
     ///
     /// Akka: `CurrentEventsBySliceQuery.currentEventsBySlices`.
     pub async fn current_events_by_slices(
@@ -166,59 +173,60 @@ impl ReadJournal {
         Selection::of_slices(entity_type, slices)?.events(&self.cairn, offset, Until::Now).await
     }
 
-    /// All events after an offset, and those to come.
+    /// Streams all stored and future events after `offset`.
     ///
     /// # Errors
-    /// As [`ReadJournal::events_by_tag`].
+    /// See [`ReadJournal::events_by_tag`].
     ///
     /// Akka: `AllEventsQuery.AllEvents` (.NET).
     pub async fn all_events(&self, offset: &Offset) -> Result<Envelopes, Error> {
         Selection::default().events(&self.cairn, offset, Until::Never).await
     }
 
-    /// All events after an offset that are stored now.
+    /// Streams all currently stored events after `offset`.
     ///
     /// # Errors
-    /// As [`ReadJournal::events_by_tag`].
+    /// See [`ReadJournal::events_by_tag`].
     ///
     /// Akka: `CurrentAllEventsQuery.CurrentAllEvents` (.NET).
     pub async fn current_all_events(&self, offset: &Offset) -> Result<Envelopes, Error> {
         Selection::default().events(&self.cairn, offset, Until::Now).await
     }
 
-    /// The names of all journals that ever held an event, and of those to come: each once, of a shard in the order in which they began.
+    /// Streams the persistence ids of all journals that have ever held an event, including future ones. Each id appears once.
+    /// Within a shard, ids are ordered by their first event.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if no node answers.
+    /// [`Error::Unavailable`] if no node responds.
     ///
     /// Akka: `PersistenceIdsQuery.persistenceIds`.
     pub async fn persistence_ids(&self) -> Result<Names, Error> {
         Ok(self.persistence_ids_after(&Offset::START).await?.map_ok(|(name, _)| name).boxed())
     }
 
-    /// As [`ReadJournal::persistence_ids`], after an offset: the journals whose first event was stored after it, also those that have lost
-    /// that event.
+    /// Like [`ReadJournal::persistence_ids`], for the journals whose first event was stored after `offset`, even if that event
+    /// has since been deleted.
     ///
     /// # Errors
-    /// As [`ReadJournal::events_by_tag`].
+    /// See [`ReadJournal::events_by_tag`].
     pub async fn persistence_ids_after(&self, offset: &Offset) -> Result<NamesWithOffsets, Error> {
         self.named(offset, Until::Never).await
     }
 
-    /// The names of all journals that hold or held an event now, as [`ReadJournal::persistence_ids`] gives them.
+    /// Like [`ReadJournal::persistence_ids`], but ends with the journals that have held an event so far.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if no node answers.
+    /// [`Error::Unavailable`] if no node responds.
     ///
     /// Akka: `CurrentPersistenceIdsQuery.currentPersistenceIds`.
     pub async fn current_persistence_ids(&self) -> Result<Names, Error> {
         Ok(self.current_persistence_ids_after(&Offset::START).await?.map_ok(|(name, _)| name).boxed())
     }
 
-    /// As [`ReadJournal::persistence_ids_after`], of the journals that have begun by now.
+    /// Like [`ReadJournal::persistence_ids_after`], but ends with the journals that have held an event so far.
     ///
     /// # Errors
-    /// As [`ReadJournal::events_by_tag`].
+    /// See [`ReadJournal::events_by_tag`].
     pub async fn current_persistence_ids_after(&self, offset: &Offset) -> Result<NamesWithOffsets, Error> {
         self.named(offset, Until::Now).await
     }
@@ -229,11 +237,11 @@ impl ReadJournal {
         Ok(beginnings.await?.map_ok(|(Beginning { persistence_id, .. }, offset)| (persistence_id, offset)).boxed())
     }
 
-    /// The first names, in bytewise order, of journals that hold or held an event, behind a name if one is given; fewer than the limit at
-    /// the end alone. Each page is of the moment when it is read.
+    /// Returns up to `limit` persistence ids of journals that have held an event, in bytewise order, starting after `after`. Only
+    /// the last page is shorter than `limit`. Each page reflects the time at which it is read.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if no node answers.
+    /// [`Error::Unavailable`] if no node responds.
     ///
     /// Akka: `PagedPersistenceIdsQuery`; `DurableStateStorePagedPersistenceIdsQuery`, as durable states are among them.
     pub async fn persistence_ids_page(&self, after: Option<&PersistenceId>, limit: usize) -> Result<Vec<PersistenceId>, Error> {
@@ -242,7 +250,7 @@ impl ReadJournal {
         while page.len() < limit
             && let Some(journal) = journals.next().await?
         {
-            // One that was only claimed is listed too.
+            // The listing also includes journals that were claimed but never written.
             if journal.known.highest > SequenceNumber(0) {
                 page.push(journal.persistence_id);
             }
@@ -250,7 +258,7 @@ impl ReadJournal {
         Ok(page)
     }
 
-    /// The highest number of a journal; none if it never held an event.
+    /// Returns a journal's highest sequence number, or `None` if it has never held an event.
     ///
     /// # Errors
     /// [`Error::Unavailable`].
@@ -261,7 +269,7 @@ impl ReadJournal {
         Ok((highest.0 > 0).then_some(highest))
     }
 
-    /// One event; none if there is none with this number, or it is deleted.
+    /// Loads one event. Returns `None` if it does not exist or has been deleted.
     ///
     /// # Errors
     /// See [`Error`].
@@ -276,8 +284,7 @@ impl ReadJournal {
         Ok(replayed.next().await?.map(|stored| Envelope::of_journal(persistence_id.clone(), stored)))
     }
 
-    /// The entity type and the entity id of a journal: what stands before and after the first `|` of its name. Without one the type is empty
-    /// (contract 4.3).
+    /// Splits a persistence id at its first `|` into entity type and entity id. Without a `|`, the type is empty.
     ///
     /// ```
     /// # use {cairn_actor::query::ReadJournal, cairn_client::PersistenceId};
@@ -294,7 +301,7 @@ impl ReadJournal {
         name.split_once('|').unwrap_or(("", name))
     }
 
-    /// The slice of a journal.
+    /// Returns the slice of a persistence id.
     ///
     /// Akka: `sliceForPersistenceId`, `EventEnvelope.slice`.
     #[must_use]
@@ -302,7 +309,8 @@ impl ReadJournal {
         Slice::of(persistence_id).number()
     }
 
-    /// All slices in so many ranges, whose sizes differ by one at most; no more ranges than there are slices.
+    /// Splits all slices into `ranges` contiguous ranges whose sizes differ by at most one. `ranges` is capped at the number of
+    /// slices.
     ///
     /// Akka: `sliceRanges`, which takes only a divisor of `numberOfSlices`; that is 1024 here too.
     #[must_use]
@@ -313,10 +321,10 @@ impl ReadJournal {
     }
 }
 
-/// The next event of a journal up to a number; none as soon as no more can come up to there.
+/// Returns the next event up to sequence number `to`, or `None` as soon as no such event can arrive.
 async fn next_up_to(followed: &mut Follow, to: u64) -> Result<Option<StoredEvent>, Error> {
     let next = poll_fn(|context| match followed.poll_next_unpin(context) {
-        // Where events are deleted, all that a follower hears is how far it has come.
+        // For deleted events, a subscriber receives only a progress update.
         Poll::Pending if followed.followed_to().0 >= to => Poll::Ready(None),
         polled => polled,
     });

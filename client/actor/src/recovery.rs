@@ -26,10 +26,10 @@ use crate::context::Context;
 use crate::format::FormatError;
 use crate::kind::{ActorKind, History};
 use crate::mailbox::Mailbox;
-use crate::newest_snapshot::{Found, Newest, Search, SearchFailure, TimeLimit, Unusable, Unusables};
 use crate::outbox::Redelivery;
 use crate::retention::RetentionCycle;
 use crate::signal::SnapshotError;
+use crate::snapshot_loader::{Found, Newest, Search, SearchFailure, TimeLimit, Unusable, Unusables};
 use crate::store::{Claim, Events, RecoverRequest, Recovered, Store, count_for_store, is_outage, is_superseded};
 use crate::system::ActorSystem;
 

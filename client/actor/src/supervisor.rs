@@ -23,7 +23,7 @@ use crate::cell::{Cell, Ending};
 use crate::kind::ActorKind;
 use crate::mailbox::{Mailbox, Starter};
 use crate::recovery::Recovery;
-use crate::restarts::{Failure, Restarts, back_off};
+use crate::restart_policy::{Failure, Restarts, back_off};
 use crate::system::ActorSystem;
 
 /// Runs actors of one kind.

@@ -29,10 +29,10 @@
 //! - What a store cannot do is said by the subject, and skipped by name; nothing is skipped silently.
 //! - Whoever is told that an outcome is unknown, or that nobody served the call, tries the same again: within a bound.
 
-mod beyond;
 mod cases;
 mod dropping;
 mod durable_state;
+mod extended;
 mod journal;
 mod layers;
 mod performance;

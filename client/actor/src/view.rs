@@ -74,8 +74,8 @@ pub use kind::{AutoUpdate, ViewKind};
 pub use reference::{UpdateError, ViewRef};
 
 use crate::format::FormatError;
-use crate::newest_snapshot::{SearchFailure, Unusable};
 use crate::signal::Signal;
+use crate::snapshot_loader::{SearchFailure, Unusable};
 use crate::store::is_outage;
 
 /// A kind of view.

@@ -1,4 +1,4 @@
-//! A codec, adapters and a tagger as one format.
+//! An event format composed of a codec, event adapters and taggers.
 
 use cairn_client::{NewEvent, StoredEvent};
 use serde::Serialize;
@@ -9,11 +9,11 @@ use crate::codec::{Cbor, Versioned};
 use crate::format::{Codec, EventFormat, FormatError};
 use crate::kind::EVENT_NAME;
 
-/// Gives an event the tags under which it is found by queries. A function from an event to its tags is one.
+/// Assigns the tags by which queries find an event. Implemented for functions from an event to its tags.
 ///
 /// Akka: `EventSourcedBehavior.withTagger`, `tagsFor`.
 pub trait Tagger<E>: Send + Sync + 'static {
-    /// A set; at most 64 tags, each of 1 to 256 bytes.
+    /// Returns the event's tags. Duplicates are ignored. An event may have up to 64 tags of 1 to 256 bytes each.
     fn tags(&self, event: &E) -> Vec<String>;
 }
 
@@ -23,9 +23,10 @@ impl<E, F: Fn(&E) -> Vec<String> + Send + Sync + 'static> Tagger<E> for F {
     }
 }
 
-/// How the events `E` of an actor are stored: as values `J`, by a codec `C`, through adapters, with tags.
+/// An [`EventFormat`] that converts domain events `E` to journal events `J` with adapters, encodes them with the codec `C`, and
+/// tags them.
 ///
-/// Akka: the serializer bindings and the event adapters of a journal, and the tagger of a behaviour.
+/// Akka: the serializer bindings and the event adapters of a journal, and the tagger of a behavior.
 #[derive(derive_more::Debug)]
 #[debug("Format {{ .. }}")]
 pub struct Format<E, J, C> {
@@ -35,7 +36,7 @@ pub struct Format<E, J, C> {
 }
 
 impl<E: 'static, C: Codec<E>> Format<E, E, C> {
-    /// Events are stored as they are.
+    /// Creates a format without adapters.
     #[must_use]
     pub fn new(codec: C) -> Self {
         Self::with_adapters(codec, EventAdapters::identity())
@@ -43,7 +44,8 @@ impl<E: 'static, C: Codec<E>> Format<E, E, C> {
 }
 
 impl<E: Serialize + DeserializeOwned + 'static> Format<E, E, Versioned<E, Cbor>> {
-    /// The events of [`ActorKind::cbor`](crate::ActorKind::cbor): for its views, and for whoever [reads](crate::query) them.
+    /// Returns the format used by [`ActorKind::cbor`](crate::ActorKind::cbor), for views and [queries](crate::query) that read
+    /// those events.
     #[must_use]
     pub fn cbor() -> Self {
         Self::new(Cbor::named(EVENT_NAME))
@@ -51,13 +53,14 @@ impl<E: Serialize + DeserializeOwned + 'static> Format<E, E, Versioned<E, Cbor>>
 }
 
 impl<E: 'static, J: 'static, C: Codec<J>> Format<E, J, C> {
-    /// Events go through adapters.
+    /// Creates a format that passes events through `adapters`.
     #[must_use]
     pub fn with_adapters(codec: C, adapters: EventAdapters<E, J>) -> Self {
         Self { codec, adapters, taggers: Vec::new() }
     }
 
-    /// Tags events: as the actor persists them, so that whatever an adapter makes of one has its tags. With several taggers it has those of all.
+    /// Adds a tagger. It sees the domain event, and its tags go on every journal event that adapters produce from it. With
+    /// several taggers, an event gets the union of their tags.
     #[must_use]
     pub fn tagged_by(mut self, tagger: impl Tagger<E>) -> Self {
         self.taggers.push(Box::new(tagger));

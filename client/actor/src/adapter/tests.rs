@@ -1,4 +1,4 @@
-//! The rules of contract section 3.9, and those of the seed for the writing side.
+//! Tests of adapter binding and of conversion in both directions.
 
 use cairn_client::{Event, NewEvent, Position, SequenceNumber, StoredEvent, Timestamp, WriterId};
 use proptest::prelude::*;
@@ -7,7 +7,7 @@ use super::{Adapter, EventAdapters, Format, Kind, ReadEventAdapter, Tagged, Writ
 use crate::codec::{Cbor, Json, Versioned};
 use crate::format::{EventFormat, FormatError, Refusal};
 
-/// An event that is its kind, and a number.
+/// A test event of the form `kind=number`.
 type Text = String;
 
 impl Kind for Text {
@@ -16,11 +16,11 @@ impl Kind for Text {
     }
 }
 
-/// Writes and reads with a mark of its own.
+/// An adapter that appends its own marker in both directions.
 #[derive(Clone, Copy)]
-struct Marks(&'static str);
+struct Marker(&'static str);
 
-impl WriteEventAdapter<Text> for Marks {
+impl WriteEventAdapter<Text> for Marker {
     fn manifest(&self, event: &Text) -> String {
         format!("{}:{}", self.0, event.kind())
     }
@@ -30,7 +30,7 @@ impl WriteEventAdapter<Text> for Marks {
     }
 }
 
-impl ReadEventAdapter<Text> for Marks {
+impl ReadEventAdapter<Text> for Marker {
     fn from_journal(&self, stored: &Text, manifest: &str) -> Result<Vec<Text>, Refusal> {
         Ok(vec![format!("{stored}-{}[{manifest}]", self.0)])
     }
@@ -48,7 +48,7 @@ fn stored(new_event: NewEvent) -> StoredEvent {
     }
 }
 
-/// What is stored of an event, each with its manifest, and what it is when it is read again.
+/// Checks the events and manifests stored for `event`, and the events read back from them.
 fn check(adapters: EventAdapters<Text>, event: &str, written: &[(&str, &str)], read: &[&str]) {
     let format = Format::with_adapters(Json, adapters);
     let new_events = format.to_journal(&event.to_owned()).unwrap();
@@ -57,10 +57,10 @@ fn check(adapters: EventAdapters<Text>, event: &str, written: &[(&str, &str)], r
         .map(|new_event| (serde_json::from_slice(&new_event.payload.bytes).unwrap(), new_event.adapter_manifest.clone()))
         .collect();
     let expected: Vec<(Text, Text)> = written.iter().map(|(event, manifest)| (event.to_string(), manifest.to_string())).collect();
-    assert_eq!(found, expected, "what is stored of {event}");
+    assert_eq!(found, expected, "events stored for {event}");
     let events: Vec<Text> =
         new_events.into_iter().flat_map(|new_event| format.from_journal(&stored(new_event)).unwrap()).collect();
-    assert_eq!(events, read, "what {event} is when it is read again");
+    assert_eq!(events, read, "events read back for {event}");
 }
 
 fn identity() -> EventAdapters<Text> {
@@ -68,22 +68,22 @@ fn identity() -> EventAdapters<Text> {
 }
 
 #[test]
-fn an_event_without_an_adapter_stays_what_it_is() {
+fn event_without_adapter_is_unchanged() {
     check(identity(), "a=1", &[("a=1", "")], &["a=1"]);
-    check(identity().bind("b", Adapter::both(Marks("b"))), "a=1", &[("a=1", "")], &["a=1"]);
+    check(identity().bind("b", Adapter::both(Marker("b"))), "a=1", &[("a=1", "")], &["a=1"]);
 }
 
 #[test]
-fn an_adapter_with_one_side_is_the_identity_on_the_other() {
+fn one_way_adapter_is_identity_in_other_direction() {
     let written = [("a=1+w", "w:a")];
-    check(identity().bind("a", Adapter::write(Marks("w"))), "a=1", &written, &["a=1+w"]);
-    check(identity().bind("a", Adapter::read(Marks("r"))), "a=1", &[("a=1", "")], &["a=1-r[]"]);
-    check(identity().bind("a", Adapter::both(Marks("b"))), "a=1", &[("a=1+b", "b:a")], &["a=1+b-b[b:a]"]);
+    check(identity().bind("a", Adapter::write(Marker("w"))), "a=1", &written, &["a=1+w"]);
+    check(identity().bind("a", Adapter::read(Marker("r"))), "a=1", &[("a=1", "")], &["a=1-r[]"]);
+    check(identity().bind("a", Adapter::both(Marker("b"))), "a=1", &[("a=1+b", "b:a")], &["a=1+b-b[b:a]"]);
 }
 
 #[test]
-fn the_most_specific_binding_counts_whatever_the_order_of_binding() {
-    let [all, a, ab] = ["all", "a", "ab"].map(|mark| Adapter::write(Marks(mark)));
+fn most_specific_binding_wins_regardless_of_order() {
+    let [all, a, ab] = ["all", "a", "ab"].map(|mark| Adapter::write(Marker(mark)));
     let bound = |order: [(&str, &Adapter<Text>); 3]| {
         order.into_iter().fold(identity(), |adapters, (kind, adapter)| adapters.bind(kind, adapter.clone()))
     };
@@ -101,29 +101,29 @@ fn the_most_specific_binding_counts_whatever_the_order_of_binding() {
 }
 
 #[test]
-fn a_binding_with_one_side_hides_the_more_general_ones_on_both() {
-    let adapters = identity().bind("", Adapter::both(Marks("all"))).bind("a", Adapter::read(Marks("a")));
+fn one_way_binding_shadows_general_bindings_in_both_directions() {
+    let adapters = identity().bind("", Adapter::both(Marker("all"))).bind("a", Adapter::read(Marker("a")));
     check(adapters, "a=1", &[("a=1", "")], &["a=1-a[]"]);
 }
 
 #[test]
-fn several_adapters_of_one_kind_take_part_in_order_each_with_its_own_results() {
-    let adapters = identity().bind("a", Adapter::both(Marks("x"))).bind("a", Adapter::both(Marks("y")));
+fn adapters_of_one_kind_run_in_order_and_results_are_concatenated() {
+    let adapters = identity().bind("a", Adapter::both(Marker("x"))).bind("a", Adapter::both(Marker("y")));
     let written = [("a=1+x", "x:a"), ("a=1+y", "y:a")];
     check(adapters, "a=1", &written, &["a=1+x-x[x:a]", "a=1+x-y[x:a]", "a=1+y-x[y:a]", "a=1+y-y[y:a]"]);
 }
 
 #[test]
-fn among_several_adapters_only_those_with_the_side_take_part() {
+fn only_adapters_that_support_the_direction_run() {
     let adapters = identity()
-        .bind("a", Adapter::read(Marks("r1")))
-        .bind("a", Adapter::write(Marks("w")))
-        .bind("a", Adapter::read(Marks("r2")));
+        .bind("a", Adapter::read(Marker("r1")))
+        .bind("a", Adapter::write(Marker("w")))
+        .bind("a", Adapter::read(Marker("r2")));
     check(adapters, "a=1", &[("a=1+w", "w:a")], &["a=1+w-r1[w:a]", "a=1+w-r2[w:a]"]);
 }
 
 #[test]
-fn an_adapter_may_store_nothing_or_several() {
+fn write_adapter_can_store_zero_or_many_events() {
     let repeat = |event: &Text| {
         let times: usize = event.split_once('=').map_or(Ok(0), |(_, times)| times.parse())?;
         Ok((0..times).map(|time| format!("a#{time}").into()).collect())
@@ -134,7 +134,7 @@ fn an_adapter_may_store_nothing_or_several() {
 }
 
 #[test]
-fn a_stored_event_may_stand_for_none_or_several() {
+fn read_adapter_can_return_zero_or_many_events() {
     let parts = |stored: &Text, _: &str| Ok(stored.chars().filter(|part| part.is_alphabetic()).map(String::from).collect());
     let adapters = || identity().bind("", Adapter::read(parts));
     check(adapters(), "12", &[("12", "")], &[]);
@@ -142,7 +142,7 @@ fn a_stored_event_may_stand_for_none_or_several() {
 }
 
 #[test]
-fn an_adapter_that_fails_rejects_the_event_or_fails_the_replay() {
+fn adapter_error_rejects_event_or_fails_replay() {
     let refuse = |_: &Text| Err("not this one".into());
     let format = Format::with_adapters(Json, identity().bind("a", Adapter::write(refuse)));
     assert_eq!(format.to_journal(&"a=1".to_owned()).unwrap_err().message, "event adapter: not this one");
@@ -156,13 +156,13 @@ fn an_adapter_that_fails_rejects_the_event_or_fails_the_replay() {
 }
 
 #[test]
-fn what_cannot_be_read_fails_before_any_adapter() {
-    let format = Format::with_adapters(Json, identity().bind("", Adapter::read(Marks("r"))));
+fn decode_error_occurs_before_adapters_run() {
+    let format = Format::with_adapters(Json, identity().bind("", Adapter::read(Marker("r"))));
     let foreign = Format::<Text, _, _>::new(Cbor).to_journal(&"a=1".to_owned()).unwrap().remove(0);
     assert!(matches!(format.from_journal(&stored(foreign)), Err(FormatError { serializer_id: Cbor::SERIALIZER_ID, .. })));
 }
 
-/// What an actor knows, and what the journal holds.
+/// A domain event whose journal model is a signed amount.
 #[derive(Clone, Debug, PartialEq)]
 enum Paid {
     In(u64),
@@ -189,7 +189,7 @@ impl ReadEventAdapter<Paid, i64> for Signed {
 
 proptest! {
     #[test]
-    fn a_model_of_the_journals_own_gives_back_the_events(cents in any::<i64>()) {
+    fn separate_journal_model_round_trips(cents in any::<i64>()) {
         let format = Format::with_adapters(Versioned::new("paid", Cbor), EventAdapters::through(Signed));
         let event = if cents < 0 { Paid::Out(cents.unsigned_abs()) } else { Paid::In(cents.unsigned_abs()) };
         match format.to_journal(&event) {
@@ -204,7 +204,7 @@ proptest! {
 }
 
 #[test]
-fn tags_of_taggers_and_adapter_are_one_set_on_all_that_is_stored() {
+fn tagger_and_adapter_tags_are_merged_on_every_stored_event() {
     let format = Format::with_adapters(Cbor, EventAdapters::through(Signed))
         .tagged_by(|event: &Paid| vec!["money".to_owned(), format!("{event:?}"), "money".to_owned()])
         .tagged_by(|_: &Paid| vec!["money".to_owned()]);
@@ -224,7 +224,7 @@ fn tags_of_taggers_and_adapter_are_one_set_on_all_that_is_stored() {
 }
 
 #[test]
-#[should_panic(expected = "no event is of the kind \"account/\"")]
-fn a_binding_that_no_event_could_have_is_refused() {
+#[should_panic(expected = "invalid event kind \"account/\"")]
+fn binding_with_trailing_slash_panics() {
     drop(identity().bind("account/", Adapter::write(|event: &Text| Ok(vec![event.clone().into()]))));
 }

@@ -1,34 +1,35 @@
-//! Events as they are stored, before they take their numbers: what no journal would take is rejected here, and leaves no gap.
+//! Event encoding and numbering. Invalid events are rejected here, before they consume sequence numbers, so they leave no gap.
 
 use cairn_client::{Event, SequenceNumber, check_atomic_write};
 
 use crate::behavior::RejectedError;
 use crate::format::EventFormat;
 
-/// The events of an atomic write as they are stored.
+/// An encoded atomic write.
 pub(crate) struct Encoded {
     pub(crate) stored: Vec<Event>,
     pub(crate) numbers: Numbers,
-    /// Their size on the wire, in bytes; stored they take no more.
+    /// Size on the wire in bytes, which is an upper bound on the stored size.
     pub(crate) bytes: usize,
 }
 
-/// For each event of an atomic write the number of the last one that it is stored as; that of the event before it, if it is stored as none.
+/// For each domain event of an atomic write, the sequence number of its last journal event. An event that is not stored has the
+/// number of its predecessor.
 pub(crate) struct Numbers {
-    /// Of all but the last event: most writes have one, which needs no list.
+    /// All but the last event. Most writes have a single event and need no allocation.
     before_last: Vec<SequenceNumber>,
-    /// Of the last event, or of the one before all of them, if there is none.
+    /// The number of the last event, or the number before the write if it is empty.
     pub(crate) last: SequenceNumber,
 }
 
 impl Numbers {
-    /// In the order of the events.
+    /// Iterates in event order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = SequenceNumber> {
         self.before_last.iter().copied().chain([self.last])
     }
 }
 
-/// Encodes the events of an atomic write, and numbers them from behind `last` on.
+/// Encodes an atomic write and numbers its events from `last + 1`.
 pub(crate) fn encode<E: 'static>(
     format: &dyn EventFormat<E>,
     events: &[E],
@@ -58,7 +59,7 @@ mod tests {
     use super::*;
     use crate::format::FormatError;
 
-    /// Events that are what is stored.
+    /// A format that stores events unchanged.
     struct AsIs;
 
     impl EventFormat<NewEvent> for AsIs {
@@ -71,7 +72,7 @@ mod tests {
         }
     }
 
-    /// Whose every field needs the most bytes beside its contents.
+    /// An event with the maximum encoding overhead in every field.
     fn widest(bytes: usize) -> NewEvent {
         let payload = |bytes: usize| Payload { serializer_id: i32::MIN, manifest: "m".repeat(300), bytes: vec![1; bytes].into() };
         NewEvent {
@@ -87,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_beyond_a_limit_is_refused_and_what_is_at_it_is_not() {
+    fn events_at_a_limit_pass_and_events_over_it_are_rejected() {
         let with = |change: &dyn Fn(&mut NewEvent)| {
             let mut event = NewEvent::default();
             change(&mut event);
@@ -117,17 +118,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn journal_takes_whatever_is_admitted() {
+    async fn journal_accepts_every_write_that_encode_accepts() {
         let cairn = MemoryCairn::new().client();
         for (case, count) in [1, 2, 1_000, 2_000].into_iter().enumerate() {
-            // Numbers that need many bytes, too.
+            // Large sequence numbers take the most bytes too.
             let last = SequenceNumber(SequenceNumber::MAX.0 - 10_000);
             let share = ATOMIC_WRITE_BYTES_MAX / count;
-            // As large as they will be, about, so that their lengths need as many bytes.
+            // Close to the final size, so that the length prefixes are equally long.
             let smaller = encode(&AsIs, &[widest(share - 1_800)], last).unwrap_or_else(|error| panic!("{error}")).bytes;
             let events = vec![widest(share - 1_800 + share - smaller); count];
             let encoded = encode(&AsIs, &events, last).unwrap_or_else(|error| panic!("{error}"));
-            assert!(encoded.bytes > ATOMIC_WRITE_BYTES_MAX - count, "it is nearly too large");
+            assert!(encoded.bytes > ATOMIC_WRITE_BYTES_MAX - count, "the write is close to the size limit");
             let write = Write {
                 persistence_id: cairn_client::PersistenceId::new(format!("case-{case}")).unwrap(),
                 writer: WriterId::new("writer").unwrap(),

@@ -1,4 +1,4 @@
-//! What is registered and has not run yet, in its order.
+//! The queue of registered persists, defers and stops whose handlers have not run yet.
 
 use std::collections::VecDeque;
 
@@ -11,18 +11,18 @@ use super::encoding::Numbers;
 use crate::behavior::{Behavior, FailedAtomicWrite, PersistOutcome, PersistRejected};
 use crate::effect::{EachHandler, Few, Handler};
 use crate::mailbox::take_first;
-use crate::writing::WriteFailure;
+use crate::write_retry::WriteFailure;
 
-/// All that is pending. Those that wait for the write in flight come first, then those that wait for the next one; between them
-/// stands what needs no write.
+/// Pending entries in registration order. Entries of the write in flight precede those of the next write. Entries that need no
+/// write are interleaved with both.
 pub(super) struct Pending<B: Behavior> {
     entries: VecDeque<Entry<B>>,
-    /// How many of them keep commands back.
+    /// The number of entries that block commands.
     stashing: usize,
 }
 
 pub(super) struct Entry<B: Behavior> {
-    /// Whether commands wait until it has run.
+    /// Whether commands are blocked until this entry has run.
     pub(super) stashes: bool,
     pub(super) work: Work<B>,
 }
@@ -31,12 +31,12 @@ pub(super) enum Work<B: Behavior> {
     Persist(Persisted<B>),
     Rejected(PersistRejected<B::Event>),
     Defer(Few<Handler<B>>),
-    /// Only at the front: handlers that wait until a snapshot of the retention is saved, or is not.
+    /// Handlers that wait for a retention snapshot to succeed or fail. Occurs only at the front.
     Saving(Few<Handler<B>>),
     Stop,
 }
 
-/// Events that have their numbers.
+/// Events that have been assigned sequence numbers.
 pub(super) struct Persisted<B: Behavior> {
     pub(super) events: Few<B::Event>,
     pub(super) numbers: Numbers,
@@ -46,32 +46,32 @@ pub(super) struct Persisted<B: Behavior> {
 }
 
 pub(super) enum Storing {
-    /// Nothing is to be stored.
+    /// The format produced no journal events.
     Nothing,
-    /// In the next write.
+    /// Queued for the next write.
     Waits { stored: Vec<Event>, bytes: usize },
-    /// In the write in flight.
+    /// Part of the write in flight.
     InFlight,
-    /// Its write is answered: it is stored, or why not.
+    /// The store has responded.
     Answered(Result<(), Box<WriteFailure>>),
 }
 
-/// What the front waits for, and so what comes next.
+/// The status of the front entry.
 pub(super) enum Front {
-    /// For a write or a snapshot; or there is none.
+    /// It waits for a write or a snapshot, or the queue is empty.
     Waits,
-    /// To stop.
+    /// It is a stop.
     Stop,
-    /// For nothing.
+    /// It can run.
     Ready,
-    /// For nothing either: it is not stored.
+    /// Its events were not stored.
     Failed(Box<WriteFailure>),
 }
 
-/// Atomic writes that go in one request.
+/// The atomic writes of one request.
 pub(super) struct Batch {
     pub(super) atomic_writes: Vec<Vec<Event>>,
-    /// The number of the last event.
+    /// The sequence number of the last event.
     pub(super) last: SequenceNumber,
 }
 
@@ -88,32 +88,32 @@ impl<B: Behavior> Pending<B> {
         self.entries.len()
     }
 
-    pub(super) fn keeps_commands_back(&self) -> bool {
+    pub(super) fn blocks_commands(&self) -> bool {
         self.stashing > 0
     }
 
-    /// As commands, but for a stop: that waits for signals, and nothing behind it is carried out.
-    pub(super) fn keeps_signals_back(&self) -> bool {
+    /// Like commands, signals are blocked, except by a stop: it waits for signals, and the entries behind it never run.
+    pub(super) fn blocks_signals(&self) -> bool {
         let mut before_stop = self.entries.iter().take_while(|entry| !matches!(entry.work, Work::Stop));
-        self.keeps_commands_back() && before_stop.any(|entry| entry.stashes)
+        self.blocks_commands() && before_stop.any(|entry| entry.stashes)
     }
 
     pub(super) fn push(&mut self, entry: Entry<B>) {
         self.stashing += usize::from(entry.stashes);
         if self.entries.capacity() == 0 {
-            // Most actors never have a second one.
+            // Most actors never have two entries.
             self.entries.reserve_exact(1);
         }
         self.entries.push_back(entry);
     }
 
-    /// Makes these handlers, and all that is pending, wait for a snapshot.
+    /// Makes these handlers and all pending entries wait for a snapshot.
     pub(super) fn wait_for_save(&mut self, then: Few<Handler<B>>) {
         self.stashing += 1;
         self.entries.push_front(Entry { stashes: true, work: Work::Saving(then) });
     }
 
-    /// Ends the wait for a snapshot; whether there was one.
+    /// Ends the wait for a snapshot. Returns `false` if there was none.
     pub(super) fn end_wait_for_save(&mut self) -> bool {
         let Some(Entry { work, .. }) = self.entries.front_mut() else { return false };
         let Work::Saving(then) = work else { return false };
@@ -121,7 +121,7 @@ impl<B: Behavior> Pending<B> {
         true
     }
 
-    /// Gives those of the write in flight their outcomes.
+    /// Records the outcomes of the write in flight in its entries.
     pub(super) fn answer(&mut self, outcomes: Vec<WriteOutcome>) {
         let mut outcomes = outcomes.into_iter();
         for entry in &mut self.entries {
@@ -134,7 +134,7 @@ impl<B: Behavior> Pending<B> {
         }
     }
 
-    /// Whether events that may be stored are not applied, as a snapshot is waited for.
+    /// Whether a snapshot wait is holding up events that may already be stored.
     pub(super) fn keeps_outcomes(&self) -> bool {
         let is_answered = |entry: &Entry<B>| matches!(entry.work, Work::Persist(Persisted { storing: Storing::Answered(_), .. }));
         matches!(self.entries.front(), Some(Entry { work: Work::Saving(_), .. })) && self.entries.iter().any(is_answered)
@@ -144,14 +144,14 @@ impl<B: Behavior> Pending<B> {
         take_first(&mut self.entries)
     }
 
-    /// Gives memory back that is kept for what may come.
+    /// Frees spare capacity.
     pub(super) fn release(&mut self) {
         if self.entries.is_empty() {
             self.entries = VecDeque::new();
         }
     }
 
-    /// The handlers of an entry that was taken have run.
+    /// Records that the handlers of a popped entry have run.
     pub(super) fn ran(&mut self, stashes: bool) {
         self.stashing -= usize::from(stashes);
     }
@@ -160,7 +160,7 @@ impl<B: Behavior> Pending<B> {
         self.entries.front().into_iter().for_each(prefetch);
     }
 
-    /// Those of the front.
+    /// Prefetches the handlers of the front entry.
     pub(super) fn prefetch_handlers(&self) {
         if let Some(Entry { work: Work::Persist(persisted), .. }) = self.entries.front() {
             persisted.then.iter().for_each(|handler| prefetch(&**handler));
@@ -180,8 +180,7 @@ impl<B: Behavior> Pending<B> {
         }
     }
 
-    /// Takes what the next write holds: all that waits for it, within the bounds of a write, but nothing from behind a stop or a
-    /// snapshot that is waited for.
+    /// Takes the next batch: the queued atomic writes that fit in one request, up to a stop or a snapshot wait.
     pub(super) fn next_batch(&mut self) -> Option<Batch> {
         let mut batch = Batch { atomic_writes: Vec::new(), last: SequenceNumber(0) };
         let mut bytes_total = 0;
@@ -203,7 +202,7 @@ impl<B: Behavior> Pending<B> {
         (!batch.atomic_writes.is_empty()).then_some(batch)
     }
 
-    /// The rejections whose turn has not come.
+    /// The rejections that have not been reported yet.
     pub(super) fn rejected(&self) -> impl Iterator<Item = &PersistRejected<B::Event>> {
         self.entries.iter().filter_map(|entry| match &entry.work {
             Work::Rejected(rejected) => Some(rejected),
@@ -211,7 +210,8 @@ impl<B: Behavior> Pending<B> {
         })
     }
 
-    /// All events that are not applied, in order, where this is known of what is in flight. `last` is the number of the last one that is.
+    /// Lists all unapplied events in order, given the `outcome` of the write in flight. `last` is the last applied sequence
+    /// number.
     pub(super) fn failed(&self, last: SequenceNumber, outcome: PersistOutcome) -> Vec<FailedAtomicWrite<'_, B::Event>> {
         let unsent = if outcome == PersistOutcome::Superseded { outcome } else { PersistOutcome::NotStored };
         let mut first = last.0 + 1;

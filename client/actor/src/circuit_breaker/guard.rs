@@ -1,11 +1,11 @@
-//! Calls through a circuit breaker.
+//! Runs async calls through a circuit breaker.
 
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::{Error, SignsOfLife};
+use cairn_client::{Error, ServerActivity};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -13,18 +13,22 @@ use tokio::time::{Instant, timeout};
 
 use super::{CallOutcome, CircuitBreaker, CircuitBreakerSettings, CircuitState, Permit};
 
-/// What a call does in the store: whether one that took too long may have changed something there.
+/// Whether a call that timed out may have changed the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
-    /// It changes nothing.
+    /// The call changes nothing.
     Read,
-    /// It may have done what it was to do.
+    /// The call may have taken effect.
     Write,
 }
 
-/// A breaker that calls go through; its changes are logged, and can be watched. A call that its caller gives up counts as failed once it
-/// has taken the settings' `call_timeout`, and else for nothing: keep [`recovery_idle`](crate::ActorKind::recovery_idle) above that.
-/// Nor does a failure count where, in the second half of its wait, the store has answered another call, or given any of them a [sign of life](SignsOfLife).
+/// A circuit breaker that runs calls. Its state changes are logged and can be [watched](Self::watch).
+///
+/// A call that its caller cancels counts as a failure if it had already run for `call_timeout`, and is ignored otherwise. Keep
+/// [`recovery_idle`](crate::ActorKind::recovery_idle) above that timeout.
+///
+/// A failure is also ignored if, during the second half of the call, the store responded to another call through this guard or
+/// showed [activity](ServerActivity) on any of them.
 ///
 /// Akka: `CircuitBreaker.withCircuitBreaker`.
 #[derive(Debug)]
@@ -32,9 +36,9 @@ pub struct Guard {
     name: Cow<'static, str>,
     settings: CircuitBreakerSettings,
     inner: Mutex<Inner>,
-    signs_of_life: SignsOfLife,
-    /// What was told last; held through a change, so that changes are told in order.
-    told: Mutex<CircuitState>,
+    activity: ServerActivity,
+    /// The last published state. Locked for the whole of a change, so that changes are published in order.
+    published: Mutex<CircuitState>,
     states: watch::Sender<CircuitState>,
 }
 
@@ -42,17 +46,17 @@ pub struct Guard {
 struct Inner {
     breaker: CircuitBreaker,
     random: StdRng,
-    /// Why the first of the calls in a row has failed.
+    /// The error of the first of the consecutive failures.
     first_cause: Option<String>,
-    /// When a call has last reached the store.
+    /// When a call last reached the store.
     reached_at: Option<Instant>,
 }
 
 impl Guard {
-    /// A closed breaker under a name for logs and errors, with the random choices of a seed.
+    /// Creates a closed breaker. `name` appears in logs and errors, and `seed` seeds the jitter.
     ///
     /// # Panics
-    /// As [`CircuitBreaker::new`].
+    /// If the settings are invalid. See [`CircuitBreaker::new`].
     #[must_use]
     pub fn new(name: impl Into<Cow<'static, str>>, settings: CircuitBreakerSettings, seed: u64) -> Self {
         let inner = Inner {
@@ -61,11 +65,11 @@ impl Guard {
             first_cause: None,
             reached_at: None,
         };
-        let (told, states) = (Mutex::new(CircuitState::Closed), watch::Sender::new(CircuitState::Closed));
-        Self { name: name.into(), settings, inner: Mutex::new(inner), signs_of_life: SignsOfLife::default(), told, states }
+        let (published, states) = (Mutex::new(CircuitState::Closed), watch::Sender::new(CircuitState::Closed));
+        Self { name: name.into(), settings, inner: Mutex::new(inner), activity: ServerActivity::default(), published, states }
     }
 
-    /// What it is called in logs and errors.
+    /// Returns the name used in logs and errors.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -75,19 +79,20 @@ impl Guard {
         self.settings
     }
 
-    /// How it stands now.
+    /// Returns the current state.
     #[must_use]
     pub fn state(&self) -> CircuitState {
         self.lock().breaker.state(Instant::now())
     }
 
-    /// How many calls failed in a row; 0 unless it is closed.
+    /// Returns the number of consecutive failures, or 0 if the breaker is not closed.
     #[must_use]
     pub fn failures(&self) -> u32 {
         self.lock().breaker.failures()
     }
 
-    /// Its states as calls bring them about: half-open with the first call after the time is over.
+    /// Subscribes to state changes. Calls drive the changes, so half-open is published on the first call after the open time has
+    /// elapsed.
     ///
     /// Akka: `CircuitBreaker.onOpen`, `onClose`, `onHalfOpen`.
     #[must_use]
@@ -99,27 +104,27 @@ impl Guard {
         self.call_within(self.settings.call_timeout, access, call).await
     }
 
-    /// A call that may take another time than the breaker's settings say; zero = as long as it likes.
+    /// Runs a call with its own timeout. Zero disables the timeout.
     pub(super) async fn call_within<T>(
         &self,
         call_timeout: Duration,
         access: Access,
         call: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let mut begun = Begun { guard: self, permit: Some(self.begin()?), at: Instant::now() };
-        let call = self.signs_of_life.watch(call);
+        let mut in_flight = InFlightCall { guard: self, permit: Some(self.begin()?), at: Instant::now() };
+        let call = self.activity.watch(call);
         let result = if call_timeout.is_zero() {
             call.await
         } else {
             timeout(call_timeout, call).await.unwrap_or_else(|_| {
-                let message = format!("no answer within {call_timeout:?}");
+                let message = format!("no response within {call_timeout:?}");
                 Err(match access {
                     Access::Read => Error::Unavailable { message },
                     Access::Write => Error::Unknown { message },
                 })
             })
         };
-        begun.end(CallOutcome::of(&result), result.as_ref().err().map(|error| error as &dyn Display));
+        in_flight.end(CallOutcome::of(&result), result.as_ref().err().map(|error| error as &dyn Display));
         result
     }
 
@@ -128,13 +133,13 @@ impl Guard {
             .map_err(|open| Error::Unavailable { message: format!("{}: {open}", self.name) })
     }
 
-    fn settle(&self, permit: Permit, begun_at: Instant, mut outcome: CallOutcome, cause: Option<&dyn Display>) {
+    fn settle(&self, permit: Permit, started_at: Instant, mut outcome: CallOutcome, cause: Option<&dyn Display>) {
         self.change(|Inner { breaker, random, first_cause, reached_at }, now| {
-            // A burst that has waited behind others fails in a row, between two answers of a store that is well.
-            let middle = Some(begun_at + (now - begun_at) / 2);
+            // A queued burst can time out back to back between two responses of a healthy store.
+            let middle = Some(started_at + (now - started_at) / 2);
             match outcome {
                 CallOutcome::Reached => *reached_at = Some(now),
-                CallOutcome::NotReached if *reached_at > middle || self.signs_of_life.last_at() >= middle => {
+                CallOutcome::NotReached if *reached_at > middle || self.activity.last_at() >= middle => {
                     outcome = CallOutcome::Abandoned
                 }
                 CallOutcome::NotReached => *first_cause = first_cause.take().or_else(|| cause.map(ToString::to_string)),
@@ -144,19 +149,20 @@ impl Guard {
         });
     }
 
-    /// Tells what has changed. Not under the breaker's lock: whoever has borrowed a state may be asking for that.
+    /// Applies a change and publishes the new state. Publishing happens outside the breaker's lock, which a watcher may request
+    /// while it borrows the state.
     fn change<T>(&self, change: impl FnOnce(&mut Inner, Instant) -> T) -> T {
         let now = Instant::now();
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut published = self.published.lock().unwrap_or_else(PoisonError::into_inner);
         let mut inner = self.lock();
         let result = change(&mut inner, now);
         let state = inner.breaker.state(now);
         if state == CircuitState::Closed && inner.breaker.failures() == 0 {
             inner.first_cause = None;
         }
-        let first_cause = (*told != state).then(|| inner.first_cause.clone()).flatten();
+        let first_cause = (*published != state).then(|| inner.first_cause.clone()).flatten();
         drop(inner);
-        if std::mem::replace(&mut *told, state) != state {
+        if std::mem::replace(&mut *published, state) != state {
             self.states.send_replace(state);
             let name = &*self.name;
             match state {
@@ -169,19 +175,19 @@ impl Guard {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Nothing in there panics half-way.
+        // No panic can leave the state half updated.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A call that has begun: settled also if nobody waits for its end.
-struct Begun<'a> {
+/// A call in flight. Settles its permit even if the call is canceled.
+struct InFlightCall<'a> {
     guard: &'a Guard,
     permit: Option<Permit>,
     at: Instant,
 }
 
-impl Begun<'_> {
+impl InFlightCall<'_> {
     fn end(&mut self, outcome: CallOutcome, cause: Option<&dyn Display>) {
         if let Some(permit) = self.permit.take() {
             self.guard.settle(permit, self.at, outcome, cause);
@@ -189,12 +195,12 @@ impl Begun<'_> {
     }
 }
 
-impl Drop for Begun<'_> {
+impl Drop for InFlightCall<'_> {
     fn drop(&mut self) {
-        // A call that has more time than others, as a recovery with its snapshot, may have a caller with less.
+        // A call with an extended timeout, such as a recovery with a snapshot, may be canceled earlier by its caller.
         let allowed = self.guard.settings.call_timeout;
         if self.permit.is_some() && !allowed.is_zero() && self.at.elapsed() >= allowed {
-            self.end(CallOutcome::NotReached, Some(&format_args!("no answer within {allowed:?}")));
+            self.end(CallOutcome::NotReached, Some(&format_args!("no response within {allowed:?}")));
         }
         self.end(CallOutcome::Abandoned, None);
     }
@@ -207,21 +213,21 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_is_given_up_counts_once_it_is_overdue_and_the_first_cause_is_kept_until_one_succeeds() {
+    async fn canceled_call_counts_once_overdue_and_first_cause_is_kept_until_success() {
         let settings = CircuitBreakerSettings::journal();
         let (guard, allowed) = (Guard::new("test", settings, 1), settings.call_timeout);
-        for (patience, failures) in [(allowed / 2, 0), (2 * allowed, 1), (4 * allowed, 2)] {
+        for (caller_timeout, failures) in [(allowed / 2, 0), (2 * allowed, 1), (4 * allowed, 2)] {
             let call = guard.call_within(3 * allowed, Access::Read, std::future::pending::<Result<(), Error>>());
-            drop(timeout(patience, call).await);
-            assert_eq!(guard.failures(), failures, "after {patience:?}");
+            drop(timeout(caller_timeout, call).await);
+            assert_eq!(guard.failures(), failures, "after {caller_timeout:?}");
         }
-        assert_eq!(guard.lock().first_cause, Some(format!("no answer within {allowed:?}")));
-        guard.call(Access::Read, async { Ok(()) }).await.expect("it is closed");
+        assert_eq!(guard.lock().first_cause, Some(format!("no response within {allowed:?}")));
+        guard.call(Access::Read, async { Ok(()) }).await.expect("the breaker is closed");
         assert_eq!(guard.lock().first_cause, None);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_burst_that_fails_opens_it_unless_the_store_has_answered_others_lately() {
+    async fn failed_burst_opens_breaker_unless_store_responded_recently() {
         let settings = CircuitBreakerSettings::journal();
         for (answered_at_tenths, expected) in [(1, CircuitState::Open), (4, CircuitState::Open), (6, CircuitState::Closed)] {
             let guard = Guard::new("test", settings, 1);
@@ -232,16 +238,16 @@ mod tests {
                 })
             };
             futures::future::join_all((0..settings.failures_max).map(|_| 20).chain([answered_at_tenths]).map(call)).await;
-            assert_eq!(guard.state(), expected, "with an answer after {answered_at_tenths} tenths of their time");
+            assert_eq!(guard.state(), expected, "with a response after {answered_at_tenths} tenths of the call timeout");
         }
     }
 
     #[tokio::test]
-    #[expect(clippy::disallowed_methods, reason = "it is about several threads")]
-    async fn whoever_has_borrowed_a_state_may_ask_the_breaker_while_it_opens() {
+    #[expect(clippy::disallowed_methods, reason = "the test needs several threads")]
+    async fn watcher_can_query_breaker_while_it_opens() {
         let guard =
             Arc::new(Guard::new("test", CircuitBreakerSettings { failures_max: 1, ..CircuitBreakerSettings::journal() }, 1));
-        let (states, permit) = (guard.watch(), guard.begin().expect("it is closed"));
+        let (states, permit) = (guard.watch(), guard.begin().expect("the breaker is closed"));
         let (failing, asking, (open, is_open)) = (Arc::clone(&guard), Arc::clone(&guard), mpsc::channel());
         let borrowed = states.borrow();
         tokio::task::spawn_blocking(move || failing.settle(permit, Instant::now(), CallOutcome::NotReached, None));

@@ -1,4 +1,4 @@
-//! A store behind circuit breakers.
+//! A store wrapper with circuit breakers.
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
@@ -11,70 +11,74 @@ use super::guard::Access;
 use super::{CircuitBreakerSettings, Guard};
 use crate::store::{Answer, Claim, Events, JournalStore, RecoverRequest, Recovered, SnapshotStore};
 
-/// A store with breakers before its journals, and others before its snapshots: one each for all that it has, or one each a shard.
+/// A store wrapper with separate circuit breakers for journal and snapshot calls: one pair in total, or one pair [per
+/// shard](Self::per_shard).
 ///
-/// Guarded are the start of a recovery, writes, deletions, highest numbers, and all that snapshots know; not streams of events,
-/// which may well take long. A recovery that may bring a snapshot is a call to the journal, and may take as long as one to each of both.
-/// A refused call fails with [`Error::Unavailable`](cairn_client::Error::Unavailable), one that took too long with
-/// [`Error::Unknown`](cairn_client::Error::Unknown), unless it only reads.
+/// The breakers guard the start of a recovery, writes, deletions, reads of the highest sequence number, and all snapshot
+/// operations. Event streams are not guarded, because they may be long-lived. A recovery that may load a snapshot goes through
+/// the journal breaker, with the sum of both call timeouts.
 ///
-/// A refusal speaks of the call that was refused. Who tries a write of unknown outcome again and is refused still does not know what
-/// became of it before.
+/// A refused call fails with [`Error::Unavailable`](cairn_client::Error::Unavailable). A call that times out fails with
+/// [`Error::Unknown`](cairn_client::Error::Unknown), or with `Unavailable` if it only reads. A refusal describes only the refused
+/// call: if that was a retry of a write with an unknown outcome, the outcome is still unknown.
 ///
-/// An `Arc` of it goes to the actors, and another one stays with whoever watches its breakers.
+/// To observe the breakers, wrap the store in an `Arc` and give the actor system a clone.
 ///
 /// Akka: the circuit breakers of `AsyncWriteJournal` and `SnapshotStore`.
 #[derive(Debug)]
 pub struct GuardedStore<S> {
     store: S,
     seed: u64,
-    /// One for each shard, in their order.
+    /// Indexed by shard.
     journals: Vec<Guard>,
     snapshots: Vec<Guard>,
 }
 
 impl<S> GuardedStore<S> {
-    /// With the usual settings for journals and for snapshots, and the random choices of a seed.
+    /// Wraps `store` with the default settings for journals and snapshots. `seed` seeds the jitter.
     #[must_use]
     pub fn new(store: S, seed: u64) -> Self {
         Self::with_settings(store, CircuitBreakerSettings::journal(), CircuitBreakerSettings::snapshots(), seed)
     }
 
-    /// With settings for journals, settings for snapshots, and the random choices of a seed.
+    /// Wraps `store` with the given settings for journals and snapshots. `seed` seeds the jitter.
     ///
     /// # Panics
-    /// As [`CircuitBreaker::new`](super::CircuitBreaker::new).
+    /// If the settings are invalid. See [`CircuitBreaker::new`](super::CircuitBreaker::new).
     #[must_use]
     pub fn with_settings(store: S, journals: CircuitBreakerSettings, snapshots: CircuitBreakerSettings, seed: u64) -> Self {
         let (journals, snapshots) = guards(1, journals, snapshots, seed);
         Self { store, seed, journals, snapshots }
     }
 
-    /// With breakers of their own for each of a cluster's shards, closed as yet: a shard that has lost its quorum does not hold up the
-    /// actors of the others. [`Cairn::shards`](cairn_client::Cairn::shards) tells how many there are.
+    /// Replaces the breakers with a closed pair for each shard, so that a shard without a quorum does not affect actors on other
+    /// shards. [`Cairn::shards`](cairn_client::Cairn::shards) returns the shard count.
     ///
     /// # Panics
-    /// If `shards` is not a power of two up to 1024, which no cluster has.
+    /// If `shards` is not a valid shard count: a power of two up to 1024.
     #[must_use]
     pub fn per_shard(self, shards: u16) -> Self {
-        assert!(shards.is_power_of_two() && shards <= SLICES, "shards are a power of two: {shards}");
+        assert!(
+            shards.is_power_of_two() && shards <= SLICES,
+            "the shard count must be a power of two up to {SLICES}, got {shards}"
+        );
         let (journals, snapshots) = guards(shards, self.journals[0].settings(), self.snapshots[0].settings(), self.seed);
         Self { journals, snapshots, ..self }
     }
 
-    /// The breakers before the journals: one, or one for each shard in their order.
+    /// Returns the journal breakers: a single one, or one per shard in shard order.
     #[must_use]
     pub fn journals(&self) -> &[Guard] {
         &self.journals
     }
 
-    /// The breakers before the snapshots: one, or one for each shard in their order.
+    /// Returns the snapshot breakers: a single one, or one per shard in shard order.
     #[must_use]
     pub fn snapshots(&self) -> &[Guard] {
         &self.snapshots
     }
 
-    /// The store itself, past the breakers.
+    /// Returns the wrapped store. Calls on it bypass the breakers.
     pub fn store(&self) -> &S {
         &self.store
     }
@@ -88,7 +92,7 @@ impl<S> GuardedStore<S> {
     }
 }
 
-/// The breakers before journals and those before snapshots; each throws dice of its own.
+/// Creates the journal and snapshot breakers, each with its own seed.
 fn guards(
     shards: u16,
     journals: CircuitBreakerSettings,
@@ -102,26 +106,26 @@ fn guards(
     (of("journals", journals, 0), of("snapshots", snapshots, shards))
 }
 
-/// The one that guards a persistence id's shard.
+/// Returns the breaker for a persistence id's shard.
 fn of_shard<'a>(guards: &'a [Guard], persistence_id: &PersistenceId) -> &'a Guard {
-    let shards = u16::try_from(guards.len()).expect("as many as a cluster has shards");
+    let shards = u16::try_from(guards.len()).expect("the shard count fits in u16");
     &guards[usize::from(Slice::of(persistence_id).shard(shards).0)]
 }
 
-/// How long two calls may take, one after the other; zero = as long as they like.
-fn together(first: Duration, second: Duration) -> Duration {
+/// Adds two timeouts, where zero means no timeout.
+fn add_timeouts(first: Duration, second: Duration) -> Duration {
     if first.is_zero() || second.is_zero() { Duration::ZERO } else { first.saturating_add(second) }
 }
 
 impl<S: JournalStore> JournalStore for GuardedStore<S> {
     fn recover(&self, request: RecoverRequest) -> Answer<'_, Recovered> {
-        // A claim may have been made.
+        // A recovery that claims the journal is a write.
         let access = if request.writer.is_some() { Access::Write } else { Access::Read };
         let journal = self.journal(&request.persistence_id);
         let mut call_timeout = journal.settings().call_timeout;
         if request.criteria.is_some() {
-            // A snapshot comes with it, all of it, and may take as long as one that is loaded alone.
-            call_timeout = together(call_timeout, self.snapshot(&request.persistence_id).settings().call_timeout);
+            // The response includes the whole snapshot, which may take as long as a separate load.
+            call_timeout = add_timeouts(call_timeout, self.snapshot(&request.persistence_id).settings().call_timeout);
         }
         Box::pin(journal.call_within(call_timeout, access, self.store.recover(request)))
     }

@@ -1,4 +1,4 @@
-//! The state machine of contract section 3.2 with time and chance by hand; the guarded store over a cluster in memory that goes away.
+//! Tests of the state machine with manual time and jitter, and of the guarded store against an in-memory cluster with outages.
 
 use std::time::Duration;
 
@@ -32,20 +32,20 @@ fn settings() -> CircuitBreakerSettings {
     }
 }
 
-/// A breaker with a clock, and chances that are all the same.
-struct Hand {
+/// A breaker with a manual clock and a fixed jitter value.
+struct Harness {
     breaker: CircuitBreaker,
     now: Instant,
     chance: f64,
 }
 
-impl Hand {
+impl Harness {
     fn new(settings: CircuitBreakerSettings) -> Self {
         Self { breaker: CircuitBreaker::new(settings), now: Instant::now(), chance: 0.0 }
     }
 
     fn begin(&mut self) -> Permit {
-        self.breaker.begin(self.now).expect("it is not open")
+        self.breaker.begin(self.now).expect("the breaker is not open")
     }
 
     fn settle(&mut self, permit: Permit, outcome: CallOutcome) {
@@ -59,14 +59,14 @@ impl Hand {
     }
 
     fn refused(&mut self) -> Duration {
-        let CircuitOpen { remaining } = self.breaker.begin(self.now).expect_err("it is open");
+        let CircuitOpen { remaining } = self.breaker.begin(self.now).expect_err("the breaker is open");
         remaining
     }
 
     fn opened(settings: CircuitBreakerSettings) -> Self {
-        let mut hand = Self::new(settings);
-        (0..settings.failures_max).for_each(|_| hand.call(NotReached));
-        hand
+        let mut harness = Self::new(settings);
+        (0..settings.failures_max).for_each(|_| harness.call(NotReached));
+        harness
     }
 
     fn state(&self) -> CircuitState {
@@ -75,171 +75,171 @@ impl Hand {
 }
 
 #[test]
-fn it_opens_at_exactly_so_many_failures_in_a_row() {
-    let mut hand = Hand::new(settings());
+fn opens_after_exactly_failures_max_consecutive_failures() {
+    let mut harness = Harness::new(settings());
     for _ in 0..5 {
-        hand.call(NotReached);
-        hand.call(NotReached);
-        assert_eq!((hand.state(), hand.breaker.failures()), (CircuitState::Closed, 2));
-        hand.call(Reached);
-        assert_eq!(hand.breaker.failures(), 0);
+        harness.call(NotReached);
+        harness.call(NotReached);
+        assert_eq!((harness.state(), harness.breaker.failures()), (CircuitState::Closed, 2));
+        harness.call(Reached);
+        assert_eq!(harness.breaker.failures(), 0);
     }
-    (0..3).for_each(|_| hand.call(NotReached));
-    assert_eq!((hand.state(), hand.breaker.failures()), (CircuitState::Open, 0));
+    (0..3).for_each(|_| harness.call(NotReached));
+    assert_eq!((harness.state(), harness.breaker.failures()), (CircuitState::Open, 0));
 }
 
 #[test]
-fn while_open_calls_are_refused_with_the_time_that_remains() {
-    let mut hand = Hand::opened(settings());
-    assert_eq!(hand.refused(), seconds(10));
-    hand.now += seconds(9);
-    assert_eq!(hand.refused(), seconds(1));
-    assert_eq!(hand.state(), CircuitState::Open);
-    hand.now += seconds(1);
-    assert_eq!(hand.state(), CircuitState::HalfOpen);
+fn open_breaker_refuses_calls_with_remaining_time() {
+    let mut harness = Harness::opened(settings());
+    assert_eq!(harness.refused(), seconds(10));
+    harness.now += seconds(9);
+    assert_eq!(harness.refused(), seconds(1));
+    assert_eq!(harness.state(), CircuitState::Open);
+    harness.now += seconds(1);
+    assert_eq!(harness.state(), CircuitState::HalfOpen);
 }
 
 #[test]
 fn half_open_lets_exactly_one_call_through() {
-    let mut hand = Hand::opened(settings());
-    hand.now += seconds(10);
-    let probe = hand.begin();
-    assert_eq!(hand.refused(), Duration::ZERO);
-    assert_eq!(hand.refused(), Duration::ZERO);
-    hand.settle(probe, Reached);
-    assert_eq!(hand.state(), CircuitState::Closed);
-    hand.call(NotReached);
-    assert_eq!(hand.breaker.failures(), 1, "counted from 0");
+    let mut harness = Harness::opened(settings());
+    harness.now += seconds(10);
+    let probe = harness.begin();
+    assert_eq!(harness.refused(), Duration::ZERO);
+    assert_eq!(harness.refused(), Duration::ZERO);
+    harness.settle(probe, Reached);
+    assert_eq!(harness.state(), CircuitState::Closed);
+    harness.call(NotReached);
+    assert_eq!(harness.breaker.failures(), 1, "counted from 0");
 }
 
 #[test]
-fn a_probe_that_fails_opens_it_again_and_for_longer() {
-    let mut hand = Hand::opened(settings());
+fn failed_probe_reopens_for_longer() {
+    let mut harness = Harness::opened(settings());
     for open_for in [10, 20, 40, 40, 40] {
-        assert_eq!(hand.refused(), seconds(open_for), "it stops growing below the maximum of 50, and is not clamped to it");
-        hand.now += seconds(open_for);
-        hand.call(NotReached);
+        assert_eq!(harness.refused(), seconds(open_for), "it stops growing below the maximum of 50, and is not clamped to it");
+        harness.now += seconds(open_for);
+        harness.call(NotReached);
     }
 }
 
 #[test]
-fn after_a_success_it_opens_for_the_first_time_again() {
-    let mut hand = Hand::opened(settings());
-    hand.now += seconds(10);
-    hand.call(NotReached);
-    hand.now += seconds(20);
-    hand.call(Reached);
-    (0..3).for_each(|_| hand.call(NotReached));
-    assert_eq!(hand.refused(), seconds(10));
+fn success_resets_open_time() {
+    let mut harness = Harness::opened(settings());
+    harness.now += seconds(10);
+    harness.call(NotReached);
+    harness.now += seconds(20);
+    harness.call(Reached);
+    (0..3).for_each(|_| harness.call(NotReached));
+    assert_eq!(harness.refused(), seconds(10));
 }
 
 #[test]
-fn chance_lengthens_the_next_time_by_a_part_of_it() {
-    let mut hand = Hand::new(CircuitBreakerSettings { random_factor: 0.5, ..settings() });
-    hand.chance = 0.5;
-    (0..3).for_each(|_| hand.call(NotReached));
-    assert_eq!(hand.refused(), seconds(10), "the first time is what was asked for");
-    hand.now += seconds(10);
-    hand.call(NotReached);
-    assert_eq!(hand.refused(), seconds(25), "10 * 2 * (1 + 0.5 * 0.5)");
-    hand.now += seconds(25);
-    hand.call(NotReached);
-    assert_eq!(hand.refused(), seconds(25), "62.5 is not below 50");
+fn jitter_lengthens_next_open_time() {
+    let mut harness = Harness::new(CircuitBreakerSettings { random_factor: 0.5, ..settings() });
+    harness.chance = 0.5;
+    (0..3).for_each(|_| harness.call(NotReached));
+    assert_eq!(harness.refused(), seconds(10), "the first open time has no jitter");
+    harness.now += seconds(10);
+    harness.call(NotReached);
+    assert_eq!(harness.refused(), seconds(25), "10 * 2 * (1 + 0.5 * 0.5)");
+    harness.now += seconds(25);
+    harness.call(NotReached);
+    assert_eq!(harness.refused(), seconds(25), "62.5 is not below 50");
 }
 
 #[test]
-fn without_backoff_it_is_open_for_the_same_time_each_time() {
-    let mut hand = Hand::opened(CircuitBreakerSettings::journal().without_backoff());
-    hand.chance = 0.9;
+fn open_time_is_constant_without_backoff() {
+    let mut harness = Harness::opened(CircuitBreakerSettings::journal().without_backoff());
+    harness.chance = 0.9;
     for _ in 0..4 {
-        assert_eq!(hand.refused(), seconds(30));
-        hand.now += seconds(30);
-        hand.call(NotReached);
+        assert_eq!(harness.refused(), seconds(30));
+        harness.now += seconds(30);
+        harness.call(NotReached);
     }
 }
 
 #[test]
-fn a_time_that_would_overflow_stays_what_it_is() {
+fn open_time_does_not_grow_on_overflow() {
     let settings = CircuitBreakerSettings { backoff_factor: f64::MAX, reset_timeout_max: Duration::MAX, ..settings() };
-    let mut hand = Hand::opened(settings);
-    hand.now += seconds(10);
-    hand.call(NotReached);
-    assert_eq!(hand.refused(), seconds(10));
+    let mut harness = Harness::opened(settings);
+    harness.now += seconds(10);
+    harness.call(NotReached);
+    assert_eq!(harness.refused(), seconds(10));
 }
 
 #[test]
-fn what_became_of_a_call_of_an_earlier_period_does_not_count() {
-    let mut hand = Hand::new(settings());
-    let mut early = || (hand.begin(), hand.begin());
+fn outcome_from_earlier_period_is_ignored() {
+    let mut harness = Harness::new(settings());
+    let mut early = || (harness.begin(), harness.begin());
     let (failed_late, succeeded_late) = early();
     let (failed_later, succeeded_later) = early();
-    let last = hand.begin();
-    (0..3).for_each(|_| hand.call(NotReached));
-    hand.settle(failed_late, NotReached);
-    hand.settle(succeeded_late, Reached);
-    assert_eq!((hand.state(), hand.refused()), (CircuitState::Open, seconds(10)));
-    hand.now += seconds(10);
-    let probe = hand.begin();
-    hand.settle(failed_later, NotReached);
-    hand.settle(succeeded_later, Reached);
-    assert_eq!((hand.state(), hand.refused()), (CircuitState::HalfOpen, Duration::ZERO));
-    hand.settle(probe, Reached);
-    hand.settle(last, NotReached);
-    assert_eq!((hand.state(), hand.breaker.failures()), (CircuitState::Closed, 0));
+    let last = harness.begin();
+    (0..3).for_each(|_| harness.call(NotReached));
+    harness.settle(failed_late, NotReached);
+    harness.settle(succeeded_late, Reached);
+    assert_eq!((harness.state(), harness.refused()), (CircuitState::Open, seconds(10)));
+    harness.now += seconds(10);
+    let probe = harness.begin();
+    harness.settle(failed_later, NotReached);
+    harness.settle(succeeded_later, Reached);
+    assert_eq!((harness.state(), harness.refused()), (CircuitState::HalfOpen, Duration::ZERO));
+    harness.settle(probe, Reached);
+    harness.settle(last, NotReached);
+    assert_eq!((harness.state(), harness.breaker.failures()), (CircuitState::Closed, 0));
 }
 
 #[test]
-fn a_probe_that_nobody_waits_for_makes_room_for_another() {
-    let mut hand = Hand::opened(settings());
-    hand.now += seconds(10);
-    hand.call(Abandoned);
-    assert_eq!(hand.state(), CircuitState::HalfOpen);
-    hand.call(Reached);
-    assert_eq!(hand.state(), CircuitState::Closed);
-    hand.call(NotReached);
-    hand.call(Abandoned);
-    assert_eq!(hand.breaker.failures(), 1, "it says nothing either way");
+fn abandoned_probe_allows_another() {
+    let mut harness = Harness::opened(settings());
+    harness.now += seconds(10);
+    harness.call(Abandoned);
+    assert_eq!(harness.state(), CircuitState::HalfOpen);
+    harness.call(Reached);
+    assert_eq!(harness.state(), CircuitState::Closed);
+    harness.call(NotReached);
+    harness.call(Abandoned);
+    assert_eq!(harness.breaker.failures(), 1, "an abandoned call is not counted");
 }
 
 #[test]
-fn the_settings_are_those_of_the_contract() {
+fn default_settings_have_documented_values() {
     let [journal, snapshots] = [CircuitBreakerSettings::journal(), CircuitBreakerSettings::snapshots()];
     assert_eq!((journal.failures_max, journal.call_timeout, journal.reset_timeout), (10, seconds(10), seconds(30)));
     assert_eq!((snapshots.failures_max, snapshots.call_timeout, snapshots.reset_timeout), (5, seconds(20), seconds(60)));
 }
 
 proptest! {
-    /// Many calls at once that end in any order and way.
+    /// Concurrent calls that end in any order with any outcome.
     #[test]
-    fn it_is_open_only_after_failures_and_lets_one_probe_through(steps in vec((0_u8..5, any::<prop::sample::Index>()), 0..300)) {
-        let mut hand = Hand::new(settings());
-        let mut begun = Vec::new();
+    fn opens_only_after_failures_and_allows_one_probe(steps in vec((0_u8..5, any::<prop::sample::Index>()), 0..300)) {
+        let mut harness = Harness::new(settings());
+        let mut in_flight = Vec::new();
         let mut probes = 0;
         let mut not_reached = 0_u32;
         for (step, which) in steps {
             match step {
                 0 | 1 => {
-                    let before = hand.state();
-                    if let Ok(permit) = hand.breaker.begin(hand.now) {
+                    let before = harness.state();
+                    if let Ok(permit) = harness.breaker.begin(harness.now) {
                         prop_assert_ne!(before, CircuitState::Open);
                         let is_probe = before == CircuitState::HalfOpen;
                         probes += usize::from(is_probe);
-                        begun.push((permit, is_probe));
+                        in_flight.push((permit, is_probe));
                     }
                 }
-                2 | 3 if !begun.is_empty() => {
-                    let (permit, is_probe) = begun.swap_remove(which.index(begun.len()));
+                2 | 3 if !in_flight.is_empty() => {
+                    let (permit, is_probe) = in_flight.swap_remove(which.index(in_flight.len()));
                     probes -= usize::from(is_probe);
                     let outcome = [Reached, NotReached, Abandoned][which.index(3)];
                     not_reached += u32::from(outcome == NotReached);
-                    let before = hand.state();
-                    hand.settle(permit, outcome);
-                    if before != CircuitState::Open && hand.state() == CircuitState::Open {
+                    let before = harness.state();
+                    harness.settle(permit, outcome);
+                    if before != CircuitState::Open && harness.state() == CircuitState::Open {
                         prop_assert_eq!(outcome, NotReached);
                         prop_assert!(is_probe || not_reached >= 3);
                     }
                 }
-                _ => hand.now += seconds(which.index(12) as u64),
+                _ => harness.now += seconds(which.index(12) as u64),
             }
             prop_assert!(probes <= 1, "one probe at a time");
         }
@@ -261,13 +261,13 @@ fn write(number: u64) -> Write {
 }
 
 fn guarded(memory: &MemoryCairn) -> GuardedStore<Cairn> {
-    // Shorter than the breaker allows a call to take.
+    // Shorter than the breaker's call timeout.
     let client = memory.builder().deadline(Duration::from_millis(500)).build().unwrap();
     GuardedStore::with_settings(client, settings(), settings(), 1)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_is_away_is_asked_again_when_the_time_is_over() {
+async fn unreachable_store_is_retried_after_open_time() {
     let memory = MemoryCairn::new();
     let store = guarded(&memory);
     let mut states = store.journals()[0].watch();
@@ -284,8 +284,8 @@ async fn a_store_that_is_away_is_asked_again_when_the_time_is_over() {
     memory.start(0);
     let refused = store.write(&write(2)).await.unwrap_err();
     assert_eq!(refused, Error::Unavailable { message: "journals: the circuit breaker is open for another 10s".to_owned() });
-    assert!(refused.is_definite(), "a call that was not begun took no effect");
-    assert_eq!(store.store().highest(&persistence_id()).await, Ok(SequenceNumber(1)), "past the breaker");
+    assert!(refused.is_definite(), "a refused call has no effect");
+    assert_eq!(store.store().highest(&persistence_id()).await, Ok(SequenceNumber(1)), "bypassing the breaker");
 
     tokio::time::advance(seconds(10)).await;
     assert_eq!(store.journals()[0].state(), CircuitState::HalfOpen);
@@ -294,7 +294,7 @@ async fn a_store_that_is_away_is_asked_again_when_the_time_is_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn journals_and_snapshots_have_a_breaker_each() {
+async fn journals_and_snapshots_have_separate_breakers() {
     let memory = MemoryCairn::new();
     let store = guarded(&memory);
     memory.stop(0);
@@ -321,7 +321,7 @@ async fn journals_and_snapshots_have_a_breaker_each() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_is_no_failure_whatever_it_says() {
+async fn error_response_is_not_a_failure() {
     let memory = MemoryCairn::new();
     let store = guarded(&memory);
     assert_eq!(store.write(&write(1)).await.unwrap().outcomes.len(), 1);
@@ -337,7 +337,7 @@ async fn an_answer_is_no_failure_whatever_it_says() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_fences_is_full_or_is_damaged_is_reached() {
+async fn fenced_read_only_and_corruption_errors_are_not_failures() {
     let faulty = FaultyStore::new(MemoryCairn::new().client());
     let store = GuardedStore::with_settings(faulty.clone(), settings(), settings(), 1);
     let (epoch, writer) = (cairn_client::WriterEpoch(2), WriterId::new("other").unwrap());
@@ -370,7 +370,7 @@ fn overloaded() -> Fault {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_says_it_is_overloaded_opens_no_breaker_whether_the_client_or_the_breaker_gives_up_first() {
+async fn overloaded_node_does_not_open_breaker_whichever_timeout_fires_first() {
     for deadline in [settings().call_timeout * 3 / 4, settings().call_timeout * 3] {
         let memory = MemoryCairn::new();
         let store = GuardedStore::with_settings(memory.client().with_deadline(deadline), settings(), settings(), 1);
@@ -383,7 +383,7 @@ async fn a_node_that_says_it_is_overloaded_opens_no_breaker_whether_the_client_o
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_overloaded_and_has_fallen_silent_is_out_of_reach() {
+async fn node_that_stops_responding_after_overload_is_a_failure() {
     let memory = MemoryCairn::new();
     let (store, mut first) = (guarded(&memory), Some(overloaded()));
     memory.inject(move |_| first.take().unwrap_or(Fault::Silence));
@@ -392,13 +392,13 @@ async fn a_node_that_was_overloaded_and_has_fallen_silent_is_out_of_reach() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_keep_waiting_for_room_in_the_client_open_it_before_a_silent_node_and_not_before_an_overloaded_one() {
+async fn calls_queued_in_client_open_breaker_for_unresponsive_node_but_not_overloaded_one() {
     for (is_silent, expected) in [(true, CircuitState::Open), (false, CircuitState::Closed)] {
         let memory = MemoryCairn::new();
         memory.inject(move |_| if is_silent { Fault::Silence } else { overloaded() });
         let client = memory.builder().in_flight_bytes_max(8 * 1024 * 1024).connect().await.unwrap();
         let store = GuardedStore::with_settings(client, settings(), settings(), 1);
-        // There is room for two, and three failures open it.
+        // Two writes fit in flight, and three failures open the breaker.
         let mut large = write(1);
         large.atomic_writes[0][0].payload.bytes = vec![7; 3 * 1024 * 1024].into();
         let write_later = async |tenths| {
@@ -411,18 +411,18 @@ async fn calls_that_keep_waiting_for_room_in_the_client_open_it_before_a_silent_
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_chunks_of_a_snapshot_are_signs_of_life_on_either_way() {
+async fn snapshot_chunks_count_as_activity_in_both_directions() {
     let (client, name) = (MemoryCairn::new().client(), persistence_id());
-    let [saving, loading, recovering] = [(); 3].map(|()| cairn_client::SignsOfLife::default());
+    let [saving, loading, recovering] = [(); 3].map(|()| cairn_client::ServerActivity::default());
     let mut snapshot = NewSnapshot::default();
     snapshot.payload.bytes = vec![7; 1024 * 1024].into();
     saving.watch(client.save(&name, snapshot, None)).await.unwrap();
     loading.watch(client.load(&name, Criteria::LATEST)).await.unwrap();
     recovering.watch(client.recover(recovery(None, Some(Criteria::LATEST)))).await.unwrap();
-    assert_eq!([saving, loading, recovering].map(|signs| signs.last_at().is_some()), [true; 3]);
+    assert_eq!([saving, loading, recovering].map(|activity| activity.last_at().is_some()), [true; 3]);
 }
 
-/// A call that never ends, through a breaker that allows it a second.
+/// Runs a call that never completes through a breaker with a 1 s timeout.
 async fn timed_out(access: Access) -> (Error, Duration, u32) {
     let guard = Guard::new("test", settings(), 0);
     let start = Instant::now();
@@ -431,14 +431,14 @@ async fn timed_out(access: Access) -> (Error, Duration, u32) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_takes_too_long_is_unknown_unless_it_only_reads() {
-    let message = "no answer within 1s".to_owned();
+async fn timeout_is_unknown_for_write_and_unavailable_for_read() {
+    let message = "no response within 1s".to_owned();
     assert_eq!(timed_out(Access::Write).await, (Error::Unknown { message: message.clone() }, seconds(1), 1));
     assert_eq!(timed_out(Access::Read).await, (Error::Unavailable { message }, seconds(1), 1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_time_limit_a_call_takes_as_long_as_it_likes() {
+async fn zero_call_timeout_disables_timeout() {
     let guard = Guard::new("test", CircuitBreakerSettings { call_timeout: Duration::ZERO, ..settings() }, 0);
     let slow = async {
         tokio::time::sleep(seconds(3600)).await;
@@ -452,8 +452,8 @@ fn recovery(writer: Option<WriterId>, criteria: Option<Criteria>) -> RecoverRequ
     RecoverRequest { persistence_id, writer, former_epoch: None, criteria, to, max: to.0 }
 }
 
-/// How a recovery with or without a snapshot ends that takes so many seconds, through breakers that allow a journal 10 s and a snapshot 20 s;
-/// and how many failures that was.
+/// Runs a recovery that takes `slowness` seconds, with a journal timeout of 10 s. Returns whether it succeeded, and the journal
+/// breaker's failure count.
 async fn slow_recovery(criteria: Option<Criteria>, snapshots: CircuitBreakerSettings, slowness: u64) -> (bool, u32) {
     let faulty = FaultyStore::new(MemoryCairn::new().client());
     faulty.next(Call::Recover, faulty::Fault::DelayAnswer(seconds(slowness)));
@@ -468,18 +468,18 @@ async fn slow_recovery(criteria: Option<Criteria>, snapshots: CircuitBreakerSett
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_comes_slowly_with_a_recovery_is_no_outage_of_the_journal() {
-    let (usual, any) = (CircuitBreakerSettings::snapshots(), Some(Criteria::LATEST));
-    assert_eq!(slow_recovery(any, usual, 29).await, (true, 0));
-    assert_eq!(slow_recovery(any, usual, 31).await, (false, 1));
-    assert_eq!(slow_recovery(None, usual, 9).await, (true, 0));
-    assert_eq!(slow_recovery(None, usual, 11).await, (false, 1));
-    let unlimited = CircuitBreakerSettings { call_timeout: Duration::ZERO, ..usual };
+async fn slow_snapshot_during_recovery_is_not_a_journal_failure() {
+    let (defaults, any) = (CircuitBreakerSettings::snapshots(), Some(Criteria::LATEST));
+    assert_eq!(slow_recovery(any, defaults, 29).await, (true, 0));
+    assert_eq!(slow_recovery(any, defaults, 31).await, (false, 1));
+    assert_eq!(slow_recovery(None, defaults, 9).await, (true, 0));
+    assert_eq!(slow_recovery(None, defaults, 11).await, (false, 1));
+    let unlimited = CircuitBreakerSettings { call_timeout: Duration::ZERO, ..defaults };
     assert_eq!(slow_recovery(any, unlimited, 3600).await, (true, 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_an_open_breaker_refuses_is_no_call_of_a_faulty_store() {
+async fn refused_calls_do_not_reach_the_store() {
     let faulty = FaultyStore::new(MemoryCairn::new().client());
     faulty.inject(|_, _| faulty::Fault::Fail(Error::Unavailable { message: "away".to_owned() }));
     let store = GuardedStore::with_settings(faulty.clone(), settings(), settings(), 1);
@@ -490,14 +490,14 @@ async fn what_an_open_breaker_refuses_is_no_call_of_a_faulty_store() {
 }
 
 #[test]
-fn it_stays_open_for_the_longest_duration() {
-    let mut hand = Hand::opened(CircuitBreakerSettings { reset_timeout: Duration::MAX, ..settings() });
-    hand.now += seconds(1_000_000);
-    assert_eq!((hand.breaker.state(hand.now), hand.refused()), (CircuitState::Open, Duration::MAX));
+fn open_time_of_duration_max_never_elapses() {
+    let mut harness = Harness::opened(CircuitBreakerSettings { reset_timeout: Duration::MAX, ..settings() });
+    harness.now += seconds(1_000_000);
+    assert_eq!((harness.breaker.state(harness.now), harness.refused()), (CircuitState::Open, Duration::MAX));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_probe_that_is_dropped_makes_room_for_another() {
+async fn dropped_probe_allows_another() {
     let guard = Guard::new("test", settings(), 0);
     let fail = || std::future::ready(Err::<(), _>(Error::Unavailable { message: String::new() }));
     for _ in 0..3 {
@@ -511,7 +511,7 @@ async fn a_probe_that_is_dropped_makes_room_for_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_times_by_chance_are_those_of_the_seed() {
+async fn jitter_is_determined_by_seed() {
     let open_for = async |seed| {
         let settings = CircuitBreakerSettings { failures_max: 1, random_factor: 0.5, ..settings() };
         let guard = Guard::new("test", settings, seed);

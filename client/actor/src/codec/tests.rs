@@ -1,4 +1,4 @@
-//! Every codec gives back what it was given, and refuses what it did not write.
+//! Tests that codecs round-trip their own payloads and reject all others.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use proptest::option;
 use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
 
-use super::{Cbor, Encoding, Json, Prost, Versioned, WRITTEN_BYTES};
+use super::{Cbor, Encoding, Json, Prost, SCRATCH_BYTES, Versioned};
 use crate::format::{Codec, Refusal};
 
-/// A bit of everything that serde has.
+/// Covers most of serde's data model.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Everything {
     Unit,
@@ -53,7 +53,7 @@ fn message() -> impl Strategy<Value = Message> {
 
 proptest! {
     #[test]
-    fn cbor_and_json_give_back_what_they_were_given(value in everything()) {
+    fn cbor_and_json_round_trip(value in everything()) {
         prop_assert_eq!(Cbor.decode(&Cbor.encode(&value).unwrap()), Ok(value.clone()));
         prop_assert_eq!(Json.decode(&Json.encode(&value).unwrap()), Ok(value.clone()));
         let named = Versioned::new("everything", Cbor);
@@ -61,14 +61,14 @@ proptest! {
     }
 
     #[test]
-    fn prost_gives_back_what_it_was_given(value in message()) {
+    fn prost_round_trips(value in message()) {
         prop_assert_eq!(Prost.decode(&Prost.encode(&value).unwrap()), Ok(value.clone()));
     }
 
     #[test]
-    fn any_bytes_are_a_value_or_an_error(bytes in vec(any::<u8>(), 0..64)) {
+    fn arbitrary_bytes_decode_or_fail_cleanly(bytes in vec(any::<u8>(), 0..64)) {
         let payload = |serializer_id| Payload { serializer_id, manifest: String::new(), bytes: bytes.clone().into() };
-        // What reads is a value: it can be written and read again.
+        // Anything that decodes must round-trip.
         if let Ok(value) = Codec::<Everything>::decode(&Cbor, &payload(Cbor::SERIALIZER_ID)) {
             prop_assert!(Codec::<Everything>::decode(&Cbor, &Cbor.encode(&value).unwrap()).is_ok());
         }
@@ -81,7 +81,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_or_a_longer_cbor_value_is_an_error(value in everything(), cut in any::<proptest::sample::Index>()) {
+    fn truncated_or_extended_cbor_is_an_error(value in everything(), cut in any::<proptest::sample::Index>()) {
         let whole = Cbor.encode(&value).unwrap();
         let shorter = Payload { bytes: whole.bytes.slice(..cut.index(whole.bytes.len())), ..whole.clone() };
         prop_assert!(Codec::<Everything>::decode(&Cbor, &shorter).is_err());
@@ -90,7 +90,7 @@ proptest! {
     }
 
     #[test]
-    fn every_version_is_read_for_ever(cents in any::<u32>()) {
+    fn all_versions_stay_readable(cents in any::<u32>()) {
         let first = Versioned::new("deposited", Json).encode(&First { cents }).unwrap();
         let second = second().encode(&Second { cents: cents.into(), currency: "CHF".to_owned() }).unwrap();
         let codec = third();
@@ -132,62 +132,62 @@ fn third() -> Versioned<Third, Prost> {
 }
 
 #[test]
-fn manifest_and_serializer_say_what_is_stored() {
+fn payload_carries_manifest_and_serializer_id() {
     let payload = third().encode(&Third { amount: "1 EUR".to_owned() }).unwrap();
     assert_eq!((payload.serializer_id, payload.manifest.as_str()), (4203, "deposited#3"));
     let payload = Cbor.encode(&First { cents: 1 }).unwrap();
     assert_eq!((payload.serializer_id, payload.manifest.as_str()), (4201, ""));
-    assert_eq!(&payload.bytes[..], b"\xa1\x65cents\x01", "the bytes are a format: they never change");
+    assert_eq!(&payload.bytes[..], b"\xa1\x65cents\x01", "the stored format must not change");
     let payload = Json.encode(&First { cents: 1 }).unwrap();
     assert_eq!((payload.serializer_id, &payload.bytes[..]), (4202, &b"{\"cents\":1}"[..]));
 }
 
 #[test]
-fn a_version_from_the_future_is_refused_by_name() {
+fn newer_version_is_rejected_with_its_name() {
     let payload = third().encode(&Third { amount: "1 EUR".to_owned() }).unwrap();
     let refused = second().decode(&payload).unwrap_err();
-    assert_eq!(refused.message, "version 3 of deposited is newer than 2, the newest that is known here");
+    assert_eq!(refused.message, "version 3 of deposited is newer than the latest supported version, 2");
     assert_eq!((refused.serializer_id, refused.manifest.as_str()), (4203, "deposited#3"));
 }
 
 #[test]
-fn what_another_codec_wrote_is_refused_and_not_tried() {
+fn payload_of_another_codec_is_rejected() {
     let payload = Json.encode(&7_u32).unwrap();
     let refused = Codec::<u32>::decode(&Cbor, &payload).unwrap_err();
-    assert_eq!(refused.message, "another serializer wrote this; it is read by 4201");
+    assert_eq!(refused.message, "serializer id mismatch: this codec reads 4201");
     let named = Versioned::new("number", Json).encode(&7_u32).unwrap();
-    assert!(Codec::<u32>::decode(&Json, &named).is_err(), "a manifest says that it is something else");
-    assert!(Versioned::<u32, _>::new("other", Json).decode(&named).is_err(), "so does another name");
+    assert!(Codec::<u32>::decode(&Json, &named).is_err(), "unexpected manifest");
+    assert!(Versioned::<u32, _>::new("other", Json).decode(&named).is_err(), "different type name");
     let other_serializer = Payload { serializer_id: 17, ..named };
-    assert!(Versioned::<u32, _>::new("number", Json).decode(&other_serializer).is_err(), "and another serializer");
+    assert!(Versioned::<u32, _>::new("number", Json).decode(&other_serializer).is_err(), "different serializer id");
 }
 
 #[test]
-fn an_upcast_that_fails_is_an_error() {
+fn failed_upcast_is_an_error() {
     let old = second().encode(&Second { cents: 1, currency: String::new() }).unwrap();
     assert_eq!(third().decode(&old).unwrap_err().message, "upcast: no currency");
 }
 
 #[test]
-fn what_cannot_be_expressed_is_an_error_of_the_encoder() {
-    let keys_are_no_texts = BTreeMap::from([((1_u8, 2_u8), 3_u8)]);
-    let refused = Json.encode(&keys_are_no_texts).unwrap_err();
+fn unrepresentable_value_is_an_encode_error() {
+    let non_string_keys = BTreeMap::from([((1_u8, 2_u8), 3_u8)]);
+    let refused = Json.encode(&non_string_keys).unwrap_err();
     assert_eq!(refused.serializer_id, Json::SERIALIZER_ID);
-    assert_eq!(Cbor.decode(&Cbor.encode(&keys_are_no_texts).unwrap()), Ok(keys_are_no_texts));
+    assert_eq!(Cbor.decode(&Cbor.encode(&non_string_keys).unwrap()), Ok(non_string_keys));
 }
 
-/// Lists in each other.
+/// Nested lists.
 #[derive(Serialize, Deserialize)]
 struct Lists(Vec<Lists>);
 
-/// Messages in each other.
+/// Nested messages.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Messages {
     #[prost(message, optional, boxed, tag = "1")]
     inner: Option<Box<Messages>>,
 }
 
-/// Whether a value is written. What is can be read.
+/// Returns whether a value encodes, and asserts that it then decodes.
 fn is_written<T>(codec: &impl Codec<T>, value: &T) -> bool {
     let Ok(payload) = codec.encode(value) else { return false };
     assert!(codec.decode(&payload).is_ok());
@@ -195,7 +195,7 @@ fn is_written<T>(codec: &impl Codec<T>, value: &T) -> bool {
 }
 
 #[test]
-fn what_is_nested_deeper_than_it_can_be_read_is_refused() {
+fn nesting_beyond_decoder_limit_is_rejected() {
     let written = |levels| {
         let lists = (1..levels).fold(Lists(Vec::new()), |inner, _| Lists(vec![inner]));
         let messages = (1..levels).fold(Messages::default(), |inner, _| Messages { inner: Some(Box::new(inner)) });
@@ -214,19 +214,19 @@ enum Tagged {
 }
 
 #[test]
-fn what_serde_writes_and_does_not_read_is_refused() {
+fn value_that_serde_cannot_read_back_is_rejected() {
     let tagged = Tagged::Open { balance: 1 };
     assert_eq!([is_written(&Cbor, &tagged), is_written(&Json, &tagged)], [false; 2]);
 }
 
 #[test]
-fn number_that_json_cannot_express_is_refused() {
+fn json_rejects_nan() {
     assert!(Json.encode(&f64::NAN).is_err());
     assert_eq!(Cbor.decode(&Cbor.encode(&f64::INFINITY).unwrap()), Ok(f64::INFINITY));
 }
 
 #[test]
-fn what_had_no_name_or_another_one_is_read_under_the_new_name() {
+fn unnamed_and_renamed_payloads_are_readable() {
     let codec = Versioned::new("deposited", Cbor)
         .also_reads("", Json, |old: First| Ok(old))
         .also_reads("paid-in#1", Versioned::new("paid-in", Cbor), |cents: u32| Ok(First { cents }))
@@ -244,17 +244,17 @@ fn old_versions_can_be_retired() {
     let second = second().encode(&Second { cents: 1, currency: "EUR".to_owned() }).unwrap();
     assert_eq!(codec.decode(&second).unwrap(), Second { cents: 1, currency: "EUR".to_owned() });
     let first = Versioned::new("deposited", Json).encode(&First { cents: 1 }).unwrap();
-    assert_eq!(codec.decode(&first).unwrap_err().message, "no version of deposited, nor anything else that is known");
+    assert_eq!(codec.decode(&first).unwrap_err().message, "unknown manifest: not a supported version of deposited");
 }
 
-/// Names of fields go through the place that the decoder is given.
+/// Field names go through the decoder's scratch buffer.
 #[test]
-fn cbor_reads_names_of_any_length_on_both_sides_of_what_is_small() {
+fn cbor_reads_field_names_around_scratch_buffer_size() {
     #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
     struct Known {
         number: u8,
     }
-    for length in WRITTEN_BYTES - 20..WRITTEN_BYTES + 20 {
+    for length in SCRATCH_BYTES - 20..SCRATCH_BYTES + 20 {
         let fields = BTreeMap::from([("number".to_owned(), 7u8), ("x".repeat(length), 0)]);
         let bytes = Cbor.write(&fields).unwrap();
         assert_eq!(Encoding::<Known>::read(&Cbor, &bytes).unwrap(), Known { number: 7 }, "a name of {length} bytes");
@@ -262,7 +262,7 @@ fn cbor_reads_names_of_any_length_on_both_sides_of_what_is_small() {
 }
 
 #[test]
-fn what_another_program_has_stored_is_read_under_its_serializer_id_alone() {
+fn foreign_payload_is_read_only_under_its_serializer_id() {
     let codec = Versioned::new("paid", Cbor).also_reads_foreign(31, "com.example.Paid", Json, |cents: u32| Ok(u64::from(cents)));
     let stored = Payload { serializer_id: 31, manifest: "com.example.Paid".to_owned(), bytes: "5".into() };
     assert_eq!(codec.decode(&stored), Ok(5));
@@ -270,7 +270,7 @@ fn what_another_program_has_stored_is_read_under_its_serializer_id_alone() {
 }
 
 #[test]
-fn a_flattened_option_that_serde_cannot_read_comes_back_as_none_as_the_documents_warn() {
+fn unreadable_flattened_option_decodes_as_none_as_documented() {
     #[derive(Serialize, Deserialize)]
     struct Outer {
         #[serde(flatten)]
@@ -278,25 +278,25 @@ fn a_flattened_option_that_serde_cannot_read_comes_back_as_none_as_the_documents
     }
 
     let inner = Some(BTreeMap::from([("address".to_owned(), std::net::Ipv4Addr::LOCALHOST.into())]));
-    let back: Outer = Cbor.decode(&Cbor.encode(&Outer { inner }).expect("is taken")).expect("is read");
+    let back: Outer = Cbor.decode(&Cbor.encode(&Outer { inner }).expect("encodes")).expect("decodes");
     assert_eq!(back.inner, None);
 }
 
 #[test]
-fn an_error_quotes_little_of_what_is_stored_and_nothing_that_ends_a_line() {
+fn error_message_is_bounded_and_has_no_control_characters() {
     #[derive(Debug, serde::Serialize, serde::Deserialize)]
     enum Known {
         Only,
     }
     let stored = Json.encode(&"\n\u{1b}é".repeat(100_000)).unwrap();
-    let told = Codec::<Known>::decode(&Json, &stored).unwrap_err().to_string();
-    assert!(told.len() < 4_096 && !told.contains(char::is_control), "{told}");
-    assert!(told.starts_with("unknown variant") && told.contains("expected `Only`"), "{told}");
+    let text = Codec::<Known>::decode(&Json, &stored).unwrap_err().to_string();
+    assert!(text.len() < 4_096 && !text.contains(char::is_control), "{text}");
+    assert!(text.starts_with("unknown variant") && text.contains("expected `Only`"), "{text}");
 }
 
 #[test]
-fn what_an_encoding_of_the_user_cannot_read_is_not_stored() {
-    /// Reads smaller numbers than it writes.
+fn value_that_custom_encoding_cannot_decode_is_rejected() {
+    /// Writes any `u16`, but reads only values that fit in a `u8`.
     #[derive(Clone)]
     struct Lopsided;
 

@@ -1,19 +1,19 @@
-//! Values whose type changed: each version of it is named in the payload, and read for ever.
+//! Schema evolution: each payload names its type and version, and old versions are upcast on read.
 
 use cairn_client::Payload;
 
 use super::{Encoding, decode_as, decode_under, encode_as};
 use crate::format::{Codec, FormatError, Refusal};
 
-/// Stands between name and version in a manifest. Persisted.
+/// Separates name and version in a manifest. Part of the stored format.
 const SEPARATOR: char = '#';
 
 type Read<T> = Box<dyn Fn(&Payload) -> Result<T, FormatError> + Send + Sync>;
 
-/// A codec that writes the newest version of a type, and reads every version that there was.
+/// A codec that writes the latest version of a type and reads all earlier versions.
 ///
-/// The manifest is `name#version`. A version that is not known is an error that says so: an old program does not misread what a new
-/// one wrote while both run.
+/// The manifest is `name#version`. An unknown version is an error, so during a rolling upgrade an old program cannot misread the
+/// payloads of a new one.
 ///
 /// ```
 /// use cairn_actor::codec::{Cbor, Versioned};
@@ -45,24 +45,24 @@ pub struct Versioned<T, E> {
     name: String,
     version: u32,
     encoding: E,
-    /// What can be read, by manifest; the newest last.
+    /// Readers by manifest. The latest version is last.
     readers: Vec<(String, Read<T>)>,
 }
 
 impl<T: 'static, E: Encoding<T> + Clone> Versioned<T, E> {
-    /// The first version of a type under a name that is kept for ever.
+    /// Creates a codec for version 1 of a type. The name is stored in every payload and must stay stable.
     #[must_use]
     pub fn new(name: impl Into<String>, encoding: E) -> Self {
         Self::starting_at(1, name, encoding)
     }
 
-    /// A later version, when nothing older is stored any more.
+    /// Creates a codec that starts at a later version. Use it once no older versions remain in the store.
     #[must_use]
     pub fn starting_at(version: u32, name: impl Into<String>, encoding: E) -> Self {
         Self::extended(version, name.into(), encoding, Vec::new())
     }
 
-    /// The next version, in the same encoding: `upcast` makes one of the version before.
+    /// Adds the next version, with the same encoding. `upcast` converts a value of the previous version.
     #[must_use]
     pub fn then<New: 'static>(
         self,
@@ -75,7 +75,7 @@ impl<T: 'static, E: Encoding<T> + Clone> Versioned<T, E> {
         self.then_in(encoding, upcast)
     }
 
-    /// The next version, in another encoding.
+    /// Adds the next version, with a different encoding. `upcast` converts a value of the previous version.
     #[must_use]
     pub fn then_in<New: 'static, F: Encoding<New> + Clone>(
         self,
@@ -86,10 +86,10 @@ impl<T: 'static, E: Encoding<T> + Clone> Versioned<T, E> {
         Versioned::extended(self.version + 1, self.name, encoding, readers)
     }
 
-    /// Reads also what is stored under another manifest: before it had a name, or under an old name.
+    /// Also reads payloads with another manifest, such as those written before the type had a name, or under a former name.
     ///
     /// # Panics
-    /// If this manifest is known already.
+    /// If the manifest already has a reader.
     #[must_use]
     pub fn also_reads<Old: 'static>(
         self,
@@ -100,10 +100,10 @@ impl<T: 'static, E: Encoding<T> + Clone> Versioned<T, E> {
         self.with_reader(manifest.into(), converted(Box::new(move |payload| codec.decode(payload)), convert))
     }
 
-    /// Reads also what another program has stored, under a serializer id and a manifest of its own, in an encoding that is known here.
+    /// Also reads payloads that another program stored under its own serializer id and manifest, in a compatible `encoding`.
     ///
     /// # Panics
-    /// If this manifest is known already.
+    /// If the manifest already has a reader.
     #[must_use]
     pub fn also_reads_foreign<Old: 'static>(
         self,
@@ -117,7 +117,7 @@ impl<T: 'static, E: Encoding<T> + Clone> Versioned<T, E> {
     }
 
     fn with_reader(mut self, manifest: String, read: Read<T>) -> Self {
-        assert!(self.reader(&manifest).is_none(), "a manifest is read in one way: {manifest:?}");
+        assert!(self.reader(&manifest).is_none(), "manifest {manifest:?} already has a reader");
         self.readers.insert(0, (manifest, read));
         self
     }
@@ -130,13 +130,13 @@ impl<T: 'static, E: Encoding<T> + Clone> Versioned<T, E> {
 }
 
 impl<T, E> Versioned<T, E> {
-    /// The version that is written.
+    /// Returns the version that this codec writes.
     #[must_use]
     pub fn version(&self) -> u32 {
         self.version
     }
 
-    /// Most of what is read is new: the newest is looked at first.
+    /// Searches from the latest version, which most payloads have.
     fn reader(&self, manifest: &str) -> Option<&Read<T>> {
         self.readers.iter().rev().find(|(known, _)| known == manifest).map(|(_, read)| read)
     }
@@ -150,9 +150,9 @@ impl<T, E> Versioned<T, E> {
             .filter(|version: &u32| *version > self.version);
         let message = match newer {
             Some(version) => {
-                format!("version {version} of {} is newer than {}, the newest that is known here", self.name, self.version)
+                format!("version {version} of {} is newer than the latest supported version, {}", self.name, self.version)
             }
-            None => format!("no version of {}, nor anything else that is known", self.name),
+            None => format!("unknown manifest: not a supported version of {}", self.name),
         };
         FormatError::about(payload, message)
     }
@@ -160,7 +160,7 @@ impl<T, E> Versioned<T, E> {
 
 impl<T: 'static, E: Encoding<T>> Codec<T> for Versioned<T, E> {
     fn encode(&self, value: &T) -> Result<Payload, FormatError> {
-        let (manifest, _) = self.readers.last().expect("what is written can be read");
+        let (manifest, _) = self.readers.last().expect("the current version has a reader");
         encode_as(&self.encoding, manifest.clone(), value)
     }
 

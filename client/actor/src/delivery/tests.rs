@@ -1,4 +1,4 @@
-//! The cases of contract section 3.3, with time by hand, and the promises as properties over lossy receivers.
+//! Tests of redelivery with manual time, and property tests of its guarantees with lossy receivers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,7 @@ fn settings() -> DeliverySettings {
     DeliverySettings { redeliver_interval: INTERVAL, ..DeliverySettings::default() }
 }
 
-/// Deliveries of texts, a clock, and all that was sent so far.
+/// A `Delivery` of strings with a manual clock.
 struct Actor {
     delivery: Delivery<&'static str, String>,
     now: Instant,
@@ -36,7 +36,7 @@ impl Actor {
         actor
     }
 
-    /// What is sent at once.
+    /// Returns the id if the message is sent immediately.
     fn deliver(&mut self, text: &str) -> Option<u64> {
         let text = text.to_owned();
         self.delivery.deliver("receiver", |_| text, self.now).unwrap().map(|sent| sent.id.0)
@@ -46,7 +46,7 @@ impl Actor {
         self.delivery.confirm(DeliveryId(id))
     }
 
-    /// What is sent at the ticks while time passes, each at so many tenths of an interval from now.
+    /// Advances the clock by tenths of an interval. Returns the ids sent at each tick, with its time in tenths.
     fn pass(&mut self, tenths: u32) -> Vec<(u32, Vec<u64>)> {
         self.ticks(tenths).into_iter().map(|(at, tick)| (at, ids(&tick.sends))).filter(|(_, sends)| !sends.is_empty()).collect()
     }
@@ -68,13 +68,13 @@ fn ids<D, M>(deliveries: &[UnconfirmedDelivery<D, M>]) -> Vec<u64> {
 }
 
 #[test]
-fn messages_go_out_in_order_when_nothing_is_lost() {
+fn messages_are_sent_in_order_without_loss() {
     let mut actor = Actor::new(settings());
     for id in 1..=3 {
         assert_eq!(actor.deliver("message"), Some(id));
         assert!(actor.confirm(id));
     }
-    assert_eq!(actor.delivery.next_tick(), None, "nothing waits, nothing ticks");
+    assert_eq!(actor.delivery.next_tick(), None, "no ticks without unconfirmed messages");
     assert_eq!(actor.pass(40), []);
 }
 
@@ -90,7 +90,7 @@ fn ids_are_one_sequence_over_all_destinations() {
 }
 
 #[test]
-fn a_lost_message_is_sent_again_until_it_is_confirmed() {
+fn lost_message_is_resent_until_confirmed() {
     let mut actor = Actor::new(settings());
     actor.deliver("1");
     actor.deliver("2");
@@ -101,7 +101,7 @@ fn a_lost_message_is_sent_again_until_it_is_confirmed() {
 }
 
 #[test]
-fn a_message_waits_1_to_1_and_a_half_intervals() {
+fn message_is_resent_after_one_to_one_and_a_half_intervals() {
     let mut actor = Actor::new(settings());
     actor.deliver("ticks begin");
     actor.pass(1);
@@ -111,22 +111,22 @@ fn a_message_waits_1_to_1_and_a_half_intervals() {
 }
 
 #[test]
-fn an_interval_of_the_longest_duration_sends_nothing_again() {
+fn interval_of_duration_max_never_resends() {
     let mut actor = Actor::new(DeliverySettings { redeliver_interval: Duration::MAX, ..settings() });
     assert_eq!(actor.deliver("message"), Some(1));
-    let tick = actor.delivery.next_tick().expect("a message waits");
+    let tick = actor.delivery.next_tick().expect("a message is unconfirmed");
     assert_eq!(actor.delivery.tick(tick), Tick::default());
 }
 
 #[test]
-fn time_passes_between_ticks_however_short_the_interval_is() {
+fn tick_interval_has_a_minimum() {
     let mut actor = Actor::new(DeliverySettings { redeliver_interval: Duration::from_nanos(1), ..settings() });
     actor.deliver("message");
     assert_eq!(actor.delivery.next_tick(), Some(actor.now + Duration::from_millis(1)));
 }
 
 #[test]
-fn a_tick_that_comes_early_does_nothing_and_one_that_comes_late_moves_those_after_it() {
+fn early_tick_does_nothing_and_late_tick_shifts_schedule() {
     let mut actor = Actor::new(settings());
     actor.deliver("1");
     let first = actor.delivery.next_tick().unwrap();
@@ -138,7 +138,7 @@ fn a_tick_that_comes_early_does_nothing_and_one_that_comes_late_moves_those_afte
 }
 
 #[test]
-fn a_confirmation_is_told_from_a_duplicate_and_from_an_unknown_one() {
+fn confirm_returns_false_for_duplicate_or_unknown_id() {
     let mut actor = Actor::new(settings());
     actor.deliver("1");
     assert!(!actor.confirm(2));
@@ -148,30 +148,30 @@ fn a_confirmation_is_told_from_a_duplicate_and_from_an_unknown_one() {
 }
 
 #[test]
-fn a_restart_sends_what_was_not_confirmed_before_anything_new() {
+fn restart_resends_unconfirmed_before_new_messages() {
     let mut actor = Actor::recovering(settings());
     for text in ["1", "2", "3", "4"] {
         assert_eq!(actor.deliver(text), None, "the confirmation may follow");
     }
     assert!(actor.confirm(2));
-    assert_eq!(actor.pass(40), [], "nothing goes out during recovery");
+    assert_eq!(actor.pass(40), [], "nothing is sent during recovery");
     assert_eq!(ids(&actor.delivery.recovered(actor.now).sends), [1, 3, 4]);
     assert_eq!(actor.deliver("5"), Some(5));
     assert_eq!(actor.pass(10), [(10, vec![1, 3, 4, 5])]);
 }
 
 #[test]
-fn a_recovery_with_nothing_left_sends_nothing_and_does_not_tick() {
+fn recovery_without_unconfirmed_messages_does_not_send_or_tick() {
     let mut actor = Actor::recovering(settings());
     actor.deliver("1");
     actor.confirm(1);
     assert_eq!(actor.delivery.recovered(actor.now), Tick::default());
     assert_eq!(actor.delivery.next_tick(), None);
-    assert_eq!(actor.deliver("2"), Some(2), "ids go on");
+    assert_eq!(actor.deliver("2"), Some(2), "ids continue");
 }
 
 #[test]
-fn a_snapshot_brings_back_ids_and_what_waits() {
+fn snapshot_restores_ids_and_unconfirmed_messages() {
     let mut actor = Actor::new(settings());
     for text in ["1", "2", "3"] {
         actor.deliver(text);
@@ -192,7 +192,7 @@ fn a_snapshot_brings_back_ids_and_what_waits() {
 }
 
 #[test]
-fn a_snapshot_that_is_set_while_running_goes_out_at_the_next_tick() {
+fn snapshot_restored_after_recovery_is_sent_at_next_tick() {
     let mut actor = Actor::new(settings());
     let unconfirmed = vec![UnconfirmedDelivery { id: DeliveryId(7), destination: "receiver", message: "7".to_owned() }];
     actor.delivery.restore(DeliverySnapshot { current_delivery_id: 8, unconfirmed }, actor.now);
@@ -203,19 +203,19 @@ fn a_snapshot_that_is_set_while_running_goes_out_at_the_next_tick() {
 }
 
 #[test]
-fn a_warning_comes_once_at_the_redelivery_of_that_number() {
+fn warning_is_raised_once_at_threshold() {
     let mut actor = Actor::new(DeliverySettings { warn_after_attempts: 3, ..settings() });
     actor.deliver("1");
     let ticks = actor.ticks(60);
     let sends: Vec<_> = ticks.iter().filter(|(_, tick)| !tick.sends.is_empty()).map(|(at, _)| *at).collect();
-    assert_eq!(sends, [10, 20, 30, 40, 50, 60], "redelivery goes on for ever");
+    assert_eq!(sends, [10, 20, 30, 40, 50, 60], "redelivery continues after the warning");
     let warned: Vec<_> =
         ticks.iter().filter(|(_, tick)| !tick.warnings.is_empty()).map(|(at, tick)| (*at, ids(&tick.warnings))).collect();
     assert_eq!(warned, [(30, vec![1])], "the third redelivery is the fourth attempt");
 }
 
 #[test]
-fn warnings_of_one_pass_come_together() {
+fn warnings_of_one_pass_are_batched() {
     let mut actor = Actor::new(DeliverySettings { warn_after_attempts: 1, ..settings() });
     actor.deliver("1");
     actor.deliver("2");
@@ -224,7 +224,7 @@ fn warnings_of_one_pass_come_together() {
 }
 
 #[test]
-fn attempts_are_counted_anew_after_a_restart() {
+fn attempt_count_resets_on_restart() {
     let mut actor = Actor::new(DeliverySettings { warn_after_attempts: 2, ..settings() });
     actor.deliver("1");
     actor.ticks(15);
@@ -236,7 +236,7 @@ fn attempts_are_counted_anew_after_a_restart() {
 }
 
 #[test]
-fn a_pass_sends_no_more_than_the_burst_limit_the_oldest_first() {
+fn pass_respects_burst_limit_oldest_first() {
     let mut actor = Actor::recovering(DeliverySettings { redelivery_burst_max: 2, ..settings() });
     for text in ["1", "2", "3", "4", "5"] {
         actor.deliver(text);
@@ -248,7 +248,7 @@ fn a_pass_sends_no_more_than_the_burst_limit_the_oldest_first() {
     assert_eq!(actor.pass(10), [(5, vec![5]), (10, vec![3, 4])]);
 }
 
-/// Four messages that are never confirmed, and a fifth behind them; a pass sends two.
+/// Four messages that are never confirmed, then a fifth, with a burst limit of two.
 fn behind_dead_receivers(settings: DeliverySettings) -> Actor {
     let mut actor = Actor::new(DeliverySettings { redelivery_burst_max: 2, ..settings });
     for text in ["dead", "dead", "dead", "dead", "lost"] {
@@ -258,7 +258,7 @@ fn behind_dead_receivers(settings: DeliverySettings) -> Actor {
 }
 
 #[test]
-fn by_default_a_pass_takes_the_least_ids_that_are_overdue() {
+fn default_burst_order_takes_lowest_overdue_ids() {
     let mut actor = behind_dead_receivers(settings());
     assert_eq!(actor.pass(25), [(10, vec![1, 2]), (15, vec![3, 4]), (20, vec![1, 2]), (25, vec![3, 4])]);
     actor.confirm(1);
@@ -266,13 +266,13 @@ fn by_default_a_pass_takes_the_least_ids_that_are_overdue() {
 }
 
 #[test]
-fn by_the_longest_wait_receivers_that_never_confirm_keep_no_later_message_from_being_sent_again() {
+fn longest_wait_order_does_not_starve_later_messages() {
     let mut actor = behind_dead_receivers(DeliverySettings { burst_order: BurstOrder::LongestWait, ..settings() });
     assert_eq!(actor.pass(30), [(10, vec![1, 2]), (15, vec![3, 4]), (20, vec![1, 5]), (25, vec![2, 3]), (30, vec![1, 4])]);
 }
 
 #[test]
-fn a_confirmation_that_is_waited_for_is_told_from_one_that_is_no_news() {
+fn is_waiting_is_true_only_for_unconfirmed_messages() {
     let mut actor = Actor::new(settings());
     actor.deliver("1");
     assert_eq!([1, 2].map(|id| actor.delivery.is_waiting(DeliveryId(id))), [true, false]);
@@ -281,7 +281,7 @@ fn a_confirmation_that_is_waited_for_is_told_from_one_that_is_no_news() {
 }
 
 #[test]
-fn a_new_message_is_not_held_by_the_burst_limit() {
+fn burst_limit_does_not_delay_new_messages() {
     let mut actor = Actor::new(DeliverySettings { redelivery_burst_max: 1, ..settings() });
     assert_eq!((1..=3).map(|_| actor.deliver("message")).collect::<Vec<_>>(), [Some(1), Some(2), Some(3)]);
 }
@@ -291,16 +291,16 @@ fn too_many_unconfirmed_messages_are_refused_and_use_no_id() {
     let mut actor = Actor::new(DeliverySettings { unconfirmed_max: 2, ..settings() });
     actor.deliver("1");
     actor.deliver("2");
-    let refused = actor.delivery.deliver("receiver", |_| unreachable!("no message is made"), actor.now).unwrap_err();
+    let refused = actor.delivery.deliver("receiver", |_| unreachable!("the message is not built"), actor.now).unwrap_err();
     assert_eq!(refused, TooManyUnconfirmed { unconfirmed: 2, unconfirmed_max: 2 });
     assert!(refused.to_string().contains("at most 2"));
     actor.confirm(1);
     assert_eq!(actor.deliver("3"), Some(3));
 }
 
-/// The defaults of contract section 3.3, by what they do.
+/// Checks the default settings through their effects.
 #[test]
-fn by_default_a_pass_sends_10000_warnings_come_at_the_fifth_redelivery_and_100000_may_wait() {
+fn defaults_are_burst_10000_warning_at_5_and_limit_100000() {
     let mut actor = Actor::new(DeliverySettings::default());
     actor.deliver("1");
     let interval = Duration::from_secs(5);
@@ -316,7 +316,7 @@ fn by_default_a_pass_sends_10000_warnings_come_at_the_fifth_redelivery_and_10000
     for id in 2..=100_000 {
         assert_eq!(actor.deliver("message"), Some(id));
     }
-    let refused = actor.delivery.deliver("receiver", |_| unreachable!("no message is made"), actor.now).unwrap_err();
+    let refused = actor.delivery.deliver("receiver", |_| unreachable!("the message is not built"), actor.now).unwrap_err();
     assert_eq!(refused, TooManyUnconfirmed { unconfirmed: 100_000, unconfirmed_max: 100_000 });
     actor.now += interval;
     for pass in 0..2 {
@@ -328,14 +328,14 @@ fn by_default_a_pass_sends_10000_warnings_come_at_the_fifth_redelivery_and_10000
 }
 
 #[test]
-fn the_bound_holds_in_recovery_too() {
+fn unconfirmed_limit_applies_during_recovery() {
     let mut actor = Actor::recovering(DeliverySettings { unconfirmed_max: 1, ..settings() });
     actor.deliver("1");
     assert!(actor.delivery.deliver("receiver", |_| String::new(), actor.now).is_err());
 }
 
 #[test]
-fn a_message_is_given_up_after_the_last_redelivery_that_is_allowed() {
+fn message_is_abandoned_after_last_allowed_redelivery() {
     let mut actor = Actor::new(DeliverySettings { redeliveries_max: Some(2), ..settings() });
     actor.deliver("1");
     let ticks = actor.ticks(60);
@@ -345,11 +345,11 @@ fn a_message_is_given_up_after_the_last_redelivery_that_is_allowed() {
         ticks.iter().filter(|(_, tick)| !tick.given_up.is_empty()).map(|(at, tick)| (*at, ids(&tick.given_up))).collect();
     assert_eq!(given_up, [(30, vec![1])], "the receiver has an interval to confirm the last one");
     assert_eq!((actor.delivery.unconfirmed_count(), actor.delivery.next_tick()), (0, None));
-    assert!(!actor.confirm(1), "a confirmation that comes then is unknown");
+    assert!(!actor.confirm(1), "a late confirmation returns false");
 }
 
 #[test]
-fn a_snapshot_holds_a_message_that_was_given_up_until_an_event_says_so() {
+fn snapshot_keeps_abandoned_message_until_confirmed() {
     let mut actor = Actor::new(DeliverySettings { redeliveries_max: Some(0), ..settings() });
     actor.deliver("1");
     actor.ticks(20);
@@ -360,7 +360,7 @@ fn a_snapshot_holds_a_message_that_was_given_up_until_an_event_says_so() {
 }
 
 #[test]
-fn a_message_that_had_room_as_another_was_given_up_has_room_in_a_replay() {
+fn message_accepted_after_an_abandonment_is_accepted_on_replay() {
     let settings = DeliverySettings { redeliveries_max: Some(0), unconfirmed_max: 1, ..settings() };
     for mut actor in [Actor::new(settings), Actor::recovering(settings)] {
         actor.deliver("1");
@@ -371,7 +371,7 @@ fn a_message_that_had_room_as_another_was_given_up_has_room_in_a_replay() {
 }
 
 #[test]
-fn no_redelivery_may_be_allowed() {
+fn zero_redeliveries_abandons_after_first_attempt() {
     let mut actor = Actor::new(DeliverySettings { redeliveries_max: Some(0), ..settings() });
     actor.deliver("1");
     let given_up: Vec<_> = actor.ticks(20).into_iter().map(|(at, tick)| (at, tick.sends.len(), tick.given_up.len())).collect();
@@ -380,16 +380,16 @@ fn no_redelivery_may_be_allowed() {
 
 proptest! {
     #[test]
-    fn a_snapshot_survives_the_codecs(current_delivery_id: u64, unconfirmed in vec((any::<u64>(), ".*", any::<Option<u8>>()), 0..9)) {
+    fn snapshot_round_trips_through_codecs(current_delivery_id: u64, unconfirmed in vec((any::<u64>(), ".*", any::<Option<u8>>()), 0..9)) {
         let delivery = |(id, destination, message)| UnconfirmedDelivery { id: DeliveryId(id), destination, message };
         let snapshot = DeliverySnapshot { current_delivery_id, unconfirmed: unconfirmed.into_iter().map(delivery).collect() };
         prop_assert_eq!(Cbor.decode(&Cbor.encode(&snapshot).unwrap()), Ok(snapshot.clone()));
         prop_assert_eq!(Json.decode(&Json.encode(&snapshot).unwrap()), Ok(snapshot));
     }
 
-    /// Three receivers that lose messages and confirmations, an actor that restarts now and then from its events.
+    /// Three receivers lose messages and confirmations, and the actor sometimes restarts from its events.
     #[test]
-    fn every_message_arrives_whatever_is_lost(losses in vec(0_u8..8, 400), messages in 1_u64..40) {
+    fn every_message_arrives_despite_losses(losses in vec(0_u8..8, 400), messages in 1_u64..40) {
         let mut losses = losses.into_iter();
         let mut arrived: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
         let mut confirmed = Vec::new();
@@ -406,7 +406,7 @@ proptest! {
                 sends.extend(tick.sends);
             }
             for sent in sends {
-                // After the losses everything gets through, so that it ends.
+                // Once the scripted losses run out, everything succeeds, so the test terminates.
                 let loss = losses.next().unwrap_or(7);
                 if loss < 2 {
                     continue;
@@ -435,9 +435,9 @@ proptest! {
         prop_assert_eq!(all, (1..=messages).collect());
     }
 
-    /// Deliveries and confirmations at any time, ticks when they are asked for.
+    /// Random deliveries and confirmations, with ticks on schedule.
     #[test]
-    fn what_waits_is_sent_every_1_to_1_and_a_half_intervals(steps in vec((0_u32..8, 0_u64..12), 1..120)) {
+    fn unconfirmed_messages_are_resent_every_one_to_one_and_a_half_intervals(steps in vec((0_u32..8, 0_u64..12), 1..120)) {
         let mut actor = Actor::new(settings());
         let mut sent_at: BTreeMap<u64, Instant> = BTreeMap::new();
         for (tenths, confirm) in steps {
@@ -447,7 +447,7 @@ proptest! {
                     prop_assert!(sends.is_sorted());
                     for id in sends {
                         let previous = sent_at.insert(id, actor.now);
-                        let waited = actor.now - previous.expect("what is confirmed is not sent");
+                        let waited = actor.now - previous.expect("a confirmed message is not resent");
                         prop_assert!(waited >= INTERVAL && waited <= INTERVAL * 3 / 2, "{waited:?}");
                     }
                 }

@@ -1,4 +1,4 @@
-//! An actor with a durable state is a persistent actor whose events replace its state.
+//! Durable state actors, implemented as event-sourced actors whose events replace the state.
 
 use cairn_client::PersistenceId;
 
@@ -10,19 +10,20 @@ use crate::effect::Effect;
 use crate::kind::{ActorKind, History};
 use crate::recovery::RecoveryFailure;
 
-/// A kind of actor that stores its state, and no events: see [`ActorKind::durable`].
+/// The behavior of an actor that stores its state instead of events. See [`ActorKind::durable`].
 ///
 /// Akka: `DurableStateBehavior`
 pub trait DurableBehavior: Sized + Send + 'static {
-    /// What is stored. It is the default before the first revision, and after a deletion: an `Option` tells these from any value.
+    /// The stored state. It has its default value before the first revision and after a deletion. Use an `Option` to distinguish
+    /// those cases from a stored value.
     ///
     /// Akka: `DurableStateBehavior.withMutableState`
     type State: Clone + Default + Send + 'static;
-    /// What it is asked for.
+    /// The commands that the actor accepts.
     type Command: Send + 'static;
 
-    /// Judges a command. [`Effect::persist_state`] and [`Effect::delete_state`] change the state; replies, the stash and the rest are those
-    /// of any actor.
+    /// The command handler. Change the state with [`Effect::persist_state`] or [`Effect::delete_state`]. Replies, stashing and
+    /// the other effects work as for any actor.
     fn handle(
         &mut self,
         state: &Self::State,
@@ -30,7 +31,7 @@ pub trait DurableBehavior: Sized + Send + 'static {
         context: &mut Context<Durable<Self>>,
     ) -> Effect<Durable<Self>>;
 
-    /// As [`Behavior::recovery_completed`].
+    /// See [`Behavior::recovery_completed`].
     ///
     /// Akka: `DurableStateSignal`
     fn recovery_completed(&mut self, state: &Self::State, context: &mut Context<Durable<Self>>) -> Effect<Durable<Self>> {
@@ -38,14 +39,14 @@ pub trait DurableBehavior: Sized + Send + 'static {
         Effect::none()
     }
 
-    /// As [`Behavior::recovery_failed`].
+    /// See [`Behavior::recovery_failed`].
     ///
     /// Akka: `DurableStateSignal`
     fn recovery_failed(&mut self, failure: &RecoveryFailure, persistence_id: &PersistenceId) {
         failure.log(persistence_id);
     }
 
-    /// As [`Behavior::on_persist_rejected`]: the state is as it was.
+    /// See [`Behavior::on_persist_rejected`]. The state is unchanged.
     fn on_persist_rejected(
         &mut self,
         rejected: &PersistRejected<Change<Self::State>>,
@@ -57,7 +58,7 @@ pub trait DurableBehavior: Sized + Send + 'static {
         Effect::none()
     }
 
-    /// As [`Behavior::on_persist_failure`].
+    /// See [`Behavior::on_persist_failure`].
     ///
     /// Akka: `DurableStateStoreException`
     fn on_persist_failure(&mut self, failure: &PersistFailure<'_, Change<Self::State>>, context: &mut Context<Durable<Self>>) {
@@ -65,7 +66,7 @@ pub trait DurableBehavior: Sized + Send + 'static {
     }
 }
 
-/// A [`DurableBehavior`] wherever a [`Behavior`] is asked for: by [`given`](crate::testing::given::given), say.
+/// Adapts a [`DurableBehavior`] to [`Behavior`], for example to test it with [`given`](crate::testing::given::given).
 #[derive(Debug)]
 pub struct Durable<D>(pub D);
 
@@ -109,8 +110,10 @@ impl<D: DurableBehavior> Behavior for Durable<D> {
 }
 
 impl<D: DurableBehavior> ActorKind<Durable<D>> {
-    /// A kind whose actors have a durable state. Each comes back from its newest revision, whatever [`recovery`](Self::recovery) and
-    /// [`snapshots`](Self::snapshots) say, and removes the older ones beside its work: no command waits for that.
+    /// Creates a kind whose actors have a durable state.
+    ///
+    /// Each actor recovers from its latest revision, ignoring the [`recovery`](Self::recovery) and [`snapshots`](Self::snapshots)
+    /// settings. It removes older revisions in the background, without blocking commands.
     ///
     /// Akka: `DurableStateBehavior.apply`
     pub fn durable(make: impl Fn(&PersistenceId) -> D + Send + Sync + 'static, format: StateFormat<D::State>) -> Self {
@@ -120,14 +123,16 @@ impl<D: DurableBehavior> ActorKind<Durable<D>> {
 }
 
 impl<D: DurableBehavior> Effect<Durable<D>> {
-    /// Stores the next revision, of 4 MiB at most. No command is handled before that is the state and its handlers have run.
+    /// Stores `state` as the next revision, of at most 4 MiB. No command is handled until it is applied and the effect's handlers
+    /// have run.
     ///
     /// Akka: `Effect.persist(state)`
     pub fn persist_state(state: D::State) -> Self {
         Self::persist(Change::Updated(state))
     }
 
-    /// The same with a revision that has no value: the actor goes on with the default state.
+    /// Like [`persist_state`](Self::persist_state), but stores a revision without a value. The actor continues with the default
+    /// state.
     ///
     /// Akka: `Effect.delete`
     pub fn delete_state() -> Self {
@@ -136,7 +141,7 @@ impl<D: DurableBehavior> Effect<Durable<D>> {
 }
 
 impl<D: DurableBehavior> Context<Durable<D>> {
-    /// The revision of the state.
+    /// Returns the state's current revision.
     ///
     /// Akka: `DurableStateBehavior.lastSequenceNumber`
     #[must_use]

@@ -1,4 +1,4 @@
-//! Revisions as events. The adapter manifest says that an event is one, and which of the two kinds.
+//! Encoding of revisions as events. The adapter manifest marks an event as an update or a deletion.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use crate::format::{Codec, EventFormat, FormatError};
 use crate::kind::STATE_NAME;
 use crate::query::{Envelope, QueryError, typed};
 
-/// The adapter manifest of a revision that holds a value. Persisted.
+/// The adapter manifest of an update. Part of the stored format.
 const UPDATED: &str = "cairn.state";
-/// That of a deletion, which has no payload. Persisted.
+/// The adapter manifest of a deletion, which has no payload. Part of the stored format.
 const DELETED: &str = "cairn.state.deleted";
 
-/// How states are stored, and under which tags. Cheap to clone.
+/// The codec and tags with which durable states are stored. Cheap to clone.
 #[derive(derive_more::Debug)]
 #[debug("StateFormat {{ tags: {tags:?}, .. }}")]
 pub struct StateFormat<S> {
@@ -35,7 +35,7 @@ impl<S> Clone for StateFormat<S> {
 }
 
 impl<S: 'static> StateFormat<S> {
-    /// States as this codec writes them: a [`Versioned`](crate::codec::Versioned) one reads those of earlier days, too.
+    /// Creates a format that uses `codec`. Use a [`Versioned`](crate::codec::Versioned) codec to read states of earlier versions.
     ///
     /// Akka: `DurableStateBehavior.snapshotAdapter`
     #[must_use]
@@ -43,7 +43,7 @@ impl<S: 'static> StateFormat<S> {
         Self { codec: Arc::new(codec), tags: Vec::new() }
     }
 
-    /// States as CBOR with the manifest `state#1`, as [`ActorKind::cbor`](crate::ActorKind::cbor) has them.
+    /// Creates a CBOR format with the manifest `state#1`, as [`ActorKind::cbor`](crate::ActorKind::cbor) uses for snapshots.
     #[must_use]
     pub fn cbor() -> Self
     where
@@ -52,7 +52,7 @@ impl<S: 'static> StateFormat<S> {
         Self::new(Cbor::named(STATE_NAME))
     }
 
-    /// Gives each revision one more tag, of 1 to 256 bytes; deletions too, so that who follows the tag hears of them.
+    /// Adds a tag of 1 to 256 bytes to every revision. Deletions are tagged too, so that queries by tag see them.
     ///
     /// Akka: `DurableStateBehavior.withTag`
     #[must_use]
@@ -78,12 +78,12 @@ impl<S: 'static> StateFormat<S> {
     }
 }
 
-/// What an event makes of a state, as bytes; an error if it is no revision.
+/// Interprets an event as a change, without decoding its payload. Fails if the event is not a revision.
 pub(super) fn change_of(stored: &StoredEvent) -> Result<Change<&Payload>, FormatError> {
     match stored.event.adapter_manifest.as_str() {
         UPDATED => Ok(Change::Updated(&stored.event.payload)),
         DELETED => Ok(Change::Deleted),
-        _ => Err(FormatError::about(&stored.event.payload, "the journal holds events, and no durable state")),
+        _ => Err(FormatError::about(&stored.event.payload, "the journal holds events, not a durable state")),
     }
 }
 
@@ -100,11 +100,13 @@ impl<S: 'static> EventFormat<Change<S>> for StateFormat<S> {
     }
 }
 
-/// The changes of durable states among the events of a [query](crate::query::ReadJournal), by tag or by slices, current or not. The
-/// sequence number of each is its revision; other events are left out, with their offsets, as by [`typed`]. Ends after its first error.
+/// Extracts the durable state changes from a live or current [query](crate::query::ReadJournal) by tag or by slices.
 ///
-/// Of each state the newest change comes, and earlier ones may, in their order. A state that changes while a current query is read may be
-/// missing from it: it comes after the last offset.
+/// Each envelope's sequence number is its revision. Other events are skipped along with their offsets, as in [`typed`]. The
+/// stream ends after its first error.
+///
+/// The latest change of each state is delivered. Earlier changes may be delivered too, in order. A state that changes while a
+/// current query is running may be missing from the result; a query from the last offset returns it.
 ///
 /// Akka: `DurableStateStoreQuery` with `changes`, `currentChanges`; `DurableStateStoreBySliceQuery` with `changesBySlices`,
 /// `currentChangesBySlices`, `UpdatedDurableState.value`, `UpdatedDurableState.revision`, `DurableStateChange.offset`

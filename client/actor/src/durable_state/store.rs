@@ -1,9 +1,9 @@
-//! Durable states without an actor: read, and changed only if nobody else has changed them since.
+//! Durable states without an actor, updated with optimistic concurrency control.
 //!
 //! Invariants
-//! - Each change has a writer of its own: of two that store the same value as the same revision, one is told of a conflict.
-//! - A change reads first. Of a write at a number whose event is removed the journal can only say that it has forgotten it, and a caller who
-//!   is merely late deserves a definite answer.
+//! - Each change uses its own writer id, so if two callers store the same value as the same revision, one gets a conflict.
+//! - A change reads first. A write at the number of a removed event could only have an unknown outcome, but a caller with a stale
+//!   revision should get a definite conflict.
 
 use cairn_client::{Deletion, Error, NewEvent, Payload, PersistenceId, SequenceNumber, StoredEvent, Write, WriteOutcome};
 use futures::TryStreamExt;
@@ -15,13 +15,15 @@ use crate::format::FormatError;
 use crate::kind::WriteRetry;
 use crate::store::{OVERTAKEN_TRIES_MAX, again_if_gone};
 use crate::system::ActorSystem;
-use crate::writing::{WriteFailure, write_until_known};
+use crate::write_retry::{WriteFailure, write_until_known};
 
-/// The durable states of one type. Cheap to clone.
+/// Reads and updates durable states of one type, without an actor. Cheap to clone.
 ///
-/// Each call begins with a replay, which no [circuit breaker](crate::circuit_breaker) guards: in an outage it takes the store's own time.
+/// Every call starts with a replay, which [circuit breakers](crate::circuit_breaker) do not guard, so during an outage it waits
+/// for the store's own deadline.
 ///
-/// A read disturbs nobody. A change takes the journal: an actor that has this state is superseded when it next writes.
+/// Reads do not affect other writers. A change takes over the journal: an actor that has the same state is superseded on its next
+/// write.
 ///
 /// Akka: `DurableStateStore`, `DurableStateUpdateStore`
 #[derive(derive_more::Debug)]
@@ -32,39 +34,41 @@ pub struct DurableStates<S> {
     write_retry: WriteRetry,
 }
 
-/// A state as it is stored.
+/// A stored state and its revision.
 ///
 /// Akka: `GetObjectResult`, `GetObjectResult.value`, `GetObjectResult.revision`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revised<S> {
-    /// None if it never had one, or was deleted.
+    /// The value, or `None` if the state was never stored or was deleted.
     pub value: Option<S>,
-    /// Of its last change, a deletion included.
+    /// The revision of the last change, which may be a deletion.
     pub revision: Revision,
 }
 
-/// Why a state was not read, or is not known to be changed.
+/// Error returned by [`DurableStates`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
-    /// This call changed nothing: read the state and decide anew.
+    /// The revision is not the next one, and this call changed nothing. Read the state again before retrying.
     ///
     /// Akka: `DeleteRevisionException`
-    #[error("revision {offered} does not follow the present one, which is {present}")]
+    #[error("revision {offered} does not follow the current revision, {present}")]
     Conflict {
-        /// That of the change.
+        /// The revision that the caller supplied.
         offered: Revision,
-        /// That of the state.
+        /// The state's current revision.
         present: Revision,
     },
-    /// The value does not become bytes, or what is stored no value. Nothing was changed.
+    /// The value could not be encoded, or the stored state could not be decoded. Nothing was changed.
     #[error(transparent)]
     Format(#[from] FormatError),
-    /// The store failed, or does not take the value. Nothing was changed.
+    /// The store failed or rejected the value. Nothing was changed.
     #[error(transparent)]
     Store(#[from] Error),
-    /// The change may be stored, or may be later. Offering the same revision again stores no second one, but the conflict
-    /// that it may meet can be with this very change: only the value can tell, by the id of a request in it, say.
-    #[error("the change may be stored: {0}")]
+    /// The change may have been stored, or may still be stored later.
+    ///
+    /// Retrying with the same revision cannot store it twice, but a resulting conflict may be with this very change. To tell the
+    /// cases apart, read the value back and check it, for example by a request id that it contains.
+    #[error("the outcome of the change is unknown: {0}")]
     Unknown(Error),
 }
 
@@ -75,7 +79,7 @@ impl<S> Clone for DurableStates<S> {
 }
 
 impl<S: 'static> DurableStates<S> {
-    /// Those in the store of a system.
+    /// Creates a handle to the durable states in the system's store.
     ///
     /// Akka: `DurableStateStoreRegistry`, `DurableStateStoreProvider`, `durableStateStoreFor`, `scaladslDurableStateStore`
     #[must_use]
@@ -83,16 +87,16 @@ impl<S: 'static> DurableStates<S> {
         Self { system, format, write_retry: WriteRetry::default() }
     }
 
-    /// How long a change whose outcome is not known is handed in again; by default as long as an actor's.
+    /// Sets how a change with an unknown outcome is retried. The default is the same as for actors.
     ///
     /// # Panics
-    /// If it has no time at all: the first try counts too.
+    /// If `write_retry.time` is zero. It includes the first attempt.
     #[must_use]
     pub fn write_retry(self, write_retry: WriteRetry) -> Self {
         Self { write_retry: write_retry.checked(), ..self }
     }
 
-    /// A state, with every change that was answered before.
+    /// Reads a state. The result reflects every change that was acknowledged before the call.
     ///
     /// # Errors
     /// [`StateError::Format`], [`StateError::Store`].
@@ -104,7 +108,8 @@ impl<S: 'static> DurableStates<S> {
         Ok(Revised { value: self.format.decode(change)?.into_value(), revision })
     }
 
-    /// Stores a value of 4 MiB at most as this revision, which must be the [next](Revision::next) one: 1 of a new state.
+    /// Stores a value of at most 4 MiB as `revision`, which must be the [next](Revision::next) one. A new state starts at
+    /// revision 1.
     ///
     /// # Errors
     /// See [`StateError`].
@@ -116,12 +121,12 @@ impl<S: 'static> DurableStates<S> {
         revision: Revision,
         value: &S,
     ) -> impl Future<Output = Result<(), StateError>> + Send + use<'a, S> {
-        // At once: a future that held the value could change threads only if that is `Sync`.
+        // Encode now: a future that borrowed the value would be `Send` only if `S` is `Sync`.
         let event = self.format.update(value);
         async move { self.change(persistence_id, revision, event?).await }
     }
 
-    /// Deletes the value, as this revision, which must be the next one.
+    /// Deletes the value. The deletion is stored as `revision`, which must be the next one.
     ///
     /// # Errors
     /// See [`StateError`].
@@ -131,23 +136,24 @@ impl<S: 'static> DurableStates<S> {
         self.change(persistence_id, revision, self.format.deletion()).await
     }
 
-    /// Deletes the value, whatever its revision is and whether it reads. Gives the revision from which on there is none.
+    /// Deletes the value unconditionally, even if it cannot be decoded. Returns the revision from which the state has no value.
     ///
     /// # Errors
-    /// See [`StateError`]; a conflict only if others change the state again and again meanwhile.
+    /// See [`StateError`]. A conflict occurs only if other writers change the state repeatedly during the call.
     ///
     /// Akka: `deleteObject(persistenceId)`
     pub async fn delete_regardless(&self, persistence_id: &PersistenceId) -> Result<Revision, StateError> {
-        let mut tries = 1;
+        let mut attempts = 1;
         loop {
             let Revised { value, revision } = self.newest(persistence_id).await?;
-            // A replay does not wait for a change that the store has taken in; the highest number does. Behind one the next step meets a conflict.
+            // Unlike a replay, reading the highest number waits for writes that the store has admitted. If there was one, the
+            // next step gets a conflict.
             if value.is_none() && Revision::from(self.system.store().highest(persistence_id).await?) == revision {
                 self.remove_before(persistence_id, revision).await?;
                 return Ok(revision);
             }
             match self.store_after(persistence_id, revision, self.format.deletion()).await {
-                Err(StateError::Conflict { .. }) if tries < OVERTAKEN_TRIES_MAX => tries += 1,
+                Err(StateError::Conflict { .. }) if attempts < OVERTAKEN_TRIES_MAX => attempts += 1,
                 stored => return stored.map(|()| revision.next()),
             }
         }
@@ -161,7 +167,7 @@ impl<S: 'static> DurableStates<S> {
         self.store_after(persistence_id, present, event).await
     }
 
-    /// The newest revision, with its value as bytes.
+    /// Reads the latest revision, without decoding its value.
     async fn newest(&self, persistence_id: &PersistenceId) -> Result<Revised<Payload>, StateError> {
         let read = || again_if_gone(|| self.last_event(persistence_id));
         let stored = match read().await? {
@@ -169,13 +175,13 @@ impl<S: 'static> DurableStates<S> {
             None if self.system.store().highest(persistence_id).await?.0 == 0 => {
                 return Ok(Revised { value: None, revision: Revision(0) });
             }
-            // It may have been begun just now.
+            // The first revision may have been stored since the replay.
             None => read().await?.ok_or_else(FormatError::of_emptied_journal)?,
         };
         Ok(Revised { revision: stored.event.sequence_number.into(), value: change_of(&stored)?.into_value().cloned() })
     }
 
-    /// The last event, or the first that is no revision: there may be millions behind that.
+    /// Returns the last event, or the first that is not a revision, since millions more may follow that.
     async fn last_event(&self, persistence_id: &PersistenceId) -> Result<Option<StoredEvent>, Error> {
         let SequenceNumber(no_bound) = SequenceNumber::MAX;
         let mut events = self.system.store().replay(persistence_id, 1..=no_bound, no_bound);
@@ -188,7 +194,7 @@ impl<S: 'static> DurableStates<S> {
         Ok(last)
     }
 
-    /// Stores the next revision, if this one is the newest still.
+    /// Stores the next revision if `read` is still the latest.
     async fn store_after(&self, persistence_id: &PersistenceId, read: Revision, event: NewEvent) -> Result<(), StateError> {
         let offered = read.next();
         let events = vec![event.numbered(SequenceNumber(offered.0))];
@@ -205,9 +211,9 @@ impl<S: 'static> DurableStates<S> {
             Error::Conflict { highest, .. } => StateError::Conflict { offered, present: highest.into() },
             error => StateError::Store(error),
         })?;
-        // The change is made, and must not be called a failure.
+        // The change is stored, so a failed cleanup must not fail the call.
         if let Err(error) = self.remove_before(persistence_id, offered).await {
-            tracing::warn!(?persistence_id, %error, "older revisions stay until the next change");
+            tracing::warn!(?persistence_id, %error, "failed to remove older revisions; they remain until the next change");
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Events with where they stand.
+//! Query results: events with their offsets.
 
 use std::sync::Arc;
 
@@ -9,44 +9,46 @@ use futures::{Stream, StreamExt};
 use super::offset::Offset;
 use crate::format::{EventFormat, FormatError};
 
-/// An event of a query.
+/// An event returned by a query, with its metadata and offset.
 ///
 /// Akka: `EventEnvelope`, `EventEnvelope.offset`, `EventEnvelope.persistenceId`, `EventEnvelope.sequenceNr`, `EventEnvelope.event`,
 /// `EventEnvelope.timestamp`, `EventEnvelope.tags`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope<E> {
-    /// Whose event.
+    /// The journal that the event belongs to.
     pub persistence_id: PersistenceId,
-    /// Its number.
+    /// The event's sequence number.
     pub sequence_number: SequenceNumber,
-    /// When it was stored, by the leader's clock.
+    /// When the event was stored, by the leader's clock.
     pub timestamp: Timestamp,
-    /// What it is tagged with.
+    /// The event's tags.
     ///
     /// Akka: `SupportsTagsInEventEnvelope`
     pub tags: Vec<String>,
-    /// Asking after it gives what comes after this event. That of an event of a single journal is its number, after which no query asks: the
-    /// next one begins with the number above it.
+    /// The offset from which to resume after this event.
+    ///
+    /// In a query by persistence id, this is the event's sequence number, which no query accepts as an offset. Resume with a
+    /// range that starts at the next number.
     pub offset: Offset,
     /// The event.
     pub event: E,
 }
 
-/// Why a query of typed events ended.
+/// Error that ends a query of typed events.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum QueryError {
     /// The store failed.
     #[error(transparent)]
     Store(#[from] Error),
-    /// An event cannot be read.
+    /// An event could not be decoded.
     #[error("event {sequence_number} of {persistence_id:?}: {error}")]
     Format {
-        /// Whose event.
+        /// The journal that the event belongs to.
         persistence_id: PersistenceId,
-        /// Its number.
+        /// The event's sequence number.
         sequence_number: SequenceNumber,
-        /// What is wrong with it.
+        /// The decoding error.
         error: Box<FormatError>,
     },
 }
@@ -58,18 +60,19 @@ impl Envelope<StoredEvent> {
         Self { persistence_id, sequence_number, timestamp, tags, offset, event: stored }
     }
 
-    /// One of the events of a single journal.
+    /// Creates an envelope for a query by persistence id.
     pub(super) fn of_journal(persistence_id: PersistenceId, stored: StoredEvent) -> Self {
         let offset = Offset::Sequence(stored.event.sequence_number);
         Self::new(persistence_id, stored, offset)
     }
 }
 
-/// The events of a query as an actor's format reads them. A stored event that stands for none is left out; the events of one that
-/// stands for several share its offset, and are given together.
+/// Decodes the events of a query with an actor's format. Each item holds the domain events of one stored event, which share its
+/// offset. Stored events that decode to no event are skipped.
 ///
-/// What is left out takes its offset with it: who asks again after the last one that came is sent those behind it again. Where they are
-/// many, ask by tag or entity type, or note the offsets of `envelopes` too, and keep the last one once a current query has ended well.
+/// The offsets of skipped events are skipped too, so a query resumed from the last item reads those events again. If there are
+/// many, query by tag or entity type. Alternatively, track the offsets of `envelopes` as well, and save the last one once a
+/// current query has completed successfully.
 pub fn typed<E: Send + 'static>(
     envelopes: impl Stream<Item = Result<Envelope<StoredEvent>, Error>> + Send + 'static,
     format: Arc<dyn EventFormat<E>>,
@@ -92,9 +95,9 @@ fn decoded<E: 'static>(envelope: Envelope<StoredEvent>, format: &dyn EventFormat
         sequence_number,
         error: Box::new(error),
     })?;
-    // Nearly always there is one, for which nothing is cloned.
-    let places = std::iter::repeat_n((persistence_id, tags, offset), events.len());
+    // There is almost always one event, for which nothing is cloned.
+    let copies = std::iter::repeat_n((persistence_id, tags, offset), events.len());
     let envelope =
         |(event, (persistence_id, tags, offset))| Envelope { persistence_id, sequence_number, timestamp, tags, offset, event };
-    Ok(events.into_iter().zip(places).map(envelope).collect())
+    Ok(events.into_iter().zip(copies).map(envelope).collect())
 }

@@ -21,7 +21,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use super::merged::{Selection, Until};
 use super::{Envelope, Envelopes, Offset, ReadJournal};
-use crate::newest_snapshot::source_named_by;
+use crate::snapshot_loader::source_named_by;
 use crate::store::again_if_gone;
 
 /// Snapshots that are loaded together, and held until the reader takes them.

@@ -5,7 +5,7 @@ use futures::future::LocalBoxFuture;
 use super::sample::Examined;
 use super::subject::Capability;
 use super::violation::Verdict;
-use super::{beyond, dropping, durable_state, journal, layers, performance, queries, saver, snapshots, steps};
+use super::{dropping, durable_state, extended, journal, layers, performance, queries, saver, snapshots, steps};
 
 /// One claim about a store.
 #[derive(Clone, Copy)]
@@ -24,7 +24,7 @@ pub(super) type Run = for<'a, 'b> fn(&'a Examined<'b>) -> LocalBoxFuture<'a, Ver
 #[expect(non_camel_case_types, reason = "they are called like the modules with the cases")]
 enum Group {
     journal,
-    beyond,
+    extended,
     dropping,
     steps,
     layers,
@@ -48,7 +48,7 @@ impl Case {
             Group::snapshots | Group::saver => &[Capability::Snapshots],
             Group::durable_state => &[Capability::Actors, Capability::Duplicates, Capability::Serialization],
             Group::queries => &[Capability::Queries],
-            Group::journal | Group::beyond | Group::dropping | Group::steps | Group::layers | Group::performance => &[],
+            Group::journal | Group::extended | Group::dropping | Group::steps | Group::layers | Group::performance => &[],
         };
         of_kind.iter().chain(self.needs).copied()
     }
@@ -69,7 +69,7 @@ pub fn cases() -> Vec<Case> {
 /// Akka: `JournalSpec`, `JournalSerializationSpec`.
 #[must_use]
 pub fn journal_cases() -> Vec<Case> {
-    of(|group| matches!(group, Group::journal | Group::beyond | Group::dropping | Group::steps | Group::layers))
+    of(|group| matches!(group, Group::journal | Group::extended | Group::dropping | Group::steps | Group::layers))
 }
 
 /// The cases of a [read side](super::ReadSide).
@@ -187,35 +187,35 @@ macro_rules! store_tests {
             journal a_replay_that_is_followed_shows_what_is_there_and_then_what_comes [Follow];
             journal names_and_payloads_of_every_kind_are_taken [];
             journal a_recovery_tells_the_highest_number_whatever_its_bounds_are [];
-            beyond the_deletion_of_all_events_takes_none_that_is_written_later [];
-            beyond a_deletion_beyond_the_highest_number_does_not_raise_it [];
-            beyond what_was_stored_and_what_was_deleted_outlive_a_restart [Restart, Snapshots];
-            beyond a_gap_that_a_rejected_event_left_is_legal [];
-            beyond the_number_of_a_last_event_that_was_rejected_is_used_again_after_a_restart_of_the_actor [];
-            beyond what_cannot_be_stored_is_known_before_an_actor_numbers_it [Rejection];
-            beyond a_taken_number_is_refused_to_another_writer_and_what_is_stored_stays [Duplicates];
-            beyond the_number_of_an_event_that_was_removed_is_not_given_again [Duplicates];
-            beyond a_write_that_expects_another_highest_number_is_refused [Duplicates];
-            beyond an_atomic_write_with_a_taken_number_stores_none_of_its_events [AtomicWrites, Duplicates];
-            beyond a_taken_number_is_refused_to_its_own_writer_if_the_event_is_another [Duplicates];
-            beyond the_same_write_again_is_stored_once_and_gets_the_first_answer [Duplicates];
-            beyond a_superseded_writer_is_fenced_whatever_its_number_is [Claims];
-            beyond the_same_write_again_gets_the_first_answer_though_its_writer_is_superseded_by_now [Claims, Duplicates];
-            beyond a_claim_in_an_empty_journal_fences_too [Claims];
-            beyond a_claim_that_is_to_follow_another_fences_nobody_who_came_between [Claims];
-            beyond deletions_and_saves_of_a_superseded_writer_are_fenced [Claims, Snapshots];
-            beyond deletions_and_saves_in_the_name_of_the_last_claim_are_carried_out [Claims, Snapshots];
-            beyond reads_fence_nobody [Claims];
-            beyond a_write_that_nobody_waits_for_any_more_is_there_after_the_next_claim_or_never [Claims];
-            beyond no_reader_sees_a_write_without_the_one_before_it [];
-            beyond an_atomic_write_is_whole_whatever_is_broken_meanwhile [AtomicWrites, Disturbance];
-            beyond an_atomic_write_that_nobody_waits_for_any_more_is_whole_or_not_there [AtomicWrites, Claims];
-            beyond events_that_come_are_shown_once_and_in_order_whatever_is_broken_meanwhile [Follow, Disturbance];
-            beyond a_replay_that_is_dropped_early_leaves_the_others_whole [];
-            beyond a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends_when_it_is_dropped [Metered];
-            beyond the_count_of_a_replay_counts_events_and_not_numbers [];
-            beyond a_failed_save_leaves_the_snapshot_that_was_there [Rejection, Snapshots];
-            beyond a_large_save_that_is_given_up_leaves_itself_or_the_snapshot_that_it_was_to_replace [Snapshots];
+            extended the_deletion_of_all_events_takes_none_that_is_written_later [];
+            extended a_deletion_beyond_the_highest_number_does_not_raise_it [];
+            extended what_was_stored_and_what_was_deleted_outlive_a_restart [Restart, Snapshots];
+            extended a_gap_that_a_rejected_event_left_is_legal [];
+            extended the_number_of_a_last_event_that_was_rejected_is_used_again_after_a_restart_of_the_actor [];
+            extended what_cannot_be_stored_is_known_before_an_actor_numbers_it [Rejection];
+            extended a_taken_number_is_refused_to_another_writer_and_what_is_stored_stays [Duplicates];
+            extended the_number_of_an_event_that_was_removed_is_not_given_again [Duplicates];
+            extended a_write_that_expects_another_highest_number_is_refused [Duplicates];
+            extended an_atomic_write_with_a_taken_number_stores_none_of_its_events [AtomicWrites, Duplicates];
+            extended a_taken_number_is_refused_to_its_own_writer_if_the_event_is_another [Duplicates];
+            extended the_same_write_again_is_stored_once_and_gets_the_first_answer [Duplicates];
+            extended a_superseded_writer_is_fenced_whatever_its_number_is [Claims];
+            extended the_same_write_again_gets_the_first_answer_though_its_writer_is_superseded_by_now [Claims, Duplicates];
+            extended a_claim_in_an_empty_journal_fences_too [Claims];
+            extended a_claim_that_is_to_follow_another_fences_nobody_who_came_between [Claims];
+            extended deletions_and_saves_of_a_superseded_writer_are_fenced [Claims, Snapshots];
+            extended deletions_and_saves_in_the_name_of_the_last_claim_are_carried_out [Claims, Snapshots];
+            extended reads_fence_nobody [Claims];
+            extended a_write_that_nobody_waits_for_any_more_is_there_after_the_next_claim_or_never [Claims];
+            extended no_reader_sees_a_write_without_the_one_before_it [];
+            extended an_atomic_write_is_whole_whatever_is_broken_meanwhile [AtomicWrites, Disturbance];
+            extended an_atomic_write_that_nobody_waits_for_any_more_is_whole_or_not_there [AtomicWrites, Claims];
+            extended events_that_come_are_shown_once_and_in_order_whatever_is_broken_meanwhile [Follow, Disturbance];
+            extended a_replay_that_is_dropped_early_leaves_the_others_whole [];
+            extended a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends_when_it_is_dropped [Metered];
+            extended the_count_of_a_replay_counts_events_and_not_numbers [];
+            extended a_failed_save_leaves_the_snapshot_that_was_there [Rejection, Snapshots];
+            extended a_large_save_that_is_given_up_leaves_itself_or_the_snapshot_that_it_was_to_replace [Snapshots];
             dropping the_count_of_a_recovery_counts_stored_events_whatever_becomes_of_them [Actors];
             steps an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed [AtomicWrites, Duplicates, Steps];
             steps an_atomic_write_that_is_given_up_at_any_step_is_in_the_next_highest_number_or_never_there [AtomicWrites, Duplicates, Steps];

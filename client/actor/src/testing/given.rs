@@ -52,7 +52,7 @@ use crate::cell::encoding::{Encoded, encode};
 use crate::context::Context;
 use crate::effect::{Defer, Effect, Few, Handler, Maintain, Persist, Step};
 use crate::format::EventFormat;
-use crate::kind::ROOM_DEFAULT;
+use crate::kind::CAPACITY_DEFAULT;
 use crate::mailbox::{Asked, Mailbox, MailboxBound, Taken};
 use crate::outbox::Redelivery;
 use crate::signal::Signal;
@@ -60,7 +60,7 @@ use crate::stash::Stashed;
 use then::Expected;
 
 /// Commands that the actor may send itself in a test: as many as by default.
-const BOUND: MailboxBound = MailboxBound::waiting(ROOM_DEFAULT);
+const BOUND: MailboxBound = MailboxBound::waiting(CAPACITY_DEFAULT);
 /// Commands that one step of a test may come to.
 const HANDLED_MAX: u32 = 1_000_000;
 

@@ -24,12 +24,12 @@ use super::{AutoUpdate, Update, UpdateFailure, View, ViewContext, ViewIds, ViewK
 use crate::actor_ref::StopReason;
 use crate::format::FormatError;
 use crate::mailbox::{Asked, Taken};
-use crate::maintenance::{Maintenance, Origin, Stores};
-use crate::newest_snapshot::{Found, Search, TimeLimit, Unusables, source_of_snapshot};
-use crate::restarts::{Failure, Restarts};
+use crate::restart_policy::{Failure, Restarts};
 use crate::signal::{Signal, SnapshotError};
+use crate::snapshot_loader::{Found, Search, TimeLimit, Unusables, source_of_snapshot};
 use crate::stash::Stash;
 use crate::store::{Store, count_for_store};
+use crate::store_queue::{Maintenance, Origin, Stores};
 use crate::system::ActorSystem;
 
 /// How an incarnation ended.

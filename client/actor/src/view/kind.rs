@@ -9,7 +9,7 @@ use futures::FutureExt;
 use super::cell::Cell;
 use super::{View, ViewIds, ViewRef};
 use crate::format::{Codec, EventFormat};
-use crate::kind::{IDLE_DEFAULT, ROOM_DEFAULT, Supervision};
+use crate::kind::{CAPACITY_DEFAULT, IDLE_DEFAULT, Supervision};
 use crate::recovery::Recovery;
 use crate::replay_filter::{Anomaly, Filtering, ReplayFilterSettings};
 use crate::supervisor::Unfinished;
@@ -128,8 +128,8 @@ impl<V: View> ViewKind<V> {
             recovery: Recovery::default(),
             filtering: Filtering::default(),
             update_idle: IDLE_DEFAULT,
-            mailbox_room: ROOM_DEFAULT,
-            stash_room: ROOM_DEFAULT,
+            mailbox_room: CAPACITY_DEFAULT,
+            stash_room: CAPACITY_DEFAULT,
             supervision: Supervision::default(),
         };
         Self { shared: Arc::new(shared) }

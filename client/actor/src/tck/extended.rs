@@ -1,0 +1,557 @@
+//! What the specifications of others leave open, and actors rely on: deletions and later events, gaps, duplicates, writers that
+//! were superseded, leaders that die.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_client::{Criteria, Deletion, Error, Event, NewSnapshot, SequenceNumber, Write, WriteOutcome, check_atomic_write};
+use cairn_machine::Refusal;
+use futures::StreamExt;
+use futures::future::{Either, join, select};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::sample::{DELETIONS, Examined, NO_BOUND, Sample, event, first_event, settled, stored, text_payload};
+use super::violation::{Verdict, Violation, holds, same};
+use crate::store::Claim;
+
+/// How many readers and rounds look at what a writer does meanwhile.
+const LOOKS_MAX: u32 = 200;
+/// Atomic writes beside one disturbance, however long that takes.
+const DISTURBED_WRITES_MAX: u32 = 1000;
+/// And however short it is: a store may fail only in what comes after it.
+const DISTURBED_WRITES_MIN: u32 = 200;
+/// How many moments there are at which a write is given up.
+const GIVEN_UP_ROUNDS: u32 = 20;
+/// The same for a large save.
+const GIVEN_UP_SAVES: u32 = 8;
+/// Events of a journal that is longer than what may be sent ahead, and how long each is, in bytes.
+const LONG_EVENTS: u64 = 2_048;
+const LONG_EVENT_BYTES: usize = 8 * 1024;
+/// How long nothing is asked for, so that it is seen what comes nevertheless.
+const REST: Duration = Duration::from_millis(500);
+/// Between two looks.
+const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+
+pub(super) async fn the_deletion_of_all_events_takes_none_that_is_written_later(examined: &Examined<'_>) -> Verdict {
+    let samples = DELETIONS.map(|deletion| examined.journal(&format!("{deletion:?}")));
+    for (sample, deletion) in samples.iter().zip(DELETIONS) {
+        sample.store_five().await?;
+        sample.delete_to(NO_BOUND, deletion).await?;
+    }
+    examined.between().await;
+    for sample in samples {
+        sample.store_each([event(6, "b-6")]).await?;
+        sample.replays_events(1, NO_BOUND, NO_BOUND, &[event(6, "b-6")], 6).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn a_deletion_beyond_the_highest_number_does_not_raise_it(examined: &Examined<'_>) -> Verdict {
+    let samples = DELETIONS.map(|deletion| examined.journal(&format!("{deletion:?}")));
+    for sample in &samples {
+        sample.store_five().await?;
+    }
+    examined.between().await;
+    for (sample, deletion) in samples.iter().zip(DELETIONS) {
+        sample.delete_to(7, deletion).await?;
+        sample.replays_events(1, NO_BOUND, NO_BOUND, &[], 5).await?;
+        sample.store_each([event(6, "b-6")]).await?;
+        sample.replays_events(1, NO_BOUND, NO_BOUND, &[event(6, "b-6")], 6).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn what_was_stored_and_what_was_deleted_outlive_a_restart(examined: &Examined<'_>) -> Verdict {
+    let (kept, emptied) = (examined.five_events().await?, examined.journal("emptied"));
+    emptied.store_five().await?;
+    emptied.delete_to(NO_BOUND, Deletion::Permanent).await?;
+    kept.save(snapshot_at(3)).await?;
+    let snapshot = kept.load(Criteria::LATEST).await?;
+    examined.subject.restart().await;
+    kept.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await?;
+    emptied.replays(1, NO_BOUND, NO_BOUND, &[]).await?;
+    same("the snapshot", &kept.load(Criteria::LATEST).await?, &snapshot)?;
+    emptied.store_each([event(6, "b-6")]).await?;
+    emptied.replays_events(1, NO_BOUND, NO_BOUND, &[event(6, "b-6")], 6).await
+}
+
+pub(super) async fn a_gap_that_a_rejected_event_left_is_legal(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    sample.store_all(vec![vec![event(6, "b-6")], vec![event(8, "b-8")]]).await?;
+    sample.replays_events(6, NO_BOUND, NO_BOUND, &[event(6, "b-6"), event(8, "b-8")], 8).await?;
+    sample.replays_events(7, 7, NO_BOUND, &[], 8).await?;
+    sample.store_each([event(9, "b-9")]).await?;
+    sample.replays_events(7, NO_BOUND, 2, &[event(8, "b-8"), event(9, "b-9")], 9).await
+}
+
+pub(super) async fn the_number_of_a_last_event_that_was_rejected_is_used_again_after_a_restart_of_the_actor(
+    examined: &Examined<'_>,
+) -> Verdict {
+    let sample = examined.five_events().await?;
+    if let Some(payload) = examined.subject.unstorable() {
+        let refused = sample.write(&sample.request(vec![vec![Event { payload, ..event(6, "") }]])).await;
+        holds(refused.is_err() || refused.is_ok_and(|reply| stored(reply).is_err()), || "it was stored".to_owned())?;
+    }
+    let next = sample.by(sample.store, "writer-2");
+    same("the highest number that the next incarnation is told", &next.highest().await?, &5)?;
+    next.store_each([event(6, "b-6")]).await?;
+    let replayed = next.replay(6, NO_BOUND, NO_BOUND).await?;
+    next.are("the events from 6", &replayed, &[event(6, "b-6")])
+}
+
+pub(super) async fn what_cannot_be_stored_is_known_before_an_actor_numbers_it(examined: &Examined<'_>) -> Verdict {
+    let store = examined.store();
+    let is_admitted = |events: &[Event]| check_atomic_write(events).is_ok() && store.admit(events).is_ok();
+    holds(is_admitted(&[event(1, "a-1")]), || "an ordinary event is not admitted".to_owned())?;
+    let unstorable = Event { payload: examined.unstorable()?, ..event(1, "") };
+    holds(!is_admitted(&[unstorable]), || "it is admitted: an actor would end of it, and not go on".to_owned())
+}
+
+pub(super) async fn a_taken_number_is_refused_to_another_writer_and_what_is_stored_stays(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    let other = sample.by(sample.store, "writer-2");
+    for taken in [event(5, "other"), first_event(3)] {
+        is_refused(&other, other.request(vec![vec![taken]])).await?;
+        sample.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn the_number_of_an_event_that_was_removed_is_not_given_again(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    sample.delete_to(3, Deletion::Permanent).await?;
+    let other = sample.by(sample.store, "writer-2");
+    is_refused(&other, other.request(vec![vec![event(2, "other")]])).await?;
+    sample.replays(1, 3, NO_BOUND, &[]).await
+}
+
+pub(super) async fn a_write_that_expects_another_highest_number_is_refused(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    for after in [4, 6] {
+        is_refused(&sample, Write { after: Some(SequenceNumber(after)), ..sample.request(vec![vec![event(7, "b-7")]]) }).await?;
+    }
+    sample.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await
+}
+
+/// Of a request with one atomic write.
+async fn is_refused(sample: &Sample<'_>, request: Write) -> Verdict {
+    let reply = sample.write(&request).await?;
+    holds(matches!(reply.outcomes[..], [WriteOutcome::Refused(_)]), || format!("it was not refused: {reply:?}"))
+}
+
+pub(super) async fn an_atomic_write_with_a_taken_number_stores_none_of_its_events(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    let other = sample.by(sample.store, "writer-2");
+    is_refused(&other, other.request(vec![vec![event(5, "other"), event(6, "other")]])).await?;
+    sample.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await
+}
+
+pub(super) async fn a_taken_number_is_refused_to_its_own_writer_if_the_event_is_another(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    is_refused(&sample, sample.request(vec![vec![event(3, "another")]])).await?;
+    sample.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await
+}
+
+pub(super) async fn the_same_write_again_is_stored_once_and_gets_the_first_answer(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    let request = sample.request(sample.together(vec![event(6, "b-6"), event(7, "b-7")]));
+    let first = sample.write(&request).await?;
+    for _ in 0..3 {
+        let again = sample.write(&request).await?;
+        same("the outcome of the same write again", &again.outcomes, &first.outcomes)?;
+    }
+    sample.replays_events(6, NO_BOUND, NO_BOUND, &[event(6, "b-6"), event(7, "b-7")], 7).await
+}
+
+/// Lets all other tasks have so many turns.
+async fn turns(count: u32) {
+    for _ in 0..count {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// The outcome of a call, unless its caller gives it up before: later in each round.
+async fn unless_given_up<T>(round: u32, call: impl Future<Output = T> + Unpin) -> Option<T> {
+    let moment = async {
+        turns(round * 8).await;
+        tokio::time::sleep(Duration::from_millis(u64::from(round / 8))).await;
+    };
+    match select(call, Box::pin(moment)).await {
+        Either::Left((outcome, _)) => Some(outcome),
+        Either::Right(((), given_up)) => {
+            drop(given_up);
+            None
+        }
+    }
+}
+
+/// A write under a claim.
+fn claimed(sample: &Sample<'_>, claim: &Claim, events: Vec<Event>) -> Write {
+    Write { epoch: Some(claim.epoch), ..sample.request(vec![events]) }
+}
+
+fn is_fenced(outcome: &Result<cairn_client::WriteReply, Error>) -> bool {
+    match outcome {
+        Err(Error::Fenced { .. }) => true,
+        Ok(reply) => matches!(reply.outcomes[..], [WriteOutcome::Refused(Refusal::Fenced { .. })]),
+        Err(_) => false,
+    }
+}
+
+pub(super) async fn a_superseded_writer_is_fenced_whatever_its_number_is(examined: &Examined<'_>) -> Verdict {
+    let first = examined.five_events().await?;
+    let second = first.by(examined.subject.second_store(), "writer-2");
+    let first_claim = first.claim().await?;
+    stored(first.write(&claimed(&first, &first_claim, vec![event(6, "b-6")])).await?)?;
+    let second_claim = second.claim().await?;
+    for number in [7, 14, 1000] {
+        let outcome = first.write(&claimed(&first, &first_claim, vec![event(number, "of a zombie")])).await;
+        holds(is_fenced(&outcome), || format!("a superseded writer at {number}: {outcome:?}"))?;
+    }
+    stored(second.write(&claimed(&second, &second_claim, vec![event(7, "b-7")])).await?)?;
+    same("the highest number", &second.highest().await?, &7)
+}
+
+pub(super) async fn the_same_write_again_gets_the_first_answer_though_its_writer_is_superseded_by_now(
+    examined: &Examined<'_>,
+) -> Verdict {
+    let first = examined.five_events().await?;
+    let request = claimed(&first, &first.claim().await?, vec![event(6, "b-6")]);
+    let answer = first.write(&request).await?;
+    let second = first.by(examined.subject.second_store(), "writer-2");
+    stored(second.write(&claimed(&second, &second.claim().await?, vec![event(7, "b-7")])).await?)?;
+    same("the outcome of the same write again", &first.write(&request).await?.outcomes, &answer.outcomes)?;
+    same("the highest number", &second.highest().await?, &7)
+}
+
+pub(super) async fn a_claim_in_an_empty_journal_fences_too(examined: &Examined<'_>) -> Verdict {
+    let first = examined.journal("empty");
+    let second = first.by(examined.subject.second_store(), "writer-2");
+    let first_claim = first.claim().await?;
+    let second_claim = second.claim().await?;
+    examined.between().await;
+    let outcome = first.write(&claimed(&first, &first_claim, vec![event(1, "of a zombie")])).await;
+    holds(is_fenced(&outcome), || format!("a superseded writer: {outcome:?}"))?;
+    stored(second.write(&claimed(&second, &second_claim, vec![event(1, "a-1")])).await?)?;
+    second.replays_events(1, NO_BOUND, NO_BOUND, &[event(1, "a-1")], 1).await
+}
+
+pub(super) async fn a_claim_that_is_to_follow_another_fences_nobody_who_came_between(examined: &Examined<'_>) -> Verdict {
+    let first = examined.five_events().await?;
+    let first_claim = first.claim().await?;
+    let next = first.by(examined.subject.second_store(), "writer-2");
+    let next_claim = next.claim_after(&first_claim).await?.ok_or_else(|| Violation::new("a recovery gives no claim"))?;
+    // Whoever did not hear the answer asks again.
+    same("the same claim again", &next.claim_after(&first_claim).await?.as_ref(), &Some(&next_claim))?;
+    let late = first.by(first.store, "writer-3").claim_after(&first_claim).await;
+    holds(matches!(late, Err(Error::Fenced { .. })), || format!("a claim after one that is not the last: {late:?}"))?;
+    stored(next.write(&claimed(&next, &next_claim, vec![event(6, "b-6")])).await?)?;
+    Ok(())
+}
+
+pub(super) async fn deletions_and_saves_of_a_superseded_writer_are_fenced(examined: &Examined<'_>) -> Verdict {
+    let first = examined.five_events().await?;
+    let first_claim = first.claim().await?;
+    first.by(examined.subject.second_store(), "writer-2").claim().await?;
+    first.save(snapshot_at(4)).await?;
+    let before = first.load(Criteria::LATEST).await?;
+    for (what, outcome) in maintain(&first, &first_claim).await {
+        holds(matches!(outcome, Err(Error::Fenced { .. })), || format!("{what} of a superseded writer: {outcome:?}"))?;
+    }
+    first.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await?;
+    same("the snapshot", &first.load(Criteria::LATEST).await?, &before)
+}
+
+pub(super) async fn deletions_and_saves_in_the_name_of_the_last_claim_are_carried_out(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    let claim = sample.claim().await?;
+    sample.save(snapshot_at(3)).await?;
+    sample.save(snapshot_at(4)).await?;
+    for (what, outcome) in maintain(&sample, &claim).await {
+        holds(outcome.is_ok(), || format!("{what} of the writer that has the journal: {outcome:?}"))?;
+    }
+    sample.replays(4, NO_BOUND, NO_BOUND, &[4, 5]).await?;
+    sample.replays(1, 3, NO_BOUND, &[]).await?;
+    let newest_up_to = async |number| {
+        let loaded = sample.load(Criteria { sequence_number_max: SequenceNumber(number), ..Criteria::LATEST }).await?;
+        Ok::<_, Violation>(loaded.map(|snapshot| snapshot.info.sequence_number.0))
+    };
+    same("the newest snapshots up to 4 and up to 5", &[newest_up_to(4).await?, newest_up_to(5).await?], &[None, Some(5)])
+}
+
+fn snapshot_at(number: u64) -> NewSnapshot {
+    NewSnapshot {
+        sequence_number: SequenceNumber(number),
+        payload: text_payload(format!("s-{number}")),
+        ..NewSnapshot::default()
+    }
+}
+
+/// All that an actor does beside writing, in the name of its claim: a save at 5, and deletions of the snapshots below it and of three events.
+async fn maintain(sample: &Sample<'_>, claim: &Claim) -> [(&'static str, Result<(), Error>); 4] {
+    let (store, name, claim) = (sample.store, &sample.persistence_id, Some(claim));
+    let up_to_4 = Criteria { sequence_number_max: SequenceNumber(4), ..Criteria::LATEST };
+    [
+        ("a save", settled(|| store.save(name, snapshot_at(5), claim)).await.map(drop)),
+        ("the deletion of a snapshot", settled(|| store.delete(name, SequenceNumber(4), None, claim)).await),
+        ("a deletion of snapshots", settled(|| store.delete_matching(name, up_to_4, claim)).await),
+        ("a deletion of events", settled(|| store.delete_to(name, SequenceNumber(3), Deletion::Permanent, claim)).await),
+    ]
+}
+
+pub(super) async fn reads_fence_nobody(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    let claim = sample.claim().await?;
+    let reader = sample.by(examined.subject.second_store(), "reader");
+    reader.recover(None, Some(Criteria::LATEST), NO_BOUND, NO_BOUND).await?;
+    reader.replay(1, NO_BOUND, NO_BOUND).await?;
+    reader.highest().await?;
+    reader.load(Criteria::LATEST).await?;
+    stored(sample.write(&claimed(&sample, &claim, vec![event(6, "b-6")])).await?)?;
+    Ok(())
+}
+
+pub(super) async fn a_write_that_nobody_waits_for_any_more_is_there_after_the_next_claim_or_never(
+    examined: &Examined<'_>,
+) -> Verdict {
+    let first = examined.five_events().await?;
+    let mut highest = 5;
+    for round in 0..GIVEN_UP_ROUNDS {
+        let writer = first.by(first.store, &format!("writer-{round}-a"));
+        let claim = writer.claim().await?;
+        let write = claimed(&writer, &claim, vec![event(highest + 1, format!("given up in round {round}"))]);
+        let given_up = unless_given_up(round, writer.store.write(&write)).await;
+        let next = first.by(examined.subject.second_store(), &format!("writer-{round}-b"));
+        let next_claim = next.claim().await?;
+        let told = next.highest().await?;
+        holds(told == highest || told == highest + 1, || format!("round {round}: the highest number is {told}"))?;
+        if given_up.is_some_and(|answered| answered.is_ok_and(|reply| stored(reply).is_ok())) {
+            same("the highest number after an acknowledged write", &told, &(highest + 1))?;
+        }
+        highest = told + 1;
+        stored(next.write(&claimed(&next, &next_claim, vec![event(highest, "the next one's")])).await?)?;
+        let numbers: Vec<_> = next.replay(6, NO_BOUND, NO_BOUND).await?.iter().map(|s| s.event.sequence_number.0).collect();
+        same(&format!("round {round}: the events"), &numbers, &(6..=highest).collect())?;
+    }
+    Ok(())
+}
+
+pub(super) async fn no_reader_sees_a_write_without_the_one_before_it(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    let write = async {
+        for number in 0..40 {
+            let first = 6 + number * 2;
+            let write = |event: Event| Write {
+                after: Some(SequenceNumber(event.sequence_number.0 - 1)),
+                ..sample.request(vec![vec![event]])
+            };
+            let (write, next) = (write(event(first, "x")), write(event(first + 1, "y")));
+            // Two calls back to back: the second does not wait for the answer to the first.
+            let (written, followed) = join(sample.write(&write), sample.write(&next)).await;
+            stored(written?)?;
+            // It may have overtaken the first one, and is refused then.
+            if stored(followed?).is_err() {
+                stored(sample.write(&next).await?)?;
+            }
+        }
+        Ok::<_, Violation>(())
+    };
+    let reader = sample.by(examined.subject.second_store(), "reader");
+    let read = async {
+        let mut seen = 5;
+        for _ in 0..LOOKS_MAX {
+            let numbers: Vec<_> = reader.replay(1, NO_BOUND, NO_BOUND).await?.iter().map(|s| s.event.sequence_number.0).collect();
+            let count = numbers.len() as u64;
+            same("what a reader sees", &numbers, &(1..=count).collect())?;
+            holds(count >= seen, || format!("a reader saw {seen} events and then {count}"))?;
+            seen = count;
+            if seen == 85 {
+                return Ok(());
+            }
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+        Ok::<_, Violation>(())
+    };
+    let (written, read) = join(write, read).await;
+    written.and(read)?;
+    same("the highest number", &sample.highest().await?, &85)
+}
+
+pub(super) async fn an_atomic_write_is_whole_whatever_is_broken_meanwhile(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    let mut highest = 5;
+    for round in 0..examined.effort().disturbances {
+        let is_mended = AtomicBool::new(false);
+        let breaking = async {
+            turns(round * 3).await;
+            examined.subject.disturb().await;
+            is_mended.store(true, Ordering::Relaxed);
+        };
+        let writing = async {
+            let mut acknowledged = highest;
+            // Without a pause through the whole disturbance, so that each of its moments meets a write.
+            for writes in 1..=DISTURBED_WRITES_MAX {
+                let events = (acknowledged + 1..=acknowledged + 20).map(|number| event(number, format!("in {round}"))).collect();
+                acknowledged += 20;
+                same("the highest number after a write", &sample.store_all(vec![events]).await?.0, &acknowledged)?;
+                if writes >= DISTURBED_WRITES_MIN && is_mended.load(Ordering::Relaxed) {
+                    break;
+                }
+            }
+            Ok::<_, Violation>(acknowledged)
+        };
+        // In this order: the first write is under way when the disturbance begins, and has come further in each round.
+        let (acknowledged, ()) = join(writing, breaking).await;
+        highest = acknowledged?;
+        let numbers: Vec<_> = sample.replay(1, NO_BOUND, NO_BOUND).await?.iter().map(|s| s.event.sequence_number.0).collect();
+        same(&format!("disturbance {round}: the events"), &numbers, &(1..=highest).collect())?;
+    }
+    Ok(())
+}
+
+pub(super) async fn an_atomic_write_that_nobody_waits_for_any_more_is_whole_or_not_there(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    let mut highest = 5;
+    for round in 0..GIVEN_UP_ROUNDS {
+        let writer = sample.by(sample.store, &format!("atomic-{round}"));
+        let claim = writer.claim().await?;
+        let events = (highest + 1..=highest + 30).map(|number| event(number, "whole")).collect();
+        drop(unless_given_up(round, writer.store.write(&claimed(&writer, &claim, events))).await);
+        let next = sample.by(examined.subject.second_store(), &format!("next-{round}"));
+        next.claim().await?;
+        let numbers: Vec<_> =
+            next.replay(highest + 1, NO_BOUND, NO_BOUND).await?.iter().map(|s| s.event.sequence_number.0).collect();
+        let whole: Vec<_> = (highest + 1..=highest + 30).collect();
+        holds(numbers.is_empty() || numbers == whole, || format!("round {round}: a part of it is there: {numbers:?}"))?;
+        highest += numbers.len() as u64;
+        same("the highest number", &next.highest().await?, &highest)?;
+    }
+    Ok(())
+}
+
+pub(super) async fn events_that_come_are_shown_once_and_in_order_whatever_is_broken_meanwhile(
+    examined: &Examined<'_>,
+) -> Verdict {
+    let sample = examined.five_events().await?;
+    let total = 5 + 100 * u64::from(examined.effort().disturbances);
+    let write = async {
+        for number in 6..=total {
+            sample.store_each([event(number, "seen")]).await?;
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+        Ok::<_, Violation>(())
+    };
+    let (shown, mut has_shown) = watch::channel(0);
+    let disturb = async {
+        for round in 0..u64::from(examined.effort().disturbances) {
+            // A stream that has shown nothing yet cannot go on in the wrong place.
+            if has_shown.wait_for(|number| *number >= 100 * round + 10).await.is_ok() {
+                examined.subject.disturb().await;
+            }
+        }
+    };
+    let mut events = examined.subject.second_store().follow(&sample.persistence_id, SequenceNumber(1));
+    let follow = async move {
+        for number in 1..=total {
+            let stored = events.next().await.ok_or_else(|| Violation::new("a stream of events to come has ended"))??;
+            same("the next event", &stored.event.sequence_number.0, &number)?;
+            shown.send_replace(number);
+        }
+        Ok::<_, Violation>(())
+    };
+    let (written, (followed, ())) = join(write, join(follow, disturb)).await;
+    written.and(followed)
+}
+
+pub(super) async fn a_replay_that_is_dropped_early_leaves_the_others_whole(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.journal("long");
+    let events: Vec<_> = (1..=2000).map(|number| event(number, vec![7; 1024])).collect();
+    for chunk in events.chunks(500) {
+        sample.store_all(sample.together(chunk.to_vec())).await?;
+    }
+    examined.between().await;
+    for _ in 0..100 {
+        let taken: Vec<_> = sample.store.replay(&sample.persistence_id, 1..=NO_BOUND, NO_BOUND).take(10).collect().await;
+        let taken = taken.into_iter().collect::<Result<Vec<_>, _>>()?;
+        sample.are("the first ten", &taken, &events[..10])?;
+    }
+    sample.replays_events(1, NO_BOUND, NO_BOUND, &events, 2000).await
+}
+
+pub(super) async fn a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends_when_it_is_dropped(
+    examined: &Examined<'_>,
+) -> Verdict {
+    let sent = || examined.subject.sent_bytes().ok_or_else(|| Violation::new("what the subject sends is not counted"));
+    let sample = examined.journal("long");
+    let events: Vec<_> = (1..=LONG_EVENTS).map(|number| event(number, vec![7; LONG_EVENT_BYTES])).collect();
+    for chunk in events.chunks(256) {
+        sample.store_all(sample.together(chunk.to_vec())).await?;
+    }
+    examined.between().await;
+    let before = sent()?;
+    let mut replay = sample.store.replay(&sample.persistence_id, 1..=NO_BOUND, NO_BOUND);
+    for expected in &events[..10] {
+        let stored = replay.next().await.ok_or_else(|| Violation::new("the replay ends early"))??;
+        same("an event", &stored.event, expected)?;
+    }
+    tokio::time::sleep(REST).await;
+    let ahead = sent()? - before;
+    let ahead_max = examined.effort().read_ahead_bytes_max;
+    holds(ahead <= ahead_max, || format!("{ahead} bytes were sent to a reader of ten events"))?;
+    drop(replay);
+    tokio::time::sleep(REST).await;
+    let left = sent()?;
+    holds(left - before <= ahead_max, || format!("{} bytes were sent, although the reader is gone", left - before))?;
+    // And what is counted is what is sent.
+    let replayed = sample.replay(1, NO_BOUND, NO_BOUND).await?;
+    sample.are("the whole journal", &replayed, &events)?;
+    let whole = sent()? - left;
+    let least = LONG_EVENTS * LONG_EVENT_BYTES as u64;
+    holds(whole >= least, || format!("only {whole} bytes of a journal of {least} were counted"))
+}
+
+pub(super) async fn the_count_of_a_replay_counts_events_and_not_numbers(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.journal("sparse");
+    let events: Vec<_> = [10, 1_000, 100_000, 10_000_000, 1_000_000_000].map(|number| event(number, "sparse")).to_vec();
+    sample.store_each(events.clone()).await?;
+    examined.between().await;
+    sample.replays_events(1, NO_BOUND, 3, &events[..3], 1_000_000_000).await?;
+    sample.replays_events(11, NO_BOUND, 3, &events[1..4], 1_000_000_000).await
+}
+
+pub(super) async fn a_failed_save_leaves_the_snapshot_that_was_there(examined: &Examined<'_>) -> Verdict {
+    let sample = examined.five_events().await?;
+    let payload = examined.unstorable()?;
+    sample.save(snapshot_at(5)).await?;
+    let before = sample.load(Criteria::LATEST).await?;
+    // In both places: a store may take more in a snapshot than in an event, and may keep no metadata.
+    let bad = NewSnapshot { payload: payload.clone(), metadata: Some(payload), ..snapshot_at(5) };
+    let refused = settled(|| sample.store.save(&sample.persistence_id, bad.clone(), None)).await;
+    holds(refused.is_err(), || "it was saved".to_owned())?;
+    same("the snapshot", &sample.load(Criteria::LATEST).await?, &before)
+}
+
+pub(super) async fn a_large_save_that_is_given_up_leaves_itself_or_the_snapshot_that_it_was_to_replace(
+    examined: &Examined<'_>,
+) -> Verdict {
+    let sample = examined.five_events().await?;
+    let (good, large) = (Bytes::from("good"), Bytes::from(vec![7; examined.effort().snapshot_bytes_max]));
+    let save = |bytes: &Bytes| {
+        let payload = text_payload(bytes.clone());
+        sample.save(NewSnapshot { sequence_number: SequenceNumber(5), payload, ..NewSnapshot::default() })
+    };
+    let began = Instant::now();
+    save(&large).await?;
+    let whole_time = began.elapsed();
+    for round in 0..GIVEN_UP_SAVES {
+        save(&good).await?;
+        let answer = tokio::time::timeout(whole_time * round / GIVEN_UP_SAVES, save(&large)).await;
+        let is_acknowledged = answer.ok().transpose()?.is_some();
+        let loaded = sample.load(Criteria::LATEST).await?.map(|snapshot| snapshot.bytes);
+        let is_right = loaded.as_ref().is_some_and(|bytes| *bytes == large || (*bytes == good && !is_acknowledged));
+        holds(is_right, || format!("round {round}: the bytes that are left: {:?}", loaded.as_ref().map(Bytes::len)))?;
+    }
+    Ok(())
+}
