@@ -1,7 +1,7 @@
-//! An account that pays others: what it sends arrives once, however often it has to be sent.
+//! A bank account that pays other accounts, using at-least-once delivery and deduplication.
 //!
-//! A payment is an event of the payer. It is delivered until the payee has made an event of it too, and said so; the payee knows what it
-//! took before, so that a repetition is confirmed and not taken.
+//! The payer persists each payment and redelivers it until the payee has persisted and confirmed it. The payee records the
+//! payments that it has received, so it confirms a duplicate without crediting it again.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,16 +18,16 @@ use cairn_actor::{ActorKind, ActorSystem, Behavior, Context, Effect, Entities, R
 use cairn_client::PersistenceId;
 use serde::{Deserialize, Serialize};
 
-/// What an account has when it is opened.
+/// The balance of a new account.
 pub const OPENING_BALANCE: u64 = 100;
 
-/// How long a confirmation may take before money is sent again: less than a cluster needs for a new leader, so that one sees it happen.
+/// Shorter than a leader election, so that the example shows redeliveries.
 const REDELIVER_INTERVAL: Duration = Duration::from_millis(200);
 
-/// So many events lie between two snapshots. All events stay: the ledger is made of them.
+/// Events between snapshots. No events are deleted, because the ledger check reads them all.
 const SNAPSHOT_EVERY: u64 = 10;
 
-/// The accounts as one process has them.
+/// The accounts of one process.
 pub struct Branch {
     pub accounts: Entities<Account>,
     shared: Arc<Shared>,
@@ -35,16 +35,16 @@ pub struct Branch {
 
 #[derive(Default)]
 struct Shared {
-    /// Where the others are; set before the first account starts.
+    /// Used to reach other accounts. Set before the first account starts.
     accounts: OnceLock<Entities<Account>>,
-    /// How often money was sent.
+    /// Number of payment messages sent.
     sends: AtomicU64,
-    /// How often an incarnation had sent it before.
+    /// Number of those that the same incarnation had already sent.
     redeliveries: AtomicU64,
 }
 
 impl Shared {
-    /// Sends if there is room: what is lost is sent again.
+    /// Drops the message if the mailbox is full. Redelivery covers the loss.
     fn send(&self, to: &str, command: Command) {
         if let Some(Ok(account)) = self.accounts.get().map(|accounts| accounts.get(to)) {
             drop(account.try_tell(command));
@@ -66,25 +66,25 @@ impl Branch {
         Self { accounts, shared }
     }
 
-    /// How often money was sent so far, and how many of these were repetitions by one incarnation.
-    #[allow(dead_code, reason = "not every program that has accounts shows it")]
+    /// Returns the number of payment messages sent, and how many of them were redeliveries within one incarnation.
+    #[allow(dead_code, reason = "not used by every program that includes this file")]
     pub fn sends(&self) -> (u64, u64) {
         (self.shared.sends.load(Ordering::Relaxed), self.shared.redeliveries.load(Ordering::Relaxed))
     }
 }
 
-/// The name of an account.
+/// The persistence id of an account.
 pub fn account_name(number: u64) -> String {
     format!("account|{number}")
 }
 
-/// An account: it pays others, and is paid.
+/// An account that sends and receives payments.
 pub struct Account {
     outbox: Outbox<Command, String, Credit>,
     shared: Arc<Shared>,
 }
 
-/// Money on its way, until it is confirmed.
+/// A payment in transit.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Credit {
     id: DeliveryId,
@@ -92,19 +92,19 @@ pub struct Credit {
 }
 
 pub enum Command {
-    /// Pays if there is enough money; says whether.
+    /// Pays if the balance is sufficient. The reply says whether it did.
     Pay {
         name: String,
         to: String,
         amount: u64,
         reply_to: ReplyTo<bool>,
     },
-    /// Takes money: once, however often it comes.
+    /// Credits a payment, ignoring duplicates.
     Take {
         from: String,
         credit: Credit,
     },
-    /// Money has arrived.
+    /// The payee has received the payment.
     Confirm {
         id: DeliveryId,
     },
@@ -113,14 +113,14 @@ pub enum Command {
     },
 }
 
-/// What an account shows of itself.
+/// The reply to `Command::Look`.
 #[derive(Clone, Copy, Debug)]
-#[allow(dead_code, reason = "not every program that has accounts shows all of it")]
+#[allow(dead_code, reason = "not every program that includes this file reads every field")]
 pub struct Seen {
     pub balance: u64,
-    /// Payments that have not arrived yet.
+    /// Number of unconfirmed payments.
     pub under_way: usize,
-    /// Events so far.
+    /// Number of events persisted so far.
     pub events: u64,
 }
 
@@ -135,7 +135,7 @@ pub enum Event {
 pub struct State {
     pub balance: u64,
     received: BTreeSet<(String, DeliveryId)>,
-    /// What was on its way at the last snapshot; the outbox has what is now.
+    /// Unconfirmed deliveries as of the last snapshot. The outbox has the current ones.
     deliveries: Option<DeliverySnapshot<String, Credit>>,
 }
 
@@ -147,14 +147,14 @@ impl Default for State {
 
 impl Account {
     fn new(persistence_id: &PersistenceId, shared: Arc<Shared>) -> Self {
-        let (from, ways) = (persistence_id.as_str().to_owned(), shared.clone());
+        let (from, router) = (persistence_id.as_str().to_owned(), shared.clone());
         let settings = DeliverySettings { redeliver_interval: REDELIVER_INTERVAL, ..DeliverySettings::default() };
         let mut newest = DeliveryId(0);
         let outbox = Outbox::new(persistence_id.clone(), settings, move |delivery: UnconfirmedDelivery<String, Credit>| {
-            ways.sends.fetch_add(1, Ordering::Relaxed);
-            ways.redeliveries.fetch_add(u64::from(delivery.id <= newest), Ordering::Relaxed);
+            router.sends.fetch_add(1, Ordering::Relaxed);
+            router.redeliveries.fetch_add(u64::from(delivery.id <= newest), Ordering::Relaxed);
             newest = newest.max(delivery.id);
-            ways.send(&delivery.destination, Command::Take { from: from.clone(), credit: delivery.message });
+            router.send(&delivery.destination, Command::Take { from: from.clone(), credit: delivery.message });
         });
         Self { outbox, shared }
     }
@@ -196,7 +196,7 @@ impl Behavior for Account {
             }
             Command::Take { from, credit } => Effect::persist(Event::Received { from, id: credit.id, amount: credit.amount }),
             Command::Confirm { id } if self.outbox.is_waiting(id) => Effect::persist(Event::Confirmed { id }),
-            // Money that was sent twice is confirmed twice.
+            // A redelivered payment is confirmed twice.
             Command::Confirm { .. } => Effect::none(),
             Command::Look { reply_to } => {
                 let (balance, events) = (state.balance, context.last_sequence_number().0);
@@ -213,7 +213,7 @@ impl Behavior for Account {
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         match event {
             Event::Sent { to, amount, .. } => self.outbox.deliver(to.clone(), |id| Credit { id, amount: *amount })?,
-            // During recovery nobody waits for it: who was not told sends again.
+            // Do not confirm during recovery. A payer that still needs the confirmation resends the payment.
             Event::Received { from, id, .. } if !context.is_recovering() => {
                 self.shared.send(from, Command::Confirm { id: *id });
             }

@@ -1,4 +1,4 @@
-//! What the journals of all accounts say of payments, held against each other and against what payers were told.
+//! Consistency check: compares the journals of all accounts with each other and with the acknowledged payments.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,20 +7,20 @@ use cairn_client::{Cairn, Error};
 
 use super::account::{Account, Event, State, account_name};
 
-/// From whom, to whom, and the how manieth of the payer's.
+/// Payer, payee, and the payer's delivery id.
 type Transfer = (String, String, u64);
 
-/// All payments there are.
+/// All payments found in the journals.
 #[derive(Default)]
 pub struct Ledger {
-    /// Their names and amounts.
+    /// Name and amount of each sent payment.
     sent: BTreeMap<Transfer, (String, u64)>,
-    /// Amounts as the receivers have them: once, or more than once.
+    /// Amounts credited by the payee. More than one means a duplicate.
     received: BTreeMap<Transfer, Vec<u64>>,
 }
 
 impl Ledger {
-    /// Reads every account's journal from its first event on. Payments to and from further accounts, of an earlier run, are left out.
+    /// Replays the journal of every account. Ignores payments to and from additional accounts left by an earlier run.
     pub async fn read(cairn: &Cairn, accounts: u64) -> Result<Self, Error> {
         let mut ledger = Self::default();
         let accounts: BTreeSet<_> = (1..=accounts).map(account_name).collect();
@@ -28,8 +28,8 @@ impl Ledger {
             let (mut state, mut sent) = (State::default(), 0);
             for stored in cairn.journal(account.clone())?.replay(..).start().collect_all().await? {
                 let event: Event =
-                    ciborium::from_reader(&stored.event.payload.bytes[..]).expect("accounts write events of accounts");
-                // It panics where an account is overdrawn.
+                    ciborium::from_reader(&stored.event.payload.bytes[..]).expect("an account's journal contains account events");
+                // Panics if the account is overdrawn.
                 Account::apply(&mut state, &event);
                 match event {
                     Event::Sent { name, to, amount } => {
@@ -48,7 +48,7 @@ impl Ledger {
         Ok(ledger)
     }
 
-    /// Everything that must not be, once nothing is on its way, when these payments were acknowledged.
+    /// Lists all inconsistencies, given the names of the acknowledged payments. No payment may be in transit.
     pub fn wrong(&self, acknowledged: &BTreeSet<String>) -> Vec<String> {
         let mut wrong = Vec::new();
         let mut names = BTreeSet::new();
@@ -58,13 +58,13 @@ impl Ledger {
             }
             let arrived = self.received.get(transfer).map_or(&[][..], |amounts| amounts);
             if arrived != [*amount] {
-                wrong.push(format!("{name}, {transfer:?}: {amount} was sent, and {arrived:?} arrived"));
+                wrong.push(format!("{name}, {transfer:?}: sent {amount}, but received {arrived:?}"));
             }
         }
         let invented = self.received.keys().filter(|transfer| !self.sent.contains_key(*transfer));
-        wrong.extend(invented.map(|transfer| format!("{transfer:?} arrived, and was never sent")));
+        wrong.extend(invented.map(|transfer| format!("{transfer:?} was received but never sent")));
         let lost = acknowledged.iter().filter(|name| !names.contains(name));
-        wrong.extend(lost.map(|name| format!("{name} was acknowledged, and is not there")));
+        wrong.extend(lost.map(|name| format!("{name} was acknowledged but is not in the journal")));
         wrong
     }
 }
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn money_that_is_lost_doubled_changed_or_invented_is_wrong_and_so_is_a_payment_that_is_missing_or_made_twice() {
+    fn detects_lost_duplicated_altered_and_invented_payments() {
         let wrong = |sent: &[&str], received: &[&[u64]]| {
             let transfer = |number| ("payer".to_owned(), "payee".to_owned(), number);
             let sent = (1..).zip(sent).map(|(number, name)| (transfer(number), ((*name).to_owned(), 5))).collect();

@@ -1,11 +1,11 @@
-//! Three nodes inside this program, each on a runtime of its own, so that one of them can be killed: its runtime ends without a word.
+//! Three embedded nodes. Each has its own runtime, so shutting down a runtime simulates a crash of that node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::Context;
 use cairn_client::Cairn;
-use cairn_node::{DuplexNetwork, FounderSettings, Node, Parts, Settings};
+use cairn_node::{Components, DuplexNetwork, FounderSettings, Node, Settings};
 use tokio::runtime::Runtime;
 
 const NODES: u64 = 3;
@@ -34,13 +34,13 @@ fn settings(id: u64) -> Settings {
 }
 
 impl ThreeNodes {
-    /// Starts them, and waits until they can serve.
+    /// Starts the nodes and waits until they are ready.
     pub async fn start() -> anyhow::Result<Self> {
         let network = Arc::new(DuplexNetwork::new());
         let mut this = Self { running: BTreeMap::new() };
         for id in 1..=NODES {
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-            let parts = Parts { network: network.clone(), ..Parts::memory()? };
+            let parts = Components { network: network.clone(), ..Components::memory()? };
             let node = runtime.spawn(Node::start(settings(id), parts)).await?;
             this.running.insert(id, (node.with_context(|| format!("start node {id}"))?, runtime));
         }
@@ -55,10 +55,10 @@ impl ThreeNodes {
         Ok(Cairn::builder().endpoints((1..=NODES).map(client_address)).connector(node.connector()).build()?)
     }
 
-    /// Kills the node that leads the journals; says which. The others go on.
+    /// Kills the leader and returns its node id.
     pub fn kill_leader(&mut self) -> anyhow::Result<u64> {
         let leads = |(id, (node, _)): (&u64, &(Node, Runtime))| (!node.leads().is_empty()).then_some(*id);
-        let id = self.running.iter().find_map(leads).context("nobody leads at this moment")?;
+        let id = self.running.iter().find_map(leads).context("there is currently no leader")?;
         if let Some((node, runtime)) = self.running.remove(&id) {
             runtime.shutdown_background();
             drop(node);

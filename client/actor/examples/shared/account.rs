@@ -1,4 +1,4 @@
-//! The same account in each framework: the behavior knows nothing of what runs it.
+//! The account that all framework examples share. The behavior is independent of the framework that runs it.
 
 use cairn_actor::{Behavior, Context, Effect, ReplyTo};
 use serde::{Deserialize, Serialize};
@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 /// An account that takes deposits.
 pub struct Account;
 
-/// What is asked of it.
+/// The account's commands.
 pub enum Command {
     Deposit { cents: u64 },
     Balance { reply_to: ReplyTo<u64> },
 }
 
-/// What happened to it.
+/// The account's events.
 #[derive(Serialize, Deserialize)]
 pub enum Event {
     Deposited { cents: u64 },

@@ -3,17 +3,17 @@ use cairn_actor::codec::{Cbor, Versioned};
 use cairn_actor::{ActorKind, Behavior, Context, Effect, ReplyTo};
 use serde::{Deserialize, Serialize};
 
-/// An account that is never overdrawn. It needs nothing beside its state.
+/// An account that cannot be overdrawn. The behavior has no fields, because all of its data is in `State`.
 pub struct Account;
 
-/// What the events add up to.
+/// The state that is derived from the events.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct State {
     pub cents: u64,
     pub is_closed: bool,
 }
 
-/// What happened.
+/// The facts that are stored in the journal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     Deposited { cents: u64 },
@@ -21,7 +21,7 @@ pub enum Event {
     Closed,
 }
 
-/// What an account is asked for.
+/// The requests that an account accepts.
 pub enum Command {
     Deposit { cents: u64, reply_to: ReplyTo<Answer> },
     Withdraw { cents: u64, reply_to: ReplyTo<Answer> },
@@ -29,10 +29,10 @@ pub enum Command {
     Look { reply_to: ReplyTo<State> },
 }
 
-/// What is on the account afterwards, in cents.
+/// The new balance in cents, or the reason why the command was rejected.
 pub type Answer = Result<u64, Refused>;
 
-/// A rule of the bank forbids it.
+/// The business rule that a command violates.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Refused {
     Closed,
@@ -71,7 +71,7 @@ impl Behavior for Account {
             }
             Command::Deposit { cents, reply_to } => answered(Effect::persist(Event::Deposited { cents }), reply_to),
             Command::Withdraw { cents, reply_to } => answered(Effect::persist(Event::Withdrawn { cents }), reply_to),
-            // What is left is paid out.
+            // Pay out the remaining balance.
             Command::Close { reply_to } => {
                 let events = [Event::Withdrawn { cents: state.cents }, Event::Closed];
                 answered(Effect::persist_all(events), reply_to)
@@ -80,12 +80,12 @@ impl Behavior for Account {
     }
 }
 
-/// Answers when the events are stored and applied.
+/// Replies with the balance after the events are stored and applied.
 fn answered(effect: Effect<Account>, reply_to: ReplyTo<Answer>) -> Effect<Account> {
     effect.then_reply(reply_to, |state| Ok(state.cents))
 }
 
-/// How events become bytes, and which of them have a tag.
+/// Defines how events are serialized and tagged.
 pub fn events() -> Format<Event, Event, Versioned<Event, Cbor>> {
     let tags = |event: &Event| match event {
         Event::Withdrawn { .. } => vec!["withdrawal".to_owned()],
@@ -94,7 +94,7 @@ pub fn events() -> Format<Event, Event, Versioned<Event, Cbor>> {
     Format::new(Versioned::new("account-event", Cbor)).tagged_by(tags)
 }
 
-/// All accounts.
+/// The configuration that all accounts share.
 pub fn kind() -> ActorKind<Account> {
     ActorKind::new(|_| Account, events()).snapshots(Versioned::new("account", Cbor))
 }

@@ -6,7 +6,7 @@ use cairn_simulation::{Cut, Simulation, Who};
 use crate::account::{Command, kind};
 
 #[test]
-fn what_was_answered_is_there_wherever_the_account_lives_next() {
+fn acknowledged_deposits_survive_a_partition_and_a_takeover() {
     Simulation::new(7).nodes(3).run(|cluster| async move {
         let patience = Duration::from_secs(30);
         let deposit = |reply_to| Command::Deposit { cents: 100, reply_to };
@@ -15,16 +15,16 @@ fn what_was_answered_is_there_wherever_the_account_lives_next() {
         let account = here.get("account|1")?;
         assert_eq!(account.ask(patience, deposit).await?, Ok(100));
 
-        // Nobody reaches the leader any more. The others elect one, and whoever asks waits a moment longer.
+        // Isolate the leader. The other nodes elect a new one, and the caller only sees a delay.
         cluster.partition(Who::Leader(0), Cut::Isolate).await;
         assert_eq!(account.ask(patience, deposit).await?, Ok(200));
 
-        // Another process starts the account, although this one has it still: it has all that was answered.
+        // A second process starts the account while the first still runs it. It recovers every acknowledged deposit.
         let there = ActorSystem::builder(cluster.client()).seed(2).build().entities(kind());
         let moved = there.get("account|1")?;
         assert_eq!(moved.ask(patience, look).await?.cents, 200);
 
-        // And nobody writes over it: the account here is told so, and stores nothing.
+        // The first incarnation is now fenced: its write is refused and nothing is stored.
         assert_eq!(account.ask(patience, deposit).await, Err(AskError::NoAnswer));
         cluster.heal().await;
         assert_eq!(moved.ask(patience, deposit).await?, Ok(300));

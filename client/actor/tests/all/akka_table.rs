@@ -1,22 +1,24 @@
-//! The table of what members of Akka are called here: made of what the documents say behind `Akka:`, and held against what users of Akka
-//! look for. `akka_members` lists that: every name in the documents that this crate was made from, one file each, and what else Akka's
-//! classic and typed interfaces have; names that are no members stand there too, behind a dash, so that it is seen that none was forgotten.
+//! Generates and checks `src/akka.md`, the table that maps Akka's API to this crate.
 //!
-//! After a change of what the documents say run this with `UPDATE_TABLE=1`.
+//! The table is built from the `Akka:` annotations in doc comments, and must cover every name in `tests/akka_members`. That
+//! directory has one file per Akka reference document, and one for the rest of the classic and typed APIs. Names that are not API
+//! members are listed after a dash, to show that they were not overlooked.
+//!
+//! After changing an annotation, run this test with `UPDATE_TABLE=1`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Known there, and not here: what to do instead. Several names can have one answer.
+/// Akka names that have no direct equivalent, with the alternative. Each entry lists names separated by whitespace.
 const ABSENT: &[(&str, &str)] = &[
-    ("ActorBase", "an actor without a journal is none of Cairn's: a task, or one of kameo or ractor"),
+    ("ActorBase", "Cairn has only persistent actors; use a task, or a kameo or ractor actor"),
     (
         "Become become BecomeStacked",
-        "`match` in `Behavior::handle`: on the state, or on a field of the behavior, which a restart forgets",
+        "`match` in `Behavior::handle`: on the state, or on a field of the behavior (reset by a restart)",
     ),
     (
         "CommandAsync CommandAnyAsync RunTask Effect.async",
-        "`Context::pipe_to_self`; commands that shall wait for what comes back are put aside, by `Effect::stash`",
+        "`Context::pipe_to_self`; use `Effect::stash` for commands that must wait for the result",
     ),
     (
         "CommandHandlerBuilder CommandHandlerWithReplyBuilder newCommandHandlerBuilder newCommandHandlerWithReplyBuilder onCommand \
@@ -24,120 +26,129 @@ const ABSENT: &[(&str, &str)] = &[
         "`match` on the command in `Behavior::handle`",
     ),
     ("forState forStateType forNullState forNonNullState forAnyState", "`match` on the state, in the handler"),
-    ("Config", "settings are values that are handed in, to `ActorSystem::builder` and `ActorKind`, not a file's"),
-    ("Effect.asyncReply", "`Context::pipe_to_self`, and the reply as an effect of what comes back"),
+    ("Config", "no configuration file; pass settings to `ActorSystem::builder` and `ActorKind`"),
+    ("Effect.asyncReply", "`Context::pipe_to_self`, then reply when handling the result"),
     ("EffectFactories", "the functions of `Effect`"),
     ("EventHandlerBuilder newEventHandlerBuilder onEvent onAnyEvent", "`match` on the event in `Behavior::apply`"),
-    ("EventWriter", "[`Cairn::write`](cairn_client::Cairn::write), with numbers of the caller's"),
-    ("EventSourcedProducerQueue", "not built: an actor that delivers has an `Outbox`"),
-    ("FilteredPayload EventEnvelope.filtered", "a `ReadEventAdapter` that makes no event of what is stored"),
-    ("ExtendedActorSystem", "adapters are values: whoever makes one hands it what it needs"),
-    ("IActorContext", "a store is no actor and needs no context"),
-    ("IJournalRequest", "a store's methods are its requests"),
+    ("EventWriter", "[`Cairn::write`](cairn_client::Cairn::write), with sequence numbers chosen by the caller"),
+    ("EventSourcedProducerQueue", "not implemented; use an `Outbox` for at-least-once delivery"),
+    ("FilteredPayload EventEnvelope.filtered", "a `ReadEventAdapter` that maps the stored event to no events"),
+    ("ExtendedActorSystem", "adapters are plain values; pass dependencies to their constructors"),
+    ("IActorContext", "a store is not an actor and needs no context"),
+    ("IJournalRequest", "call the store's methods directly"),
     (
         "InmemJournal MemoryJournal PersistenceTestKitPlugin PersistenceTestKitSnapshotPlugin PersistenceTestKitReadJournal \
          PersistenceTestKitReadJournalProvider PersistenceTestKitDurableStateStore \
          PersistenceTestKitDurableStateStorePlugin PersistenceTestKitDurableStateStoreProvider EventStorage \
          SnapshotStorage SnapshotMeta",
-        "[`MemoryCairn`](cairn_client::memory::MemoryCairn): journals and snapshots in memory, by the rules of a cluster",
+        "[`MemoryCairn`](cairn_client::memory::MemoryCairn): in-memory journals and snapshots with a cluster's semantics",
     ),
-    ("LocalSnapshotStore", "the cluster keeps snapshots; for tests [`MemoryCairn`](cairn_client::memory::MemoryCairn) does"),
-    ("LoopMessageSuccess", "what `Effect::defer` registers waits within the actor, and never goes to the store"),
-    ("NoSnapshotStore NoSnapshotStoreException", "a kind without `ActorKind::snapshots` saves none and reads none"),
+    ("LocalSnapshotStore", "the cluster stores snapshots; in tests, use [`MemoryCairn`](cairn_client::memory::MemoryCairn)"),
+    ("LoopMessageSuccess", "`Effect::defer` handlers are queued inside the actor and never reach the store"),
+    ("NoSnapshotStore NoSnapshotStoreException", "a kind without `ActorKind::snapshots` neither saves nor loads snapshots"),
     (
         "PersistenceInit auto-start-journals auto-start-snapshot-stores initializeDefaultPlugins initializePlugins",
-        "nothing has to be started before the first use of a store",
+        "a store needs no initialization before its first use",
     ),
     (
         "PersistencePluginProxy \
          PersistencePluginProxyExtension setTargetLocation",
-        "each process has a client of the cluster",
+        "each process connects to the cluster with its own client",
     ),
     (
         "PersistentFSM AbstractPersistentFSM PersistentFSMMigration FSM StateChangeEvent PersistentFsmEvent",
-        "an ordinary `Behavior` whose state is an enumeration",
+        "an ordinary `Behavior` whose state is an enum",
     ),
-    ("goto applying", "`Effect::persist`: `Behavior::apply` makes the next state of the event"),
-    ("PostStop postStop PreRestart preRestart", "`Drop` of the behavior: each incarnation has one of its own"),
-    ("ReceivePluginInternal receivePluginInternal", "an own store answers further questions by methods of its own"),
+    ("goto applying", "`Effect::persist`; `Behavior::apply` computes the next state from the event"),
+    ("PostStop postStop PreRestart preRestart", "implement `Drop` for the behavior; each incarnation has its own instance"),
+    ("ReceivePluginInternal receivePluginInternal", "add methods to your custom store"),
     (
         "ReplicatedEventSourcing ReplicatedEventSourcedBehavior ReplicationContext ReplicationId ReplicaId ORSet LwwTime \
          Counter OpCrdt withReplicatedEventInterceptor ReplicationInterceptor commonJournalConfig \
          perReplicaJournalConfig",
-        "not built: one writer a journal, and a cluster that outlives its nodes",
+        "not implemented; each journal has one writer, and the cluster tolerates node failures",
     ),
     ("SignalHandlerBuilder newSignalHandlerBuilder onSignal", "`match` on the signal in `Behavior::on_signal`"),
     (
         "TimeBasedUUID TimestampOffset \
          TimestampOffsetBySlice toTimestampOffset Offset.timestamp Offset.timeBasedUUID",
-        "an `Offset` counts what was stored, and knows no time",
+        "an `Offset` is based on commit positions, not on time",
     ),
     ("UnpersistentBehavior fromEventSourced fromDurableState", "`given`, which needs no store"),
-    ("actorInstanceId", "the writer's name and the epoch of its claim tell incarnations apart"),
-    ("auto-migrate-manifest", "`Versioned::also_reads`, for what is stored under another name"),
-    ("class", "a store is a value that is handed to `ActorSystem::new`, not a name in a file"),
-    ("dir", "snapshots are kept by the cluster; a node's directory is its setting `data_dir`"),
+    ("actorInstanceId", "the writer id and the claim epoch identify an incarnation"),
+    ("auto-migrate-manifest", "`Versioned::also_reads`, for data stored under another name"),
+    ("class", "pass the store to `ActorSystem::new`; it is not configured by class name"),
+    ("dir", "the cluster stores snapshots, in each node's `data_dir`"),
     (
         "clear clearAll clearAllPreservingSeqNumbers clearByIdPreservingSeqNumbers clearByPersistenceId",
-        "each test begins with a `given`, or a `MemoryCairn`, of its own",
+        "start each test with a new `given` or a new `MemoryCairn`",
     ),
     (
         "EventsBySliceFirehoseQuery EventsBySliceFirehoseReadJournalProvider",
-        "`ReadJournal::events_by_slices` gives the same events: they are pushed, so that there are no polls to share",
+        "`ReadJournal::events_by_slices` returns the same events; they are pushed, so there is no polling to share",
     ),
     (
         "eventsByPersistenceIdTyped currentEventsByPersistenceIdTyped \
          EventsByPersistenceIdTypedQuery CurrentEventsByPersistenceIdTypedQuery",
-        "`ReadJournal::events_by_persistence_id` and its `current_` one",
+        "`ReadJournal::events_by_persistence_id` and its `current_` form",
     ),
-    ("PersistenceId.concat PersistenceId.apply", "a persistence id is a text, with a bar between the type and the id"),
+    (
+        "PersistenceId.concat PersistenceId.apply",
+        "a persistence id is a string, with a vertical bar between the entity type and the id",
+    ),
     (
         "journalPluginId withJournalPluginId snapshotPluginId withSnapshotPluginId withDurableStateStorePluginId",
-        "a system has one store: another store is another `ActorSystem`",
+        "a system has one store; create another `ActorSystem` to use another store",
     ),
-    ("max-load-attempts", "no setting: the three newest snapshots are tried, and then all events are replayed if they are there"),
-    ("max-message-batch-size", "does nothing there; what accumulates goes into one write, within the limits of a journal"),
-    ("persistentActor", "a call answers whoever made it"),
-    ("plugin-dispatcher", "a store's calls are futures on the caller's runtime"),
+    (
+        "max-load-attempts",
+        "not configurable; recovery tries the three newest snapshots, then replays all events if they still exist",
+    ),
+    ("max-message-batch-size", "has no effect in Akka; pending events are batched into one write, up to the journal's limits"),
+    ("persistentActor", "a store call returns its result to the caller"),
+    ("plugin-dispatcher", "store calls are futures that run on the caller's runtime"),
     ("PersistenceQuery ReadJournalProvider readJournalFor scaladslReadJournal", "`ReadJournal::new`, with a client"),
-    ("PublishedEvent withEventPublishing", "a view, or a live query of `ReadJournal`, is told of what is stored"),
-    ("publish-plugin-commands", "for tests there: here a deletion has happened when its call has returned"),
-    ("replay-batch-size", "a replay is a stream, which is sent no further ahead than its reader has room for"),
-    ("restart RestartResult", "a new `given`, with the events that were persisted"),
+    ("PublishedEvent withEventPublishing", "stored events are pushed to views and to live `ReadJournal` queries"),
+    ("publish-plugin-commands", "a test aid in Akka; here a deletion is complete when its call returns"),
+    ("replay-batch-size", "a replay is a stream with back-pressure"),
+    ("restart RestartResult", "a new `given`, with the persisted events"),
     (
         "runtimePluginConfig RuntimePluginConfig journalPluginConfig withJournalPluginConfig snapshotPluginConfig \
          withSnapshotPluginConfig",
-        "a store is a value that is handed to `ActorSystem::new`: make another one, with other settings",
+        "create a store with the settings that you need and pass it to `ActorSystem::new`",
     ),
-    ("sender", "a command says where to answer: `ReplyTo`"),
-    ("NoSender", "events hold no sender, so that none has to be removed"),
-    ("IPersistentRepresentation.Sender", "events hold no sender, so that none has to be removed"),
+    ("sender", "include a `ReplyTo` in the command"),
+    ("NoSender", "events have no sender, so there is nothing to clear"),
+    ("IPersistentRepresentation.Sender", "events have no sender, so there is nothing to clear"),
     ("snapshot-after", "`ActorKind::retention`, as for every actor"),
     ("snapshotterId", "an actor's snapshots are saved under its persistence id, a view's under its view id"),
-    ("startTimerAtFixedRate", "`Context::start_repeated_timer`, which makes up for no time that an actor was busy"),
-    ("stream-dispatcher", "a store's calls are futures on the caller's runtime"),
-    ("withEnforcedReplies", "replies are not enforced: who asks and is not answered is told so, by `AskError::NoAnswer`"),
-    ("withVerifyCommands verifyCommands", "commands stay in their process, and never become bytes"),
+    (
+        "startTimerAtFixedRate",
+        "`Context::start_repeated_timer`, which does not catch up on ticks missed while the actor was busy",
+    ),
+    ("stream-dispatcher", "store calls are futures that run on the caller's runtime"),
+    ("withEnforcedReplies", "replies are not enforced; a caller that gets no reply receives `AskError::NoAnswer`"),
+    ("withVerifyCommands verifyCommands", "commands never leave the process and are not serialized"),
     (
         "withVerifyEquality verifyEquality",
-        "`then_state` behind `Scenario::formatted_by`: what is applied is the event as it came back",
+        "`then_state` after `Scenario::formatted_by`, which applies each event after a serialization round trip",
     ),
     (
         "withVerifyState verifyState",
-        "an actor on [`MemoryCairn`](cairn_client::memory::MemoryCairn) that saves a snapshot and comes back from it",
+        "an actor on [`MemoryCairn`](cairn_client::memory::MemoryCairn) that saves a snapshot and recovers from it",
     ),
     (
         "DurableStateBehaviorTestKit",
-        "`given(Durable(..))`; or the state is read and written, on [`MemoryCairn`](cairn_client::memory::MemoryCairn) as on a cluster",
+        "`given(Durable(..))`, or read and write the state on [`MemoryCairn`](cairn_client::memory::MemoryCairn)",
     ),
-    ("withTaggerForState", "tags are of an event alone: what they depend on belongs into it"),
-    ("write-response-global-order", "always off: answers keep their order within a journal alone"),
-    ("Recovery.replayOnlyLast", "not built: where each event is the whole state, a `DurableBehavior`"),
+    ("withTaggerForState", "tags depend only on the event; put the data that they need in the event"),
+    ("write-response-global-order", "always off; responses are ordered only within a journal"),
+    ("Recovery.replayOnlyLast", "not implemented; if each event holds the full state, use a `DurableBehavior`"),
     (
         "Effect.persistWithMetadata EventWithMetadata",
-        "it is part of the event, and an own `EventFormat` moves it into `NewEvent::metadata`",
+        "put the metadata in the event; a custom `EventFormat` can move it to `NewEvent::metadata`",
     ),
-    ("currentMetadata", "`EventFormat::from_journal` sees the stored metadata, and puts it into the event"),
+    ("currentMetadata", "`EventFormat::from_journal` receives the stored metadata and can copy it into the event"),
     (
         "EventEnvelope.metadata eventMetadata EventEnvelope.withMetadata removeMetadata",
         "a field of the `StoredEvent` in an `Envelope`",
@@ -148,34 +159,34 @@ const ABSENT: &[(&str, &str)] = &[
          withTimestamp PersistentRepr.withMetadata",
         "the fields of a `StoredEvent` are public",
     ),
-    ("EffectBuilder.state", "an effect is not looked into: `given` tells what comes of it"),
+    ("EffectBuilder.state", "effects are opaque; use `given` to check their results"),
     (
         "withChangeEventHandler ChangeEventHandler updateHandler deleteHandler DurableStateUpdateWithChangeEventStore",
-        "not built: `changes` gives the new states; who needs events has a `Behavior`",
+        "not implemented; `changes` returns the new states, and a `Behavior` provides events",
     ),
     (
         "LatestEventTimestampQuery latestEventTimestamp",
-        "not built: the greatest timestamp that `current_events_by_slices` gives after a kept offset",
+        "not implemented; take the latest timestamp that `current_events_by_slices` returns after a stored offset",
     ),
     (
         "CurrentPersistenceIdsForEntityTypeQuery",
-        "`Cairn::journals`, with the type and a bar as prefix; it also lists those that were only claimed",
+        "`Cairn::journals`, with the entity type and a vertical bar as the prefix; it also lists journals that were only claimed",
     ),
-    ("deleteEventsOnSnapshot", "`Effect::delete_events`, as the answer to `Signal::SnapshotSaved`"),
-    ("QueryCorrelationId withCorrelationId", "not built"),
+    ("deleteEventsOnSnapshot", "`Effect::delete_events`, in response to `Signal::SnapshotSaved`"),
+    ("QueryCorrelationId withCorrelationId", "not implemented"),
     ("eventOption withEventOption", "an `Envelope` always has its event"),
-    ("adaptersFor EventAdapters.get", "adapters are values in a kind's `Format`, and are not looked up"),
-    ("MessageSerializer SnapshotSerializer", "a store is handed payloads that are bytes already"),
-    ("circuit-breaker.exception-allowlist", "no setting: only what says that the store is out of reach counts"),
+    ("adaptersFor EventAdapters.get", "adapters are part of a kind's `Format`; there is no registry"),
+    ("MessageSerializer SnapshotSerializer", "a store receives payloads that are already serialized"),
+    ("circuit-breaker.exception-allowlist", "not configurable; only errors that indicate an unreachable store count as failures"),
     (
         "LeveldbReadJournal LeveldbReadJournalProvider SharedLeveldbJournal SharedLeveldbStore",
-        "a cluster, which may be one embedded node",
+        "a cluster, which can be a single embedded node",
     ),
-    ("CommandResult.command", "the test has the command that it gave"),
-    ("assertTimeout pollInterval", "a `Scenario` waits for nothing"),
+    ("CommandResult.command", "the test already has the command that it sent"),
+    ("assertTimeout pollInterval", "a `Scenario` never waits"),
 ];
 
-/// Each name by itself.
+/// [`ABSENT`] with one entry per name.
 fn absent() -> BTreeMap<&'static str, &'static str> {
     ABSENT.iter().flat_map(|(names, instead)| names.split_whitespace().map(|name| (name, *instead))).collect()
 }
@@ -186,7 +197,7 @@ fn source() -> PathBuf {
 
 fn files(dir: &Path, found: &mut Vec<PathBuf>) {
     let mut entries: Vec<_> =
-        std::fs::read_dir(dir).expect("it is there").map(|entry| entry.expect("it is read").path()).collect();
+        std::fs::read_dir(dir).expect("the directory exists").map(|entry| entry.expect("the entry is readable").path()).collect();
     entries.sort();
     for path in entries {
         if path.is_dir() {
@@ -197,19 +208,19 @@ fn files(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Every term that is in backticks, and no link: those are names of ours.
+/// Returns the terms in backticks, except links, which refer to this crate's names.
 fn terms(text: &str) -> impl Iterator<Item = &str> {
     let parts: Vec<_> = text.split('`').collect();
     let terms: Vec<_> = parts.windows(2).step_by(2).filter(|pair| !pair[0].ends_with('[')).map(|pair| pair[1]).collect();
     terms.into_iter()
 }
 
-/// The members of one of the lists.
+/// Returns the API members in one of the lists.
 fn members(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter(|line| !line.is_empty() && !line.starts_with("# ") && !line.starts_with("- "))
 }
 
-/// What a line of code declares, if it declares something that can be linked to.
+/// Returns the kind and name of the linkable item that a line declares, if any.
 fn declared(line: &str) -> Option<(&'static str, String)> {
     let line = line.trim_start();
     let line = line.strip_prefix("pub ").unwrap_or(line);
@@ -245,7 +256,7 @@ fn implemented(line: &str) -> Option<String> {
     Some(name(target.trim_start()))
 }
 
-/// Where the bracket that opens a text is closed.
+/// Returns the index of the `>` that matches the leading `<`.
 fn closing(text: &str) -> Option<usize> {
     let mut depth = 0;
     let mut before = ' ';
@@ -263,7 +274,7 @@ fn closing(text: &str) -> Option<usize> {
     None
 }
 
-/// The text of every module, by the path under which it can be named.
+/// Returns the public path and the source text of every module.
 fn modules() -> Vec<(Vec<String>, String)> {
     let (root, mut paths) = (source(), Vec::new());
     files(&root, &mut paths);
@@ -272,12 +283,12 @@ fn modules() -> Vec<(Vec<String>, String)> {
         let module = path.strip_prefix(&root).expect("it is within").with_extension("");
         let module: Vec<_> = module.iter().map(|part| part.to_string_lossy().into_owned()).filter(|part| part != "lib").collect();
         let module = reachable(&root, &module);
-        modules.push((module, std::fs::read_to_string(&path).expect("it is read")));
+        modules.push((module, std::fs::read_to_string(&path).expect("the file is readable")));
     }
     modules
 }
 
-/// For each term of Akka, what it is called here.
+/// Maps each Akka term to the paths of its equivalents in this crate.
 fn found() -> BTreeMap<String, BTreeSet<String>> {
     let mut found: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let modules = modules();
@@ -315,7 +326,7 @@ fn found() -> BTreeMap<String, BTreeSet<String>> {
             }
             let taken = std::mem::take(&mut pending);
             let Some((_, mut name)) = declared else { continue };
-            // A field of a variant is told by the variant.
+            // A variant's field links to the variant.
             if line.starts_with("        ") {
                 name.clone_from(&member);
             } else {
@@ -329,7 +340,7 @@ fn found() -> BTreeMap<String, BTreeSet<String>> {
                 here = homes.get(&enclosing).unwrap_or(module).clone();
                 here.push(enclosing.clone());
             }
-            // What a private field says is said of its struct.
+            // A private field links to its struct.
             if is_top || !is_struct || trimmed.starts_with("pub ") {
                 here.push(name);
             }
@@ -341,7 +352,7 @@ fn found() -> BTreeMap<String, BTreeSet<String>> {
     found
 }
 
-/// A module as far as it can be named: what is in a private one is told by the one above.
+/// Returns the public prefix of a module path. Items in a private module are attributed to its parent.
 fn reachable(root: &Path, module: &[String]) -> Vec<String> {
     let mut reachable: Vec<String> = module.iter().take(1).cloned().collect();
     for (above, below) in module.iter().zip(module.iter().skip(1)) {
@@ -356,19 +367,19 @@ fn reachable(root: &Path, module: &[String]) -> Vec<String> {
 }
 
 fn table(found: &BTreeMap<String, BTreeSet<String>>) -> String {
-    let mut table = String::from("| Akka | here |\n| --- | --- |\n");
+    let mut table = String::from("| Akka | Cairn |\n| --- | --- |\n");
     for (term, here) in found {
         let links: Vec<_> = here.iter().map(|path| format!("[`{}`](crate::{path})", short(path))).collect();
         table += &format!("| `{}` | {} |\n", term.replace('|', "\\|"), links.join(", "));
     }
-    table += "\nKnown there, and not here:\n\n| Akka | instead |\n| --- | --- |\n";
+    table += "\nAkka members without a direct equivalent:\n\n| Akka | Alternative |\n| --- | --- |\n";
     for (term, instead) in absent() {
         table += &format!("| `{term}` | {instead} |\n");
     }
     table
 }
 
-/// Without the modules.
+/// Strips the module prefix from a path.
 fn short(path: &str) -> String {
     let parts: Vec<_> = path.split("::").collect();
     let from = parts.iter().position(|part| part.starts_with(char::is_uppercase)).unwrap_or(parts.len() - 1);
@@ -376,20 +387,20 @@ fn short(path: &str) -> String {
 }
 
 #[test]
-fn the_table_is_what_the_documents_say() {
+fn table_matches_the_doc_comments() {
     let (path, table) = (source().join("akka.md"), table(&found()));
     if std::env::var_os("UPDATE_TABLE").is_some() {
-        std::fs::write(&path, &table).expect("it is written");
+        std::fs::write(&path, &table).expect("akka.md is writable");
     }
-    let written = std::fs::read_to_string(&path).expect("it is read");
+    let written = std::fs::read_to_string(&path).expect("akka.md is readable");
     assert!(written == table, "src/akka.md is not up to date: run this test with UPDATE_TABLE=1");
 }
 
 #[test]
-fn no_member_that_users_of_akka_know_is_missing() {
+fn every_akka_member_is_covered() {
     let found = found();
     let absent = absent();
-    // Some say whose member it is, and what is written in brackets; a type is found by its members.
+    // A term may have a type prefix or an argument list. A type also matches if one of its members does.
     let is_there = |wanted: &str| {
         let parts =
             |term: &str| term == wanted || term.ends_with(&format!(".{wanted}")) || term.starts_with(&format!("{wanted}."));
@@ -398,9 +409,9 @@ fn no_member_that_users_of_akka_know_is_missing() {
     let lists = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/akka_members");
     let mut missing = BTreeMap::new();
     let mut listed = 0;
-    for list in std::fs::read_dir(lists).expect("it is there") {
-        let path = list.expect("it is read").path();
-        let text = std::fs::read_to_string(&path).expect("it is read");
+    for list in std::fs::read_dir(lists).expect("the directory exists") {
+        let path = list.expect("the entry is readable").path();
+        let text = std::fs::read_to_string(&path).expect("the list is readable");
         listed += members(&text).count();
         let of_list: Vec<_> = members(&text).filter(|wanted| !is_there(wanted) && !absent.contains_key(wanted)).collect();
         if !of_list.is_empty() {
@@ -408,19 +419,19 @@ fn no_member_that_users_of_akka_know_is_missing() {
         }
     }
     assert!(listed > 250, "only {listed} members are listed");
-    assert!(missing.is_empty(), "nothing says what these are called here: {missing:#?}");
+    assert!(missing.is_empty(), "these Akka members have neither an annotation nor an entry in ABSENT: {missing:#?}");
     let both: Vec<_> = absent.keys().filter(|absent| found.contains_key(**absent)).collect();
-    assert!(both.is_empty(), "said to be absent, and there: {both:?}");
+    assert!(both.is_empty(), "listed in ABSENT but also annotated: {both:?}");
 }
 
 #[test]
-fn every_row_is_a_member_of_akka_and_none_is_of_ours() {
+fn akka_column_contains_only_akka_names() {
     let found = found();
     let ours: Vec<_> = ["MemoryCairn", "Entities", "FaultyStore", "Versioned", "ReplayFilterSettings"]
         .into_iter()
         .filter(|ours| found.contains_key(*ours))
         .collect();
-    assert!(ours.is_empty(), "names of ours in the column of Akka's: {ours:?}");
+    assert!(ours.is_empty(), "Cairn names in the Akka column: {ours:?}");
     let odd: Vec<_> = found.keys().filter(|term| term.contains("cairn") || term.contains("::") || term.contains("...")).collect();
-    assert!(odd.is_empty(), "these are no members: {odd:?}");
+    assert!(odd.is_empty(), "not Akka members: {odd:?}");
 }
