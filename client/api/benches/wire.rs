@@ -10,9 +10,9 @@ mod sample;
 use std::hint::black_box;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use cairn_api::codec::{CountingCodec, ServiceMessage};
 use cairn_api::reply::write_response;
 use cairn_api::v1::{self, pipeline_request, pipeline_response};
+use cairn_api::wire::bounded_codec::{CountingCodec, ServiceMessage};
 use cairn_machine::{
     AtomicWrite, JournalId, Position, ReplaySink, SequenceNumber, StoredEvent, StoredWrite, Timestamp, Write, WriteOutcome,
     WriteReply, WriterEpoch,

@@ -8,46 +8,39 @@
 //! Where to start reading: [`v1`] is generated from `proto/cairn/v1/*.proto`, whose comments are the reference; [`failure`] is the
 //! one table from domain error to gRPC code; [`event`], [`write`](mod@write), [`journal`], [`snapshot`] and [`reply`] hold the
 //! conversions; [`v1::StoredEvent`], [`v1::ReplayResponse`], [`v1::FollowShardResponse`] and [`v1::PipelineRequest`] are not generated, so
-//! that [`event_codec`] writes and reads events without anything in between. [`codec`] carries every message of a service, and reads
-//! the writes of a pipeline by hand, along the [`request_fields`]; their answers it also writes so.
+//! that [`wire::event`] writes and reads events without anything in between. [`wire::bounded_codec`] carries every message of a service, and reads
+//! the writes of a pipeline by hand, along the [`wire::field_numbers`]; their answers it also writes so.
 
-pub mod codec;
 pub mod event;
-pub mod event_codec;
 pub mod failure;
 pub mod journal;
-mod names;
+mod net;
 mod number;
-mod pipeline;
 pub mod readiness;
-mod replay_response;
 pub mod reply;
-pub mod request_fields;
-mod shard_response;
-mod short_answer;
 pub mod snapshot;
 mod status;
-mod stored_event;
-mod tcp;
-mod usual;
-mod whole_write;
+pub mod wire;
 pub mod write;
 
 pub use cairn_machine::limits::{MESSAGE_BYTES_MAX, PIPELINE_MESSAGE_REQUESTS_MAX};
 pub use failure::code_of;
 pub use journal::{Follow, FollowShard, Freshness, HighestReply, List, Listing, ReadHighest, Recover, Replay};
+pub use net::tcp::connect_tcp;
 pub use number::sequence_number;
-pub use short_answer::{SHORT_ANSWER_BYTES_MAX, TooLong};
 pub use snapshot::{ListSnapshots, LoadSnapshot, SnapshotInfo, SnapshotList};
-pub use tcp::connect_tcp;
+pub use wire::inline_response::{SHORT_ANSWER_BYTES_MAX, TooLong};
+
+// Names from 0.1.0, kept as aliases.
+pub use wire::{bounded_codec as codec, event as event_codec, field_numbers as request_fields};
 
 /// The generated wire types and services of package `cairn.v1`.
 #[allow(missing_docs, clippy::all, unused_qualifications, rustdoc::all)]
 pub mod v1 {
-    pub use crate::pipeline::{PipelineRequest, PipelinedWrite, pipeline_request};
-    pub use crate::replay_response::{EncodedEvents, ReplayResponse};
-    pub use crate::shard_response::{EncodedShardEvents, FollowShardResponse};
-    pub use crate::stored_event::StoredEvent;
+    pub use crate::wire::pipeline::{PipelineRequest, PipelinedWrite, pipeline_request};
+    pub use crate::wire::replay_response::{EncodedEvents, ReplayResponse};
+    pub use crate::wire::shard_response::{EncodedShardEvents, FollowShardResponse};
+    pub use crate::wire::stored_event::StoredEvent;
     tonic::include_proto!("cairn.v1");
 }
 

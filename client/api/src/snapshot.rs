@@ -11,10 +11,10 @@ use uuid::Uuid;
 
 use crate::MESSAGE_BYTES_MAX;
 use crate::event::{check_metadata, persistence_id, writer_id};
-use crate::event_codec::length_delimited_len;
 use crate::journal::Freshness;
 use crate::number::{epoch, save_number, sequence_number, signed};
 use crate::v1;
+use crate::wire::event::length_delimited_len;
 
 fn save_id(bytes: &Bytes) -> Result<SaveId, Invalid> {
     match Uuid::from_slice(bytes) {

@@ -4,10 +4,10 @@ use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX};
 use cairn_machine::{AtomicWrite, Claim, DeleteTo, Invalid, SequenceNumber, Write, check_size};
 
 use crate::event::{persistence_id, writer_id};
-use crate::event_codec::{atomic_write_len, take_events};
 use crate::number::{epoch, sequence_number, signed};
-use crate::pipeline::PipelinedWrite;
 use crate::v1;
+use crate::wire::event::{atomic_write_len, take_events};
+use crate::wire::pipeline::PipelinedWrite;
 
 /// As our client sends it an atomic write is at most so many times as long as it has come. An event of two bytes or more gains two for a
 /// payload that was left out, and a negative serializer id that has come in six gains five.

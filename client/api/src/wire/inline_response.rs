@@ -4,8 +4,8 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
 
-use crate::codec::malformed;
 use crate::v1::ShortAnswer;
+use crate::wire::bounded_codec::malformed;
 
 /// What the messages of a short answer take together at most, in bytes. Beside more, a call of its own costs little.
 pub const SHORT_ANSWER_BYTES_MAX: usize = 128 * 1024;

@@ -12,8 +12,8 @@ use prost::{DecodeError, Message};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-use crate::usual;
 use crate::v1::{Failure, Reason};
+use crate::wire::fast_path;
 
 /// What the requests, atomic writes, events and tags of one message may take in memory beside their contents, in bytes: an atomic write
 /// of 10,000 events with 64 tags each is within it, and so are 250,000 events without tags.
@@ -81,21 +81,21 @@ impl ServiceMessage for crate::v1::PipelineRequest {
     const ELEMENTS: &'static [Repeated] = &[REQUESTS];
 
     fn take(bytes: Bytes) -> Result<Self, DecodeError> {
-        usual::take_requests(&bytes).map_or_else(|| Self::decode(bytes), |requests| Ok(Self { requests }))
+        fast_path::take_requests(&bytes).map_or_else(|| Self::decode(bytes), |requests| Ok(Self { requests }))
     }
 }
 
 impl ServiceMessage for crate::v1::PipelineResponse {
     fn wire_len(&self) -> usize {
-        usual::responses_len(&self.responses)
+        fast_path::responses_len(&self.responses)
     }
 
     fn put(&self, target: &mut impl BufMut) {
-        usual::put_responses(&self.responses, target);
+        fast_path::put_responses(&self.responses, target);
     }
 
     fn take(bytes: Bytes) -> Result<Self, DecodeError> {
-        usual::take_responses(&bytes).map_or_else(|| Self::decode(bytes), |responses| Ok(Self { responses }))
+        fast_path::take_responses(&bytes).map_or_else(|| Self::decode(bytes), |responses| Ok(Self { responses }))
     }
 }
 

@@ -12,12 +12,12 @@ use cairn_machine::{Gathered, Sink};
 use prost::Message;
 use prost::encoding::{WireType, message};
 
-use crate::event_codec::{delimited, key, length_delimited_len, number_len, put_length, put_number, varint};
-use crate::request_fields::{AFTER, ATOMIC_WRITES, EPOCH, PERSISTENCE_ID, REQUEST_ID, REQUESTS, WRITE, WRITER_ID};
 use crate::v1::pipeline_request::{Request, request};
 use crate::v1::pipeline_response::{Response, response};
 use crate::v1::write_outcome::{self, Stored};
 use crate::v1::{PipelinedWrite, WriteOutcome, WriteResponse};
+use crate::wire::event::{delimited, key, length_delimited_len, number_len, put_length, put_number, varint};
+use crate::wire::field_numbers::{AFTER, ATOMIC_WRITES, EPOCH, PERSISTENCE_ID, REQUEST_ID, REQUESTS, WRITE, WRITER_ID};
 
 // Numbers of fields, as the schema has them: of `cairn.v1.PipelineResponse` and what it repeats,
 const RESPONSES: u32 = 1;
@@ -190,8 +190,8 @@ mod tests {
     use proptest::sample::Index;
 
     use super::*;
-    use crate::codec::ServiceMessage;
     use crate::v1::{ClaimRequest, Failure, PipelineRequest, PipelineResponse};
+    use crate::wire::bounded_codec::ServiceMessage;
 
     /// Of any length on the wire, and often left out.
     fn number() -> impl Strategy<Value = i64> {

@@ -14,10 +14,10 @@ use cairn_machine::{Invalid, ReplaySink, StoredEvent, StoredWrite, WriterId};
 use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, message, skip_field};
 
-use crate::event_codec::{Field, MALFORMED, delimited, field, length_delimited_len, put_length};
-use crate::stored_event::{bytes, put_stored, stored_len, take_stored};
 use crate::v1::ReplayEnd;
-use crate::whole_write::{count_told, put_whole_write, take_whole_write, whole_write_len};
+use crate::wire::event::{Field, MALFORMED, delimited, field, length_delimited_len, put_length};
+use crate::wire::raw_write::{count_told, put_whole_write, take_whole_write, whole_write_len};
+use crate::wire::stored_event::{bytes, put_stored, stored_len, take_stored};
 
 // Numbers of fields, as the schema has them.
 const EVENTS: u32 = 1;

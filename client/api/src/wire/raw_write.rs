@@ -6,10 +6,10 @@ use bytes::Bytes;
 use cairn_machine::{Invalid, Position, SequenceNumber, Sink, StoredEvent, StoredEvents, StoredWrite, Timestamp, WriterId};
 
 use crate::event::writer_id;
-use crate::event_codec::{
+use crate::number::{position, sequence_number};
+use crate::wire::event::{
     Field, MALFORMED, bytes_len, field, length_delimited_len, number_len, put_bytes, put_length, put_number,
 };
-use crate::number::{position, sequence_number};
 
 // Numbers of fields, as the schema has them.
 const FIRST: u32 = 1;

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use cairn_machine::{Invalid, PersistenceId, StoredEvent};
 
 use crate::event::persistence_id;
-use crate::event_codec::{Field, MALFORMED, bytes_len, field, length_delimited_len, put_bytes, put_length};
-use crate::stored_event::{put_stored, stored_len, take_stored};
 use crate::v1::Beginning;
+use crate::wire::event::{Field, MALFORMED, bytes_len, field, length_delimited_len, put_bytes, put_length};
+use crate::wire::stored_event::{put_stored, stored_len, take_stored};
 
 // Numbers of the fields of `cairn.v1.ShardEvent`.
 const PERSISTENCE_ID: u32 = 1;

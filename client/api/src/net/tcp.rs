@@ -9,7 +9,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::net::{TcpStream, lookup_host};
 
-use crate::names::Names;
+use crate::net::dns_cache::Names;
 
 /// For the whole process, as its resolver is.
 static NAMES: LazyLock<Names> = LazyLock::new(Names::default);

@@ -15,11 +15,11 @@ use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, int64, skip_field};
 
 use crate::event::writer_id;
-use crate::event_codec::{
+use crate::number::{position, sequence_number};
+use crate::wire::event::{
     Field, MALFORMED, bytes_len, event_len, field, length_delimited_len, number_len, put_bytes, put_event, put_length,
     put_number, take_event,
 };
-use crate::number::{position, sequence_number};
 
 /// An event as it is stored, on its way.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use cairn_machine::{Event, Gathered, Invalid, Payload, Sink, check_size};
 use prost::encoding::{DecodeContext, WireType, decode_varint, encoded_len_varint, skip_field};
 
 use crate::number::sequence_number;
-use crate::request_fields::EVENTS;
+use crate::wire::field_numbers::EVENTS;
 
 // Numbers of fields, as the schema has them: of an event and of a payload.
 const SEQUENCE_NUMBER: u32 = 1;

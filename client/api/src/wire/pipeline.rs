@@ -35,10 +35,10 @@ pub mod pipeline_request {
 
     /// What a [`Request`] holds.
     pub mod request {
-        use crate::pipeline::PipelinedWrite;
         use crate::v1::{
             ClaimRequest, DeleteSnapshotsRequest, DeleteToRequest, HighestRequest, RecoverRequest, ReplayRequest, SaveRequest,
         };
+        use crate::wire::pipeline::PipelinedWrite;
 
         /// What is asked.
         #[derive(Clone, PartialEq, prost::Oneof)]

@@ -1,0 +1,4 @@
+//! TCP connections and DNS caching, shared by clients and nodes.
+
+pub(crate) mod dns_cache;
+pub(crate) mod tcp;
