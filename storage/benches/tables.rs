@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use cairn_machine::{Batch, ReplaySink, SequenceNumber, ShardId, StoredEvent, StoredWrite};
 use cairn_storage::blocking::{Blocking, InlineBlocking, ThreadBlocking};
-use cairn_storage::tables::Replay;
-use cairn_storage::{Engine, EntryId, FjallEngine, FjallSettings, MemoryDisk, MemoryEngine, Tables, TablesSettings};
+use cairn_storage::store::Replay;
+use cairn_storage::{Engine, EntryId, FjallEngine, FjallSettings, MemoryDisk, MemoryEngine, ShardStore, StoreSettings};
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use tempfile::TempDir;
@@ -55,7 +55,7 @@ impl Place {
 
 /// The tables of one shard, which hold nothing yet.
 struct Shard {
-    tables: Tables,
+    tables: ShardStore,
     applied: u64,
     // Removed last, when nothing is open in it any more.
     _folder: Option<TempDir>,
@@ -74,8 +74,8 @@ impl Shard {
             }
         };
         // Flushed when a bench says so, never by itself.
-        let settings = TablesSettings { memtable_bytes_max: usize::MAX, ..TablesSettings::default() };
-        let tables = Tables::open(engine, ShardId(0), blocking, None, settings).await.expect("they open");
+        let settings = StoreSettings { memtable_bytes_max: usize::MAX, ..StoreSettings::default() };
+        let tables = ShardStore::open(engine, ShardId(0), blocking, None, settings).await.expect("they open");
         Self { tables, applied: 0, _folder: folder }
     }
 

@@ -26,7 +26,7 @@ use crate::engine::{Row, Scan, TableView};
 use crate::entry::EntryId;
 use crate::keys::meta::Meta;
 use crate::keys::{self, Family, chunk};
-use crate::tables::{Inner, Tables, TablesError, read_meta};
+use crate::store::{Inner, ShardStore, StoreError, read_meta};
 use frame::{FrameKind, Link};
 use record::Record;
 
@@ -65,7 +65,7 @@ impl Default for CheckpointCursor {
 }
 
 impl CheckpointCursor {
-    fn next_row(&mut self, view: &dyn TableView) -> Result<Option<Row>, TablesError> {
+    fn next_row(&mut self, view: &dyn TableView) -> Result<Option<Row>, StoreError> {
         if self.rows.is_empty() {
             self.rows = next_rows(view, &self.next_key)?.into();
             if let Some((last, _)) = self.rows.back() {
@@ -76,19 +76,19 @@ impl CheckpointCursor {
     }
 }
 
-impl Tables {
+impl ShardStore {
     /// A checkpoint at everything that is applied now, or later: flushes first.
     ///
     /// # Errors
-    /// [`TablesError`]
-    pub async fn checkpoint(&self) -> Result<Checkpoint, TablesError> {
+    /// [`StoreError`]
+    pub async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
         self.flush().await?;
         let (table, inner) = (self.inner.table(), Arc::clone(&self.inner));
         let opened = inner.blocking.run(move || {
             let disk_bytes = table.live_bytes();
             let view: Arc<dyn TableView> = table.view().into();
             let meta = read_meta(&*view)?.unwrap_or_default();
-            Ok::<_, TablesError>((view, disk_bytes, meta))
+            Ok::<_, StoreError>((view, disk_bytes, meta))
         });
         let (view, disk_bytes, meta) = opened.await.map_err(|error| inner.note(error))?;
         Ok(Checkpoint { view, disk_bytes, meta, shard: self.shard(), inner })
@@ -111,8 +111,8 @@ impl Checkpoint {
     /// The next frame, and where to go on; none after the last one. Begin with the default cursor.
     ///
     /// # Errors
-    /// [`TablesError`]
-    pub async fn read(&self, cursor: CheckpointCursor) -> Result<(Bytes, Option<CheckpointCursor>), TablesError> {
+    /// [`StoreError`]
+    pub async fn read(&self, cursor: CheckpointCursor) -> Result<(Bytes, Option<CheckpointCursor>), StoreError> {
         let (view, shard) = (Arc::clone(&self.view), self.shard);
         let read = self.inner.blocking.run_in_background(move || next_frame(&*view, shard, cursor));
         read.await.map_err(|error| self.inner.note(error))
@@ -120,7 +120,7 @@ impl Checkpoint {
 }
 
 /// Rows from a key on, as many as one frame takes; none behind the last.
-fn next_rows(view: &dyn TableView, from: &[u8]) -> Result<Vec<Row>, TablesError> {
+fn next_rows(view: &dyn TableView, from: &[u8]) -> Result<Vec<Row>, StoreError> {
     Ok(view.scan(Scan::ascending(from, &Family::Beginning.end(), FRAME_ROWS_MAX, FRAME_BYTES_TARGET))?)
 }
 
@@ -128,7 +128,7 @@ fn next_frame(
     view: &dyn TableView,
     shard: ShardId,
     mut cursor: CheckpointCursor,
-) -> Result<(Bytes, Option<CheckpointCursor>), TablesError> {
+) -> Result<(Bytes, Option<CheckpointCursor>), StoreError> {
     let mut frame = frame::begin(FRAME_BYTES_TARGET + chunk::BYTES_MAX);
     if cursor.link.is_first() {
         Record::Opening { shard }.encode(&mut frame);

@@ -21,29 +21,18 @@ use fjall::{
 
 use crate::engine::{Ascending, Compaction, Engine, EngineError, Manner, Order, Row, RunRow, Scan, Scrub, Table, TableView};
 use crate::fs::parent;
-use merging::Merger;
-use room::{FREE_BYTES_MIN, Room};
-use suspicion::{Failure, FirstFailure, Suspicion};
-use unread::{Obstacle, is_bad_sector};
+use compaction::space_check::{FREE_BYTES_MIN, Room};
+use compaction::worker::Merger;
+use integrity::open_checks::{Obstacle, is_bad_sector};
+use integrity::verify_marker::{Failure, FirstFailure, Suspicion};
 use write_back::WriteBack;
 
-mod compacting;
-mod contents;
-mod counting;
-mod dropping;
-mod levels;
-mod listing;
-mod merging;
-mod moving;
-mod room;
-mod runs;
-mod scrubbing;
-mod seeking;
-mod small_files;
-mod strays;
-mod suspicion;
-mod sweeping;
-mod unread;
+mod blob_gc;
+mod compaction;
+mod drop_keyspace;
+mod integrity;
+mod raw_seek;
+mod seqno_floor;
 mod write_back;
 
 /// What is said to have failed where a merge has.
@@ -176,7 +165,7 @@ impl FjallEngine {
             return Err(EngineError::Unopenable { place: place(), reason });
         }
         let suspicion = Suspicion::of(dir);
-        unread::find_damage(dir, suspicion.is_raised()).map_err(|obstacle| match obstacle {
+        integrity::open_checks::find_damage(dir, suspicion.is_raised()).map_err(|obstacle| match obstacle {
             Obstacle::Wrong { file, what } => {
                 EngineError::Damaged { place: place(), reason: format!("{}: {what}", file.display()) }
             }
@@ -186,14 +175,14 @@ impl FjallEngine {
         let opened = Database::builder(dir)
             .cache_size(settings.cache_bytes)
             .max_cached_files(Some(settings.open_files_max))
-            .with_compaction_filter_factories(Arc::new(|_| Some(Arc::new(moving::Filters))))
+            .with_compaction_filter_factories(Arc::new(|_| Some(Arc::new(blob_gc::relocate::Filters))))
             .worker_threads(1)
             .manual_journal_persist(true)
             .open();
         let database = opened.map_err(|error| not_opened(dir, &error))?;
         // fjall syncs what is in its folders; that they are there is for their owner.
         let tables_dir = dir.join(TABLES_DIR);
-        counting::go_on_above_all(&database, &tables_dir).map_err(|error| not_opened(dir, &error.into()))?;
+        seqno_floor::go_on_above_all(&database, &tables_dir).map_err(|error| not_opened(dir, &error.into()))?;
         sync_dir(dir)?;
         sync_dir(parent(dir))?;
         suspicion.clear();
@@ -216,7 +205,7 @@ impl FjallEngine {
     /// Whether somebody has the database in a directory open. Blocks.
     #[must_use]
     pub fn is_held(dir: &Path) -> bool {
-        unread::open_lock(dir).is_ok_and(|lock| matches!(lock.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
+        integrity::open_checks::open_lock(dir).is_ok_and(|lock| matches!(lock.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
     }
 
     /// Asks `free_bytes` how many bytes may still be written beside a path, instead of the operating system.
@@ -269,7 +258,7 @@ impl FjallEngine {
             .staleness_threshold(NEVER_STALE);
         KeyspaceCreateOptions::default()
             .manual_journal_persist(true)
-            .compaction_strategy(Arc::new(merging::idle_strategy()))
+            .compaction_strategy(Arc::new(compaction::worker::idle_strategy()))
             .filter_policy(FilterPolicy::all(FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0))))
             // Single events stand beside their keys, and those of a journal beside each other.
             .data_block_compression_policy(CompressionPolicy::all(compression))
@@ -363,8 +352,8 @@ impl Engine for FjallEngine {
         self.merger.forget(&keyspace);
         self.database.delete_keyspace(keyspace.clone()).map_err(self.shared.failed("drop a table"))?;
         self.shared.dropped().insert(keyspace.path().to_owned());
-        dropping::mark(&keyspace);
-        dropping::close_files(&keyspace);
+        drop_keyspace::mark(&keyspace);
+        drop_keyspace::close_files(&keyspace);
         Ok(())
     }
 
@@ -385,7 +374,7 @@ struct FjallTable {
     settings: FjallSettings,
     /// fjall's number of the table's version when a compaction last removed the files that were replaced.
     let_go_at_version: AtomicU64,
-    first_pass: compacting::FirstPass,
+    first_pass: compaction::major::FirstPass,
 }
 
 impl FjallTable {
@@ -407,7 +396,7 @@ impl FjallTable {
 
 impl Drop for FjallTable {
     fn drop(&mut self) {
-        dropping::close_files(&self.keyspace);
+        drop_keyspace::close_files(&self.keyspace);
     }
 }
 
@@ -432,7 +421,7 @@ impl Table for FjallTable {
         if run.peek().is_none() {
             return Ok(());
         }
-        runs::make_room(self)?;
+        compaction::run_limit::make_room(self)?;
         let mut ingestion = self.keyspace.start_ingestion().map_err(self.shared.failed("begin an ingestion"))?;
         let mut ascending = Ascending::default();
         let mut write_back = WriteBack::new(self.values_dir(), manner);
@@ -456,7 +445,7 @@ impl Table for FjallTable {
     }
 
     fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        seeking::lowest_key(&self.keyspace, from, to).map_err(self.shared.failed("seek"))
+        raw_seek::lowest_key(&self.keyspace, from, to).map_err(self.shared.failed("seek"))
     }
 
     fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError> {
@@ -469,11 +458,11 @@ impl Table for FjallTable {
     }
 
     fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        compacting::compact(self, is_wanted)
+        compaction::major::compact(self, is_wanted)
     }
 
     fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        sweeping::sweep(self, is_wanted)
+        blob_gc::sweep::sweep(self, is_wanted)
     }
 
     fn compacted_bytes(&self) -> u64 {
@@ -482,7 +471,8 @@ impl Table for FjallTable {
     }
 
     fn rows_removed_estimate(&self) -> Result<u64, EngineError> {
-        room::rows_removed(&self.keyspace, self.settings.staleness).map_err(self.shared.failed("measure a table"))
+        compaction::space_check::rows_removed(&self.keyspace, self.settings.staleness)
+            .map_err(self.shared.failed("measure a table"))
     }
 
     fn check(&self) -> Result<(), EngineError> {
@@ -490,7 +480,7 @@ impl Table for FjallTable {
     }
 
     fn scrub(&self, draw: usize) -> Scrub {
-        Box::new(scrubbing::Pass::over(&self.keyspace, draw))
+        Box::new(integrity::scrub::Pass::over(&self.keyspace, draw))
     }
 
     fn disk_bytes(&self) -> u64 {
@@ -524,7 +514,7 @@ impl Drop for FjallView {
     fn drop(&mut self) {
         // Not of a table that lives on: that waits for its merges, and a checkpoint ends on the thread of consensus.
         if self.shared.dropped().contains(self.keyspace.path()) {
-            dropping::close_files(&self.keyspace);
+            drop_keyspace::close_files(&self.keyspace);
         }
     }
 }

@@ -15,12 +15,16 @@ pub mod keys;
 pub mod log;
 pub mod memory_engine;
 mod memtable;
-pub mod reads;
-pub mod tables;
+pub mod read_progress;
+pub mod store;
 
 pub use checkpoint::{Checkpoint, CheckpointCursor, CheckpointError, CheckpointInstall, CompleteCheckpoint};
 pub use engine::{Engine, EngineError, Table};
 pub use entry::EntryId;
 pub use fjall_engine::{FjallEngine, FjallSettings};
 pub use memory_engine::{MemoryDisk, MemoryEngine};
-pub use tables::{Tables, TablesError, TablesSettings};
+pub use store::{ShardStore, StoreError, StoreSettings};
+
+// Names from 0.1.0, kept as aliases.
+pub use store::{Tables, TablesError, TablesSettings};
+pub use {read_progress as reads, store as tables};

@@ -19,23 +19,23 @@
 //! - Callers hear of durability in the order of their calls, over all shards.
 //! - A segment is given back when no live entry is in it, and that fact is durable; the oldest first.
 
-mod copy;
+mod copy_forward;
 mod durable;
 mod entry;
 mod error;
 mod frame;
+mod high_water_mark;
 mod index;
 pub mod inspect;
-mod last;
-mod opening;
-mod preparer;
+mod preallocator;
 mod read;
-mod rebuild;
 mod record;
 mod recovery;
+mod replay;
+mod segment_header;
 mod settings;
 mod shard;
-mod shared;
+mod state;
 mod thread;
 mod writer;
 
@@ -46,18 +46,18 @@ use cairn_machine::ShardId;
 
 pub use entry::{LogEntry, Pin, ShardLogState};
 pub use error::LogError;
-pub use last::LAST_NAME;
-pub use preparer::PREPARING_ENDING;
+pub use high_water_mark::LAST_NAME;
+pub use preallocator::PREPARING_ENDING;
 pub use recovery::{RecoveryReport, TornTail};
 pub use settings::{LogObserver, LogSettings, NoObserver, SEGMENT_ALIGNMENT, SEGMENT_BYTES_MAX, VOTE_BYTES_MAX};
 pub use shard::ShardLog;
-pub use shared::OnDurable;
+pub use state::OnDurable;
 pub use thread::spawn_log_thread;
 pub use writer::LogWriter;
 
 use crate::fs::Fs;
 use index::ShardIndex;
-use shared::{Handles, ShardState, Shared};
+use state::{Handles, ShardState, Shared};
 
 /// The log of a node. Cheap to clone. It ends with [`Self::shutdown`], or once this, its clones and all [`ShardLog`]s are dropped.
 #[derive(Clone)]
@@ -176,7 +176,7 @@ impl Log {
     /// # Errors
     /// As the log's.
     pub async fn copy_forward(&self, shard: ShardId) -> Result<u64, LogError> {
-        copy::copy_forward(&self.shared, shard).await
+        copy_forward::copy_forward(&self.shared, shard).await
     }
 
     /// Lets the writer finish what waits, close the last batch and end; later calls fail with [`LogError::Stopped`], and so do

@@ -348,7 +348,7 @@ impl Memtable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tables::tests::world::id;
+    use crate::store::tests::world::id;
 
     #[test]
     fn what_is_prefetched_for_a_journal_is_nearly_always_its_own() {

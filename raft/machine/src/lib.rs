@@ -29,7 +29,7 @@ mod view;
 
 pub use batch::{Batch, RULES_VERSION};
 pub use change::{Change, Decision, FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
-pub use codec::{DecodeError, Events, FORMAT_VERSION, Gathered, Sink, TaggedEvent};
+pub use codec::{DecodeError, Events, FORMAT_VERSION, Gathered, Sink, TaggedEvent, decode_varint};
 pub use command::{
     Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
     WithdrawUpload, Write,

@@ -18,15 +18,15 @@ use super::{Checkpoint, next_rows};
 use crate::blocking::BlockingExt;
 use crate::entry::EntryId;
 use crate::keys::{self, Family};
-use crate::tables::{Tables, TablesError};
+use crate::store::{ShardStore, StoreError};
 
-impl Tables {
+impl ShardStore {
     /// The last entry applied, and a hash over everything that the tables hold then. Flushes, and reads everything: as costly as a
     /// checkpoint.
     ///
     /// # Errors
-    /// [`TablesError`]
-    pub async fn digest(&self) -> Result<(Option<EntryId>, u128), TablesError> {
+    /// [`StoreError`]
+    pub async fn digest(&self) -> Result<(Option<EntryId>, u128), StoreError> {
         let checkpoint = self.checkpoint().await?;
         Ok((checkpoint.applied(), checkpoint.digest().await?))
     }
@@ -36,8 +36,8 @@ impl Checkpoint {
     /// A hash over the state that this is.
     ///
     /// # Errors
-    /// [`TablesError`]
-    pub async fn digest(&self) -> Result<u128, TablesError> {
+    /// [`StoreError`]
+    pub async fn digest(&self) -> Result<u128, StoreError> {
         let mut digest = Digest::default();
         let mut next_key = Some(Bytes::copy_from_slice(&Family::Meta.start()));
         while let Some(from) = next_key {
@@ -47,7 +47,7 @@ impl Checkpoint {
                 for (key, value) in &rows {
                     Record::of_row(key, value)?.into_iter().for_each(|record| digest.add(record));
                 }
-                Ok::<_, TablesError>((digest, rows.last().map(|(last, _)| keys::after(last))))
+                Ok::<_, StoreError>((digest, rows.last().map(|(last, _)| keys::after(last))))
             };
             (digest, next_key) = self.inner.blocking.run_in_background(step).await.map_err(|error| self.inner.note(error))?;
         }

@@ -16,7 +16,7 @@ use crate::engine::{EngineError, Manner, RunRow, Table};
 use crate::entry::EntryId;
 use crate::keys::chunk;
 use crate::keys::meta::{self, Membership, Meta};
-use crate::tables::{Generation, Inner, InstallTurn, Tables, TablesError, chunk_rows, drop_others, make_current};
+use crate::store::{Generation, Inner, InstallTurn, ShardStore, StoreError, chunk_rows, drop_others, make_current};
 
 /// Rows are ingested when they reach this many bytes at least,
 const RUN_BYTES_MIN: u64 = 16 * 1024 * 1024;
@@ -47,7 +47,7 @@ pub enum CheckpointError {
     },
     /// The tables themselves failed.
     #[error(transparent)]
-    Tables(#[from] TablesError),
+    Tables(#[from] StoreError),
 }
 
 impl CheckpointError {
@@ -105,11 +105,11 @@ impl CompleteCheckpoint {
     }
 }
 
-impl Tables {
+impl ShardStore {
     /// Begins to install a checkpoint as a new generation, which takes so many bytes at its sender; 0: it is not known. One at a time.
     ///
     /// # Errors
-    /// [`TablesError::TooMany`] while another installation is under way; [`CheckpointError::NoRoom`]; [`TablesError::Broken`].
+    /// [`StoreError::TooMany`] while another installation is under way; [`CheckpointError::NoRoom`]; [`StoreError::Broken`].
     pub async fn begin_install(&self, bytes: u64) -> Result<CheckpointInstall, CheckpointError> {
         let inner = Arc::clone(&self.inner);
         let turn = InstallTurn::take(&inner)?;
@@ -123,7 +123,7 @@ impl Tables {
             let _turn = flush_turn;
             drop_others(&*next.turn.inner.engine, current)?;
             check_room(&next.turn.inner, bytes)?;
-            let table = next.turn.inner.engine.open(&generation.table_name()).map_err(TablesError::from)?;
+            let table = next.turn.inner.engine.open(&generation.table_name()).map_err(StoreError::from)?;
             Ok::<_, CheckpointError>(Builder::new(next, table, CheckpointInstall::run_bytes(bytes)))
         });
         let builder = Some(begun.await.map_err(|error| error.noted(&inner))?);
@@ -191,7 +191,7 @@ impl CheckpointInstall {
 }
 
 fn check_room(inner: &Inner, bytes: u64) -> Result<(), CheckpointError> {
-    let free_bytes = inner.engine.room_bytes().map_err(TablesError::from)?;
+    let free_bytes = inner.engine.room_bytes().map_err(StoreError::from)?;
     if free_bytes < bytes.saturating_add(inner.settings.install_free_bytes_min) {
         return Err(CheckpointError::NoRoom { bytes, free_bytes });
     }
@@ -359,7 +359,7 @@ impl Builder {
     fn not_ingested(&self, error: EngineError) -> CheckpointError {
         match check_room(&self.next.turn.inner, 0) {
             Err(no_room @ CheckpointError::NoRoom { .. }) => no_room,
-            _ => TablesError::from(error).into(),
+            _ => StoreError::from(error).into(),
         }
     }
 
@@ -386,7 +386,7 @@ impl Builder {
 #[cfg(test)]
 mod tests {
     use crate::checkpoint::tests::{empty_tables, frames};
-    use crate::tables::tests::world::{Place, World, check, event, furnished, small};
+    use crate::store::tests::world::{Place, World, check, event, furnished, small};
 
     #[tokio::test]
     async fn a_large_checkpoint_is_ingested_in_larger_runs() {

@@ -15,8 +15,8 @@ use crate::entry::EntryId;
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::keys::{Family, position};
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
-use crate::tables::tests::world::{Place, SHARD, World, check, delete, event, furnished, id, open, small, write, writer};
-use crate::tables::{MembershipChange, Tables, TablesError};
+use crate::store::tests::world::{Place, SHARD, World, check, delete, event, furnished, id, open, small, write, writer};
+use crate::store::{MembershipChange, ShardStore, StoreError};
 
 pub(crate) async fn frames(checkpoint: &Checkpoint) -> Vec<Bytes> {
     let mut frames = Vec::new();
@@ -29,7 +29,7 @@ pub(crate) async fn frames(checkpoint: &Checkpoint) -> Vec<Bytes> {
     frames
 }
 
-pub(crate) async fn install(tables: &Tables, frames: &[Bytes]) -> Result<CompleteCheckpoint, CheckpointError> {
+pub(crate) async fn install(tables: &ShardStore, frames: &[Bytes]) -> Result<CompleteCheckpoint, CheckpointError> {
     let mut install = tables.begin_install(0).await?;
     for frame in frames {
         install.write(frame.clone()).await?;
@@ -41,7 +41,7 @@ fn is_refused<T>(outcome: Result<T, CheckpointError>) -> bool {
     matches!(outcome, Err(CheckpointError::Refused { .. }))
 }
 
-pub(super) async fn empty_tables() -> (Arc<dyn Engine>, Tables) {
+pub(super) async fn empty_tables() -> (Arc<dyn Engine>, ShardStore) {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(MemoryDisk::new()));
     let tables = open(&engine, &small(4_000), None).await.expect("opens");
     (engine, tables)
@@ -163,7 +163,8 @@ async fn a_checkpoint_of_another_shard_or_an_older_one_is_refused() {
     let world = furnished(Place::memory(), small(4_000)).await;
     let whole = frames(&world.tables().checkpoint().await.expect("is made")).await;
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(MemoryDisk::new()));
-    let foreign = Tables::open(engine, ShardId(SHARD.0 + 1), Arc::new(InlineBlocking), None, small(4_000)).await.expect("opens");
+    let foreign =
+        ShardStore::open(engine, ShardId(SHARD.0 + 1), Arc::new(InlineBlocking), None, small(4_000)).await.expect("opens");
     assert!(is_refused(install(&foreign, &whole).await));
 
     let complete = install(world.tables(), &whole).await.expect("is whole");
@@ -179,7 +180,7 @@ async fn one_installation_at_a_time_and_an_abandoned_one_leaves_nothing() {
     let mut first = tables.begin_install(0).await.expect("begins");
     first.write(whole[0].clone()).await.expect("is the first frame");
     let second = tables.begin_install(0).await;
-    assert!(matches!(second, Err(CheckpointError::Tables(TablesError::TooMany { .. }))));
+    assert!(matches!(second, Err(CheckpointError::Tables(StoreError::TooMany { .. }))));
     assert_eq!(engine.tables().expect("lists").len(), 3, "pointers, current and next");
     drop(first);
     only_the_current_generation(&*engine).await;
@@ -325,7 +326,7 @@ async fn a_checkpoint_of_version_1_is_installed_and_is_what_is_made_today() {
     let world = furnished(Place::memory(), small(10_000_000)).await;
     let made = frames(&world.tables().checkpoint().await.expect("is made")).await;
     let made: Vec<Vec<Bytes>> = made.into_iter().map(|frame| vec![frame]).collect();
-    let kept = crate::tables::tests::fixture::compare(FIXTURE, &made);
+    let kept = crate::store::tests::fixture::compare(FIXTURE, &made);
     let kept: Vec<Bytes> = kept.into_iter().flatten().collect();
     let (_engine, tables) = empty_tables().await;
     let complete = install(&tables, &kept).await.expect("is whole");

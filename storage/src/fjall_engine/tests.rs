@@ -37,7 +37,8 @@ fn fjall_is_an_engine_when_it_compresses() {
 #[test]
 fn what_stands_beside_its_key_is_compressed_and_a_table_stays_as_it_was_made() {
     for (value_bytes, is_compressed) in [(400, true), (4_000, false)] {
-        let row = |number: u32| (compacting::tests::key(number), Bytes::from(number.to_be_bytes().repeat(value_bytes / 4)));
+        let row =
+            |number: u32| (compaction::major::tests::key(number), Bytes::from(number.to_be_bytes().repeat(value_bytes / 4)));
         let disk_bytes = |made_with: FjallSettings, opened_with: FjallSettings| {
             let dir = tempfile::tempdir().expect("a directory");
             drop(FjallEngine::open(dir.path(), made_with).expect("opens").open("t").expect("opens"));
@@ -58,7 +59,7 @@ fn what_stands_beside_its_key_is_compressed_and_a_table_stays_as_it_was_made() {
 fn a_compaction_joins_small_files_of_values_when_they_are_many() {
     let dir = tempfile::tempdir().expect("a directory");
     let open = || FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
-    let row = |number: u32| (compacting::tests::key(number), Bytes::from(number.to_be_bytes().repeat(256)));
+    let row = |number: u32| (compaction::major::tests::key(number), Bytes::from(number.to_be_bytes().repeat(256)));
     let engine = open();
     let (table, keyspace) =
         (engine.open("t").expect("opens"), engine.database.keyspace("t", || engine.options()).expect("opens"));
@@ -240,7 +241,7 @@ fn a_look_up_in_a_large_ingestion_reads_a_few_blocks_of_it() {
     };
     let dir = tempfile::tempdir().expect("a directory");
     let engine = FjallEngine::open(dir.path(), FjallSettings { cache_bytes: 0, ..FjallSettings::default() }).expect("opens");
-    let (table, key) = (engine.open("t").expect("opens"), compacting::tests::key);
+    let (table, key) = (engine.open("t").expect("opens"), compaction::major::tests::key);
     table.ingest(&mut (0..100_000).map(|number| (key(number), Some(Bytes::from_static(&[7; 100]))))).expect("ingests");
     let before = read_bytes();
     assert!(table.get(&key(777)).expect("reads").is_some());

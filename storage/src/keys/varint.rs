@@ -2,7 +2,7 @@
 //! shortest.
 
 use bytes::{Buf, Bytes};
-use cairn_machine::{DecodeError, Sink};
+use cairn_machine::{DecodeError, Sink, decode_varint};
 
 use super::malformed;
 
@@ -26,23 +26,9 @@ pub(crate) fn put_written<T>(out: &mut Vec<u8>, length_expected: usize, content:
 
 /// Takes a number from the front.
 pub(crate) fn take(bytes: &mut Bytes, what: &'static str) -> Result<u64, DecodeError> {
-    let mut number = 0u64;
-    for shift in (0..64).step_by(7) {
-        if !bytes.has_remaining() {
-            return Err(malformed(what));
-        }
-        let byte = bytes.get_u8();
-        let part = u64::from(byte & 0x7f);
-        // The tenth byte has room for one bit, and the last byte of a shortest form is not zero.
-        if (shift == 63 && part > 1) || (shift > 0 && byte == 0) {
-            return Err(malformed(what));
-        }
-        number |= part << shift;
-        if byte & 0x80 == 0 {
-            return Ok(number);
-        }
-    }
-    Err(malformed(what))
+    let (number, length) = decode_varint(bytes).ok_or_else(|| malformed(what))?;
+    bytes.advance(length);
+    Ok(number)
 }
 
 /// Appends a number that may be negative; small ones of either sign are short.

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use cairn_machine::ShardId;
 
 use super::frame::{self, Found, FrameHeader, HEADER_BYTES};
-use super::last::{Slot, newest_slot};
-use super::opening::Opening;
+use super::high_water_mark::{Slot, newest_slot};
 use super::record::{self, RecordKind, Records};
+use super::segment_header::Opening;
 use crate::EntryId;
 
 pub use super::frame::FrameKind;

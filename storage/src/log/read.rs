@@ -14,7 +14,7 @@ use super::entry::LogEntry;
 use super::error::LogError;
 use super::index::{Indexed, Place};
 use super::record::{self, Record, RecordKind};
-use super::shared::{Segment, SegmentFiles, Shared, State};
+use super::state::{Segment, SegmentFiles, Shared, State};
 use crate::EntryId;
 
 /// One read from a file brings at most this much, unless a single entry is longer.

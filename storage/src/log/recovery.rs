@@ -16,12 +16,12 @@ use cairn_machine::ShardId;
 use super::error::LogError;
 use super::frame::{FRAME_ALIGNMENT, Found, FrameHeader, FrameKind, HEADER_BYTES, NotAHeader, VERSION};
 use super::frame::{look, may_be_header, next_generation};
-use super::last::{LAST_NAME, LastFile, Reached};
-use super::opening::{Opening, WrittenShard};
-use super::preparer::{PREPARING_ENDING, open_segment, segment_number, segment_path};
-use super::rebuild::Rebuild;
+use super::high_water_mark::{LAST_NAME, LastFile, Reached};
+use super::preallocator::{PREPARING_ENDING, open_segment, segment_number, segment_path};
+use super::replay::Rebuild;
+use super::segment_header::{Opening, WrittenShard};
 use super::settings::{LogSettings, SEGMENT_ALIGNMENT, SEGMENT_BYTES_MAX};
-use super::shared::{Segment, SegmentFiles, ShardState, Spare, State};
+use super::state::{Segment, SegmentFiles, ShardState, Spare, State};
 use super::writer::{CurrentSegment, Position};
 use crate::fs::{Fs, OpenMode, make_dir};
 

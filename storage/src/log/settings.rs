@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::frame::{FRAME_ALIGNMENT, HEADER_BYTES};
-use super::last::LAST_SHARDS_MAX;
-use super::opening::opening_bytes_max;
+use super::high_water_mark::LAST_SHARDS_MAX;
 use super::record::RECORD_HEADER_BYTES;
+use super::segment_header::opening_bytes_max;
 use crate::fs::{DirLock, Fs};
 
 /// The longest vote.

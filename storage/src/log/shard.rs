@@ -12,7 +12,7 @@ use super::error::LogError;
 use super::index::Place;
 use super::read;
 use super::settings::VOTE_BYTES_MAX;
-use super::shared::{Handles, OnDurable, Operation, State};
+use super::state::{Handles, OnDurable, Operation, State};
 use crate::EntryId;
 
 /// The log of one shard. Cheap to clone.

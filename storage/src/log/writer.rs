@@ -10,13 +10,13 @@ use tokio::time::{Instant, timeout};
 
 use super::error::LogError;
 use super::frame::{FRAME_ALIGNMENT, FrameHeader, FrameKind, HEADER_BYTES, aligned, body_checksum, next_generation};
+use super::high_water_mark::{LastFile, Reached};
 use super::index::Place;
-use super::last::{LastFile, Reached};
-use super::opening::{Opening, WrittenShard};
-use super::preparer::Preparer;
+use super::preallocator::Preparer;
 use super::record::{self, RECORD_HEADER_BYTES, RecordKind};
+use super::segment_header::{Opening, WrittenShard};
 use super::settings::SEGMENT_ALIGNMENT;
-use super::shared::{OnDurable, Operation, Segment, SegmentFiles, Shared, Spare};
+use super::state::{OnDurable, Operation, Segment, SegmentFiles, Shared, Spare};
 use crate::EntryId;
 
 /// `LAST` says how far a log that is written to all the time has come this often.

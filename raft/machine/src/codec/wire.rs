@@ -159,6 +159,30 @@ pub(crate) fn option<S: Sink, T>(sink: &mut S, value: Option<T>, put: impl FnOnc
     }
 }
 
+/// Decodes the LEB128 varint at the front of `bytes`, and returns its value and its length in bytes.
+///
+/// Returns `None` if the varint is truncated, exceeds 64 bits, or is not in its shortest form.
+#[inline]
+#[must_use]
+pub fn decode_varint(bytes: &[u8]) -> Option<(u64, usize)> {
+    let first = *bytes.first()?;
+    if first < 0x80 {
+        return Some((u64::from(first), 1));
+    }
+    let mut value = u64::from(first & 0x7f);
+    for (at, &byte) in bytes.iter().enumerate().take(10).skip(1) {
+        // The tenth byte holds one bit, and the shortest form never ends in zero.
+        if (at == 9 && byte > 1) || byte == 0 {
+            return None;
+        }
+        value |= u64::from(byte & 0x7f) << (7 * at);
+        if byte < 0x80 {
+            return Some((value, at + 1));
+        }
+    }
+    None
+}
+
 /// Reads shapes from the front of some bytes.
 pub(crate) struct Reader<'a> {
     bytes: &'a Bytes,
@@ -219,24 +243,9 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn varint(&mut self) -> Result<u64, DecodeError> {
-        let first = self.byte()?;
-        if first < 0x80 {
-            return Ok(u64::from(first));
-        }
-        let mut value = u64::from(first & 0x7f);
-        for shift in (7..64).step_by(7) {
-            let byte = self.byte()?;
-            let bits = u64::from(byte & 0x7f);
-            // The tenth byte has room for one bit, and the last byte of a shortest form is not zero.
-            if (shift == 63 && byte > 1) || byte == 0 {
-                return Err(self.malformed());
-            }
-            value |= bits << shift;
-            if byte < 0x80 {
-                return Ok(value);
-            }
-        }
-        Err(self.malformed())
+        let (value, length) = self.bytes.get(self.at..).and_then(decode_varint).ok_or_else(|| self.malformed())?;
+        self.at += length;
+        Ok(value)
     }
 
     pub(super) fn varint_u32(&mut self) -> Result<u32, DecodeError> {

@@ -3,7 +3,7 @@
 use futures::FutureExt;
 
 use super::*;
-use crate::log::last::LastFile;
+use crate::log::high_water_mark::LastFile;
 
 /// Performs the first `acts` acts of a history of appends, votes, truncations and purges, in which segments are used again.
 /// Says how many were acknowledged, one after the other,

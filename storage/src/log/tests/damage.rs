@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::log::frame::{FrameHeader, FrameKind, HEADER_BYTES, aligned, body_checksum};
-use crate::log::last::{LastFile, Reached};
+use crate::log::high_water_mark::{LastFile, Reached};
 
 /// A small log of two shards over several segments, with every kind of record; and what it holds after each frame.
 struct Sample {

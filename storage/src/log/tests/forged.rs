@@ -5,9 +5,9 @@ use bytes::BytesMut;
 
 use super::*;
 use crate::log::frame::{FrameHeader, FrameKind, aligned, body_checksum, next_generation};
-use crate::log::opening::{Opening, WrittenShard};
-use crate::log::preparer::segment_path;
+use crate::log::preallocator::segment_path;
 use crate::log::record::{self, RecordKind};
+use crate::log::segment_header::{Opening, WrittenShard};
 
 struct Forged {
     kind: FrameKind,

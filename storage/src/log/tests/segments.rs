@@ -3,7 +3,7 @@
 use futures::future::try_join_all;
 
 use super::*;
-use crate::log::preparer::{BUSY_TIME, FREED_KEPT_MAX};
+use crate::log::preallocator::{BUSY_TIME, FREED_KEPT_MAX};
 
 async fn segment_names(fs: &MemoryFs) -> Vec<String> {
     let mut names = Fs::list(fs, Path::new(DIR)).await.expect("list");
@@ -176,7 +176,7 @@ async fn what_a_recycled_segment_held_before_is_never_read() {
     let bytes = file_bytes(&fs, &name).await;
     let opening = frame::FrameHeader::decode(&bytes).expect("an opening");
     let body = bytes.slice(64..opening.frame_bytes());
-    assert!(opening::Opening::decode(body).expect("an opening").recycled, "the segment was used before");
+    assert!(segment_header::Opening::decode(body).expect("an opening").recycled, "the segment was used before");
 
     let (log, _writer, report) = open(&fs.duplicate(), small()).await.expect("open");
     assert_eq!(report.torn_tail, None);

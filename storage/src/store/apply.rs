@@ -1,0 +1,515 @@
+//! How the rules see and change a shard: memory, and what was loaded from the engine before they were asked.
+//!
+//! The rules run on the runtime that carries consensus, which must not wait for a disk. So what a batch may look up is known
+//! before it is decided: [`plan`] lists what memory cannot answer, [`Loaded::load`] reads it, and only then the batch is decided. One
+//! batch is applied at a time, hence what was loaded stays true until it is.
+
+pub(super) mod observer;
+pub(super) mod rules;
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use cairn_machine::limits::RECENT_SAVES_MAX;
+use cairn_machine::{
+    Batch, Change, Command, Decision, Head, JournalId, Payload, PersistenceId, Reply, SaveId, SequenceNumber, ShardState,
+    SnapshotRecord, Store, StoredWrite, View, Write, WriterId, apply_batch_by,
+};
+
+use super::error::StoreError;
+use super::state::State;
+use crate::engine::{Scan, TableView};
+use crate::keys::{chunk, head, snapshot, snapshot_chunk};
+use crate::memtable::Guess;
+use crate::read_progress::Reads;
+
+/// Rows of one read of snapshots.
+const SNAPSHOT_ROWS: usize = 1024;
+/// Bytes of one read of snapshots.
+const SNAPSHOT_BYTES: usize = 4 * 1024 * 1024;
+/// Of a journal with so many snapshots at most, all are read for a deletion that begins at 0: then their count tells which one is the oldest.
+const FEW_SNAPSHOTS_MAX: u32 = 64;
+/// So many scans of a journal's snapshots ask for no more than are missing. After that memory hides so many that each would cost a scan.
+const SHORT_SCANS_MAX: u32 = 64;
+
+/// Something that a batch may look up and that memory cannot answer.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Wanted {
+    Head(PersistenceId),
+    /// The write at a number, to be compared with one whose body has so many bytes.
+    Write(JournalId, SequenceNumber, usize),
+    Snapshot(JournalId, SequenceNumber),
+    /// All that any deletion of the batch is about.
+    Snapshots(JournalId, SnapshotsRead),
+    /// Whether a save has chunks.
+    Chunks(JournalId, SaveId),
+}
+
+/// Which snapshots of a journal are read: those from one number to another, inclusive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SnapshotsRead {
+    from: SequenceNumber,
+    to: SequenceNumber,
+    /// How many there can be: no more than the journal has.
+    count_max: usize,
+}
+
+type Snapshots = BTreeMap<SequenceNumber, SnapshotRecord>;
+
+/// What was read from the engine for one batch.
+#[derive(Debug, Default)]
+pub(crate) struct Loaded {
+    heads: BTreeMap<PersistenceId, Option<Head>>,
+    writes: BTreeMap<(JournalId, SequenceNumber, usize), Option<StoredWrite>>,
+    snapshot_at: BTreeMap<(JournalId, SequenceNumber), Option<SnapshotRecord>>,
+    snapshots: BTreeMap<JournalId, (RangeInclusive<SequenceNumber>, Snapshots)>,
+    chunks: BTreeMap<(JournalId, SaveId), bool>,
+}
+
+/// A record without what its sender put into it: payload, metadata, and the writer's name. The rules look at none of them, and one
+/// command may look at all snapshots of a journal, each with tens of thousands of bytes of metadata. It is done for records from
+/// memory too: what rules can see must not depend on when a replica flushes.
+fn bare(record: &SnapshotRecord) -> SnapshotRecord {
+    let SnapshotRecord { journal, sequence_number, timestamp, save_id, save_number, chunks, bytes_total, .. } = *record;
+    let (payload, metadata, writer) = (Payload::default(), None, WriterId::default());
+    SnapshotRecord { journal, sequence_number, timestamp, save_id, save_number, writer, payload, metadata, chunks, bytes_total }
+}
+
+/// A write as it is compared with one whose body has so many bytes. A body of another length cannot be the same, and is left out: one
+/// command may name a thousand writes of megabytes, with a few bytes to be compared with each.
+fn comparable(write: StoredWrite, body_bytes: usize) -> StoredWrite {
+    let body = if write.body.len() == body_bytes { Bytes::copy_from_slice(&write.body) } else { Bytes::new() };
+    StoredWrite { body, ..write }
+}
+
+/// What memory knows of a journal's snapshots; none: no longer visible.
+type Overlay = Vec<(SequenceNumber, Option<SnapshotRecord>)>;
+
+/// What is known of a batch before it is decided.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    /// What must be read from the engine first.
+    missing: BTreeSet<Wanted>,
+    /// What memory knows, oldest first, of journals whose snapshots are missing: a flush may move it down while they are read.
+    overlays: BTreeMap<JournalId, Overlay>,
+    /// Journals of commands on snapshots that had none before the batch.
+    without_snapshots: BTreeSet<JournalId>,
+    /// Where the journals of its first commands are looked for first.
+    guesses: Vec<Guess>,
+}
+
+impl Loaded {
+    /// Reads what a plan misses, and counts each look-up. Blocks.
+    pub(crate) fn load(mut self, table: &dyn TableView, mut plan: Plan, look_ups: &Reads) -> Result<Self, StoreError> {
+        let mut chunk = Vec::new();
+        for wanted in plan.missing {
+            look_ups.note_step();
+            match wanted {
+                Wanted::Head(persistence_id) => {
+                    let head = read_head(table, &persistence_id)?;
+                    self.heads.insert(persistence_id, head);
+                }
+                Wanted::Write(journal, first, body_bytes) => {
+                    let write = read_write(table, journal, first, &mut chunk)?.map(|write| comparable(write, body_bytes));
+                    self.writes.insert((journal, first, body_bytes), write);
+                }
+                Wanted::Snapshot(journal, number) => {
+                    self.snapshot_at.insert((journal, number), read_snapshot(table, journal, number)?);
+                }
+                Wanted::Snapshots(journal, read) => {
+                    let overlay = plan.overlays.remove(&journal).unwrap_or_default();
+                    let found = read_snapshots(table, journal, read, overlay)?;
+                    self.snapshots.insert(journal, (read.from..=read.to, found));
+                }
+                Wanted::Chunks(journal, save_id) => {
+                    self.chunks.insert((journal, save_id), read_has_chunks(table, journal, save_id)?);
+                }
+            }
+        }
+        Ok(self)
+    }
+
+    /// Heads that were read and are not in memory.
+    pub(crate) fn heads(&self) -> impl Iterator<Item = (&PersistenceId, &Head)> {
+        self.heads.iter().filter_map(|(persistence_id, head)| Some((persistence_id, head.as_ref()?)))
+    }
+
+    fn snapshots_covering(&self, journal: JournalId, from: SequenceNumber, to: SequenceNumber) -> Option<&Snapshots> {
+        let (numbers, snapshots) = self.snapshots.get(&journal)?;
+        (numbers.contains(&from) && numbers.contains(&to)).then_some(snapshots)
+    }
+
+    fn has(&self, wanted: &Wanted) -> bool {
+        match wanted {
+            Wanted::Head(persistence_id) => self.heads.contains_key(persistence_id),
+            Wanted::Write(journal, first, body_bytes) => self.writes.contains_key(&(*journal, *first, *body_bytes)),
+            Wanted::Snapshot(journal, number) => self.snapshot_at.contains_key(&(*journal, *number)),
+            Wanted::Snapshots(journal, read) => self.snapshots_covering(*journal, read.from, read.to).is_some(),
+            Wanted::Chunks(journal, save_id) => self.chunks.contains_key(&(*journal, *save_id)),
+        }
+    }
+}
+
+/// A journal's head in the engine. Blocks.
+pub(crate) fn read_head(table: &dyn TableView, persistence_id: &PersistenceId) -> Result<Option<Head>, StoreError> {
+    let value = table.get(&head::key(persistence_id))?;
+    Ok(value.as_ref().map(head::decode).transpose()?)
+}
+
+/// The first chunk that holds a number or later ones. Blocks.
+pub(crate) fn read_chunk(
+    table: &dyn TableView,
+    journal: JournalId,
+    from: SequenceNumber,
+) -> Result<Option<Vec<StoredWrite>>, StoreError> {
+    let (from, end) = (chunk::from(journal, from), chunk::end(journal));
+    let rows = table.scan(Scan::ascending(&from, &end, 1, usize::MAX))?;
+    Ok(rows.first().map(|(_, value)| chunk::decode(value)).transpose()?)
+}
+
+/// The write that begins at a number. `chunk` is what was read last: the next one is nearly always there.
+fn read_write(
+    table: &dyn TableView,
+    journal: JournalId,
+    first: SequenceNumber,
+    chunk: &mut Vec<StoredWrite>,
+) -> Result<Option<StoredWrite>, StoreError> {
+    let is_there = chunk.first().is_some_and(|write| write.journal == journal && write.previous < first)
+        && chunk.last().is_some_and(|write| first <= write.last);
+    if !is_there {
+        *chunk = read_chunk(table, journal, first)?.unwrap_or_default();
+    }
+    Ok(chunk.iter().find(|write| write.first == first).cloned())
+}
+
+fn read_snapshot(
+    table: &dyn TableView,
+    journal: JournalId,
+    sequence_number: SequenceNumber,
+) -> Result<Option<SnapshotRecord>, StoreError> {
+    let value = table.get(&snapshot::key(journal, sequence_number))?;
+    Ok(value.as_ref().map(snapshot::decode).transpose()?.as_ref().map(bare))
+}
+
+fn read_has_chunks(table: &dyn TableView, journal: JournalId, save_id: SaveId) -> Result<bool, StoreError> {
+    Ok(table.get(&snapshot_chunk::key(journal, save_id, 0))?.is_some())
+}
+
+/// A journal's snapshots within bounds, inclusive: memory's over the engine's. Blocks.
+///
+/// From the newest down, and no further once there are `count_max`: below the oldest one a scan would pass by all that retention has deleted since
+/// the last compaction, which is the more the larger the table is.
+fn read_snapshots(
+    table: &dyn TableView,
+    journal: JournalId,
+    SnapshotsRead { from, to, count_max }: SnapshotsRead,
+    overlay: Overlay,
+) -> Result<Snapshots, StoreError> {
+    let in_memory: BTreeSet<SequenceNumber> = overlay.iter().map(|(number, _)| *number).collect();
+    let mut found = Snapshots::new();
+    for (number, record) in overlay {
+        lay_over(&mut found, number, record);
+    }
+    let (start, mut end) = (snapshot::key(journal, from), snapshot::end(journal, to));
+    let mut scans = 0;
+    while found.len() < count_max {
+        let rows_max = if scans < SHORT_SCANS_MAX { SNAPSHOT_ROWS.min(count_max - found.len()) } else { SNAPSHOT_ROWS };
+        let scan = Scan::descending(&start, &end, rows_max, SNAPSHOT_BYTES);
+        let rows = table.scan(scan)?;
+        for (key, value) in &rows {
+            let (_, number) = snapshot::decode_key(key)?;
+            let record = bare(&snapshot::decode(value)?);
+            if !in_memory.contains(&number) {
+                found.insert(number, record);
+            }
+        }
+        let Some((last, _)) = rows.last().filter(|_| scan.is_full(&rows)) else { break };
+        end = last.clone();
+        scans += 1;
+    }
+    Ok(found)
+}
+
+impl Plan {
+    /// Whether the batch can be decided now.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.missing.is_empty()
+    }
+}
+
+/// What the rules may look up for a batch, as far as neither memory nor `loaded` can answer. The guesses are those of its first commands.
+pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<Guess>) -> Plan {
+    let mut plan = Plan::default();
+    let mut want = |wanted: Wanted| {
+        if !loaded.has(&wanted) {
+            if let Wanted::Snapshots(journal, read) = wanted {
+                plan.overlays.insert(journal, overlay(state, journal, read.from, read.to));
+            }
+            plan.missing.insert(wanted);
+        }
+    };
+    let saves = batch.commands.iter().filter(|command| matches!(command, Command::SaveSnapshot(_))).count();
+    // What is left of saves that are not remembered any more is looked for under their ids.
+    let may_be_forgotten = |head: &Head| head.saves.0 + saves as u64 > RECENT_SAVES_MAX as u64;
+    let mut deleted = Deleted::default();
+    for (place, command) in batch.commands.iter().enumerate() {
+        let persistence_id = command.persistence_id();
+        let head = match state.head_by(persistence_id, guesses.get(place).copied().unwrap_or_default()) {
+            Some(head) => head,
+            None => match loaded.heads.get(persistence_id) {
+                Some(Some(head)) => head,
+                Some(None) => continue,
+                None => {
+                    want(Wanted::Head(persistence_id.clone()));
+                    continue;
+                }
+            },
+        };
+        let save_id = match command {
+            Command::SaveSnapshot(save) => Some(save.save_id),
+            // Only the first chunk can begin an upload of a save that was done long ago.
+            Command::SnapshotChunk(chunk) if chunk.index == 0 => Some(chunk.save_id),
+            _ => None,
+        };
+        if let Some(save_id) = save_id.filter(|_| may_be_forgotten(head))
+            && state.snapshot_chunk(head.journal, save_id, 0).is_none()
+        {
+            want(Wanted::Chunks(head.journal, save_id));
+        }
+        match command {
+            Command::Write(write) => want_writes(state, head, write, &mut want),
+            Command::Claim(_) | Command::DeleteTo(_) | Command::SnapshotChunk(_) | Command::WithdrawUpload(_) => {}
+            _ if head.snapshots == 0 => {
+                plan.without_snapshots.insert(head.journal);
+            }
+            Command::SaveSnapshot(save) => {
+                if state.snapshot(head.journal, save.sequence_number).is_none() {
+                    want(Wanted::Snapshot(head.journal, save.sequence_number));
+                }
+            }
+            Command::DeleteSnapshot(delete) => deleted.add(head, delete.sequence_number, delete.sequence_number),
+            Command::DeleteSnapshots(delete) => {
+                deleted.add(head, delete.criteria.sequence_number_min, delete.criteria.sequence_number_max);
+            }
+        }
+    }
+    deleted.0.into_iter().for_each(|(journal, read)| want(Wanted::Snapshots(journal, read)));
+    Plan { guesses, ..plan }
+}
+
+/// For each journal what is read of its snapshots, so that all are known which a batch may delete.
+#[derive(Default)]
+struct Deleted(BTreeMap<JournalId, SnapshotsRead>);
+
+impl Deleted {
+    fn add(&mut self, head: &Head, from: SequenceNumber, to: SequenceNumber) {
+        if from <= to {
+            let reads_all = from.0 == 0 && from < to && head.snapshots <= FEW_SNAPSHOTS_MAX;
+            let to = if reads_all { to.max(SequenceNumber::MAX) } else { to };
+            let read = self.0.entry(head.journal).or_insert(SnapshotsRead { from, to, count_max: head.snapshots as usize });
+            (read.from, read.to) = (from.min(read.from), to.max(read.to));
+        }
+    }
+}
+
+fn want_writes(state: &State, head: &Head, write: &Write, want: &mut impl FnMut(Wanted)) {
+    for atomic_write in &write.atomic_writes {
+        let first = atomic_write.first();
+        if first > head.highest {
+            // It can only be found among what this very batch stores.
+            return;
+        }
+        let is_in_memory = state.previous(head.journal).is_some_and(|previous| first > previous);
+        if !is_in_memory && first > head.removed_to {
+            want(Wanted::Write(head.journal, first, atomic_write.body().len()));
+        }
+    }
+}
+
+/// A shard's state while one batch is applied to it: what [`super::StateMachine`] may look at.
+pub struct Applying<'a> {
+    state: &'a mut State,
+    loaded: &'a Loaded,
+    plan: &'a Plan,
+    /// Journals from here on began in this batch.
+    journals_before: JournalId,
+    /// Heads that changed, with the highest number that they have now; kept only if somebody listens.
+    highest: Option<Vec<(PersistenceId, SequenceNumber)>>,
+    unplanned: Cell<u64>,
+    /// Of the command whose turn it is.
+    guess: Cell<Guess>,
+}
+
+impl<'a> Applying<'a> {
+    pub(crate) fn new(state: &'a mut State, loaded: &'a Loaded, plan: &'a Plan, is_observed: bool) -> Self {
+        let journals_before = state.shard().next_journal;
+        let highest = is_observed.then(Vec::new);
+        Self { state, loaded, plan, journals_before, highest, unplanned: Cell::new(0), guess: Cell::default() }
+    }
+
+    /// Asks `decide` about each command of the batch that was planned, and makes the changes.
+    pub(crate) fn apply(
+        &mut self,
+        batch: &Batch,
+        mut decide: impl FnMut(&Self, &Command) -> Result<Decision, StoreError>,
+    ) -> Result<Vec<Reply>, StoreError> {
+        let mut guesses = self.plan.guesses.iter().copied();
+        apply_batch_by(self, batch, |view, command| {
+            view.guess.set(guesses.next().unwrap_or_default());
+            decide(view, command)
+        })
+    }
+
+    /// How many look-ups went to the engine although the batch was looked through before; none, or [`plan`] is wrong.
+    pub(crate) fn unplanned(&self) -> u64 {
+        self.unplanned.get()
+    }
+
+    /// Journals that changed, with their highest numbers, in order.
+    pub(crate) fn into_highest(self) -> Vec<(PersistenceId, SequenceNumber)> {
+        self.highest.unwrap_or_default()
+    }
+
+    fn unplanned_read(&self) -> &dyn TableView {
+        self.unplanned.set(self.unplanned.get() + 1);
+        table_view(self.state)
+    }
+
+    fn is_new(&self, journal: JournalId) -> bool {
+        journal >= self.journals_before
+    }
+
+    fn had_no_snapshots(&self, journal: JournalId) -> bool {
+        self.is_new(journal) || self.plan.without_snapshots.contains(&journal)
+    }
+
+    fn put_head(&mut self, persistence_id: PersistenceId, head: Head) {
+        if head.removed_to.0 > 0 {
+            let known = self.state.head_by(&persistence_id, self.guess.get());
+            let known = known.or_else(|| self.loaded.heads.get(&persistence_id)?.as_ref());
+            let removed_before = known.map_or(SequenceNumber(0), |known| known.removed_to);
+            self.state.active.remove(head.journal, removed_before, head.removed_to);
+        }
+        let (highest, is_new) = (head.highest, self.is_new(head.journal));
+        self.state.active.put_head(&persistence_id, self.guess.get(), head, is_new);
+        if let Some(changed) = &mut self.highest {
+            changed.push((persistence_id, highest));
+        }
+    }
+}
+
+fn table_view(state: &State) -> &dyn TableView {
+    &*state.table
+}
+
+impl View for Applying<'_> {
+    type Error = StoreError;
+
+    fn shard(&self) -> &ShardState {
+        self.state.shard()
+    }
+
+    fn head(&self, persistence_id: &PersistenceId) -> Result<Option<Head>, StoreError> {
+        if let Some(head) = self.state.head_by(persistence_id, self.guess.get()) {
+            return Ok(Some(head.clone()));
+        }
+        match self.loaded.heads.get(persistence_id) {
+            Some(head) => Ok(head.clone()),
+            None => read_head(self.unplanned_read(), persistence_id),
+        }
+    }
+
+    fn stored_write(&self, journal: JournalId, first: SequenceNumber) -> Result<Option<StoredWrite>, StoreError> {
+        if let Some(write) = self.state.write_at(journal, first) {
+            return Ok(Some(write.clone()));
+        }
+        if self.is_new(journal) || self.state.previous(journal).is_some_and(|previous| first > previous) {
+            return Ok(None);
+        }
+        // The one with its body, if any is compared with one as long.
+        let loaded = self.loaded.writes.range((journal, first, 0)..=(journal, first, usize::MAX)).map(|(_, write)| write);
+        match loaded.max_by_key(|write| write.as_ref().map(|write| write.body.len())) {
+            Some(write) => Ok(write.clone()),
+            None => read_write(self.unplanned_read(), journal, first, &mut Vec::new()),
+        }
+    }
+
+    fn snapshot(&self, journal: JournalId, sequence_number: SequenceNumber) -> Result<Option<SnapshotRecord>, StoreError> {
+        if let Some(known) = self.state.snapshot(journal, sequence_number) {
+            return Ok(known.as_ref().map(bare));
+        }
+        match self.loaded.snapshot_at.get(&(journal, sequence_number)) {
+            Some(known) => Ok(known.clone()),
+            None if self.had_no_snapshots(journal) => Ok(None),
+            None => read_snapshot(self.unplanned_read(), journal, sequence_number),
+        }
+    }
+
+    fn has_chunks(&self, journal: JournalId, save_id: SaveId) -> Result<bool, StoreError> {
+        let in_memory = self.state.snapshot_chunk(journal, save_id, 0).map(|chunk| chunk.is_some());
+        match in_memory.or_else(|| self.loaded.chunks.get(&(journal, save_id)).copied()) {
+            Some(known) => Ok(known),
+            None if self.is_new(journal) => Ok(false),
+            None => read_has_chunks(self.unplanned_read(), journal, save_id),
+        }
+    }
+
+    fn snapshots(&self, journal: JournalId, from: SequenceNumber, to: SequenceNumber) -> Result<Vec<SnapshotRecord>, StoreError> {
+        if from > to {
+            return Ok(Vec::new());
+        }
+        let mut found = match self.loaded.snapshots_covering(journal, from, to) {
+            Some(known) => known.range(from..=to).map(|(number, record)| (*number, record.clone())).collect(),
+            None if self.had_no_snapshots(journal) => BTreeMap::new(),
+            None => {
+                let read = SnapshotsRead { from, to, count_max: usize::MAX };
+                read_snapshots(self.unplanned_read(), journal, read, Overlay::new())?
+            }
+        };
+        for (number, record) in overlay(self.state, journal, from, to) {
+            lay_over(&mut found, number, record);
+        }
+        Ok(found.into_values().collect())
+    }
+}
+
+/// What memory knows of a journal's snapshots, oldest first.
+fn overlay(state: &State, journal: JournalId, from: SequenceNumber, to: SequenceNumber) -> Overlay {
+    let changes = state.memtables().rev().flat_map(|memtable| memtable.snapshots.range((journal, from)..=(journal, to)));
+    changes.map(|((_, number), record)| (*number, record.as_ref().map(bare))).collect()
+}
+
+fn lay_over(found: &mut Snapshots, number: SequenceNumber, record: Option<SnapshotRecord>) {
+    match record {
+        Some(record) => found.insert(number, record),
+        None => found.remove(&number),
+    };
+}
+
+impl Store for Applying<'_> {
+    fn change(&mut self, change: Change) -> Result<(), StoreError> {
+        self.state.meta.shard.apply(&change);
+        let active = &mut self.state.active;
+        match change {
+            Change::Head { persistence_id, head } => self.put_head(persistence_id, head),
+            Change::Append(write) => active.append(write).map_err(|error| StoreError::broken(error.to_string()))?,
+            Change::PutSnapshot(record) => active.put_snapshot(record),
+            Change::DropSnapshot { journal, sequence_number } => active.drop_snapshot(journal, sequence_number),
+            Change::PutChunk { journal, save_id, index, bytes } => active.put_chunk(journal, save_id, index, bytes),
+            Change::DropChunks { journal, save_id, chunks } => active.drop_chunks(journal, save_id, chunks),
+            // They are part of the shard's state, which is written as a whole.
+            Change::PutUpload { .. } | Change::DropUpload { .. } => {}
+        }
+        Ok(())
+    }
+
+    fn seal(&mut self, chain: u128) -> Result<(), StoreError> {
+        self.state.meta.shard.chain = chain;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,165 @@
+//! What one flush writes: a frozen memtable as one sorted run.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use cairn_machine::{JournalId, PersistenceId, Position, StoredWrite, prefetch};
+
+use crate::engine::{RunRow, Scan, Table, TableView};
+use crate::keys::chunk::ChunkKey;
+use crate::keys::tag::Tagged;
+use crate::keys::{self, beginning, chunk, head, meta, name, position, removal, snapshot, snapshot_chunk, tag};
+use crate::memtable::{JournalPart, Memtable, Removal};
+use crate::store::error::StoreError;
+use crate::store::gc::scheduler::rows_for_large_values;
+use crate::store::state::Frozen;
+
+/// A save with up to this many chunks is removed without looking which of them are there.
+const BLIND_REMOVALS_MAX: u32 = 64;
+/// Keys of one look at a save's chunks.
+const CHUNK_KEYS: usize = 4096;
+
+/// Parts whose memory is asked for together.
+const PARTS_FETCHED_AT_ONCE: usize = 16;
+
+/// What a journal got, with its name.
+type Named<'a> = (&'a PersistenceId, &'a JournalPart);
+
+/// The rows of one flush, ascending.
+pub(crate) struct Run<'a> {
+    frozen: &'a Frozen,
+    by_name: Vec<Named<'a>>,
+    by_journal: Vec<Named<'a>>,
+    snapshot_chunks: BTreeMap<Bytes, Option<Bytes>>,
+}
+
+impl<'a> Run<'a> {
+    /// Sorts what a memtable holds. Blocks: chunks that go are looked up in the table.
+    pub(crate) fn new(frozen: &'a Frozen, table: &dyn TableView) -> Result<Self, StoreError> {
+        let memtable = &frozen.memtable;
+        let mut by_name: Vec<_> = memtable.parts.iter().collect();
+        let mut by_journal = by_name.clone();
+        by_name.sort_unstable_by_key(|(persistence_id, _)| *persistence_id);
+        by_journal.sort_by_cached_key(|(_, part)| part.head.journal);
+        Ok(Self { frozen, by_name, by_journal, snapshot_chunks: snapshot_chunks(memtable, table)? })
+    }
+
+    /// Journals with events that were flushed before and are now removed.
+    pub(crate) fn removals(&self) -> Vec<(JournalId, Removal)> {
+        let memtable = &self.frozen.memtable;
+        let is_new = |journal: &JournalId| memtable.part(*journal).is_some_and(|part| part.is_new);
+        let removals = memtable.removals.iter().filter(|(journal, _)| !is_new(journal));
+        removals.map(|(journal, removal)| (*journal, *removal)).collect()
+    }
+
+    /// How many rows it removes, a large one counted as many. Blocks; to be asked before it is ingested.
+    pub(crate) fn rows_removed(&self, table: &dyn Table) -> u64 {
+        let chunks = self.snapshot_chunks.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key);
+        let snapshots = self.frozen.memtable.snapshots.values().filter(|value| value.is_none()).count();
+        (chunks.clone().count() + snapshots) as u64 + rows_for_large_values(table, chunks)
+    }
+
+    /// The rows.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = RunRow> + '_ {
+        let memtable = &self.frozen.memtable;
+        let metas = std::iter::once((meta::key(), Some(meta::encode(&self.frozen.meta))));
+        let heads = fetched(&self.by_name, |_| {})
+            .map(|(persistence_id, part)| (head::key(persistence_id), Some(head::encode(&part.head))));
+        let names = self.by_journal.iter().filter(|(_, part)| part.is_new);
+        let names = names.map(|(persistence_id, part)| (name::key(part.head.journal), Some(name::encode(persistence_id))));
+        let chunks = fetched(&self.by_journal, prefetch_first_writes)
+            .flat_map(|(_, part)| chunk_rows(part.head.journal, live(memtable, part)));
+        let positions = memtable.refs.chunks(position::WRITES_MAX).map(|writes| {
+            let (key, value) = position::encode(writes);
+            (key, Some(value))
+        });
+        let snapshots = memtable.snapshots.iter().map(|((journal, number), record)| {
+            let value = record.as_ref().map(snapshot::encode);
+            (snapshot::key(*journal, *number), value)
+        });
+        let snapshot_chunks = self.snapshot_chunks.iter().map(|(key, value)| (key.clone(), value.clone()));
+        let removals = self.removals().into_iter();
+        let removals = removals.map(|(journal, Removal { to, .. })| (removal::key(journal), Some(removal::encode(to))));
+        let beginnings = memtable.beginnings_from(Position(0)).iter().map(|found| {
+            let (key, value) = beginning::encode(found);
+            (key, Some(value))
+        });
+        metas
+            .chain(heads)
+            .chain(names)
+            .chain(chunks)
+            .chain(positions)
+            .chain(tag_rows(memtable))
+            .chain(snapshots)
+            .chain(snapshot_chunks)
+            .chain(removals)
+            .chain(beginnings)
+    }
+}
+
+/// Goes through parts that are sorted, and so lie all over the memtable: they are asked for some at a time, and then what `more` asks for.
+fn fetched<'a, 'b>(parts: &'b [Named<'a>], more: fn(&[Named<'_>])) -> impl Iterator<Item = &'b Named<'a>> {
+    parts.chunks(PARTS_FETCHED_AT_ONCE).flat_map(move |some| {
+        for (persistence_id, part) in some {
+            prefetch(*persistence_id);
+            prefetch(*part);
+        }
+        more(some);
+        some
+    })
+}
+
+/// Of many journals most have no other.
+fn prefetch_first_writes(parts: &[Named<'_>]) {
+    let writes = parts.iter().filter_map(|(_, part)| part.writes.first());
+    writes.clone().for_each(prefetch);
+    writes.for_each(|write| prefetch(&*write.body));
+}
+
+/// The rows for writes of one journal.
+pub(crate) fn chunk_rows(journal: JournalId, writes: &[StoredWrite]) -> impl Iterator<Item = RunRow> + '_ {
+    chunk::split(writes).map(move |writes| {
+        let last = writes.last().expect("a chunk holds a write").last;
+        let has_tags = writes.iter().any(StoredWrite::has_tags);
+        (chunk::key(ChunkKey { journal, last, has_tags }), Some(chunk::encode(writes)))
+    })
+}
+
+/// The writes that were not removed before they were ever flushed.
+fn live<'a>(memtable: &Memtable, part: &'a JournalPart) -> &'a [StoredWrite] {
+    match memtable.removals.get(&part.head.journal) {
+        Some(removal) => &part.writes[part.writes.partition_point(|write| write.last <= removal.to)..],
+        None => &part.writes,
+    }
+}
+
+/// Of the events that were not removed before they were ever flushed.
+fn tag_rows(memtable: &Memtable) -> impl Iterator<Item = RunRow> + '_ {
+    let mut tags: Vec<_> = memtable.tags.iter().collect();
+    tags.sort_unstable_by_key(|(name, _)| *name);
+    let is_live = |event: &Tagged| memtable.removals.get(&event.journal).is_none_or(|removal| event.sequence_number > removal.to);
+    let rows = tags.into_iter().flat_map(move |(name, events)| tag::rows(name, events.iter().copied().filter(is_live)));
+    rows.map(|(key, value)| (key, Some(value)))
+}
+
+fn snapshot_chunks(memtable: &Memtable, table: &dyn TableView) -> Result<BTreeMap<Bytes, Option<Bytes>>, StoreError> {
+    let mut rows = BTreeMap::new();
+    for ((journal, save_id), chunks) in &memtable.dropped_saves {
+        if *chunks <= BLIND_REMOVALS_MAX {
+            rows.extend((0..*chunks).map(|index| (snapshot_chunk::key(*journal, *save_id, index), None)));
+            continue;
+        }
+        let end = snapshot_chunk::end(*journal, *save_id);
+        let mut start = snapshot_chunk::prefix(*journal, *save_id);
+        loop {
+            let there = table.scan_keys(Scan::ascending(&start, &end, CHUNK_KEYS, usize::MAX))?;
+            let Some(last) = there.last() else { break };
+            start = keys::after(last);
+            rows.extend(there.into_iter().map(|key| (key, None)));
+        }
+    }
+    for ((journal, save_id, index), bytes) in &memtable.snapshot_chunks {
+        rows.insert(snapshot_chunk::key(*journal, *save_id, *index), Some(bytes.clone()));
+    }
+    Ok(rows)
+}

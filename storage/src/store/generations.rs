@@ -1,0 +1,169 @@
+//! Generations: each checkpoint that is installed becomes a table of its own, and one durable row says which is current.
+//!
+//! Invariants
+//! - A generation becomes current in one ingestion, after it is complete; there is never half of one.
+//! - Generations that are not current are dropped when the tables open.
+//! - The row that says which is current is there before the first generation is, and stays: none beside a generation is damage, and so is one
+//!   that names none of those that are there.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_machine::{JournalId, SequenceNumber, ShardId};
+
+use super::error::StoreError;
+use crate::engine::{Engine, Scan, Table, TableView};
+use crate::keys::meta::Meta;
+use crate::keys::{self, Family, meta, removal};
+
+/// The table that says which generation of each shard is current.
+const POINTERS: &str = "generations";
+/// Rows of one read of removals.
+const REMOVAL_ROWS: usize = 4096;
+
+/// Names one generation of a shard's tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Generation {
+    /// The shard.
+    pub shard: ShardId,
+    /// Counts from 1.
+    pub number: u64,
+}
+
+impl Generation {
+    /// The name of its table in the engine.
+    #[must_use]
+    pub fn table_name(self) -> String {
+        format!("shard-{}-generation-{}", self.shard, self.number)
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        let (shard, number) = name.strip_prefix("shard-")?.split_once("-generation-")?;
+        Some(Self { shard: ShardId(shard.parse().ok()?), number: number.parse().ok()? })
+    }
+}
+
+/// What was found when tables opened.
+pub(crate) struct Opened {
+    pub(crate) table: Arc<dyn Table>,
+    pub(crate) generation: u64,
+    pub(crate) meta: Meta,
+    pub(crate) removals: BTreeMap<JournalId, SequenceNumber>,
+    /// Rows that were removed, and whose space is still to be given back.
+    pub(crate) rows_removed: u64,
+}
+
+/// Opens the current generation of a shard and drops every other one. Blocks.
+pub(crate) fn open_current(engine: &dyn Engine, shard: ShardId) -> Result<Opened, StoreError> {
+    let pointed = current(engine, shard)?;
+    let there: Vec<_> = engine.tables()?.into_iter().filter(|name| is_of(name, shard)).collect();
+    if !there.is_empty() && pointed.is_none_or(|pointed| !there.contains(&pointed.table_name())) {
+        let what =
+            pointed.map_or("it is missing".to_owned(), |pointed| format!("it names {}, which is missing", pointed.table_name()));
+        let there = there.join(" and ");
+        return Err(StoreError::damaged(format!(
+            "the pointer to the generation of shard {shard}: {what}, although there is {there}"
+        )));
+    }
+    let generation = pointed.unwrap_or(Generation { shard, number: 1 });
+    if pointed.is_none() {
+        make_current(engine, generation)?;
+    }
+    drop_others(engine, generation)?;
+    let table = engine.open(&generation.table_name())?;
+    let meta = read_meta(&*table)?.unwrap_or_default();
+    let removals = read_removals(&*table)?;
+    let rows_removed = table.rows_removed_estimate()?;
+    Ok(Opened { table, generation: generation.number, meta, removals, rows_removed })
+}
+
+/// The meta row of a table; none in an empty one. Blocks.
+pub(crate) fn read_meta(table: &dyn TableView) -> Result<Option<Meta>, StoreError> {
+    let value = table.get(&meta::key())?;
+    Ok(value.as_ref().map(meta::decode).transpose()?)
+}
+
+/// The removals that are still to be done. Blocks.
+pub(crate) fn read_removals(table: &dyn TableView) -> Result<BTreeMap<JournalId, SequenceNumber>, StoreError> {
+    let mut removals = BTreeMap::new();
+    let mut start: Bytes = Bytes::copy_from_slice(&Family::Removal.start());
+    let end = Family::Removal.end();
+    loop {
+        let rows = table.scan(Scan::ascending(&start, &end, REMOVAL_ROWS, usize::MAX))?;
+        let Some((last, _)) = rows.last() else { return Ok(removals) };
+        start = keys::after(last);
+        for (key, value) in &rows {
+            removals.insert(removal::decode_key(key)?, removal::decode(value)?);
+        }
+    }
+}
+
+fn is_of(name: &str, shard: ShardId) -> bool {
+    Generation::parse(name).is_some_and(|found| found.shard == shard)
+}
+
+fn pointer_key(shard: ShardId) -> Bytes {
+    Bytes::copy_from_slice(&shard.0.to_be_bytes())
+}
+
+fn current(engine: &dyn Engine, shard: ShardId) -> Result<Option<Generation>, StoreError> {
+    let Some(value) = engine.open(POINTERS)?.get(&pointer_key(shard))? else { return Ok(None) };
+    let number = value.as_ref().try_into().map_err(|_| StoreError::damaged("the pointer to a generation"))?;
+    Ok(Some(Generation { shard, number: u64::from_be_bytes(number) }))
+}
+
+/// Makes a generation current, durably. Blocks.
+pub(crate) fn make_current(engine: &dyn Engine, generation: Generation) -> Result<(), StoreError> {
+    let number = Bytes::copy_from_slice(&generation.number.to_be_bytes());
+    let mut run = std::iter::once((pointer_key(generation.shard), Some(number)));
+    Ok(engine.open(POINTERS)?.ingest(&mut run)?)
+}
+
+/// Drops every generation of a shard but one. Blocks.
+pub(crate) fn drop_others(engine: &dyn Engine, kept: Generation) -> Result<(), StoreError> {
+    for name in engine.tables()? {
+        if Generation::parse(&name).is_some_and(|found| found.shard == kept.shard && found != kept) {
+            engine.drop_table(&name)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory_engine::{MemoryDisk, MemoryEngine};
+
+    #[test]
+    fn names_round_trip() {
+        let generation = Generation { shard: ShardId(13), number: 7 };
+        assert_eq!(Generation::parse(&generation.table_name()), Some(generation));
+        assert_eq!(Generation::parse(POINTERS), None);
+    }
+
+    #[test]
+    fn a_pointer_to_a_generation_that_was_dropped_is_damage_and_the_live_one_stays() {
+        let engine = MemoryEngine::open(MemoryDisk::new());
+        let [old, live] = [1, 2].map(|number| Generation { shard: ShardId(3), number });
+        engine.open(&live.table_name()).expect("opens");
+        make_current(&engine, old).expect("switches");
+        assert!(matches!(open_current(&engine, old.shard), Err(StoreError::Damaged { .. })));
+        assert!(engine.tables().expect("lists").contains(&live.table_name()), "nothing is dropped");
+    }
+
+    #[test]
+    fn a_generation_without_a_pointer_is_damage_and_stays() {
+        let engine = MemoryEngine::open(MemoryDisk::new());
+        let (shard, other) = (ShardId(3), ShardId(4));
+        let live = Generation { shard, number: 2 };
+        make_current(&engine, live).expect("switches");
+        open_current(&engine, shard).expect("opens");
+        engine.drop_table(POINTERS).expect("drops");
+        let opened = open_current(&engine, shard);
+        assert!(matches!(opened, Err(StoreError::Damaged { .. })));
+        assert!(engine.tables().expect("lists").contains(&live.table_name()), "nothing is dropped");
+        let opened = open_current(&engine, other).expect("another shard is new");
+        assert_eq!(opened.generation, 1);
+    }
+}

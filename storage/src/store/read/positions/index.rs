@@ -1,0 +1,107 @@
+//! Which events come next: by the position records, or by a tag.
+
+use cairn_machine::{Event, Position};
+
+use crate::engine::{Scan, Table};
+use crate::keys::position::{self, WriteRef};
+use crate::keys::tag::Tagged;
+use crate::keys::{Family, tag};
+use crate::store::state::State;
+use crate::store::{Inner, StoreError};
+
+/// Writes or tags of one step, at most: what its page has no room for is read again by the next one.
+pub(super) const STEP_ROWS: usize = 2 * position::WRITES_MAX;
+/// Positions of one scan of a tag, at most. It passes by each row that was removed since the last compaction, and does not count it: after a
+/// mass deletion those are millions.
+pub(super) const STEP_POSITIONS: u64 = 256 * 1024;
+
+/// What says which events are read.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Index<'a> {
+    Positions,
+    Tag(&'a str),
+}
+
+/// What an index says of the next positions.
+pub(super) struct Step {
+    /// Ascending. Whole writes, of which the first may begin before the step; or single events.
+    pub wanted: Vec<WriteRef>,
+    /// Where the next step begins.
+    pub end: Position,
+}
+
+impl Step {
+    /// Of a bounded look at the positions below `end`.
+    fn new(wanted: Vec<WriteRef>, end: Position) -> Self {
+        let cut_at = wanted.last().filter(|_| wanted.len() == STEP_ROWS);
+        Self { end: cut_at.map_or(end, WriteRef::end), wanted }
+    }
+}
+
+impl<'a> Index<'a> {
+    pub(super) fn of(tag: Option<&'a str>) -> Self {
+        tag.map_or(Self::Positions, Self::Tag)
+    }
+
+    pub(super) fn has(self, event: &Event) -> bool {
+        match self {
+            Self::Positions => true,
+            Self::Tag(name) => event.tags.iter().any(|tag| tag == name),
+        }
+    }
+
+    /// None if the position is in the engine.
+    pub(super) fn step_in_memory(self, state: &State, from: Position) -> Option<Step> {
+        if from < state.first_position() {
+            return None;
+        }
+        let memtables = state.memtables().rev();
+        let wanted = match self {
+            Self::Positions => memtables.flat_map(|memtable| memtable.refs_from(from)).take(STEP_ROWS).copied().collect(),
+            Self::Tag(name) => {
+                memtables.flat_map(|memtable| memtable.tagged_from(name, from)).take(STEP_ROWS).map(event).collect()
+            }
+        };
+        Some(Step::new(wanted, state.shard().next_position))
+    }
+
+    /// It gets on, if the shard has this position. Blocks.
+    pub(super) fn step(self, inner: &Inner, table: &dyn Table, from: Position) -> Result<Step, StoreError> {
+        let memory_from = {
+            let state = inner.state();
+            match self.step_in_memory(&state, from) {
+                Some(step) => return Ok(step),
+                None => state.first_position(),
+            }
+        };
+        match self {
+            Self::Positions => read_records(table, from),
+            Self::Tag(name) => read_tags(table, name, from, memory_from),
+        }
+    }
+}
+
+fn event(tagged: &Tagged) -> WriteRef {
+    WriteRef { position: tagged.position, journal: tagged.journal, first: tagged.sequence_number, count: 1 }
+}
+
+fn read_records(table: &dyn Table, from: Position) -> Result<Step, StoreError> {
+    let (start, end) = (position::key(from), Family::Position.end());
+    let rows = table.scan(Scan::ascending(&start, &end, STEP_ROWS / position::WRITES_MAX, usize::MAX))?;
+    let mut wanted = position::decode_all(&rows)?;
+    wanted.retain(|write| write.end() > from);
+    match wanted.first().zip(wanted.last()) {
+        Some((first, last)) if first.position <= from => Ok(Step { end: last.end(), wanted }),
+        _ => Err(StoreError::damaged(format!("the record of position {from} is missing"))),
+    }
+}
+
+fn read_tags(table: &dyn Table, name: &str, from: Position, end: Position) -> Result<Step, StoreError> {
+    // Positions without a row, kept or removed, cost nothing: an old shard has billions.
+    let Some(start) = table.seek(&tag::key(name, from), &tag::key(name, end))? else { return Ok(Step::new(Vec::new(), end)) };
+    let (_, first) = tag::decode_key(&start)?;
+    let end = end.min(Position(first.0 + STEP_POSITIONS));
+    let rows = table.scan(Scan::ascending(&start, &tag::key(name, end), STEP_ROWS, usize::MAX))?;
+    let wanted = rows.iter().map(|(key, value)| tag::decode_escaped(key, value).map(|(_, tagged)| event(&tagged)));
+    Ok(Step::new(wanted.collect::<Result<_, _>>()?, end))
+}

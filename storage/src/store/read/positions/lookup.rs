@@ -1,0 +1,228 @@
+//! From what an index names to its write, its journal's name, and what of that journal is deleted.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+
+use cairn_machine::{JournalId, PersistenceId, SequenceNumber, Slice, StoredWrite};
+
+use super::index::Index;
+use crate::engine::Table;
+use crate::keys::chunk::ChunkKey;
+use crate::keys::position::WriteRef;
+use crate::keys::{chunk, name};
+use crate::memtable::Seeded;
+use crate::store::apply::{read_chunk, read_head};
+use crate::store::cache::Caches;
+use crate::store::read::{Watermarks, after};
+use crate::store::state::State;
+use crate::store::{Inner, StoreError};
+
+/// Longer names are not cached: the cache is bounded by their number.
+const CACHED_NAME_BYTES_MAX: usize = 128;
+
+/// A write, with its journal as it is now.
+pub(super) struct Found {
+    pub persistence_id: PersistenceId,
+    pub watermarks: Watermarks,
+    pub write: StoredWrite,
+}
+
+/// Keeps what is of journals in these slices, both inclusive; none: all.
+pub(super) fn keep_slices(
+    caches: &Caches,
+    wanted: &mut Vec<WriteRef>,
+    slices: Option<(u16, u16)>,
+    name_of: impl Fn(JournalId) -> Result<PersistenceId, StoreError>,
+) -> Result<(), StoreError> {
+    let Some((first, last)) = slices else { return Ok(()) };
+    let mut cached = caches.slices.lock();
+    for write in std::mem::take(wanted) {
+        let slice = match cached.get(write.journal) {
+            Some(slice) => *slice,
+            None => {
+                drop(cached);
+                let slice = Slice::of(&name_of(write.journal)?);
+                cached = caches.slices.lock();
+                cached.put(write.journal, slice);
+                slice
+            }
+        };
+        if (first..=last).contains(&slice.number()) {
+            wanted.push(write);
+        }
+    }
+    Ok(())
+}
+
+/// Of a journal that has a write in memory.
+pub(super) fn name_in_memory(state: &State, journal: JournalId) -> Result<PersistenceId, StoreError> {
+    state.journal(journal).map(|(persistence_id, _)| persistence_id.clone()).ok_or_else(|| nameless(journal))
+}
+
+/// Of a position that is in memory, where removed writes stay, too.
+pub(super) fn find_in_memory(state: &State, wanted: &WriteRef) -> Result<Found, StoreError> {
+    let write = write_in_memory(state, wanted);
+    let (write, (persistence_id, head)) =
+        write.zip(state.journal(wanted.journal)).ok_or_else(|| missing(wanted.journal, wanted.first))?;
+    Ok(Found { persistence_id: persistence_id.clone(), watermarks: head.into(), write: write.clone() })
+}
+
+/// What the writes take that hold these positions, in bytes.
+pub(super) fn bytes_in_memory(state: &State, wanted: &[WriteRef]) -> usize {
+    let mut before = None;
+    let writes = wanted.iter().filter_map(|wanted| write_in_memory(state, wanted));
+    writes.filter(|write| before.replace(write.position) != Some(write.position)).map(|write| write.body.len()).sum()
+}
+
+fn write_in_memory<'a>(state: &'a State, wanted: &WriteRef) -> Option<&'a StoredWrite> {
+    let memtable = state.memtables().find(|memtable| memtable.first_position().is_some_and(|first| first <= wanted.position))?;
+    memtable.writes_from(wanted.journal, wanted.first).first()
+}
+
+/// Finds the writes of one page, wherever they are. Blocks.
+pub(super) struct Finder<'a> {
+    sources: Sources<'a>,
+    include_deleted: bool,
+    journals: HashMap<JournalId, Journal, Seeded>,
+}
+
+/// A journal as far as a page knows it.
+struct Journal {
+    persistence_id: PersistenceId,
+    watermarks: Watermarks,
+    /// The writes that begin below it were found to be removed as a whole.
+    gone_below: SequenceNumber,
+}
+
+impl<'a> Finder<'a> {
+    pub(super) fn new(
+        inner: &'a Inner,
+        table: &'a dyn Table,
+        caches: &'a Caches,
+        index: Index<'_>,
+        include_deleted: bool,
+    ) -> Self {
+        let sources = Sources { inner, table, caches, is_tagged: matches!(index, Index::Tag(_)) };
+        Self { sources, include_deleted, journals: HashMap::with_hasher(Seeded(inner.settings.hash_seed)) }
+    }
+
+    pub(super) fn name(&self, journal: JournalId) -> Result<PersistenceId, StoreError> {
+        self.sources.name(journal)
+    }
+
+    /// None if nothing of it is to be shown.
+    pub(super) fn find(&mut self, wanted: &WriteRef) -> Result<Option<Found>, StoreError> {
+        {
+            let state = self.sources.inner.state();
+            if wanted.position >= state.first_position() {
+                return find_in_memory(&state, wanted).map(Some);
+            }
+        }
+        let journal = match self.journals.entry(wanted.journal) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(place) => place.insert(self.sources.journal(wanted.journal)?),
+        };
+        let is_hidden = wanted.count == 1 && wanted.first <= journal.watermarks.hidden_to(self.include_deleted);
+        if is_hidden || wanted.first < journal.gone_below {
+            return Ok(None);
+        }
+        let write = self.sources.write(journal, wanted)?;
+        Ok(write.map(|write| Found { persistence_id: journal.persistence_id.clone(), watermarks: journal.watermarks, write }))
+    }
+}
+
+/// Memory, and the engine below it.
+struct Sources<'a> {
+    inner: &'a Inner,
+    table: &'a dyn Table,
+    caches: &'a Caches,
+    /// Whether every write that is looked for has tags.
+    is_tagged: bool,
+}
+
+impl Sources<'_> {
+    fn journal(&self, journal: JournalId) -> Result<Journal, StoreError> {
+        let persistence_id = self.name(journal)?;
+        Ok(Journal { watermarks: self.watermarks(&persistence_id)?, persistence_id, gone_below: SequenceNumber(0) })
+    }
+
+    fn name(&self, journal: JournalId) -> Result<PersistenceId, StoreError> {
+        if let Some(persistence_id) = self.caches.names.lock().get(journal) {
+            return Ok(persistence_id.clone());
+        }
+        if let Some((persistence_id, _)) = self.inner.state().journal(journal) {
+            return Ok(persistence_id.clone());
+        }
+        let persistence_id = name::decode(&self.table.get(&name::key(journal))?.ok_or_else(|| nameless(journal))?)?;
+        if persistence_id.as_bytes().len() <= CACHED_NAME_BYTES_MAX {
+            self.caches.names.lock().put(journal, persistence_id.clone());
+        }
+        Ok(persistence_id)
+    }
+
+    fn watermarks(&self, persistence_id: &PersistenceId) -> Result<Watermarks, StoreError> {
+        if let Some(head) = self.inner.state().head(persistence_id) {
+            return Ok(head.into());
+        }
+        let head = read_head(self.table, persistence_id)?;
+        head.as_ref()
+            .map(Into::into)
+            .ok_or_else(|| StoreError::damaged(format!("the head of journal {persistence_id:?} is missing")))
+    }
+
+    /// A write that has left memory; none if it was removed.
+    fn write(&self, journal: &mut Journal, wanted: &WriteRef) -> Result<Option<StoredWrite>, StoreError> {
+        // Of the writes that begin at or below a removal only one can still be of use, the one that reaches beyond it. So they are all
+        // one search: one for each would pass by everything that was removed behind it.
+        let sought = wanted.first.max(after(journal.watermarks.removed_to));
+        // First: what is flushed meanwhile need not be found.
+        let engine_end = self.inner.state().previous(wanted.journal).unwrap_or(journal.watermarks.highest);
+        let gone_to = match self.write_from(wanted, sought)? {
+            Some(write) if write.first <= wanted.first => return Ok(Some(write)),
+            Some(next) => next.previous,
+            None => engine_end,
+        };
+        // Only a removal may have taken it, with all that is missing up to the next write; the head may be older than that.
+        let gone_to = gone_to.max(wanted.first);
+        if gone_to > journal.watermarks.removed_to {
+            journal.watermarks = self.watermarks(&journal.persistence_id)?;
+        }
+        if gone_to > journal.watermarks.removed_to {
+            return Err(missing(wanted.journal, gone_to));
+        }
+        journal.gone_below = after(gone_to);
+        Ok(None)
+    }
+
+    /// The first write in the engine that ends at `sought` or behind it.
+    fn write_from(&self, wanted: &WriteRef, sought: SequenceNumber) -> Result<Option<StoredWrite>, StoreError> {
+        if let Some(write) = self.caches.chunks.take(wanted.journal, sought) {
+            return Ok(Some(write));
+        }
+        let guessed = if sought == wanted.first { self.chunk_ending_with(wanted)? } else { None };
+        let chunk = match guessed {
+            Some(chunk) => Some(chunk),
+            None => read_chunk(self.table, wanted.journal, sought)?,
+        };
+        Ok(chunk.and_then(|chunk| self.caches.chunks.take_from(chunk, sought)))
+    }
+
+    /// Where many journals take turns most chunks hold one write, so that their keys are known. A search would look into every run.
+    fn chunk_ending_with(&self, wanted: &WriteRef) -> Result<Option<Vec<StoredWrite>>, StoreError> {
+        let last = SequenceNumber(wanted.first.0.saturating_add(wanted.count.saturating_sub(1).into()));
+        for has_tags in [false, true].into_iter().filter(|has_tags| *has_tags || !self.is_tagged) {
+            if let Some(value) = self.table.get(&chunk::key(ChunkKey { journal: wanted.journal, last, has_tags }))? {
+                return Ok(Some(chunk::decode(&value)?));
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn nameless(journal: JournalId) -> StoreError {
+    StoreError::damaged(format!("the name of journal {journal} is missing"))
+}
+
+pub(super) fn missing(journal: JournalId, number: SequenceNumber) -> StoreError {
+    StoreError::damaged(format!("event {number} of journal {journal} is missing"))
+}

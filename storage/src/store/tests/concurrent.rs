@@ -1,0 +1,277 @@
+//! Readers beside a writer, its flushes and its deletions, on several threads.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use cairn_machine::{
+    Batch, Command, Criteria, DeleteSnapshot, Position, SequenceNumber, ShardId, SnapshotData, Timestamp, WriterId,
+};
+use tokio::sync::Mutex;
+
+use super::world::{Place, SHARD, delete, event, id, replay_from, save, small, write};
+use crate::blocking::{Blocking, Job, ThreadBlocking};
+use crate::engine::Engine;
+use crate::entry::EntryId;
+use crate::fjall_engine::{FjallEngine, FjallSettings};
+use crate::memory_engine::{MemoryDisk, MemoryEngine};
+use crate::store::read::queue::{JOBS_MAX, Size, TOGETHER_MAX};
+use crate::store::{PositionsRead, Replay, ShardStore, StoreError, StoreSettings};
+
+const ENTRIES: u64 = 1_500;
+
+async fn write_all(tables: &ShardStore, done: &AtomicU64) {
+    for index in 1..=ENTRIES {
+        let tags: &[&str] = if index % 2 == 0 { &["even"] } else { &[] };
+        let mut commands = vec![write("a", &[event(index, tags)]), write("b", &[event(index, &[])])];
+        if index % 100 == 0 {
+            commands.push(delete("a", index - 50, true));
+            commands.push(delete("b", index - 20, index % 200 == 0));
+        }
+        let batch = Batch { moment: Timestamp(1), commands };
+        let entry = EntryId { term: 1, leader: 1, index };
+        tables.apply(entry, Some(&batch), None).await.expect("applies");
+        if index % 250 == 0 {
+            tables.flush().await.expect("flushes");
+        }
+        done.store(index, Ordering::SeqCst);
+    }
+}
+
+/// Replays from the beginning, again and again: dense, up to what was there before at least, never damaged.
+async fn replay_again_and_again(tables: &ShardStore, name: &str, done: &AtomicU64) -> u64 {
+    let mut rounds = 0;
+    while done.load(Ordering::SeqCst) < ENTRIES {
+        let before = done.load(Ordering::SeqCst);
+        let mut replay = Replay { events_max: 64, ..replay_from(1) };
+        let mut expected = None;
+        loop {
+            match tables.read_events(&id(name), replay).await {
+                Ok(page) => {
+                    for event in &page.events {
+                        let number = event.event.sequence_number.0;
+                        assert!(expected.is_none_or(|expected| expected == number), "{name}: {number} after {expected:?}");
+                        expected = Some(number + 1);
+                    }
+                    let Some(next) = page.next else {
+                        assert!(page.watermarks.highest.0 >= before);
+                        assert!(expected.is_none_or(|end| end == page.watermarks.highest.0 + 1), "{name}: ends at {expected:?}");
+                        break;
+                    };
+                    replay = Replay { from: next, captured: Some(page.watermarks), ..replay };
+                }
+                Err(StoreError::Gone { removed_to }) => {
+                    assert!(removed_to >= replay.from, "only what was removed is gone");
+                    break;
+                }
+                Err(error) => panic!("{error}"),
+            }
+        }
+        rounds += 1;
+    }
+    rounds
+}
+
+/// Follows positions from the first one: never a hole, never anything twice.
+async fn follow_positions(tables: &ShardStore, tag: Option<&str>) -> u64 {
+    let mut position = tables.newest_position();
+    let mut read = PositionsRead { events_max: 50, include_deleted: true, ..PositionsRead::ALL };
+    let mut seen = 0;
+    loop {
+        let page = match tag {
+            Some(tag) => tables.read_tag(tag, read).await.expect("reads"),
+            None => tables.read_positions(read).await.expect("reads"),
+        };
+        let mut last = Position(read.from.0 - 1);
+        for found in &page.events {
+            assert!(found.event.position > last && found.event.position < page.next);
+            last = found.event.position;
+        }
+        seen += page.events.len() as u64;
+        read.from = page.next;
+        if read.from > Position(2 * ENTRIES) {
+            return seen;
+        }
+        if page.is_at_end {
+            position.wait_for(|newest| *newest >= read.from).await.expect("the tables are there");
+        }
+    }
+}
+
+async fn run(engine: Arc<dyn Engine>) {
+    let settings =
+        StoreSettings { memtable_bytes_max: 40_000, cached_heads_max: 1, reclaim_rows_max: 2, ..StoreSettings::default() };
+    let blocking = Arc::new(ThreadBlocking::start("tables", 2).expect("threads"));
+    let tables = ShardStore::open(engine, ShardId(0), blocking, None, settings).await.expect("opens");
+    let done = Arc::new(AtomicU64::new(0));
+    let mut followed = tables.subscribe(&id("a")).await.expect("subscribes");
+    let mut readers = tokio::task::JoinSet::new();
+    for name in ["a", "b"] {
+        let (tables, done) = (tables.clone(), Arc::clone(&done));
+        readers.spawn(async move { replay_again_and_again(&tables, name, &done).await });
+    }
+    for tag in [None, Some("even")] {
+        let tables = tables.clone();
+        readers.spawn(async move { follow_positions(&tables, tag).await });
+    }
+    readers.spawn(async move {
+        let mut seen = SequenceNumber(0);
+        while seen < SequenceNumber(ENTRIES) {
+            assert!(followed.wait_above(seen).await);
+            seen = followed.highest();
+        }
+        seen.0
+    });
+    readers.spawn_blocking({
+        let (progress, position) = (tables.progress(), tables.newest_position());
+        // It does not wait for either, so as to come between the two.
+        move || loop {
+            let applied = progress.borrow().applied.map_or(0, |entry| entry.index);
+            assert!(*position.borrow() >= Position(2 * applied), "an entry is told to be applied before its positions are");
+            if applied == ENTRIES || progress.has_changed().is_err() {
+                return applied;
+            }
+        }
+    });
+    write_all(&tables, &done).await;
+    while let Some(outcome) = readers.join_next().await {
+        assert!(outcome.expect("a reader does not panic") > 0);
+    }
+    let statistics = tables.statistics().await;
+    assert_eq!((statistics.damages, statistics.unplanned_reads), (0, 0), "{statistics:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+async fn readers_beside_a_writer_see_no_hole_in_memory() {
+    run(Arc::new(MemoryEngine::open(MemoryDisk::new()))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+async fn readers_beside_a_writer_see_no_hole_on_disk() {
+    let dir = tempfile::tempdir().expect("a directory");
+    run(Arc::new(FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens"))).await;
+}
+
+/// One thread, first come first served, on which a job takes a second. With a paused clock all who can go on do so between two jobs, which
+/// a real thread leaves to chance.
+#[derive(Default)]
+struct OneThread(Mutex<()>);
+
+#[async_trait]
+impl Blocking for OneThread {
+    async fn run_boxed(&self, job: Job) {
+        let _turn = self.0.lock().await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        job();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_is_applied_does_not_stand_behind_all_who_read() {
+    assert_eq!(reads_before_an_apply(Size::Large).await, JOBS_MAX);
+    assert_eq!(reads_before_an_apply(Size::Small).await, JOBS_MAX * TOGETHER_MAX);
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_an_apply_nor_a_long_replay_stands_behind_all_who_read_shards_by_position() {
+    let (thread, settings) = (Arc::new(OneThread::default()), small(usize::MAX));
+    let turns = settings.position_turns.available_permits();
+    let apply = async |tables: &ShardStore, index, name| {
+        let batch = Batch { moment: Timestamp(1), commands: vec![write(name, &[event(1, &[]), event(1_000, &[])])] };
+        tables.apply(EntryId { term: 1, leader: 1, index }, Some(&batch), None).await.expect("applies");
+    };
+    let mut shards = Vec::new();
+    for _ in 0..8 {
+        let tables =
+            ShardStore::open(Place::memory().engine(), SHARD, thread.clone(), None, settings.clone()).await.expect("opens");
+        apply(&tables, 1, "a").await;
+        tables.flush().await.expect("flushes");
+        shards.push(tables);
+    }
+    let read = |tables: ShardStore| tokio::spawn(async move { tables.read_positions(PositionsRead::ALL).await });
+    let readers: Vec<_> = shards.iter().cycle().take(80).cloned().map(read).collect();
+    let done = || readers.iter().filter(|reader| reader.is_finished()).count();
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    apply(&shards[0], 2, "unknown").await;
+    assert_eq!(done(), turns);
+    shards[0].read_events(&id("a"), replay_from(1)).await.expect("is read");
+    assert!(done() <= 3 * turns, "{} pages came first", done());
+}
+
+/// How many of a crowd of reads are done when a batch is applied that came after them.
+async fn reads_before_an_apply(size: Size) -> usize {
+    const READERS: usize = 50;
+    const { assert!(JOBS_MAX * TOGETHER_MAX < READERS / 2) };
+    let opened = ShardStore::open(Place::memory().engine(), SHARD, Arc::new(OneThread::default()), None, small(usize::MAX)).await;
+    let tables = opened.expect("opens");
+    let read = |number| {
+        let tables = tables.clone();
+        tokio::spawn(async move {
+            match size {
+                Size::Small => tables.head(&id(&format!("journal {number}"))).await,
+                Size::Large | Size::ByPosition => tables.inner.reads.run(size, || Ok(None)).await,
+            }
+        })
+    };
+    let readers: Vec<_> = (0..READERS).map(read).collect();
+    // By then all have asked, and none is answered.
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    // It has to look up a journal that it does not know.
+    let batch = Batch { moment: Timestamp(1), commands: vec![write("a", &[event(1, &[])])] };
+    tables.apply(EntryId { term: 1, leader: 1, index: 1 }, Some(&batch), None).await.expect("applies");
+    let before = readers.iter().filter(|reader| reader.is_finished()).count();
+    for reader in readers {
+        assert_eq!(reader.await.expect("no panic"), Ok(None));
+    }
+    before
+}
+
+/// Jobs run in place; the next one a second late, if it is told so.
+#[derive(Default)]
+struct LateOnce(AtomicBool);
+
+#[async_trait]
+impl Blocking for LateOnce {
+    async fn run_boxed(&self, job: Job) {
+        if self.0.swap(false, Ordering::SeqCst) {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        job();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_load_that_a_flush_overtakes_finds_a_snapshot_where_there_always_was_one() {
+    let (thread, name) = (Arc::new(LateOnce::default()), id("a"));
+    let tables = ShardStore::open(Place::memory().engine(), SHARD, thread.clone(), None, small(usize::MAX)).await.expect("opens");
+    let apply = async |index, commands| {
+        let batch = Batch { moment: Timestamp(1), commands };
+        tables.apply(EntryId { term: 1, leader: 1, index }, Some(&batch), None).await.expect("applies");
+    };
+    let saved =
+        |number, saves_read: u64| save("a", number, u128::from(saves_read) + 1, saves_read, SnapshotData::Inline("x".into()));
+    let deleted = |number| {
+        let (persistence_id, sequence_number, writer) = (id("a"), SequenceNumber(number), WriterId::default());
+        Command::DeleteSnapshot(DeleteSnapshot {
+            persistence_id,
+            sequence_number,
+            timestamp: None,
+            saves_read: None,
+            writer,
+            epoch: None,
+        })
+    };
+    apply(1, vec![saved(5, 0), saved(10, 1)]).await;
+    tables.flush().await.expect("flushes");
+    apply(2, vec![deleted(10)]).await;
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    thread.0.store(true, Ordering::SeqCst);
+    let overtaking = async {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        apply(3, vec![saved(10, 2), deleted(5)]).await;
+        tables.flush().await.expect("flushes");
+    };
+    let (loaded, ()) = tokio::join!(tables.latest_snapshot(&name, Criteria::LATEST), overtaking);
+    assert_eq!(loaded.expect("is read").map(|record| record.sequence_number), Some(SequenceNumber(10)));
+}

@@ -1,0 +1,258 @@
+//! Reads of a table that something happens to: a checkpoint is switched in, events are removed, or its disk gives nothing back.
+
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use cairn_machine::{Criteria, Position, SnapshotData};
+
+use super::world::{Place, SHARD, World, delete, event, id, replay_from, save, small};
+use crate::blocking::ThreadBlocking;
+use crate::engine::{Compaction, EngineError, Manner, Row, RunRow, Scan, Table, TableView};
+use crate::store::{PositionsRead, Replay, ShardStore, StoreError, read_meta};
+
+type Act = Box<dyn FnOnce() + Send>;
+
+/// A table that lets something happen before it is read the next time, or cannot be read.
+struct Interrupted {
+    real: Arc<dyn Table>,
+    act: Mutex<Option<Act>>,
+    is_readable: bool,
+}
+
+impl Interrupted {
+    fn real(&self) -> Result<&dyn Table, EngineError> {
+        let act = self.act.lock().expect("unpoisoned").take();
+        if let Some(act) = act {
+            act();
+        }
+        let unreadable = || EngineError::Failed { operation: "read", reason: "a block is damaged".to_owned() };
+        self.is_readable.then_some(&*self.real).ok_or_else(unreadable)
+    }
+}
+
+impl TableView for Interrupted {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.real()?.get(key)
+    }
+
+    fn scan(&self, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
+        self.real()?.scan(scan)
+    }
+
+    fn scan_keys(&self, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError> {
+        self.real()?.scan_keys(scan)
+    }
+}
+
+impl Table for Interrupted {
+    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+        self.real.ingest_in(manner, run)
+    }
+
+    fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.real()?.seek(from, to)
+    }
+
+    fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError> {
+        self.real()?.value_bytes(key)
+    }
+
+    fn view(&self) -> Box<dyn TableView> {
+        if self.is_readable {
+            self.real.view()
+        } else {
+            Box::new(Self { real: Arc::clone(&self.real), act: Mutex::default(), is_readable: false })
+        }
+    }
+
+    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+        self.real.compact(is_wanted)
+    }
+
+    fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+        self.real.sweep(is_wanted)
+    }
+
+    fn compacted_bytes(&self) -> u64 {
+        self.real.compacted_bytes()
+    }
+
+    fn rows_removed_estimate(&self) -> Result<u64, EngineError> {
+        self.real.rows_removed_estimate()
+    }
+
+    fn check(&self) -> Result<(), EngineError> {
+        self.real.check()
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        self.real.disk_bytes()
+    }
+
+    fn live_bytes(&self) -> u64 {
+        self.real().map_or(0, Table::live_bytes)
+    }
+
+    fn runs(&self) -> usize {
+        self.real.runs()
+    }
+
+    fn is_merging_held_up(&self) -> bool {
+        self.real.is_merging_held_up()
+    }
+}
+
+#[tokio::test]
+async fn a_checkpoint_asks_the_engine_nothing_where_consensus_runs() {
+    let blocking = Arc::new(ThreadBlocking::start("engine", 1).expect("a thread"));
+    let tables = ShardStore::open(Place::memory().engine(), SHARD, blocking, None, small(1_000_000)).await.expect("opens");
+    let real = tables.inner.table();
+    let act: Act = Box::new(|| assert_eq!(std::thread::current().name(), Some("engine-0")));
+    tables.inner.state_mut().table = Arc::new(Interrupted { real, act: Mutex::new(Some(act)), is_readable: true });
+    tables.checkpoint().await.expect("is there");
+}
+
+#[tokio::test]
+async fn a_snapshot_whose_size_cannot_be_read_is_removed_all_the_same() {
+    let mut world = world().await;
+    world.apply(vec![save("a", 1, 1, 0, SnapshotData::Inline(Bytes::new()))]).await;
+    world.flush().await;
+    world.apply(vec![save("a", 1, 2, 1, SnapshotData::Inline(Bytes::new()))]).await;
+    let real = world.tables().inner.table();
+    world.tables().inner.state_mut().table = Arc::new(Interrupted { real, act: Mutex::default(), is_readable: false });
+    world.flush().await;
+}
+
+/// A shard of which the newest events are in memory alone.
+async fn world() -> World {
+    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    for (name, is_flushed) in [("a", true), ("b", false)] {
+        for number in 1..=5 {
+            world.write(name, &[event(number, &["red"])]).await;
+        }
+        if is_flushed {
+            world.flush().await;
+        }
+    }
+    world
+}
+
+/// Reads a page, while a checkpoint of all that is there becomes the next generation.
+async fn read_beside_a_switch<T>(read: impl AsyncFnOnce(&ShardStore) -> Result<T, StoreError>) -> T {
+    read_while_replaced(&world().await, &world().await, read).await
+}
+
+/// The same where the checkpoint is of any tables.
+async fn read_while_replaced<T>(here: &World, there: &World, read: impl AsyncFnOnce(&ShardStore) -> Result<T, StoreError>) -> T {
+    there.flush().await;
+    let inner = Arc::clone(&here.tables().inner);
+    let (old, new) = (inner.table(), there.tables().inner.table());
+    let meta = read_meta(&*new).expect("reads").expect("was flushed");
+    let generation = inner.state().generation + 1;
+    let act: Act = Box::new({
+        let inner = Arc::clone(&inner);
+        move || inner.replace(new, generation, meta).expect("replaces")
+    });
+    inner.state_mut().table = Arc::new(Interrupted { real: old, act: Mutex::new(Some(act)), is_readable: true });
+    let page = read(here.tables()).await;
+    assert_eq!(inner.state().generation, generation, "it was switched meanwhile");
+    assert_eq!(here.tables().statistics().await.damages, 0);
+    page.expect("nothing is damaged")
+}
+
+#[tokio::test]
+async fn a_read_by_position_survives_a_checkpoint_that_takes_its_memory() {
+    let page = read_beside_a_switch(async |tables| tables.read_positions(PositionsRead::ALL).await).await;
+    assert_eq!((page.events.len(), page.is_at_end), (10, true));
+}
+
+#[tokio::test]
+async fn a_read_by_tag_survives_a_checkpoint_that_takes_its_memory() {
+    let page = read_beside_a_switch(async |tables| tables.read_tag("red", PositionsRead::ALL).await).await;
+    assert_eq!((page.events.len(), page.is_at_end), (10, true));
+}
+
+#[tokio::test]
+async fn a_read_of_beginnings_survives_a_checkpoint_that_takes_its_memory() {
+    let page = read_beside_a_switch(async |tables| tables.read_beginnings(Position(1), 10, usize::MAX).await).await;
+    assert_eq!((page.beginnings.len(), page.next, page.is_at_end), (2, Position(11), true));
+}
+
+/// Another history than that of [`world`], and a shorter one.
+async fn world_of_two_events() -> World {
+    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    world.write("a", &[event(1, &["red"]), event(2, &["red"])]).await;
+    world
+}
+
+#[tokio::test]
+async fn a_read_by_tag_comes_to_its_end_where_a_checkpoint_brings_a_shorter_history() {
+    // One that no event has: the look for an event that is gone would end the page.
+    let read = async |tables: &ShardStore| tables.read_tag("blue", PositionsRead::ALL).await;
+    let page = read_while_replaced(&world().await, &world_of_two_events().await, read).await;
+    assert_eq!((page.next, page.is_at_end), (Position(3), true));
+}
+
+#[tokio::test]
+async fn no_snapshot_of_another_journal_is_found_where_a_checkpoint_brings_another_history() {
+    let saved_by = async |journals: [(&str, u64); 2]| {
+        let mut world = World::new(Place::memory(), small(1_000_000)).await;
+        for (name, number) in journals {
+            world.apply(vec![save(name, number, number.into(), 0, SnapshotData::Inline(Bytes::new()))]).await;
+        }
+        world.flush().await;
+        // So that heads come from the table.
+        world.restart().await;
+        world
+    };
+    let (here, there) = (saved_by([("a", 1), ("b", 2)]).await, saved_by([("b", 3), ("a", 4)]).await);
+    let read = async |tables: &ShardStore| tables.latest_snapshot(&id("a"), Criteria::LATEST).await;
+    let found = read_while_replaced(&here, &there, read).await;
+    assert_eq!(found.expect("it has one in both").sequence_number.0, 4);
+}
+
+#[tokio::test]
+async fn a_replay_that_a_shorter_history_has_overtaken_fails_and_is_not_counted_as_damage_of_the_tables() {
+    let (before, after) = (world().await, world_of_two_events().await);
+    for name in ["a", "b"] {
+        let captured = Some(before.tables().read_events(&id(name), replay_from(1)).await.expect("reads").watermarks);
+        let next_page = after.tables().read_events(&id(name), Replay { captured, ..replay_from(3) }).await;
+        assert_eq!(next_page.err(), Some(StoreError::Replaced), "{name}");
+    }
+    assert_eq!(after.tables().statistics().await.damages, 0);
+}
+
+#[tokio::test]
+async fn a_replay_and_a_checkpoint_that_find_a_table_unreadable_stop_it() {
+    for is_replay in [true, false] {
+        let world = world().await;
+        let inner = Arc::clone(&world.tables().inner);
+        let real = inner.table();
+        inner.state_mut().table = Arc::new(Interrupted { real, act: Mutex::default(), is_readable: false });
+        let refused = if is_replay {
+            world.tables().read_events(&id("a"), replay_from(1)).await.map(drop)
+        } else {
+            world.tables().checkpoint().await.map(drop)
+        };
+        assert!(matches!(refused, Err(StoreError::Broken { .. })), "{refused:?}");
+        assert!(world.tables().failed().borrow().is_some(), "whoever asks again would find the same");
+    }
+}
+
+#[tokio::test]
+async fn a_hole_that_a_deletion_makes_under_a_replay_is_no_damage() {
+    let (here, mut there) = (world().await, world().await);
+    there.apply(vec![delete("a", 5, true)]).await;
+    there.flush().await;
+    there.reclaimed().await;
+    let head = there.tables().head(&id("a")).await.expect("reads").expect("is there");
+    let (inner, real) = (Arc::clone(&here.tables().inner), there.tables().inner.table());
+    assert!(inner.state().head(&id("a")).is_some(), "the replay begins with the head from before");
+    let act: Act = Box::new({
+        let inner = Arc::clone(&inner);
+        move || inner.state_mut().cached.put(&id("a"), &head)
+    });
+    inner.state_mut().table = Arc::new(Interrupted { real, act: Mutex::new(Some(act)), is_readable: true });
+    let page = here.tables().read_events(&id("a"), replay_from(1)).await.expect("nothing is damaged");
+    assert_eq!((page.events.len(), page.watermarks.removed_to.0), (0, 5));
+}
