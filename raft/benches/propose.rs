@@ -18,7 +18,7 @@ use cairn_raft::{Group, GroupParts, GroupSettings, Identity, NodeInfo, PeerConne
 use cairn_storage::blocking::InlineBlocking;
 use cairn_storage::fs::MemoryFs;
 use cairn_storage::log::{Log, LogSettings, spawn_log_thread};
-use cairn_storage::{MemoryDisk, MemoryEngine, Tables, TablesSettings};
+use cairn_storage::{MemoryDisk, MemoryEngine, ShardStore, StoreSettings};
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
@@ -54,7 +54,7 @@ impl Shard {
         let shard_log = log.shard(SHARD);
         let engine = Arc::new(MemoryEngine::open(MemoryDisk::new()));
         let (blocking, durable) = (Arc::new(InlineBlocking), Some(shard_log.durable()));
-        let tables = Tables::open(engine, SHARD, blocking, durable, TablesSettings::default()).await.expect("they open");
+        let tables = ShardStore::open(engine, SHARD, blocking, durable, StoreSettings::default()).await.expect("they open");
         let identity = Identity { cluster_id: Uuid::from_u128(1), node_id: NodeId(1), birth_id: Uuid::from_u128(2) };
         let (pace, seed) = (None, [7; 32]);
         let peers = Peers::new(identity, Arc::new(NoPeers));

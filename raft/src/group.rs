@@ -5,28 +5,22 @@
 //! - What may have happened is never told as failed.
 //! - After [`Group::failed`] tells a fatal error nothing works any more: the node exits and is started again.
 
-mod handed_over;
-mod hung_disk;
-mod hung_up;
-mod lost_quorum;
-mod members;
-mod pulse;
-mod read;
-mod removed;
+mod leadership;
+mod maintenance;
+mod membership;
+pub(crate) mod pending_proposals;
+mod read_index;
 mod start;
-mod upkeep;
+mod watchdog;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use cairn_machine::{Batch, NodeId, Reply, ShardId};
-use cairn_storage::Tables;
+use cairn_storage::ShardStore;
 use cairn_storage::log::ShardLog;
-use cairn_storage::reads::Reads;
+use cairn_storage::read_progress::Reads;
 use futures::FutureExt;
-use futures::future::join_all;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::ClientWriteError;
@@ -35,37 +29,34 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use crate::acknowledged;
-use crate::divergence::Divergence;
 use crate::entry::Record;
-use crate::error::{Fatal, MembersError, ProposeError};
-use crate::held_by_all::HeldByAll;
+use crate::error::{Fatal, ProposeError};
+use crate::group::pending_proposals::{PendingProposal, PendingProposals};
 use crate::identity::NodeInfo;
-use crate::intake::{Intake, Intakes};
-use crate::log_store::LogMeter;
-use crate::overdue::OverdueSync;
-use crate::peers::{Fitness, Hello, Peers};
-use crate::replicating::Replicating;
+use crate::replication::divergence_check::Divergence;
+use crate::replication::retention_floor::HeldByAll;
+use crate::replication::rollback_check;
+use crate::replication::state::Replicating;
+use crate::replication::sync_stall::OverdueSync;
 use crate::runtime::Life;
 use crate::settings::GroupSettings;
-use crate::state_machine::{Shared, StateMachine};
 use crate::status::{self, GroupStatus, Leadership, Replication};
+use crate::store::log_store::LogMeter;
+use crate::store::state_machine::{Shared, StateMachineAdapter};
+use crate::transport::peers::Peers;
 use crate::type_config::{Ballot, RaftLogId, Replies, Types};
 
-pub(crate) use lost_quorum::Silence;
+pub use leadership::transfer::TransferBackoff;
 pub use start::GroupParts;
 
 #[cfg(test)]
-pub(crate) use members::leave_joint;
-pub(crate) use members::{put_members_error, take_change};
-
-/// Between two tries to hand leadership over.
-const HAND_OVER_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) use membership::leave_joint;
+pub(crate) use membership::{put_members_error, take_change};
 
 /// Many more than come at one time to a follower that trails.
 pub(crate) const UNAPPLIED_ENTRIES_MAX: u64 = 256;
 
-pub(crate) type RaftGroup = Raft<Types, StateMachine>;
+pub(crate) type RaftGroup = Raft<Types, StateMachineAdapter>;
 
 /// A shard's Raft group on this node. Cheap to clone; all clones are the same group.
 #[derive(Clone)]
@@ -78,7 +69,7 @@ struct Inner {
     raft: RaftGroup,
     log: ShardLog,
     log_reads: Reads,
-    tables: Tables,
+    tables: ShardStore,
     peers: Arc<Peers>,
     shared: Arc<Shared>,
     meter: Arc<LogMeter>,
@@ -86,7 +77,7 @@ struct Inner {
     tables_bytes: AtomicU64,
     /// The log's disk has no room to spare.
     is_room_short: AtomicBool,
-    /// As it was at the last look: see [`hung_disk`].
+    /// As it was at the last look: see [`leadership::disk_stall`].
     is_disk_hung: AtomicBool,
     /// The index behind the last entry that the core was told to purge.
     purge_told_next: AtomicU64,
@@ -95,13 +86,13 @@ struct Inner {
     overdue_sync: OverdueSync,
     /// Room for proposals that are in flight.
     room: Arc<Semaphore>,
-    intakes: Intakes,
-    reads: mpsc::Sender<read::Waiter>,
+    intakes: PendingProposals,
+    reads: mpsc::Sender<read_index::Waiter>,
     /// In rounds of their own: the other reads do not wait for commits.
-    settling_reads: mpsc::Sender<read::Waiter>,
+    settling_reads: mpsc::Sender<read_index::Waiter>,
     leadership: watch::Receiver<Leadership>,
     /// To stand for election, after the leader has hung up.
-    turn: watch::Sender<Option<hung_up::Turn>>,
+    turn: watch::Sender<Option<leadership::early_election::Turn>>,
     failed: watch::Receiver<Option<Fatal>>,
     /// What a peer has sent that this program does not know.
     outdated: watch::Sender<Option<String>>,
@@ -125,13 +116,13 @@ impl Group {
 
     /// The shard's tables on this node, for reads.
     #[must_use]
-    pub fn tables(&self) -> &Tables {
+    pub fn tables(&self) -> &ShardStore {
         &self.inner.tables
     }
 
     /// Notes commands that this node, as the leader, is going to propose: [`Self::settling_barrier`] waits for them, on every node.
     #[must_use]
-    pub fn take_in(&self) -> Intake {
+    pub fn take_in(&self) -> PendingProposal {
         self.inner.intakes.take_in(self.term())
     }
 
@@ -270,48 +261,7 @@ impl Group {
         }
     }
 
-    /// Hands leadership to the most up-to-date healthy follower, if this node leads and there is one, and waits until it took over. Whoever
-    /// serves its clients comes first. After a pause of this process all followers look silent: those that live answer within two leases, and
-    /// are waited for.
-    ///
-    /// Gives whether this node does not lead any more.
-    pub async fn hand_over(&self, deadline: Duration) -> bool {
-        let end = tokio::time::Instant::now() + deadline;
-        let answered = end.min(tokio::time::Instant::now() + self.silent_max());
-        while self.is_leader() && tokio::time::Instant::now() < end {
-            let Some(Successor { node_id: target, .. }) = self.best_successor(|_| true).await else {
-                if tokio::time::Instant::now() >= answered || !self.has_other_voters() {
-                    return false;
-                }
-                tokio::time::sleep(HAND_OVER_PAUSE).await;
-                continue;
-            };
-            let left = end.saturating_duration_since(tokio::time::Instant::now());
-            if self.transfer_leader_here(target, left.min(self.take_over_max())).await.is_ok() {
-                return true;
-            }
-            tokio::time::sleep(HAND_OVER_PAUSE).await;
-        }
-        !self.is_leader()
-    }
-
-    /// Tries once to hand leadership to the best of some voters, if that is fit enough; gives who was asked, and what came of it.
-    pub(crate) async fn make_way(
-        &self,
-        fitness_min: Fitness,
-        is_eligible: impl Fn(NodeId) -> bool,
-    ) -> Option<(NodeId, Result<(), MembersError>)> {
-        let Successor { node_id, .. } =
-            self.best_successor(is_eligible).await.filter(|successor| successor.fitness >= fitness_min)?;
-        Some((node_id, self.transfer_leader_here(node_id, self.take_over_max()).await))
-    }
-
-    /// How long one successor is waited for.
-    fn take_over_max(&self) -> Duration {
-        self.inner.settings.timing.election_max * 4
-    }
-
-    /// Ends the group on this node: the core and its tasks stop, the log and tables stay usable. Clean only after [`Self::hand_over`].
+    /// Ends the group on this node: the core and its tasks stop, the log and tables stay usable. Clean only after [`Self::relinquish_leadership`].
     pub async fn shutdown(&self) {
         self.inner.stop.cancel();
         if let Err(error) = self.life().scope(self.inner.raft.try_shutdown()).await {
@@ -330,7 +280,7 @@ impl Group {
 
     /// The same without a flush, unless a purge waits for one.
     pub(crate) async fn purge_log(&self) -> Result<(), String> {
-        upkeep::purge_now(&self.inner).await
+        maintenance::purge_now(&self.inner).await
     }
 
     /// Tells what the tables take on disk, in bytes: of what was not written lately the log keeps no more than that. Until it is told, their
@@ -347,7 +297,7 @@ impl Group {
 
     /// Whether the node's log is short of room, files or memory.
     pub(crate) fn is_log_short(&self) -> bool {
-        upkeep::is_short(&self.inner)
+        maintenance::is_short(&self.inner)
     }
 
     /// Whether the disk hangs in something that this shard waits for.
@@ -388,7 +338,7 @@ impl Group {
 
     /// Stops the shard on this node if it does not hold what it has acknowledged to the leader of `ballot`.
     pub(crate) fn check_holds(&self, ballot: &Ballot, acknowledged: &RaftLogId) -> Result<(), Status> {
-        match acknowledged::missing(&self.inner.log, &self.inner.tables, ballot, acknowledged) {
+        match rollback_check::missing(&self.inner.log, &self.inner.tables, ballot, acknowledged) {
             None => Ok(()),
             Some(missing) => {
                 self.note_lost(missing);
@@ -436,7 +386,7 @@ impl Group {
         self.inner.heartbeats_heard.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Waits while the log's sync is [overdue](crate::overdue).
+    /// Waits while the log's sync is [overdue](crate::replication::sync_stall).
     pub(crate) async fn overdue_sync_passed(&self) {
         self.inner.overdue_sync.passed(&self.inner.log).await;
     }
@@ -446,7 +396,7 @@ impl Group {
         &self.inner.log
     }
 
-    /// How far this member holds the log: see [`crate::held_by_all`].
+    /// How far this member holds the log: see [`crate::replication::retention_floor`].
     pub(crate) fn held_end(&self) -> u64 {
         self.inner.held_end()
     }
@@ -475,28 +425,6 @@ impl Group {
         self.inner.leadership.borrow().members.get(node_id).map(|node| node.birth_id)
     }
 
-    fn has_other_voters(&self) -> bool {
-        self.inner.leadership.borrow().members.has_voters_besides(self.node_id())
-    }
-
-    /// The voter that has most of the log, among the eligible ones that were heard of within a lease. Before that counts, in this order, whether it serves its
-    /// clients, has enough of the log to be handed the shard, and how fit it is to lead. While the disk here hangs the first does not count:
-    /// one that is far behind waits for this disk.
-    async fn best_successor(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<Successor> {
-        let (status, lease) = (self.status(), self.inner.settings.timing.election_max);
-        let heard: Vec<_> =
-            self.living_voters(&status).filter(|(node, _)| is_eligible(node.node_id) && self.votes_on(node.node_id)).collect();
-        // Who falls silent just now must not hold up the hand-over, nor what the others say.
-        let questions = heard.iter().map(|&(node, _)| tokio::time::timeout(lease, self.inner.peers.greet(vec![node.clone()])));
-        let greeted: BTreeMap<_, _> = join_all(questions).await.into_iter().flatten().flatten().collect();
-        let fitness = |node: &NodeInfo| greeted.get(&node.node_id).map_or(Fitness::NotServing, Hello::fitness);
-        let serves = |node: &NodeInfo| fitness(node) != Fitness::NotServing;
-        let is_hung = self.is_disk_hung();
-        let rank = |node: &NodeInfo| (is_hung || serves(node), self.check_caught_up(node.node_id).is_ok(), fitness(node));
-        let (best, _) = heard.into_iter().max_by_key(|(node, follower)| (rank(node), follower.matched))?;
-        Some(Successor { node_id: best.node_id, fitness: fitness(best) })
-    }
-
     /// The other voters that have answered this leader within a lease.
     fn living_voters<'a>(&self, status: &'a GroupStatus) -> impl Iterator<Item = (&'a NodeInfo, &'a Replication)> + use<'a> {
         let lease = self.inner.settings.timing.election_max;
@@ -514,13 +442,6 @@ impl Inner {
 /// A client that is sent to the address that it has called believes that its name has led to another node, and connects anew.
 fn unless_own(leader: Option<NodeInfo>, own: NodeId) -> Option<NodeInfo> {
     leader.filter(|leader| leader.node_id != own)
-}
-
-/// Who could lead next.
-struct Successor {
-    node_id: NodeId,
-    /// By what it has said; one that has not answered does not serve.
-    fitness: Fitness,
 }
 
 /// Whether a shard with this log was ever part of a cluster.

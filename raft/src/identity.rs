@@ -1,5 +1,6 @@
 //! Who a node is, and how other members know it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use cairn_machine::NodeId;
@@ -72,5 +73,21 @@ impl From<&NodeInfo> for Party {
 impl fmt::Display for Party {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.node_id, self.birth_id)
+    }
+}
+
+/// The founders of a cluster, as every one of them has them in its settings: peer addresses by node id.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Founders(pub BTreeMap<NodeId, String>);
+
+impl Founders {
+    /// One line for each, in order: what founders compare.
+    #[must_use]
+    pub fn lines(&self) -> Vec<String> {
+        self.0.iter().map(|(node_id, address)| format!("{node_id}={address}")).collect()
+    }
+
+    pub(crate) fn lowest(&self) -> Option<NodeId> {
+        self.0.keys().next().copied()
     }
 }

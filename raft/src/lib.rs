@@ -10,62 +10,45 @@
 //! - Acknowledged means synced on a quorum.
 //! - What may have happened is told as unknown, never as failed.
 
-mod acknowledged;
-mod balance;
-mod beats;
-mod birth;
 mod checkpoint;
-mod closing;
-mod commit_news;
-mod divergence;
+mod cluster;
 mod entry;
 mod error;
 mod group;
-mod groups;
-mod held_by_all;
 mod identity;
-mod in_flight;
-mod intake;
-mod lent;
 pub mod limits;
-mod log_pins;
-mod log_store;
-mod network;
-mod overdue;
-mod pace;
-mod peer_silence;
-mod peers;
-mod receivers;
-mod replicating;
+mod log_throttle;
+mod replication;
 mod runtime;
-mod seldom;
-mod service;
 mod settings;
-mod state_machine;
 mod status;
-mod trailing;
-mod trailing_beats;
+mod store;
+mod transport;
 mod type_config;
-mod unanswered;
-mod wire;
 
 #[cfg(test)]
 mod tests;
 
-pub use balance::{BalanceSettings, FailedHandOvers, balance_leaders, make_way, make_way_where_moved, preferred_leader};
-pub use birth::{Birth, BirthError, Founders, form};
+pub use cluster::bootstrap::{Birth, BirthError, form};
+pub use cluster::leader_balancer::{BalanceSettings, balance_leaders, make_way, make_way_where_moved, preferred_leader};
+pub use cluster::peer_service::PeerService;
+pub use cluster::registry::{Groups, NodeCard};
+pub use cluster::segment_gc::release_log_pins;
 pub use error::{Fatal, MembersError, ProposeError, ReadError, StartError};
-pub use group::{Group, GroupParts};
-pub use groups::{Groups, NodeCard};
-pub use identity::{Identity, NodeInfo};
-pub use intake::{Intake, Intakes};
-pub use log_pins::release_log_pins;
-pub use pace::Pace;
-pub use peers::{Fitness, Hello, PeerConnector, Peers};
-pub use seldom::Seldom;
-pub use service::PeerService;
+pub use group::pending_proposals::{PendingProposal, PendingProposals};
+pub use group::{Group, GroupParts, TransferBackoff};
+pub use identity::{Founders, Identity, NodeInfo};
+pub use log_throttle::LogThrottle;
+pub use runtime::time_control::TimeControl;
 pub use settings::{GroupSettings, Timing};
 pub use status::{GroupMembers, GroupStatus, Leadership, Replication, Role, Voted, is_majority};
+pub use transport::peers::{Fitness, Hello, PeerConnector, Peers};
+
+// Names from 0.1.0, kept as aliases.
+pub use self::{
+    LogThrottle as Seldom, PendingProposal as Intake, PendingProposals as Intakes, TimeControl as Pace,
+    TransferBackoff as FailedHandOvers,
+};
 
 // Public for whoever listens to what nodes say to each other.
 #[doc(hidden)]

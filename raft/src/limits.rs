@@ -82,3 +82,6 @@ pub(crate) fn travel_time(bytes: usize) -> Duration {
 pub(crate) fn shared_travel_time(bytes: usize, shards: u16) -> Duration {
     travel_time(bytes) * u32::from(shards)
 }
+
+/// A follower whose disk has no room for a checkpoint is sent the next one after this time.
+pub(crate) const NO_ROOM_PAUSE: Duration = Duration::from_secs(10);

@@ -7,7 +7,7 @@
 //! Invariants
 //! - Nothing random in consensus comes from anywhere but the node's seed.
 //! - A task of a node that stands still is not polled until it goes on.
-//! - Without a [`Pace`] everything is tokio's own.
+//! - Without a [`TimeControl`] everything is tokio's own.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -25,9 +25,10 @@ use rand_openraft::rngs::StdRng;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::pace::Pace;
+use crate::runtime::time_control::TimeControl;
 
 mod instant;
+pub(crate) mod time_control;
 
 pub(crate) use instant::NodeInstant;
 
@@ -39,14 +40,14 @@ tokio::task_local! {
 #[derive(Clone)]
 pub(crate) struct Life {
     /// None: the runtime's own time.
-    pace: Option<Arc<dyn Pace>>,
+    pace: Option<Arc<dyn TimeControl>>,
     dice: Arc<Mutex<StdRng>>,
     /// One of its tasks has panicked. In an `Arc`, as a clone of the token itself takes a lock.
     panicked: Arc<CancellationToken>,
 }
 
 impl Life {
-    pub fn new(pace: Option<Arc<dyn Pace>>, seed: [u8; 32]) -> Self {
+    pub fn new(pace: Option<Arc<dyn TimeControl>>, seed: [u8; 32]) -> Self {
         Self { pace, dice: Arc::new(Mutex::new(StdRng::from_seed(seed))), panicked: Arc::default() }
     }
 
@@ -85,7 +86,7 @@ impl Life {
     }
 }
 
-async fn keep_pace<T: Future>(pace: Arc<dyn Pace>, future: T) -> T::Output {
+async fn keep_pace<T: Future>(pace: Arc<dyn TimeControl>, future: T) -> T::Output {
     let mut future = pin!(future);
     poll_fn(|context| {
         ready!(pace.poll_works(context));
@@ -127,7 +128,7 @@ pub(crate) fn sleep(duration: Duration) -> tokio::time::Sleep {
 }
 
 /// What the pace of the task says, if it has one.
-fn paced<T>(ask: impl FnOnce(&dyn Pace) -> T) -> Option<T> {
+fn paced<T>(ask: impl FnOnce(&dyn TimeControl) -> T) -> Option<T> {
     LIFE.try_with(|life| life.pace.as_deref().map(ask)).ok().flatten()
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use cairn_machine::NodeId;
-use cairn_storage::Tables;
+use cairn_storage::ShardStore;
 use cairn_storage::log::ShardLog;
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -15,22 +15,23 @@ use openraft::{Config, Raft, ServerState, SnapshotPolicy};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::lost_quorum::QuorumWatch;
-use super::{Group, Inner, RaftGroup, hung_up, pulse, read, upkeep};
-use crate::checkpoint;
+use super::leadership::check_quorum::QuorumWatch;
+use super::leadership::early_election;
+use super::{Group, Inner, RaftGroup, maintenance, read_index, watchdog};
+use crate::checkpoint::fetch;
 use crate::error::{Fatal, StartError};
-use crate::intake::Intakes;
+use crate::group::pending_proposals::PendingProposals;
 use crate::limits::{APPEND_ENTRIES_MAX, PROPOSALS_IN_FLIGHT_MAX, READS_WAITING_MAX};
-use crate::log_store::{LogMeter, LogStore};
-use crate::network::PeerNetworks;
-use crate::overdue::OverdueSync;
-use crate::pace::Pace;
-use crate::peers::{Behind, Peers};
-use crate::replicating::Replicating;
+use crate::replication::network::PeerNetworks;
+use crate::replication::state::Replicating;
+use crate::replication::sync_stall::OverdueSync;
 use crate::runtime::Life;
+use crate::runtime::time_control::TimeControl;
 use crate::settings::GroupSettings;
-use crate::state_machine::StateMachine;
 use crate::status::{self, Leadership};
+use crate::store::log_store::{LogMeter, LogStore};
+use crate::store::state_machine::StateMachineAdapter;
+use crate::transport::peers::{Behind, Peers};
 use crate::type_config::Types;
 
 /// Messages that wait for a shard's core.
@@ -46,11 +47,11 @@ pub struct GroupParts {
     /// The shard's log.
     pub log: ShardLog,
     /// Its tables.
-    pub tables: Tables,
+    pub tables: ShardStore,
     /// The way to the other nodes.
     pub peers: Arc<Peers>,
     /// The node's time; none: the runtime's.
-    pub pace: Option<Arc<dyn Pace>>,
+    pub pace: Option<Arc<dyn TimeControl>>,
     /// Where randomness comes from, differently for each shard of each node: nodes that draw alike campaign together for ever.
     pub seed: [u8; 32],
 }
@@ -73,7 +74,7 @@ impl Group {
         let shard = settings.shard;
         let broken = |reason: String| StartError::Broken { shard, reason };
         let config = config(&settings)?;
-        checkpoint::make_good(&settings, &log, &tables, &peers).await?;
+        fetch::make_good(&settings, &log, &tables, &peers).await?;
         let meter = Arc::new(LogMeter::of(&log, settings.upkeep_bytes));
         let replicating = Arc::new(Replicating::new(&settings, log.clone(), tables.clone(), meter.clone()));
         let (returned, returns) = mpsc::channel(RETURNS_WAITING_MAX);
@@ -81,7 +82,7 @@ impl Group {
             PeerNetworks { peers: peers.clone(), shard, shards: settings.shards, replicating: replicating.clone(), returned };
         let store = LogStore::new(log.clone(), tables.clone(), meter.clone(), replicating.trailing.clone());
         let state_machine =
-            StateMachine::new(tables.clone(), store.clone()).map_err(|error| broken(format!("members: {error}")))?;
+            StateMachineAdapter::new(tables.clone(), store.clone()).map_err(|error| broken(format!("members: {error}")))?;
         let shared = state_machine.shared();
         let log_reads = store.reads();
         let id = peers.identity().node_id.0;
@@ -112,7 +113,7 @@ impl Group {
             replicating,
             heartbeats_heard: 0.into(),
             room: Arc::new(Semaphore::new(PROPOSALS_IN_FLIGHT_MAX)),
-            intakes: Intakes::default(),
+            intakes: PendingProposals::default(),
             reads,
             settling_reads,
             leadership,
@@ -123,13 +124,18 @@ impl Group {
             stop: CancellationToken::new(),
         });
         let life = &inner.life;
-        life.spawn(read::serve(Arc::downgrade(&inner), Behind::Acknowledged, reading));
-        life.spawn(read::serve(Arc::downgrade(&inner), Behind::TakenIn, settling));
-        life.spawn(upkeep::run(Arc::downgrade(&inner)));
+        life.spawn(read_index::serve(Arc::downgrade(&inner), Behind::Acknowledged, reading));
+        life.spawn(read_index::serve(Arc::downgrade(&inner), Behind::TakenIn, settling));
+        life.spawn(maintenance::run(Arc::downgrade(&inner)));
         life.spawn(follow(inner.raft.clone(), inner.stop.clone(), leadership_sender));
         life.spawn(end_backoffs(inner.raft.clone(), inner.stop.clone(), returns));
         life.spawn(tell_voters(inner.leadership.clone(), inner.replicating.clone()));
-        life.spawn(hung_up::take_turns(inner.raft.clone(), inner.peers.clone(), inner.settings.clone(), inner.turn.subscribe()));
+        life.spawn(early_election::take_turns(
+            inner.raft.clone(),
+            inner.peers.clone(),
+            inner.settings.clone(),
+            inner.turn.subscribe(),
+        ));
         let (raft, peers, timing) = (inner.raft.clone(), inner.peers.clone(), inner.settings.timing);
         let (leadership, replicating, meter) = (inner.leadership.clone(), inner.replicating.clone(), inner.meter.clone());
         life.spawn(QuorumWatch { shard, raft, peers, timing, leadership, replicating, meter }.run(inner.stop.clone()));
@@ -227,7 +233,7 @@ async fn watch_for_failure(group: std::sync::Weak<Inner>, sender: watch::Sender<
     let mut leadership = inner.leadership.clone();
     let mut tables = inner.tables.failed();
     let (replicating, mut outdated) = (Arc::clone(&inner.replicating), inner.outdated.subscribe());
-    let pulse_stopped = pulse::stopped(raft.clone(), inner.log.clone(), inner.log_reads.clone(), inner.tables.clone());
+    let pulse_stopped = watchdog::stopped(raft.clone(), inner.log.clone(), inner.log_reads.clone(), inner.tables.clone());
     let life = inner.life.clone();
     drop(inner);
     let mut is_lasting = false;

@@ -4,21 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_machine::{Command, Decision, NodeId, Timestamp};
-use cairn_storage::tables::{Applying, CairnRules, Rules};
-use cairn_storage::{EntryId, TablesError};
+use cairn_storage::store::{Applying, CairnStateMachine, StateMachine};
+use cairn_storage::{EntryId, StoreError};
 
 use super::world::{Node, PATIENCE, World, until, write};
-use crate::divergence::Divergence;
 use crate::entry::encode_ballot;
 use crate::proto::AppliedState;
+use crate::replication::divergence_check::Divergence;
 use crate::type_config::{Ballot, log_id};
 
 /// Decides everything a moment later than the others.
 struct Late;
 
-impl Rules for Late {
-    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, TablesError> {
-        CairnRules.decide(view, command, Timestamp(moment.0 + 1))
+impl StateMachine for Late {
+    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
+        CairnStateMachine.decide(view, command, Timestamp(moment.0 + 1))
     }
 }
 

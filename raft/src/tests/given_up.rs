@@ -13,11 +13,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::world::{Node, SHARD, World, until};
 use crate::identity::Party;
 use crate::limits::{APPEND_BYTES_TARGET, PEER_CONNECTION_WINDOW_BYTES, PEER_STREAM_WINDOW_BYTES, STREAM_STALL_MAX};
-use crate::log_store::raft_log_id;
 use crate::proto;
+use crate::store::log_store::raft_log_id;
+use crate::transport::append_timeout::{self, UNANSWERED_MAX};
+use crate::transport::wire::put_append;
 use crate::type_config::Ballot;
-use crate::unanswered::{self, UNANSWERED_MAX};
-use crate::wire::put_append;
 
 #[tokio::test]
 async fn a_stream_that_is_given_up_takes_no_request_of_the_next_one() {
@@ -83,7 +83,7 @@ async fn a_stream_on_which_answers_are_slow_or_nothing_is_asked_goes_on() {
         after(UNANSWERED_MAX * 19 / 20).await;
         Ok(())
     };
-    let answers = unanswered::bounded(requests, |requests| requests.then(slow));
+    let answers = append_timeout::bounded(requests, |requests| requests.then(slow));
     assert_eq!(answers.map(|answer| answer.is_ok()).collect::<Vec<_>>().await, [true; 2]);
 }
 

@@ -222,7 +222,10 @@ async fn a_leader_hands_over_to_a_full_disk_where_the_roomy_one_waits_for_a_chec
     let is_heard = || group.status().replication[&behind.info.node_id].silent.filter(|silent| *silent < group.silent_max() / 4);
     until("it answers heartbeats", is_heard).await;
     assert!(behind.groups().hello().is_fit_to_lead(), "for all that it knows");
-    assert_eq!(group.make_way(crate::Fitness::Moved, |_| true).await, Some((world.nodes[full].info.node_id, Ok(()))));
+    assert_eq!(
+        group.try_relinquish_leadership(crate::Fitness::Moved, |_| true).await,
+        Some((world.nodes[full].info.node_id, Ok(())))
+    );
 }
 
 /// Another shard is busy meanwhile, and its segments lie behind what the follower will need.

@@ -8,7 +8,7 @@ use cairn_storage::log::LogEntry;
 
 use super::kept_log::append_and_purge;
 use super::world::{World, until};
-use crate::checkpoint::make_good;
+use crate::checkpoint::fetch::make_good;
 use crate::{MembersError, StartError};
 
 /// A cluster whose nodes purge early, with 400 events.

@@ -214,7 +214,7 @@ async fn who_does_not_lead_any_more_takes_nothing_from_its_successor_by_giving_w
     let leader = world.leader().await;
     let [deposed, third] = [1, 2].map(|step| &world.nodes[(leader + step) % 3]);
     until("it knows who leads", || deposed.group().leader()).await;
-    let refused = deposed.group().give_way_to(third.info.node_id).await;
+    let refused = deposed.group().transfer_own_leadership(third.info.node_id).await;
     assert!(matches!(refused, Err(MembersError::NotLeader { leader: Some(_) })), "{refused:?}");
     assert_eq!(world.leader().await, leader);
 }
@@ -266,7 +266,7 @@ async fn who_hands_over_prefers_a_node_that_serves_clients_also_while_another_on
     until("all others have everything", are_level).await;
     world.nodes[3].groups().set_serves(false);
     world.network.hold(&world.nodes[2].info.peer_address);
-    assert!(group.hand_over(PATIENCE).await, "a healthy follower takes over");
+    assert!(group.relinquish_leadership(PATIENCE).await, "a healthy follower takes over");
     assert_eq!(world.leader().await, 1, "clients reach node 2");
 }
 
@@ -436,7 +436,7 @@ async fn leadership_is_not_handed_to_a_voter_that_is_leaving() {
     world.write("a", 2).await;
     // Who serves its clients would come first.
     world.nodes[staying].groups().set_serves(false);
-    assert!(group.hand_over(PATIENCE).await, "there is one that stays");
+    assert!(group.relinquish_leadership(PATIENCE).await, "there is one that stays");
     assert_eq!(world.leader().await, staying);
     world.write("a", 3).await;
     let promoted = world.nodes[staying].group().promote([id]).await;
@@ -478,7 +478,7 @@ async fn of_two_nodes_that_ask_for_one_node_id_at_once_one_is_told_that_it_was_a
     let added = stranger(&mut world, 4).await;
     let (first, group) = (world.nodes[added].info.clone(), world.nodes[world.leader().await].group());
     let second = NodeInfo { birth_id: Uuid::from_u128(5), ..first.clone() };
-    let late = checked(group, proto::change_members_request::Change::AddLearner(crate::wire::put_node(&second)));
+    let late = checked(group, proto::change_members_request::Change::AddLearner(crate::transport::wire::put_node(&second)));
     group.add_learner(first.clone()).await.expect("it is added");
     let late = tokio::time::timeout(PATIENCE, late).await.expect("it ends");
     assert!(matches!(late, Err(MembersError::Busy { .. })), "{late:?}");

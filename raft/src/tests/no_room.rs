@@ -7,8 +7,8 @@ use openraft::network::{NetSnapshot, RPCOption};
 use tokio::time::Instant;
 
 use super::world::{Node, World};
-use crate::checkpoint::CheckpointHandle;
-use crate::network::NOT_NOW_PAUSE;
+use crate::replication::network::NOT_NOW_PAUSE;
+use crate::store::checkpoint_handle::CheckpointHandle;
 use crate::type_config::{Ballot, CheckpointMeta, Types};
 
 /// Sends a checkpoint as openraft does, until that is over.
@@ -66,7 +66,7 @@ async fn a_leader_hands_over_to_a_voter_whose_disk_has_room() {
         let (full, roomy) = (&world.nodes[(leader + ahead) % 3], &world.nodes[(leader + 3 - ahead) % 3]);
         full.groups().set_disk_nearly_full(true);
         assert_eq!(
-            world.nodes[leader].group().make_way(crate::Fitness::Moved, |_| true).await,
+            world.nodes[leader].group().try_relinquish_leadership(crate::Fitness::Moved, |_| true).await,
             Some((roomy.info.node_id, Ok(())))
         );
     }

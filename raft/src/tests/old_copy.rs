@@ -6,7 +6,7 @@ use tonic::Code;
 
 use super::world::{SHARD, World, write};
 use crate::ProposeError;
-use crate::acknowledged::missing;
+use crate::replication::rollback_check::missing;
 use crate::type_config::{Ballot, log_id};
 
 /// The followers of a cluster's leader.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::world::{PATIENCE, World, until};
-use crate::{Pace, Role};
+use crate::{Role, TimeControl};
 
 /// A pace that a test steers.
 pub struct SteeredPace {
@@ -55,7 +55,7 @@ impl State {
     }
 }
 
-impl Pace for SteeredPace {
+impl TimeControl for SteeredPace {
     fn now(&self) -> Instant {
         self.state.lock().unwrap().nodes_at(Instant::now())
     }
@@ -117,7 +117,7 @@ async fn a_leader_that_stood_still_for_a_lease_hands_over_all_the_same() {
     let is_silent = || group.status().replication.values().all(|follower| follower.silent.is_none_or(|silent| silent > lease));
     until("nobody was heard for a lease", || is_silent().then_some(())).await;
     assert!(group.is_leader(), "nobody else campaigns yet");
-    let mut handed_over = Box::pin(group.hand_over(PATIENCE));
+    let mut handed_over = Box::pin(group.relinquish_leadership(PATIENCE));
     assert!(futures::poll!(&mut handed_over).is_pending(), "they may live");
     paces[old].go_on();
     assert!(handed_over.await, "one of them takes over");

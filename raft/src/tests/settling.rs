@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::world::{PATIENCE, World, until, write};
 use crate::Group;
 use crate::limits::QUESTION_MAX;
-use crate::peers::Behind;
+use crate::transport::peers::Behind;
 
 /// Long enough for a round to the quorum.
 const MOMENT: Duration = Duration::from_millis(200);
@@ -71,7 +71,7 @@ async fn on_a_leader_that_is_deposed_it_goes_on_with_the_next_one() {
     let before = leader.settling_barrier(PATIENCE).await.expect("nothing is under way");
     let _never_answered = leader.take_in();
     let settling = waiting(leader, before).await;
-    assert!(leader.hand_over(PATIENCE).await);
+    assert!(leader.relinquish_leadership(PATIENCE).await);
     assert!(settling.await > before);
 }
 

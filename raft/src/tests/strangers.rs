@@ -9,10 +9,10 @@ use uuid::Uuid;
 
 use super::network::Connector;
 use super::world::{Node, SHARD, World, until};
-use crate::birth::left_out;
+use crate::cluster::bootstrap::left_out;
 use crate::identity::{Identity, Party};
 use crate::limits::{BEATS_IN_FLIGHT_MAX, RECONNECT_INTERVAL_MIN, STREAM_STALL_MAX};
-use crate::peers::{Behind, NOT_NOW, PeerConnector, Peers};
+use crate::transport::peers::{Behind, NOT_NOW, PeerConnector, Peers};
 use crate::{Birth, BirthError, Groups, NodeCard, PeerService, Timing, form, proto};
 
 /// A caller with an identity of its choice.

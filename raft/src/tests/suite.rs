@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cairn_storage::blocking::InlineBlocking;
 use cairn_storage::fs::MemoryFs;
 use cairn_storage::log::{Log, LogEntry, LogError, LogSettings, ShardLog};
-use cairn_storage::{EntryId, MemoryDisk, MemoryEngine, Tables, TablesSettings};
+use cairn_storage::{EntryId, MemoryDisk, MemoryEngine, ShardStore, StoreSettings};
 use futures::{StreamExt, TryStreamExt};
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -14,8 +14,8 @@ use openraft::{EntryPayload, StorageError};
 
 use super::world::{SHARD, batch};
 use crate::entry::{Record, encode_payload};
-use crate::log_store::{LogMeter, LogStore, READ_AHEAD_BYTES_MAX};
-use crate::state_machine::StateMachine;
+use crate::store::log_store::{LogMeter, LogStore, READ_AHEAD_BYTES_MAX};
+use crate::store::state_machine::StateMachineAdapter;
 use crate::type_config::{Ballot, Types, log_id};
 
 struct Builder;
@@ -38,16 +38,16 @@ async fn new_log(fs: &MemoryFs) -> (Running, ShardLog) {
     (Running(tokio::spawn(writer.run())), log.shard(SHARD))
 }
 
-async fn on_empty_tables(log: &ShardLog) -> (LogStore, StateMachine, Tables) {
+async fn on_empty_tables(log: &ShardLog) -> (LogStore, StateMachineAdapter, ShardStore) {
     let engine = Arc::new(MemoryEngine::open(MemoryDisk::new()));
-    let tables = Tables::open(engine, SHARD, Arc::new(InlineBlocking), None, TablesSettings::default()).await;
+    let tables = ShardStore::open(engine, SHARD, Arc::new(InlineBlocking), None, StoreSettings::default()).await;
     let tables = tables.expect("empty tables open");
     let store = LogStore::new(log.clone(), tables.clone(), Arc::new(LogMeter::of(log, 0)), Arc::default());
-    (store.clone(), StateMachine::new(tables.clone(), store).expect("empty tables have no members"), tables)
+    (store.clone(), StateMachineAdapter::new(tables.clone(), store).expect("empty tables have no members"), tables)
 }
 
-impl StoreBuilder<Types, LogStore, StateMachine, Running> for Builder {
-    async fn build(&self) -> Result<(Running, LogStore, StateMachine), StorageError<Types>> {
+impl StoreBuilder<Types, LogStore, StateMachineAdapter, Running> for Builder {
+    async fn build(&self) -> Result<(Running, LogStore, StateMachineAdapter), StorageError<Types>> {
         let (running, shard_log) = new_log(&MemoryFs::new()).await;
         let (store, state_machine, _) = on_empty_tables(&shard_log).await;
         Ok((running, store, state_machine))

@@ -12,10 +12,10 @@ use super::kept_log::append_and_purge;
 use super::no_room::send;
 use super::world::{Node, World};
 use crate::GroupSettings;
-use crate::acknowledged::missing;
-use crate::checkpoint::make_good;
+use crate::checkpoint::fetch::make_good;
 use crate::entry::encode_ballot;
 use crate::limits::CHECKPOINT_FRAME_MAX;
+use crate::replication::rollback_check::missing;
 use crate::type_config::{Ballot, log_id};
 
 const SECOND: Duration = Duration::from_secs(1);

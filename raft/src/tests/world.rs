@@ -14,9 +14,9 @@ use cairn_machine::{
 };
 use cairn_storage::fs::{Fs, MemoryFs};
 use cairn_storage::log::{Log, LogSettings};
-use cairn_storage::tables::Replay;
-use cairn_storage::tables::{CairnRules, Rules};
-use cairn_storage::{Engine, MemoryDisk, MemoryEngine, Tables, TablesSettings};
+use cairn_storage::store::Replay;
+use cairn_storage::store::{CairnStateMachine, StateMachine};
+use cairn_storage::{Engine, MemoryDisk, MemoryEngine, ShardStore, StoreSettings};
 use openraft::RaftNetworkFactory;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
@@ -24,11 +24,11 @@ use uuid::Uuid;
 
 use super::held_tables::HeldTables;
 use super::network::{Connector, Network};
-use crate::network::{PeerNetwork, PeerNetworks};
-use crate::replicating::Replicating;
+use crate::replication::network::{PeerNetwork, PeerNetworks};
+use crate::replication::state::Replicating;
 use crate::{
-    Founders, Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, Pace, PeerService, Peers, ProposeError,
-    StartError, Timing, form,
+    Founders, Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, PeerService, Peers, ProposeError,
+    StartError, TimeControl, Timing, form,
 };
 
 /// The only shard of most tests.
@@ -49,9 +49,9 @@ pub struct Node {
     pub held_tables: HeldTables,
     pub settings: GroupSettings,
     pub memtable_bytes_max: usize,
-    pub rules: Arc<dyn Rules>,
+    pub rules: Arc<dyn StateMachine>,
     pub log_settings: LogSettings,
-    pub pace: Option<Arc<dyn Pace>>,
+    pub pace: Option<Arc<dyn TimeControl>>,
     pub seed: [u8; 32],
     running: Option<Running>,
 }
@@ -94,8 +94,8 @@ impl Node {
             disk: MemoryDisk::new(),
             held_tables: HeldTables::default(),
             settings,
-            memtable_bytes_max: TablesSettings::default().memtable_bytes_max,
-            rules: Arc::new(CairnRules),
+            memtable_bytes_max: StoreSettings::default().memtable_bytes_max,
+            rules: Arc::new(CairnStateMachine),
             log_settings: LogSettings { segment_bytes: 1 << 20, ..LogSettings::default() },
             pace: None,
             seed: [u8::try_from(id).unwrap(); 32],
@@ -269,9 +269,9 @@ struct Start {
     held_tables: HeldTables,
     settings: GroupSettings,
     memtable_bytes_max: usize,
-    rules: Arc<dyn Rules>,
+    rules: Arc<dyn StateMachine>,
     log_settings: LogSettings,
-    pace: Option<Arc<dyn Pace>>,
+    pace: Option<Arc<dyn TimeControl>>,
     seed: [u8; 32],
     network: Network,
 }
@@ -288,11 +288,11 @@ impl Start {
         tokio::spawn(writer.run());
         let shard_log = log.shard(SHARD);
         let tables_settings =
-            TablesSettings { memtable_bytes_max: self.memtable_bytes_max, rules: self.rules, ..TablesSettings::default() };
+            StoreSettings { memtable_bytes_max: self.memtable_bytes_max, rules: self.rules, ..StoreSettings::default() };
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(self.disk));
         let durable = Some(shard_log.durable());
         let tables =
-            Tables::open(engine, SHARD, Arc::new(self.held_tables), durable, tables_settings).await.expect("tables open");
+            ShardStore::open(engine, SHARD, Arc::new(self.held_tables), durable, tables_settings).await.expect("tables open");
         let card = NodeCard {
             cluster_id: self.identity.cluster_id,
             node: self.info.clone(),
@@ -514,7 +514,7 @@ pub fn assert_stored(replies: &[Reply]) {
     assert!(reply.outcomes.iter().all(|outcome| matches!(outcome, WriteOutcome::Stored { .. })), "{reply:?}");
 }
 
-pub async fn replay(tables: &Tables, name: &str) -> Vec<StoredEvent> {
+pub async fn replay(tables: &ShardStore, name: &str) -> Vec<StoredEvent> {
     let name = PersistenceId::new(name).unwrap();
     let (mut events, mut from, mut captured) = (Vec::new(), SequenceNumber(1), None);
     loop {

@@ -1,0 +1,64 @@
+//! Server side of snapshot transfer: handlers for the peer RPCs that fetch and install a checkpoint.
+
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+use crate::checkpoint::transfer::{meta_of, put_head, put_parts, tables_failed, take_frames};
+use crate::entry::ballot_of;
+use crate::group::Group;
+use crate::limits::{CHECKPOINT_FINISH_MAX, CHECKPOINT_FRAMES_QUEUED_MAX};
+use crate::proto;
+use crate::store::checkpoint_handle::CheckpointHandle;
+use crate::transport::peers::NOT_NOW;
+use crate::type_config::{Ballot, Types};
+
+type Snapshot = openraft::alias::SnapshotOf<Types, CheckpointHandle>;
+type Parts = ReceiverStream<Result<proto::CheckpointPart, Status>>;
+
+/// Gives a checkpoint to a node that lost its tables.
+pub(crate) fn serve(group: &Group, index_min: u64) -> Result<Parts, Status> {
+    let tables = group.tables().clone();
+    if tables.applied().is_none_or(|id| id.index < index_min) {
+        return Err(Status::failed_precondition(format!("index {index_min} is not applied here")));
+    }
+    let (shard, shards, log) = (group.shard(), group.settings().shards, group.log().clone());
+    let (parts, stream) = mpsc::channel(CHECKPOINT_FRAMES_QUEUED_MAX);
+    tokio::spawn(async move {
+        let reading = async {
+            let checkpoint = tables.checkpoint().await.map_err(|error| tables_failed(&error))?;
+            // Behind the checkpoint: what was applied until then was committed under this vote, or a lower one. Without any, nothing is raised.
+            let vote = ballot_of(&log.state());
+            let head = put_head(shard, &vote.unwrap_or_else(|| Ballot::new(0, 0)), &checkpoint)?;
+            put_parts(head, checkpoint, shards, &parts, Ok).await
+        };
+        if let Err(status) = reading.await {
+            let _ = parts.try_send(Err(status));
+        }
+    });
+    Ok(ReceiverStream::new(stream))
+}
+
+/// Takes a checkpoint from the leader and installs it; gives this node's ballot.
+pub(crate) async fn receive(
+    group: &Group,
+    ballot: Ballot,
+    head: proto::CheckpointHead,
+    parts: &mut Streaming<proto::CheckpointPart>,
+) -> Result<Ballot, Status> {
+    let installed = take_frames(group.tables(), &head, group.settings().shards, parts).await?;
+    let meta = meta_of(&installed, &head)?;
+    // Only now, as the transfer may have taken long. openraft panics over a checkpoint of a later term that ends below what is committed here.
+    group.divergence().compare_with_leader(&ballot, meta.last_log_id);
+    group.check_sound()?;
+    let snapshot = Snapshot { meta, snapshot: CheckpointHandle::Received(Box::new(installed)) };
+    let install = async {
+        let response = group.life().scope(group.raft().install_full_snapshot(ballot, snapshot)).await;
+        let response = response.map_err(|fatal| Status::new(NOT_NOW, fatal.to_string()))?;
+        // The answer counts for a quorum: we do not rely on what openraft waits for where it has taken these entries already, and drops the checkpoint.
+        group.log().synced().await.map_err(|error| Status::new(NOT_NOW, error.to_string()))?;
+        Ok(response.vote)
+    };
+    let installed = tokio::time::timeout(CHECKPOINT_FINISH_MAX, install).await;
+    installed.map_err(|_| Status::deadline_exceeded("the checkpoint was not installed in time"))?
+}
