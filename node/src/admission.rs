@@ -1,6 +1,8 @@
 //! Admission: how many commands, and how many of their bytes, may wait for an answer on the whole node. What does not fit is
 //! refused at once, before it costs anything.
 
+pub(crate) mod read_budget;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

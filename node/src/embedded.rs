@@ -8,11 +8,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use uuid::Uuid;
 
-use crate::begun::Undo;
-use crate::failed::{Failed, StartError};
+use crate::components::Components;
+use crate::error::{Failed, StartError};
+use crate::lifecycle::shutdown::Undo;
 use crate::network::Io;
 use crate::node::Node;
-use crate::parts::Parts;
 use crate::settings::{FounderSettings, Settings};
 
 /// The cluster id of every embedded node: nobody else can reach it, so that it need not differ.
@@ -86,7 +86,7 @@ impl Node {
     /// # Errors
     /// See [`EmbeddedError`]. No node is left behind then; if this is dropped before it returns, one ends soon after that.
     pub async fn embedded(data_dir: Option<PathBuf>) -> Result<Self, EmbeddedError> {
-        let parts = if data_dir.is_some() { Parts::files()? } else { Parts::memory()? };
+        let parts = if data_dir.is_some() { Components::files()? } else { Components::memory()? };
         Self::embedded_with(Settings::embedded(data_dir), parts).await
     }
 
@@ -99,7 +99,7 @@ impl Node {
         }
     }
 
-    async fn embedded_with(settings: Settings, parts: Parts) -> Result<Self, EmbeddedError> {
+    async fn embedded_with(settings: Settings, parts: Components) -> Result<Self, EmbeddedError> {
         let node = Self::start(settings, parts).await?;
         let unfinished = node.clone();
         let undo = Undo::new(async move { unfinished.shutdown().await });
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     async fn embedded_on(fs: MemoryFs) -> Result<Node, EmbeddedError> {
-        let parts = Parts { fs: Arc::new(fs.clone()), log_fs: Arc::new(fs), ..Parts::memory().expect("randomness") };
+        let parts = Components { fs: Arc::new(fs.clone()), log_fs: Arc::new(fs), ..Components::memory().expect("randomness") };
         let started = tokio::time::timeout(Duration::from_secs(20), Node::embedded_with(Settings::embedded(None), parts));
         started.await.expect("it is told how it went")
     }
@@ -151,14 +151,14 @@ mod tests {
 
     #[test]
     fn a_relative_directory_is_that_of_the_start() {
-        let dir = Parts::files().expect("are made").data_dir(&Settings::embedded(Some("data".into())));
+        let dir = Components::files().expect("are made").data_dir(&Settings::embedded(Some("data".into())));
         assert_eq!(dir, std::env::current_dir().expect("there is one").join("data"));
     }
 
     #[tokio::test]
     async fn parts_that_keep_the_data_elsewhere_than_the_settings_say_are_refused() {
         for (data_dir, parts, advice) in
-            [(Some("data".into()), Parts::memory(), "Parts::files"), (None, Parts::files(), "Parts::memory")]
+            [(Some("data".into()), Components::memory(), "Parts::files"), (None, Components::files(), "Parts::memory")]
         {
             let refused = Node::embedded_with(Settings::embedded(data_dir), parts.expect("are made")).await.err();
             assert!(refused.as_ref().is_some_and(|refused| refused.to_string().contains(advice)), "{refused:?}");

@@ -7,13 +7,14 @@ use async_trait::async_trait;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, lookup_host};
 
-mod duplex;
-mod guard;
-mod secured;
+mod acceptor;
+pub(crate) mod connector;
+mod in_process;
+mod tls;
 
-pub use duplex::DuplexNetwork;
-pub(crate) use guard::{Guard, GuardSettings};
-pub(crate) use secured::Secured;
+pub(crate) use acceptor::{Guard, GuardSettings};
+pub use in_process::DuplexNetwork;
+pub(crate) use tls::Secured;
 
 /// So many connections wait to be accepted, as far as the system allows. After a failover all clients come at once, and one that finds no room
 /// tries again only a second later.

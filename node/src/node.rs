@@ -24,19 +24,21 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::admission::{Admission, InFlight};
-use crate::background::Background;
-use crate::begun::{Begun, Undo};
-use crate::connector::{CONNECT_MAX, NetworkConnector};
-use crate::core::Core;
-use crate::disk::{DiskState, OwnDisk};
-use crate::failed::{DigestError, Failed, StartError};
-use crate::metrics::Metrics;
+use crate::components::Components;
+use crate::data_dir::{identity, quarantine};
+use crate::error::{DigestError, Failed, StartError};
+use crate::health::disk_space::{DiskState, OwnDisk};
+use crate::lifecycle::recovery_progress::Recovery;
+use crate::lifecycle::shutdown::{Begun, Undo};
+use crate::lifecycle::startup;
+use crate::lifecycle::tasks::Background;
+use crate::network::connector::{CONNECT_MAX, NetworkConnector};
 use crate::network::{Guard, GuardSettings, Network, Secured};
-use crate::parts::Parts;
-use crate::recovery::Recovery;
+use crate::server;
 use crate::service::{Places, Turns};
 use crate::settings::Settings;
-use crate::{condemned, identity, open, server};
+use crate::shards::Core;
+use crate::telemetry::metrics::Metrics;
 
 /// Between two looks whether what is in flight is answered, at a stop.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
@@ -83,7 +85,7 @@ impl Node {
     ///
     /// # Errors
     /// See [`StartError`]. What was started is stopped again; if this is dropped before it returns, soon after that.
-    pub async fn start(settings: Settings, parts: Parts) -> Result<Self, StartError> {
+    pub async fn start(settings: Settings, parts: Components) -> Result<Self, StartError> {
         let begun = Arc::<Begun>::default();
         let deadline = Duration::from_millis(settings.shutdown_deadline_ms);
         let unfinished = Arc::clone(&begun);
@@ -233,7 +235,7 @@ impl Inner {
     async fn hand_over(&self, deadline: Instant) {
         let half = deadline.saturating_duration_since(Instant::now()) / 2;
         let groups = self.core.groups.all();
-        let handed_over = groups.iter().filter(|group| group.is_leader()).map(|group| group.hand_over(half));
+        let handed_over = groups.iter().filter(|group| group.is_leader()).map(|group| group.relinquish_leadership(half));
         futures::future::join_all(handed_over).await;
     }
 
@@ -260,11 +262,11 @@ impl Inner {
 
 /// What an `async fn` awaits is compiled in each crate that awaits it: unboxed, the whole server would be, in every program and test.
 #[inline(never)]
-fn start_boxed(settings: Settings, parts: Parts, begun: Arc<Begun>) -> BoxFuture<'static, Result<Node, StartError>> {
+fn start_boxed(settings: Settings, parts: Components, begun: Arc<Begun>) -> BoxFuture<'static, Result<Node, StartError>> {
     Box::pin(start(settings, parts, begun))
 }
 
-async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<Node, StartError> {
+async fn start(settings: Settings, parts: Components, begun: Arc<Begun>) -> Result<Node, StartError> {
     let started = Instant::now();
     let problems: Vec<_> = settings.validate().into_iter().chain(parts.problem_with(&settings)).collect();
     if !problems.is_empty() {
@@ -282,7 +284,7 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
     let addresses = ports.addresses();
     if let Some(http) = ports.http {
         let headers_deadline = Duration::from_millis(settings.limits.handshake_deadline_ms);
-        begun.track(crate::http::serve(
+        begun.track(crate::telemetry::http::serve(
             http,
             metrics.clone(),
             readiness.clone(),
@@ -295,7 +297,7 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
     let (state, disk) = watch::channel(DiskState::default());
     let own_disk =
         OwnDisk { settings: settings.disk.clone(), fs: Arc::clone(&parts.fs), dir: dir.clone(), metrics: metrics.clone(), state };
-    let opening = open::Opening {
+    let opening = startup::Opening {
         settings: &settings,
         parts: &parts,
         dir: &dir,
@@ -307,12 +309,12 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
         recovery: &recovery,
         disk: &own_disk,
     };
-    let opening = open::open(opening, ports.peer, random);
+    let opening = startup::open(opening, ports.peer, random);
     let groups = recovery.told_during(opening, &readiness_sender).await?;
     metrics.recovery_duration.set(started.elapsed().as_secs_f64());
 
     let core = Arc::new(Core {
-        shards: open::shards(&groups, &settings, &parts, &metrics, &begun),
+        shards: startup::shards(&groups, &settings, &parts, &metrics, &begun),
         admission: Admission::new(settings.limits.in_flight_commands_max, settings.limits.in_flight_bytes_max),
         pipelined: Arc::default(),
         replays: Places::new(settings.limits.replays_max),
@@ -347,7 +349,7 @@ async fn start(settings: Settings, parts: Parts, begun: Arc<Begun>) -> Result<No
 
 async fn take_directory(
     settings: &Settings,
-    parts: &Parts,
+    parts: &Components,
     dir: &Path,
     random: &mut StdRng,
     begun: &Begun,
@@ -356,7 +358,7 @@ async fn take_directory(
     make_dir(&*parts.fs, dir).await.map_err(unusable)?;
     let lock = parts.fs.lock_dir(dir).await.map_err(unusable)?;
     begun.lock.get_or_init(|| lock.into());
-    condemned::check(&*parts.fs, dir).await?;
+    quarantine::check(&*parts.fs, dir).await?;
     if let Some(identity) = identity::read(&*parts.fs, dir, settings).await? {
         // No reason to refuse: a volume may be all the room that there is for a copy.
         if let Err(identity::IdentityError::Nested { path }) = identity::check_holds_none(&*parts.fs, dir).await {
@@ -371,7 +373,7 @@ async fn take_directory(
         identity::check_holds_none(&*parts.fs, dir).await?;
     }
     // The log first: a directory with an identity and without a log has lost what it voted and acknowledged.
-    match Log::create(&*parts.fs, &open::log_dir(dir)).await {
+    match Log::create(&*parts.fs, &startup::log_dir(dir)).await {
         Err(LogError::Unusable { .. }) => return Err(identity::lost(dir).into()),
         created => created?,
     }
@@ -380,7 +382,7 @@ async fn take_directory(
 }
 
 /// How nodes reach each other: as everybody does, or so that only those are heard who know the cluster's secret.
-fn peer_network(settings: &Settings, parts: &Parts) -> Arc<dyn Network> {
+fn peer_network(settings: &Settings, parts: &Components) -> Arc<dyn Network> {
     let (network, cluster) = (Arc::clone(&parts.network), &settings.cluster);
     if cluster.secret.is_empty() {
         return network;
@@ -398,7 +400,7 @@ struct Ports {
 impl Ports {
     async fn listen(
         settings: &Settings,
-        parts: &Parts,
+        parts: &Components,
         peer_network: &dyn Network,
         cut: &CancellationToken,
     ) -> Result<Self, StartError> {

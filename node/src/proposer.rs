@@ -21,7 +21,7 @@ use std::time::Duration;
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 use cairn_machine::{Batch, Command, DeleteSnapshots, PersistenceId, Refusal, Reply, WriteOutcome};
-use cairn_raft::Intake;
+use cairn_raft::PendingProposal;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesOrdered, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
@@ -31,8 +31,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admission::Admitted;
 use crate::clock::Clock;
-use crate::failure::{RETRY_LATER, stopping};
-use crate::metrics::ShardMetrics;
+use crate::rpc_error::{RETRY_LATER, stopping};
+use crate::telemetry::metrics::ShardMetrics;
 
 #[cfg(test)]
 mod tests;
@@ -94,7 +94,7 @@ pub(crate) struct Taken {
     /// Their room in the node.
     pub admitted: Admitted,
     /// What a read of the highest number waits for.
-    pub intake: Intake,
+    pub intake: PendingProposal,
 }
 
 /// What a command is answered by.

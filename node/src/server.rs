@@ -19,13 +19,13 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tower::util::MapResponseLayer;
 
-use crate::begun::Begun;
-use crate::core::Core;
-use crate::failed::Failed;
-use crate::failure;
+use crate::error::Failed;
+use crate::lifecycle::shutdown::Begun;
 use crate::network::{Guard, GuardSettings};
+use crate::rpc_error;
 use crate::service::{ClusterService, JournalService, SnapshotsService};
 use crate::settings::LimitSettings;
+use crate::shards::Core;
 
 /// Bytes that a client may have on their way in one stream, and in one connection.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
@@ -127,7 +127,7 @@ fn for_this_cluster(core: &Core) -> impl Interceptor + Clone + use<> {
 fn with_reason(response: http::Response<Body>) -> http::Response<Body> {
     // Only where nothing but a status comes back does it stand in the headers.
     let refused = Status::from_header_map(response.headers()).filter(|status| status.details().is_empty());
-    match refused.as_ref().and_then(failure::of_unread) {
+    match refused.as_ref().and_then(rpc_error::of_unread) {
         Some(failure) => Status::from(failure).into_http(),
         None => response,
     }

@@ -11,26 +11,25 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
-use crate::core::Core;
+use crate::shards::Core;
 
 mod cluster;
-mod cluster_change;
-mod follow;
+pub(crate) mod follow;
+mod inline_read;
 mod journal;
+mod membership;
 mod pipeline;
 mod recover;
-mod replay;
-mod short;
+pub(crate) mod replay;
 mod snapshots;
 mod stream;
-mod turns;
 
+pub(crate) use crate::admission::read_budget::Turns;
 pub(crate) use cluster::ClusterService;
 pub(crate) use journal::JournalService;
 pub(crate) use pipeline::Pipelined;
 pub(crate) use snapshots::SnapshotsService;
 pub(crate) use stream::{Place, Places};
-pub(crate) use turns::Turns;
 
 /// Counts a call and turns its outcome into gRPC's form.
 fn answered<T>(core: &Core, method: &'static str, outcome: Result<T, Failure>) -> Result<Response<T>, Status> {

@@ -1,6 +1,6 @@
 //! Settings: plain data that a person writes, each with its unit, default and reason.
 //!
-//! Nothing here does work; the objects that do are [`crate::Parts`]. Every value has a default, so that a file holds only what
+//! Nothing here does work; the objects that do are [`crate::Components`]. Every value has a default, so that a file holds only what
 //! differs. Unknown names are refused, so that a misspelt one is never silently the default. [`Settings::validate`] checks what
 //! types cannot, names each key, and finds everything that is wrong at once.
 

@@ -4,11 +4,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_machine::{Claim, ClaimReply, Criteria, PersistenceId, SequenceNumber, Timestamp, WriterEpoch, WriterId};
-use cairn_raft::Intakes;
+use cairn_raft::PendingProposals;
 
 use super::*;
 use crate::admission::Admission;
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 struct FixedClock;
 
@@ -25,7 +25,7 @@ struct HeldTarget {
     pending: Mutex<VecDeque<Pending>>,
     proposed: tokio::sync::Notify,
     term: AtomicU64,
-    intakes: Intakes,
+    intakes: PendingProposals,
 }
 
 impl Target for HeldTarget {
@@ -57,7 +57,7 @@ impl HeldTarget {
         }
     }
 
-    fn take_in(&self) -> Intake {
+    fn take_in(&self) -> PendingProposal {
         self.intakes.take_in(self.term.load(Ordering::Relaxed))
     }
 

@@ -10,19 +10,19 @@ use cairn_machine::NodeId;
 use cairn_raft::GroupStatus;
 use tonic::{Request, Response, Status};
 
-use super::{answered, cluster_change};
-use crate::core::{Core, Shard};
+use super::{answered, membership};
+use crate::shards::{Core, Shard};
 
 /// The cluster service of one node.
 #[derive(Clone)]
 pub(crate) struct ClusterService {
     pub core: Arc<Core>,
-    pub changes: Arc<cluster_change::Changes>,
+    pub changes: Arc<membership::Changes>,
 }
 
 impl ClusterService {
     pub(crate) fn new(core: Arc<Core>) -> Self {
-        let changes = Arc::new(cluster_change::Changes::new(Arc::clone(&core)));
+        let changes = Arc::new(membership::Changes::new(Arc::clone(&core)));
         Self { core, changes }
     }
 }

@@ -17,14 +17,14 @@ use cairn_api::v1::{self, Failure, Reason};
 use cairn_api::{Follow, FollowShard};
 use cairn_machine::{PersistenceId, Position, SequenceNumber};
 use cairn_raft::ReadError;
-use cairn_storage::TablesError;
-use cairn_storage::tables::{PositionsRead, Replay as PageRead};
+use cairn_storage::StoreError;
+use cairn_storage::store::{PositionsRead, Replay as PageRead};
 use tokio::time::Instant;
 
 use super::replay::{PAGE_BYTES_TARGET, PAGE_EVENTS_MAX};
 use super::stream::{End, ResponseStream, Sink, produce};
-use crate::core::{Core, Shard};
-use crate::failure;
+use crate::rpc_error;
+use crate::shards::{Core, Shard};
 
 /// Most events in one message of a shard, and where it ends by its bytes. Larger than a replay's: each page looks at the heads of its journals
 /// anew, and at rows of the shard or of a tag that it may have no room for.
@@ -42,7 +42,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(1);
 const PROGRESS_INTERVAL: Duration = cairn_api::FOLLOW_PROGRESS_INTERVAL;
 
 /// Opens the following of a journal.
-pub(super) async fn open(
+pub(crate) async fn open(
     core: &Arc<Core>,
     follow: Follow,
     deadline: Instant,
@@ -62,7 +62,7 @@ pub(super) async fn open(
 }
 
 async fn journal(core: &Core, shard: &Shard, follow: Follow, sink: &Sink<v1::FollowResponse>) -> Result<(), End> {
-    let failed = |error| failure::of_tables(&error);
+    let failed = |error| rpc_error::of_tables(&error);
     let mut subscription = shard.tables().subscribe(&follow.persistence_id).await.map_err(failed)?;
     let mut followed_to = SequenceNumber(follow.from.0 - 1);
     let mut due = Due::AtOnce;
@@ -112,9 +112,9 @@ async fn still_in_touch(shard: &Shard, due: Due) -> Result<(), Failure> {
         Ok(_) => Ok(()),
         // Far behind, but on its way.
         Err(_) if shard.tables().applied() > applied => Ok(()),
-        Err(error @ ReadError::Unsound { .. }) => Err(failure::of_read(error)),
+        Err(error @ ReadError::Unsound { .. }) => Err(rpc_error::of_read(error)),
         Err(error) => {
-            let reason = format!("this node is cut off from the shard's leader: {}", failure::of_read(error).message);
+            let reason = format!("this node is cut off from the shard's leader: {}", rpc_error::of_read(error).message);
             Err(Failure::new(Reason::Unavailable, reason))
         }
     }
@@ -151,7 +151,7 @@ async fn journal_pages(
             // Each page is of a state of its own: a deletion that overtakes a follower is passed over, and not an error.
             captured: None,
         };
-        let page = shard.tables().read_events(persistence_id, read).await.map_err(|error| failure::of_tables(&error))?;
+        let page = shard.tables().read_events(persistence_id, read).await.map_err(|error| rpc_error::of_tables(&error))?;
         let reached = match page.next {
             Some(next) => SequenceNumber(next.0 - 1),
             // A follower that starts above the highest number waits for its number, not for lower ones.
@@ -174,7 +174,7 @@ async fn journal_pages(
 }
 
 /// Opens the following of a shard.
-pub(super) async fn open_shard(
+pub(crate) async fn open_shard(
     core: &Arc<Core>,
     follow: FollowShard,
     deadline: Instant,
@@ -218,7 +218,7 @@ impl Cursor<'_> {
             if let Some(end) = self.end {
                 // The shard had come so far when this began.
                 if self.followed_to < end {
-                    return Err(failure::of_tables(&TablesError::Replaced).into());
+                    return Err(rpc_error::of_tables(&StoreError::Replaced).into());
                 }
                 return sink.send(v1::FollowShardResponse { end: true, ..self.response(Shown::default()) }).await;
             }
@@ -270,7 +270,7 @@ impl Cursor<'_> {
 
     /// What is behind the cursor, where the next page begins, and whether there is none yet.
     async fn page(&self, bytes_max: usize) -> Result<(Shown, Position, bool), Failure> {
-        let failed = |error| failure::of_tables(&error);
+        let failed = |error| rpc_error::of_tables(&error);
         let (tables, from) = (self.shard.tables(), Position(self.followed_to.0 + 1));
         let to = self.end.unwrap_or(PositionsRead::ALL.to);
         if self.follow.beginnings {

@@ -13,8 +13,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::stream::ResponseStream;
 use super::{answered, command, deadline, follow, pipeline, recover, replay};
-use crate::core::{Core, Shard};
-use crate::failure::{self, unexpected};
+use crate::rpc_error::{self, unexpected};
+use crate::shards::{Core, Shard};
 
 /// A page of a listing ends with the journal with which it reaches so many bytes: it stays within the 4 MiB that gRPC takes by default.
 const PAGE_BYTES_TARGET: usize = MESSAGE_BYTES_MAX / 4;
@@ -136,7 +136,7 @@ async fn list(core: &Core, list: List, deadline: tokio::time::Instant) -> Result
     let mut more = false;
     for shard in &core.shards {
         let page = shard.tables().list_journals(&list.prefix, after.as_ref(), shard_limit).await;
-        let page = page.map_err(|error| failure::of_tables(&error))?;
+        let page = page.map_err(|error| rpc_error::of_tables(&error))?;
         if page.has_more {
             more = true;
             let last = page.journals.last().map(|journal| journal.persistence_id.clone());

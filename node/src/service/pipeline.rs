@@ -9,7 +9,7 @@
 //!   more is read. A write counts by its atomic writes, as its answer has an outcome for each. A message with too many requests ends
 //!   the stream, once everything before it is answered.
 //! - Where all pipelines of the node together have too many open, each may have one message's worth and one message more.
-//! - A [short read](super::short) holds a place until its answer is taken, and is declined where none is free: who takes no answers makes
+//! - A [short read](super::inline_read) holds a place until its answer is taken, and is declined where none is free: who takes no answers makes
 //!   others call, and nobody wait.
 //! - A read that may wait for a number counts as a request from when it has its answer: the write that brings that number may stand behind it.
 //!   Until then it holds a place of the stream's, which has `pipeline_requests_max`, and one of the node's; it is refused where none is free.
@@ -28,11 +28,11 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-use super::short::ShortRead;
+use super::inline_read::ShortRead;
 use super::stream::{Place, Places, ResponseStream};
-use crate::core::{Awaits, Core, Shard};
-use crate::failure::{of_unread, unexpected};
 use crate::proposer::{Answers, Item, Submission, Ticket};
+use crate::rpc_error::{of_unread, unexpected};
+use crate::shards::{Awaits, Core, Shard};
 
 /// Most responses in one message.
 const RESPONSES_MAX: usize = 1024;

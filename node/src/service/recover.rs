@@ -8,14 +8,14 @@ use cairn_api::SnapshotInfo;
 use cairn_api::reply::answer;
 use cairn_api::v1::{self, Failure, recover_response};
 use cairn_machine::{Claim, ClaimReply, Command, Head, PersistenceId, Refusal, Reply, SequenceNumber, SnapshotRecord, WriterId};
-use cairn_storage::tables::Watermarks;
+use cairn_storage::store::Watermarks;
 use tokio::time::Instant;
 
 use super::replay::{self, Range};
 use super::snapshots;
 use super::stream::{End, Outlet, ResponseStream, produce};
-use crate::core::{Core, Shard};
-use crate::failure::{self, RETRY_SOON, unexpected};
+use crate::rpc_error::{self, RETRY_SOON, unexpected};
+use crate::shards::{Core, Shard};
 
 /// How often a claim is tried when others claim at the same time.
 const CLAIM_TRIES_MAX: usize = 5;
@@ -118,7 +118,7 @@ async fn beginning(shard: &Shard, recover: &cairn_api::Recover) -> Result<Beginn
     let persistence_id = &recover.persistence_id;
     let newest = || async {
         let Some(criteria) = recover.criteria else { return Ok(None) };
-        shard.tables().latest_snapshot(persistence_id, criteria).await.map_err(|error| failure::of_tables(&error))
+        shard.tables().latest_snapshot(persistence_id, criteria).await.map_err(|error| rpc_error::of_tables(&error))
     };
     look_until_they_fit(newest, || async { Ok(Watermarks::from(&shard.head(persistence_id).await?)) }).await
 }

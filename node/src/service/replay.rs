@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use cairn_api::v1::{self, Failure};
 use cairn_machine::{PersistenceId, SequenceNumber};
-use cairn_storage::tables::{Replay as PageRead, Watermarks};
+use cairn_storage::store::{Replay as PageRead, Watermarks};
 use tokio::time::Instant;
 
 use super::stream::{End, Outlet, ResponseStream, produce};
-use crate::core::{Core, Shard};
-use crate::failure;
+use crate::rpc_error;
+use crate::shards::{Core, Shard};
 
 /// Most events in one message of a journal, replayed or followed, and where it ends by its bytes: what is read, encoded and sent stays in
 /// the processor's cache, and in memory that the allocator keeps. Pages of 512 KiB were replayed at little more than half the rate.
@@ -42,7 +42,7 @@ impl From<cairn_api::Replay> for Range {
 }
 
 /// Opens a replay: when this returns, the replica is as fresh as was asked for.
-pub(super) async fn open(
+pub(crate) async fn open(
     core: &Arc<Core>,
     replay: cairn_api::Replay,
     deadline: Instant,
@@ -77,7 +77,7 @@ pub(super) async fn events<T>(
             captured,
         };
         let page = shard.tables().read_events_into(&range.persistence_id, read, expecting).await;
-        let page = page.map_err(|error| failure::of_tables(&error))?;
+        let page = page.map_err(|error| rpc_error::of_tables(&error))?;
         let watermarks = page.watermarks;
         captured = Some(watermarks);
         let count = page.events.len() as u64;

@@ -13,8 +13,8 @@ use tonic::{Request, Response, Status};
 
 use super::stream::{End, Outlet, ResponseStream, produce};
 use super::{answered, command, deadline};
-use crate::core::{Core, Shard};
-use crate::failure::{self, unexpected};
+use crate::rpc_error::{self, unexpected};
+use crate::shards::{Core, Shard};
 
 /// Snapshots that are read at once for a list: some megabytes, if each has as much metadata as it may.
 const PAGE_SNAPSHOTS: usize = 100;
@@ -89,7 +89,7 @@ async fn load(core: &Core, load: LoadSnapshot, deadline: Instant) -> Result<Resp
     let shard = core.shard_of(&load.persistence_id).clone();
     let place = core.fresh_replay_place(&load.persistence_id, load.freshness, deadline).await?;
     let snapshot = shard.tables().latest_snapshot(&load.persistence_id, load.criteria).await;
-    let snapshot = snapshot.map_err(|error| failure::of_tables(&error))?;
+    let snapshot = snapshot.map_err(|error| rpc_error::of_tables(&error))?;
     Ok(produce(core, place, |mut sink| async move {
         let Some(record) = snapshot else { return Ok(()) };
         let info = SnapshotInfo::new(load.persistence_id, record.clone());
@@ -110,7 +110,7 @@ pub(super) async fn send_bytes<T>(
     wrap: impl Fn(Bytes) -> T,
 ) -> Result<(), End> {
     for index in 0..record.chunks {
-        let bytes = shard.tables().read_snapshot_chunk(record, index).await.map_err(|error| failure::of_tables(&error))?;
+        let bytes = shard.tables().read_snapshot_chunk(record, index).await.map_err(|error| rpc_error::of_tables(&error))?;
         outlet.put(wrap(bytes)).await?;
     }
     Ok(())
@@ -124,7 +124,7 @@ async fn list(core: &Core, list: ListSnapshots, deadline: Instant) -> Result<v1:
     let mut from = Some(list.criteria.sequence_number_min);
     while let Some(start) = from {
         let page = shard.tables().list_snapshots(&list.persistence_id, list.criteria, start, PAGE_SNAPSHOTS).await;
-        let page = page.map_err(|error| failure::of_tables(&error))?;
+        let page = page.map_err(|error| rpc_error::of_tables(&error))?;
         for record in page.snapshots {
             if !listed.push(&list, record)? {
                 return Ok(listed.into_response());

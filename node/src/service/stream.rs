@@ -8,8 +8,8 @@ use futures::{FutureExt, Stream, StreamExt};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Status;
 
-use crate::core::Core;
-use crate::failure::RETRY_SOON;
+use crate::rpc_error::RETRY_SOON;
+use crate::shards::Core;
 
 /// Messages that are ready before the reader takes them: enough to read ahead, little enough to hold for many readers.
 const READY_MAX: usize = 2;
@@ -79,7 +79,7 @@ impl From<Failure> for End {
     }
 }
 
-/// What takes the messages of an answer, in order: a stream, or a [short answer](super::short).
+/// What takes the messages of an answer, in order: a stream, or a [short answer](super::inline_read).
 pub(crate) trait Outlet<T>: Send {
     /// Hands over the next one.
     fn put(&mut self, message: T) -> impl Future<Output = Result<(), End>> + Send;

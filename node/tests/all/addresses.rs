@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_api::v1;
 use cairn_machine::NodeId;
-use cairn_node::{AdvertiseSettings, FounderSettings, Network, Node, Parts, TcpNetwork};
+use cairn_node::{AdvertiseSettings, Components, FounderSettings, Network, Node, TcpNetwork};
 
 use crate::common::{
     self, Cluster, Disk, client_address, client_of, eventually, founder_settings, joining_settings, payloads, peer_address,
@@ -179,7 +179,7 @@ async fn a_cluster_of_one_is_served_at_whatever_ports_it_gets_at_each_start() {
     let any_port = || "127.0.0.1:0".to_owned();
     (settings.listen.client, settings.listen.peer, settings.listen.http) = (any_port(), any_port(), String::new());
     settings.cluster.founders = vec![FounderSettings { node_id: 1, peer_address: any_port(), client_address: any_port() }];
-    let parts = Parts { network: Arc::new(TcpNetwork), ..Parts::memory().expect("randomness") };
+    let parts = Components { network: Arc::new(TcpNetwork), ..Components::memory().expect("randomness") };
     for number in 1..=2 {
         let node = Node::start(settings.clone(), parts.clone()).await.expect("starts");
         tokio::time::timeout(common::WAIT_MAX, node.ready()).await.expect("nobody looks for it elsewhere");

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_client::Cairn;
-use cairn_node::{Node, Parts, Settings, StartError};
+use cairn_node::{Components, Node, Settings, StartError};
 use cairn_storage::{FjallEngine, FjallSettings};
 
 use crate::common::{self, Cluster, Disk, client_of, founder_settings, get, http, payloads, strong};
@@ -44,7 +44,7 @@ async fn an_embedded_node_on_files_comes_back_with_its_data_and_holds_its_folder
     let dir = Some(folder.path().join("data"));
     for start in 0..3u8 {
         let node = Node::embedded(dir.clone()).await.expect("starts");
-        let second = Node::start(Settings::embedded(dir.clone()), Parts::files().expect("parts")).await;
+        let second = Node::start(Settings::embedded(dir.clone()), Components::files().expect("parts")).await;
         assert!(matches!(second, Err(StartError::Directory { .. })), "the folder is held");
         let cairn = client_of(&node).await;
         assert_eq!(payloads(&cairn, "account-1").await, (0..start).map(|start| vec![start]).collect::<Vec<_>>());
@@ -101,7 +101,7 @@ async fn a_directory_that_lost_its_log_or_its_identity_is_not_taken_for_a_new_on
         node.shutdown().await;
         drop(node);
         lose(&dir).unwrap_or_else(|error| panic!("{what}: {error}"));
-        let refused = Node::start(Settings::embedded(Some(dir)), Parts::files().expect("parts")).await;
+        let refused = Node::start(Settings::embedded(Some(dir)), Components::files().expect("parts")).await;
         let Err(refusal) = refused else { panic!("it starts without {what}") };
         assert!(refusal.is_damage(), "{what}: {refusal}");
         assert_eq!(matches!(refusal, StartError::Identity(_)), what == "the identity", "{what}: {refusal}");
@@ -346,7 +346,7 @@ async fn a_cluster_of_one_whose_tables_are_damaged_says_that_they_are_lost_and_k
 async fn a_program_that_embeds_a_node_has_its_settings_checked_too() {
     let mut settings = Settings::embedded(None);
     settings.cluster.shards = 3;
-    let started = Node::start(settings, Parts::memory().expect("randomness")).await;
+    let started = Node::start(settings, Components::memory().expect("randomness")).await;
     assert!(matches!(started, Err(StartError::Settings { .. })), "{:?}", started.err());
 }
 

@@ -6,7 +6,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
-use cairn_node::{DuplexNetwork, EmbeddedError, EngineFactory, LogOpening, LogRunner, Node, Parts, StartError, StorageSettings};
+use cairn_node::{
+    Components, DuplexNetwork, EmbeddedError, EngineFactory, LogOpening, LogRunner, Node, StartError, StorageSettings,
+};
 use cairn_storage::blocking::{Blocking, Job};
 use cairn_storage::fs::{Fs, MemoryFs};
 use cairn_storage::log::LogWriter;
@@ -112,7 +114,7 @@ impl Blocking for Torn {
 async fn a_start_that_fails_leaves_no_voter_and_no_writer_behind() {
     let settings = founder_settings(1, 1, 2);
     let disk = MemoryDisk::new();
-    let parts = Parts { engine: Arc::new(disk.clone()), ..Parts::memory().expect("randomness") };
+    let parts = Components { engine: Arc::new(disk.clone()), ..Components::memory().expect("randomness") };
     let node = Node::start(settings.clone(), parts.clone()).await.expect("starts");
     node.ready().await;
     let mut writer = client_of(&node).await.journal("account-1").expect("a name").claim().await.expect("is claimed");
@@ -123,7 +125,7 @@ async fn a_start_that_fails_leaves_no_voter_and_no_writer_behind() {
     everything_ends().await;
 
     let torn = Torn::new(disk);
-    let starting = Node::start(settings.clone(), Parts { engine: torn.clone(), blocking: torn.clone(), ..parts.clone() });
+    let starting = Node::start(settings.clone(), Components { engine: torn.clone(), blocking: torn.clone(), ..parts.clone() });
     let other_opens = async {
         tokio::time::sleep(Duration::from_millis(300)).await;
         torn.may_say.add_permits(1);
@@ -139,15 +141,15 @@ async fn a_start_that_fails_leaves_no_voter_and_no_writer_behind() {
 }
 
 /// Parts of a node of a cluster, whose second shard never says that it cannot be opened.
-fn with_a_shard_that_never_opens(cluster: &Cluster, fs: MemoryFs, tables: MemoryDisk) -> Parts {
+fn with_a_shard_that_never_opens(cluster: &Cluster, fs: MemoryFs, tables: MemoryDisk) -> Components {
     let (torn, fs) = (Torn::new(tables), Arc::new(fs));
-    Parts {
+    Components {
         network: Arc::new(cluster.network.clone()),
         fs: fs.clone(),
         log_fs: fs,
         engine: torn.clone(),
         blocking: torn,
-        ..Parts::memory().expect("randomness")
+        ..Components::memory().expect("randomness")
     }
 }
 
@@ -213,7 +215,7 @@ impl LogRunner for OneThread {
 
 #[tokio::test(start_paused = true)]
 async fn a_start_that_fails_when_some_of_the_logs_writer_runs_waits_for_that_to_end() {
-    let parts = Parts { log_runner: Arc::new(OneThread), ..Parts::memory().expect("randomness") };
+    let parts = Components { log_runner: Arc::new(OneThread), ..Components::memory().expect("randomness") };
     let refused = Node::start(founder_settings(1, 1, 1), parts).await;
     assert!(matches!(refused, Err(StartError::LogThread(_))), "{:?}", refused.err());
     everything_ends().await;
@@ -236,7 +238,8 @@ impl LogRunner for NoThread {
 #[tokio::test(start_paused = true)]
 async fn a_first_start_leaves_calls_that_may_block_to_the_logs_runner() {
     let may_block = Arc::new(MemoryFs::new());
-    let parts = Parts { log_fs: may_block.clone(), log_runner: Arc::new(NoThread), ..Parts::memory().expect("randomness") };
+    let parts =
+        Components { log_fs: may_block.clone(), log_runner: Arc::new(NoThread), ..Components::memory().expect("randomness") };
     let refused = Node::start(founder_settings(1, 1, 1), parts.clone()).await;
     assert!(matches!(refused, Err(StartError::LogThread(_))), "{:?}", refused.err());
     let log = std::path::Path::new("memory/log");
@@ -249,7 +252,8 @@ async fn a_first_start_leaves_calls_that_may_block_to_the_logs_runner() {
 async fn a_cluster_that_was_stopped_leaves_nothing_in_its_process() {
     let (network, mut nodes) = (DuplexNetwork::new(), Vec::new());
     for id in 1..=3 {
-        let parts = Parts { network: Arc::new(network.clone()), seed: [id as u8; 32], ..Parts::memory().expect("randomness") };
+        let parts =
+            Components { network: Arc::new(network.clone()), seed: [id as u8; 32], ..Components::memory().expect("randomness") };
         nodes.push(Node::start(founder_settings(id, 3, 2), parts).await.expect("starts"));
     }
     for node in &nodes {
@@ -284,7 +288,7 @@ async fn started_after_giving_up<T>(start: impl AsyncFn() -> T) -> T {
 #[tokio::test(start_paused = true)]
 async fn a_start_that_is_given_up_leaves_nothing_behind_wherever_it_was() {
     let settings = founder_settings(1, 1, 2);
-    let parts = Parts::memory().expect("randomness");
+    let parts = Components::memory().expect("randomness");
     // The same directory each time, and the same ports.
     let node = started_after_giving_up(async || Node::start(settings.clone(), parts.clone()).await).await.expect("starts");
     node.ready().await;
@@ -296,7 +300,7 @@ async fn a_start_that_is_given_up_leaves_nothing_behind_wherever_it_was() {
 
 #[tokio::test(start_paused = true)]
 async fn a_stop_that_nobody_waits_for_any_more_goes_on_to_its_end() {
-    let parts = Parts::memory().expect("randomness");
+    let parts = Components::memory().expect("randomness");
     let node = Node::start(founder_settings(1, 1, 1), parts).await.expect("starts");
     node.ready().await;
     assert!(node.shutdown().now_or_never().is_none(), "it takes a while");
@@ -307,7 +311,7 @@ async fn a_stop_that_nobody_waits_for_any_more_goes_on_to_its_end() {
 #[tokio::test(start_paused = true)]
 async fn a_merge_that_fails_ends_a_node_to_which_nobody_writes() {
     let tables = MemoryDisk::new();
-    let parts = Parts { engine: Arc::new(tables.clone()), ..Parts::memory().expect("randomness") };
+    let parts = Components { engine: Arc::new(tables.clone()), ..Components::memory().expect("randomness") };
     let node = Node::start(founder_settings(1, 1, 1), parts).await.expect("starts");
     node.ready().await;
     tables.fail_a_merge();
@@ -319,7 +323,7 @@ async fn a_merge_that_fails_ends_a_node_to_which_nobody_writes() {
 async fn a_flush_that_fails_while_a_node_stops_is_known_when_it_has_stopped() {
     for fails in [false, true] {
         let tables = MemoryDisk::new();
-        let parts = Parts { engine: Arc::new(tables.clone()), ..Parts::memory().expect("randomness") };
+        let parts = Components { engine: Arc::new(tables.clone()), ..Components::memory().expect("randomness") };
         let node = Node::start(founder_settings(1, 1, 1), parts).await.expect("starts");
         node.ready().await;
         client_of(&node).await.journal("account-1").expect("a name").claim().await.expect("is claimed");
@@ -335,7 +339,7 @@ async fn a_flush_that_fails_while_a_node_stops_is_known_when_it_has_stopped() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_stopped_at_any_step_of_its_birth_has_not_failed() {
     for steps in 0..32 {
-        let node = Node::start(founder_settings(1, 1, 2), Parts::memory().expect("randomness")).await.expect("starts");
+        let node = Node::start(founder_settings(1, 1, 2), Components::memory().expect("randomness")).await.expect("starts");
         for _ in 0..steps {
             tokio::task::yield_now().await;
         }
@@ -398,7 +402,7 @@ async fn a_node_whose_proposer_panics_says_that_it_cannot_go_on() {
             panic!("on purpose")
         }
     }
-    let parts = Parts { clock: Arc::new(Panics), ..Parts::memory().expect("randomness") };
+    let parts = Components { clock: Arc::new(Panics), ..Components::memory().expect("randomness") };
     let node = Node::start(founder_settings(1, 1, 1), parts).await.expect("starts");
     node.ready().await;
     let journal = client_of(&node).await.journal("account-1").expect("a name");

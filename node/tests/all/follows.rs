@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::{self, Reason};
 use cairn_machine::{PersistenceId, Position, ShardId, Slice};
-use cairn_node::{DuplexNetwork, Io, Listener, Network, Node, Parts};
+use cairn_node::{Components, DuplexNetwork, Io, Listener, Network, Node};
 use cairn_storage::blocking::{Blocking, Job};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tonic::transport::Channel;
@@ -53,7 +53,7 @@ async fn a_follower_of_a_journal_gets_what_is_there_and_then_what_comes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_of_a_shard_hears_at_once_that_it_has_caught_up_behind_many_pages_with_nothing_for_it() {
-    let node = Node::start(founder_settings(1, 1, 1), Parts::memory().expect("randomness")).await.expect("starts");
+    let node = Node::start(founder_settings(1, 1, 1), Components::memory().expect("randomness")).await.expect("starts");
     node.ready().await;
     let cairn = client_of(&node).await;
     let mut writer = cairn.journal("a").expect("a name").claim().await.expect("is claimed");
@@ -305,7 +305,8 @@ impl Blocking for Counted {
 async fn a_follower_of_what_seldom_happens_does_not_look_at_every_commit_and_hears_soon_of_what_it_asked_for() {
     const COMMITS: i64 = 200;
     let (network, looks) = (DuplexNetwork::new(), Arc::new(Counted::default()));
-    let parts = Parts { network: Arc::new(network.clone()), blocking: looks.clone(), ..Parts::memory().expect("randomness") };
+    let parts =
+        Components { network: Arc::new(network.clone()), blocking: looks.clone(), ..Components::memory().expect("randomness") };
     let node = Node::start(founder_settings(1, 1, 1), parts).await.expect("starts");
     node.ready().await;
     let mut journal = JournalClient::new(channel(&network, &client_address(1)));
@@ -354,7 +355,7 @@ const LARGE_EVENTS: i64 = 16;
 /// A node with these, and a place for one follow; each client of it has a connection of its own.
 async fn node_with_one_follow() -> (Node, impl Fn() -> JournalClient<Channel>) {
     let network = DuplexNetwork::new();
-    let parts = Parts { network: Arc::new(network.clone()), ..Parts::memory().expect("randomness") };
+    let parts = Components { network: Arc::new(network.clone()), ..Components::memory().expect("randomness") };
     let mut settings = founder_settings(1, 1, 1);
     settings.limits.follows_max = 1;
     let node = Node::start(settings, parts).await.expect("starts");
@@ -444,7 +445,7 @@ async fn a_follower_of_what_seldom_happens_hears_how_far_it_is_while_much_else_h
     let mut nodes = Vec::new();
     for id in 1..=3 {
         let seed = [id as u8; 32];
-        let parts = Parts { network: Arc::new(Distant(network.clone())), seed, ..Parts::memory().expect("randomness") };
+        let parts = Components { network: Arc::new(Distant(network.clone())), seed, ..Components::memory().expect("randomness") };
         nodes.push(Node::start(founder_settings(id, 3, 1), parts).await.expect("starts"));
     }
     for node in &nodes {

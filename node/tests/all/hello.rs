@@ -10,7 +10,7 @@ use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_machine::{NodeId, PersistenceId, ShardId, Slice};
-use cairn_node::{DuplexNetwork, Io, Listener, Network, Node, Parts, Settings};
+use cairn_node::{Components, DuplexNetwork, Io, Listener, Network, Node, Settings};
 use cairn_raft::Role;
 use cairn_storage::blocking::{Blocking, Job};
 use cairn_storage::fs::MemoryFs;
@@ -37,18 +37,18 @@ impl Blocking for Allowed {
 }
 
 /// What node `id` works with, on the test's own runtime, whose clock jumps when all wait.
-fn parts(id: u64, network: impl Network) -> Parts {
-    Parts { network: Arc::new(network), seed: [id as u8; 32], ..Parts::memory().expect("randomness") }
+fn parts(id: u64, network: impl Network) -> Components {
+    Components { network: Arc::new(network), seed: [id as u8; 32], ..Components::memory().expect("randomness") }
 }
 
-async fn start(id: u64, parts: Parts) -> Node {
+async fn start(id: u64, parts: Components) -> Node {
     let settings = Settings { shutdown_deadline_ms: 30_000, ..founder_settings(id, 3, SHARDS) };
     Node::start(settings, parts).await.expect("starts")
 }
 
 /// Three nodes of which the first one leads where it is preferred, and its parts: work on its tables can be held up.
-async fn three_nodes(network: &DuplexNetwork, jobs: &Arc<Semaphore>) -> ([Node; 3], Parts) {
-    let first = Parts { blocking: Arc::new(Allowed(Arc::clone(jobs))), ..parts(1, network.clone()) };
+async fn three_nodes(network: &DuplexNetwork, jobs: &Arc<Semaphore>) -> ([Node; 3], Components) {
+    let first = Components { blocking: Arc::new(Allowed(Arc::clone(jobs))), ..parts(1, network.clone()) };
     let nodes =
         [start(1, first.clone()).await, start(2, parts(2, network.clone())).await, start(3, parts(3, network.clone())).await];
     eventually("node 1 leads", async || nodes[0].leads().contains(&SHARD).then_some(())).await;
@@ -99,13 +99,13 @@ async fn a_node_that_opens_a_shard_yet_is_not_made_leader_of_another_one() {
 }
 
 /// Nodes 2 and 3, the files of node 1, and its start, which has opened the first shard and waits for the second for ever.
-async fn beside_one_that_opens(network: &DuplexNetwork) -> ([Node; 2], Parts, tokio::task::JoinHandle<Node>) {
+async fn beside_one_that_opens(network: &DuplexNetwork) -> ([Node; 2], Components, tokio::task::JoinHandle<Node>) {
     let jobs = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
     let ([one, two, three], parts) = three_nodes(network, &jobs).await;
     one.shutdown().await;
     drop(one);
     // The engine opens, and the first shard's tables.
-    let parts = Parts { blocking: Arc::new(HangsOnce { jobs_before: 2.into() }), ..parts };
+    let parts = Components { blocking: Arc::new(HangsOnce { jobs_before: 2.into() }), ..parts };
     let mut settings = founder_settings(1, 3, SHARDS);
     (settings.raft.log_keep_bytes, settings.storage.segment_bytes, settings.storage.memtable_bytes) = (1 << 20, 8 << 20, 1 << 20);
     let starting = Node::start(settings, parts.clone());
@@ -187,7 +187,7 @@ async fn a_leader_whose_disk_fills_does_not_hand_over_to_a_node_that_opens_a_sha
     let (network, jobs) = (DuplexNetwork::new(), Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)));
     let (one, disk) = start_on_a_disk(1, network.clone()).await;
     let two = start(2, parts(2, network.clone())).await;
-    let held_up = Parts { blocking: Arc::new(Allowed(Arc::clone(&jobs))), ..parts(3, network.clone()) };
+    let held_up = Components { blocking: Arc::new(Allowed(Arc::clone(&jobs))), ..parts(3, network.clone()) };
     let three = start(3, held_up.clone()).await;
     eventually("node 1 leads", async || one.leads().contains(&SHARD).then_some(())).await;
     three.shutdown().await;
@@ -207,7 +207,7 @@ async fn a_leader_whose_disk_fills_does_not_hand_over_to_a_node_that_opens_a_sha
 }
 
 /// Stops a node, and starts it again so that the members do not know where clients find it.
-async fn move_elsewhere(node: Node, parts: Parts) -> Node {
+async fn move_elsewhere(node: Node, parts: Components) -> Node {
     let mut settings = founder_settings(node.identity().node_id.0, 3, SHARDS);
     settings.advertise.client = Some("elsewhere:1".to_owned());
     node.shutdown().await;
@@ -247,7 +247,7 @@ async fn a_node_that_clients_would_not_find_hands_over_what_it_comes_to_lead() {
 /// A node, and its disk.
 async fn start_on_a_disk(id: u64, network: impl Network) -> (Node, Arc<MemoryFs>) {
     let disk = Arc::new(MemoryFs::new());
-    (start(id, Parts { fs: disk.clone(), log_fs: disk.clone(), ..parts(id, network) }).await, disk)
+    (start(id, Components { fs: disk.clone(), log_fs: disk.clone(), ..parts(id, network) }).await, disk)
 }
 
 /// Of two that have the whole log it would take the greater id.
@@ -509,7 +509,7 @@ async fn a_voter_in_whose_place_another_was_elected_is_not_asked_for_the_next_sh
 async fn who_writes_beside_a_full_disk_and_a_lost_node_is_told_so_and_not_left_to_try_again() {
     let (network, disk) = (DuplexNetwork::new(), Arc::new(MemoryFs::new()));
     let one = start(1, parts(1, network.clone())).await;
-    let _two = start(2, Parts { fs: disk.clone(), log_fs: disk.clone(), ..parts(2, network.clone()) }).await;
+    let _two = start(2, Components { fs: disk.clone(), log_fs: disk.clone(), ..parts(2, network.clone()) }).await;
     let three = start(3, parts(3, network.clone())).await;
     eventually("node 1 leads", async || one.leads().contains(&SHARD).then_some(())).await;
     three.shutdown().await;

@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex};
 use cairn_api::v1::journal_client::JournalClient;
 use cairn_machine::{Command, Decision, ShardId, Timestamp};
 use cairn_node::{
-    AppliedEntry, AppliedObserver, Applying, CairnRules, DigestError, DuplexNetwork, Node, Parts, Role, Rules, Settings,
+    AppliedEntry, AppliedObserver, Applying, CairnStateMachine, Components, DigestError, DuplexNetwork, Node, Role, Settings,
+    StateMachine,
 };
-use cairn_storage::TablesError;
+use cairn_storage::StoreError;
 
 use crate::common::{self, Cluster, eventually};
 
@@ -50,10 +51,10 @@ struct Counting {
     applied: Mutex<Vec<u64>>,
 }
 
-impl Rules for Counting {
-    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, TablesError> {
+impl StateMachine for Counting {
+    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
         self.decided.fetch_add(1, Ordering::Relaxed);
-        CairnRules.decide(view, command, moment)
+        CairnStateMachine.decide(view, command, moment)
     }
 }
 
@@ -72,11 +73,11 @@ fn settings() -> Settings {
 #[tokio::test]
 async fn a_node_decides_with_the_rules_that_it_was_given_and_tells_what_it_applied() {
     let (counting, network) = (Arc::new(Counting::default()), DuplexNetwork::new());
-    let parts = Parts {
+    let parts = Components {
         rules: counting.clone(),
         applied: Some(counting.clone()),
         network: Arc::new(network.clone()),
-        ..Parts::memory().expect("parts")
+        ..Components::memory().expect("parts")
     };
     let node = Node::start(settings(), parts).await.expect("starts");
     node.ready().await;

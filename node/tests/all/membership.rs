@@ -8,9 +8,9 @@ use cairn_api::v1::{self, Reason};
 use cairn_client::{Cairn, Freshness};
 use cairn_machine::{Command, Decision, Timestamp};
 use cairn_node::Network;
-use cairn_node::{Applying, CairnRules, Rules};
+use cairn_node::{Applying, CairnStateMachine, StateMachine};
 use cairn_storage::fs::MemoryFs;
-use cairn_storage::{MemoryDisk, TablesError};
+use cairn_storage::{MemoryDisk, StoreError};
 use tonic::{Response, Status};
 
 use crate::common::{self, Cluster, Disk, eventually, founder_settings, joining_settings, local, peer_address, reason, strong};
@@ -533,9 +533,9 @@ async fn a_node_of_a_foreign_cluster_neither_joins_nor_disturbs() {
 /// Decides everything a moment later than the others.
 struct Late;
 
-impl Rules for Late {
-    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, TablesError> {
-        CairnRules.decide(view, command, Timestamp(moment.0 + 1))
+impl StateMachine for Late {
+    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
+        CairnStateMachine.decide(view, command, Timestamp(moment.0 + 1))
     }
 }
 

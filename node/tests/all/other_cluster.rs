@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cairn_client::{Cairn, Error};
-use cairn_node::{Node, Parts, Settings};
+use cairn_node::{Components, Node, Settings};
 use uuid::Uuid;
 
 /// A cluster of one on a network of its own. All of them have the same address there.
 async fn cluster(id: u128, shards: u16) -> Node {
     let mut settings = Settings::embedded(None);
     (settings.cluster.id, settings.cluster.shards) = (Uuid::from_u128(id), shards);
-    Node::start(settings, Parts::memory().expect("randomness")).await.expect("it starts")
+    Node::start(settings, Components::memory().expect("randomness")).await.expect("it starts")
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_api::v1::{self, Reason, pipeline_request};
 use cairn_machine::{Command, Criteria, Decision, Refusal, Reply, Timestamp, WriterEpoch};
-use cairn_node::{Applying, CairnRules, Node, Parts, Rules, Settings};
-use cairn_storage::TablesError;
+use cairn_node::{Applying, CairnStateMachine, Components, Node, Settings, StateMachine};
+use cairn_storage::StoreError;
 
 use crate::common::{self, Cluster, at_least, eventually, node_here, reason, replay_request, stored, strong, write_request};
 use crate::pipeline::{Answer, Kind, Pipeline, request};
@@ -428,18 +428,18 @@ async fn a_recovery_that_follows_an_epoch_fences_nobody_who_claimed_since() {
 #[derive(Default)]
 struct LongAgo(AtomicBool);
 
-impl Rules for LongAgo {
-    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, TablesError> {
+impl StateMachine for LongAgo {
+    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
         if matches!(command, Command::Claim(_)) && !self.0.swap(true, Ordering::Relaxed) {
             return Ok(Decision { reply: Reply::Claim(Err(Refusal::Forgotten)), changes: Vec::new() });
         }
-        CairnRules.decide(view, command, moment)
+        CairnStateMachine.decide(view, command, moment)
     }
 }
 
 #[tokio::test]
 async fn a_recovery_at_a_node_that_is_many_claims_behind_claims_again() {
-    let parts = Parts { rules: Arc::new(LongAgo::default()), ..Parts::memory().expect("parts") };
+    let parts = Components { rules: Arc::new(LongAgo::default()), ..Components::memory().expect("parts") };
     let node = Node::start(Settings::embedded(None), parts).await.expect("starts");
     let cairn = common::client_of(&node).await;
     let recovered = cairn.journal("account-1").expect("a name").recover().start().await.expect("is claimed");

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use cairn_client::Cairn;
-use cairn_node::{Node, Parts, Settings};
+use cairn_node::{Components, Node, Settings};
 
 use crate::common;
 
@@ -52,7 +52,7 @@ async fn writes_of_many_threads_are_each_stored_once_at_positions_of_their_own()
     let folder = tempfile::tempdir().expect("a folder");
     let mut settings = Settings::embedded(Some(folder.path().join("data")));
     settings.cluster.shards = 1;
-    let node = Node::start(settings, Parts::files().expect("parts")).await.expect("starts");
+    let node = Node::start(settings, Components::files().expect("parts")).await.expect("starts");
     let cairn = common::client_of(&node).await;
     let owners: Vec<_> = (0..OWNERS).map(|number| tokio::spawn(own(cairn.clone(), number))).collect();
     let rivals: Vec<_> = (0..RIVALS).map(|number| tokio::spawn(rival(cairn.clone(), number))).collect();

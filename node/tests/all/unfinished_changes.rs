@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_machine::NodeId;
-use cairn_node::{DuplexNetwork, Io, Listener, Network, Node, Parts};
+use cairn_node::{Components, DuplexNetwork, Io, Listener, Network, Node};
 use cairn_storage::fs::MemoryFs;
 use tokio::task::JoinHandle;
 use tonic::{Response, Status};
@@ -216,10 +216,10 @@ impl Network for Counting {
 async fn a_new_node_is_asked_whether_it_is_still_there_without_being_hung_up_on() {
     let (network, fs) = (DuplexNetwork::new(), Arc::new(MemoryFs::new()));
     let counting = Arc::new(Counting(network.clone(), AtomicU32::new(0)));
-    let memory = || Parts::memory().expect("randomness");
-    let one = Node::start(founder_settings(1, 1, 1), Parts { network: counting.clone(), ..memory() }).await.expect("starts");
+    let memory = || Components::memory().expect("randomness");
+    let one = Node::start(founder_settings(1, 1, 1), Components { network: counting.clone(), ..memory() }).await.expect("starts");
     one.ready().await;
-    let of_two = Parts { network: Arc::new(network.clone()), fs: fs.clone(), log_fs: fs.clone(), ..memory() };
+    let of_two = Components { network: Arc::new(network.clone()), fs: fs.clone(), log_fs: fs.clone(), ..memory() };
     let _two = Node::start(joining_settings(2, 1), of_two).await.expect("starts");
     fs.hold_syncs(true);
     let mut admin = ClusterClient::new(channel(&network, &client_address(1)));

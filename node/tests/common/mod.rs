@@ -16,7 +16,9 @@ use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_client::Cairn;
 use cairn_machine::{NodeId, StoredEvent};
-use cairn_node::{CairnRules, DuplexNetwork, FounderSettings, Io, Network, Node, Parts, Rules, Settings, StartError};
+use cairn_node::{
+    CairnStateMachine, Components, DuplexNetwork, FounderSettings, Io, Network, Node, Settings, StartError, StateMachine,
+};
 use cairn_storage::MemoryDisk;
 use cairn_storage::blocking::{Blocking, Job, ThreadBlocking};
 use cairn_storage::fs::{MemoryFs, OsFs};
@@ -55,7 +57,7 @@ pub struct Member {
     /// How many more jobs of its tables may run; they are taken as they come.
     pub jobs_allowed: Arc<Semaphore>,
     /// What decides its commands from its next start on.
-    pub rules: Arc<dyn Rules>,
+    pub rules: Arc<dyn StateMachine>,
     running: Option<(Node, Runtime)>,
     /// Held by every job of its tables' threads: they outlive its runtime.
     jobs: Arc<()>,
@@ -118,19 +120,19 @@ impl Disk {
         Self::Memory { fs: MemoryFs::new(), tables: MemoryDisk::new() }
     }
 
-    fn parts(&self, network: Arc<dyn Network>, id: u64, room: &Arc<AtomicU64>) -> Parts {
+    fn parts(&self, network: Arc<dyn Network>, id: u64, room: &Arc<AtomicU64>) -> Components {
         let mut seed = [0; 32];
         // Each life draws another birth id, as in production.
         seed[..16].copy_from_slice(uuid::Uuid::new_v4().as_bytes());
         seed[16] = id as u8;
         // What does not outlive a node is as for any node without ports.
-        let parts = Parts { network, seed, ..Parts::memory().expect("randomness") };
+        let parts = Components { network, seed, ..Components::memory().expect("randomness") };
         match self {
             Self::Memory { fs, tables } => {
                 let (fs, engine) = (Arc::new(fs.clone()), Arc::new(tables.clone()));
-                Parts { fs: fs.clone(), log_fs: fs, engine, ..parts }
+                Components { fs: fs.clone(), log_fs: fs, engine, ..parts }
             }
-            Self::Files { dir } => Parts {
+            Self::Files { dir } => Components {
                 fs: Arc::new(OsFs::inline()),
                 log_fs: Arc::new(OsFs::inline()),
                 engine: Arc::new(SizedFjall { room: Room { bytes: Arc::clone(room), dir: Some(dir.clone()) } }),
@@ -215,7 +217,7 @@ impl Cluster {
         let room = Arc::new(AtomicU64::new(u64::MAX));
         let jobs_allowed = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
         let network = Arc::new(self.network.clone());
-        let rules = Arc::new(CairnRules);
+        let rules = Arc::new(CairnStateMachine);
         self.members
             .insert(id, Member { settings, disk, network, room, jobs_allowed, rules, running: None, jobs: Arc::default() });
     }
@@ -416,7 +418,7 @@ fn end(runtime: Runtime) {
 /// A cluster of one on the test's own runtime, whose clock may be paused, and a client of its journals.
 pub async fn node_here() -> (Node, JournalClient<Channel>) {
     let network = DuplexNetwork::new();
-    let parts = Parts { network: Arc::new(network.clone()), ..Parts::memory().expect("randomness") };
+    let parts = Components { network: Arc::new(network.clone()), ..Components::memory().expect("randomness") };
     let node = Node::start(founder_settings(1, 1, 1), parts).await.expect("starts");
     node.ready().await;
     (node, JournalClient::new(channel(&network, &client_address(1))))
