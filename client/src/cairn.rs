@@ -15,18 +15,19 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::admission::Admission;
-use crate::attempt::Failed;
 use crate::cluster::Cluster;
-use crate::connector::Connector;
 use crate::error::Error;
 use crate::follow::FollowShardRequest;
 use crate::journal::Journal;
 use crate::limits::{SMALL_SAVES_BYTES_MAX, UPLOADS_MAX};
 use crate::listing::Journals;
-use crate::pipeline::RequestKind;
-use crate::request::Request;
-use crate::router::{Effect, Router, Target};
-use crate::save_order::SaveOrder;
+use crate::routing::attempt::Failed;
+use crate::routing::request::Request;
+use crate::routing::router::{Effect, Router, Target};
+use crate::snapshot::save_queue::SaveOrder;
+use crate::timer::deadline_in;
+use crate::transport::connector::Connector;
+use crate::transport::pipeline::RequestKind;
 use crate::write::{ReturnedWrite, Write, parse_persistence_id, reply_to_write};
 
 /// How long a call may take by default, all its tries together.
@@ -295,16 +296,6 @@ pub(crate) fn check_address(what: &str, address: &str) -> Result<(), Error> {
     Err(Error::Invalid { message: format!("{what} {address:?} is not host:port") })
 }
 
-/// So far from now, or as good as never.
-#[must_use]
-pub fn deadline_in(time: Duration) -> Instant {
-    let now = Instant::now();
-    now.checked_add(time).unwrap_or_else(|| now + FAR)
-}
-
-/// Thirty years: further than any call can wait, and still a moment that clocks can express.
-const FAR: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
-
 /// Settings and parts of a client.
 #[derive(derive_more::Debug)]
 #[debug("Builder {{ endpoints: {endpoints:?}, deadline: {deadline:?}, attempt_timeout: {attempt_timeout:?}, .. }}")]
@@ -505,7 +496,7 @@ mod tests {
     fn bytes_are_in_flight_until_the_last_copy_of_them_is_gone() {
         let admission = Arc::new(Semaphore::new(10));
         let permit = admission.clone().try_acquire_many_owned(7).expect("there is room");
-        let mut body = crate::pipeline::Body::from("x");
+        let mut body = crate::transport::pipeline::Body::from("x");
         body.admit(permit);
         let queued = body.clone();
         drop(body);

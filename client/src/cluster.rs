@@ -9,13 +9,14 @@ use cairn_machine::{NodeId, ShardId};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use crate::attempt::Failed;
-use crate::cairn::{Cairn, check_address, deadline_in};
-use crate::connector::Calls;
+use crate::cairn::{Cairn, check_address};
 use crate::error::Error;
-use crate::node::Node;
-use crate::retry::Retry;
-use crate::router::{Effect, Target, final_error};
+use crate::routing::attempt::Failed;
+use crate::routing::retry::Retry;
+use crate::routing::router::{Effect, Target, final_error};
+use crate::timer::deadline_in;
+use crate::transport::connector::Calls;
+use crate::transport::node_channels::Node;
 
 /// How long a change may take by default: a new node must first catch up.
 const CHANGE_DEADLINE_DEFAULT: Duration = Duration::from_secs(15 * 60);

@@ -1,6 +1,6 @@
 //! Following: the events that are there, and then those to come.
 
-mod held_back;
+mod write_buffer;
 
 use std::future::ready;
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use cairn_machine::{Beginning, Invalid, PersistenceId, Position, SequenceNumber,
 use futures::StreamExt;
 use futures::future::BoxFuture;
 
-use crate::attempt::Failed;
 use crate::cairn::Cairn;
 use crate::error::Error;
-use crate::flow::{Cursor, Flow, Messages, shorter_history, stream_of};
 use crate::journal::Journal;
 use crate::limits::FOLLOW_SILENCE_MAX;
-use crate::node::Node;
 use crate::replay::number;
-use crate::router::Target;
-use held_back::HeldBack;
+use crate::routing::attempt::Failed;
+use crate::routing::router::Target;
+use crate::stream::resumable::{Cursor, Flow, Messages, shorter_history, stream_of};
+use crate::transport::node_channels::Node;
+use write_buffer::HeldBack;
 
 /// The events of a journal from a number on, and then those to come; goes on by itself after a broken connection, and elsewhere if its node
 /// hears no more of what is written. An outage that is longer than the client's deadline ends it with an error. So does a quorum that is

@@ -15,13 +15,13 @@ use crate::cairn::Cairn;
 use crate::error::Error;
 use crate::follow::Follow;
 use crate::limits::CLAIM_TRIES_MAX;
-use crate::pipeline::RequestKind;
 use crate::recover::RecoverRequest;
 use crate::replay::ReplayRequest;
-use crate::request::Request;
-use crate::router::Target;
-use crate::signs_of_life::SignsOfLife;
+use crate::routing::request::Request;
+use crate::routing::router::Target;
 use crate::snapshot::Transfer;
+use crate::transport::activity::ServerActivity;
+use crate::transport::pipeline::RequestKind;
 use crate::write::Write;
 use crate::writer::{JournalWriter, Knowledge};
 
@@ -109,7 +109,7 @@ impl Journal {
     }
 
     pub(crate) fn tell_transfer(&self, bytes: usize, bytes_total: u64) {
-        SignsOfLife::note();
+        ServerActivity::note();
         if let Some(transfers) = &self.transfers
             && bytes_total > SNAPSHOT_CHUNK_BYTES_MAX as u64
         {

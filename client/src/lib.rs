@@ -16,33 +16,21 @@
 #![warn(missing_debug_implementations)]
 
 mod admission;
-mod attempt;
 mod cairn;
 mod cluster;
-mod connector;
 mod error;
-mod flow;
 mod follow;
-mod incoming;
 mod journal;
-mod lazy_timer;
 mod limits;
 mod listing;
 pub mod memory;
-mod node;
-mod pipeline;
-mod read_turns;
 mod recover;
 mod replay;
-mod request;
-mod retry;
-mod router;
-mod save_order;
-mod shard_map;
-mod signs_of_life;
-mod silence;
+mod routing;
 mod snapshot;
-mod wait_timer;
+mod stream;
+mod timer;
+mod transport;
 mod write;
 mod writer;
 
@@ -55,24 +43,28 @@ pub use cairn_machine::{
     SequenceNumber, ShardId, Slice, StoredEvent, Timestamp, TooMany, WriteOutcome, WriteReply, WriterEpoch, WriterId,
 };
 pub use cluster::Cluster;
-pub use connector::{Connecting, Connector, Io};
 pub use error::Error;
+pub use transport::connector::{Connecting, Connector, Io};
 // The actor layer has streams that make reads of their own.
-#[doc(hidden)]
-pub use flow::attended;
 pub use follow::{Follow, FollowShard, FollowShardRequest, InShard, ShardEvent};
 pub use journal::{Deletion, Journal};
-// The actor layer has such deadlines too.
 #[doc(hidden)]
-pub use lazy_timer::LazyTimer;
+pub use stream::resumable::attended;
+// The actor layer has such deadlines too.
 pub use listing::Journals;
 pub use recover::{RecoverRequest, Recovered};
 pub use replay::{Replay, ReplayEnd, ReplayRequest};
-pub use signs_of_life::SignsOfLife;
 pub use snapshot::{NewSnapshot, Snapshot, Transfer};
+#[doc(hidden)]
+pub use timer::lazy::LazyTimer;
+pub use transport::activity::ServerActivity;
 pub use write::{Appended, NewEvent, ReturnedWrite, Write, check_atomic_write};
 pub use writer::{JournalWriter, Submitted};
 
 // The actor layer waits for answers too.
 #[doc(hidden)]
-pub use {cairn::deadline_in, wait_timer::answer_by};
+pub use timer::deadline_in;
+pub use timer::shared::answer_by;
+
+// Names from 0.1.0, kept as aliases.
+pub use self::ServerActivity as SignsOfLife;

@@ -6,10 +6,10 @@ use futures::{FutureExt, Stream, TryStreamExt, stream};
 
 use crate::cairn::Cairn;
 use crate::error::Error;
-use crate::flow::attended;
 use crate::limits::LIST_PAGE_JOURNALS;
-use crate::node::tries;
-use crate::router::{Effect, Target};
+use crate::routing::router::{Effect, Target};
+use crate::stream::resumable::attended;
+use crate::transport::node_channels::tries;
 
 /// The journals whose persistence id begins with a prefix, in bytewise order. Pages are read as they are needed; each page is as
 /// fresh as asked for when it is read.

@@ -27,7 +27,7 @@ use std::sync::Arc;
 pub use cairn_machine::Command;
 
 use crate::cairn::{Builder, Cairn};
-use crate::connector::{Connecting, Connector};
+use crate::transport::connector::{Connecting, Connector};
 pub use world::Fault;
 use world::{StreamEnd, World};
 

@@ -7,16 +7,16 @@ use cairn_machine::{ClaimReply, Criteria, Invalid, SequenceNumber, WriterEpoch, 
 use futures::StreamExt;
 use tonic::Status;
 
-use crate::attempt::Failed;
 use crate::error::Error;
-use crate::flow::{Flow, Messages};
-use crate::incoming::{Incoming, Incomplete};
 use crate::journal::Journal;
-use crate::node::Node;
-use crate::pipeline::RequestKind;
 use crate::replay::{Replay, ReplayCursor};
-use crate::router::Effect;
+use crate::routing::attempt::Failed;
+use crate::routing::router::Effect;
 use crate::snapshot::{Arriving, Snapshot, snapshot_info};
+use crate::stream::download::{Incoming, Incomplete};
+use crate::stream::resumable::{Flow, Messages};
+use crate::transport::node_channels::Node;
+use crate::transport::pipeline::RequestKind;
 use crate::writer::JournalWriter;
 
 /// What to recover.

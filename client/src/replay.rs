@@ -9,14 +9,14 @@ use cairn_machine::{SequenceNumber, StoredEvent};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 
-use crate::attempt::Failed;
 use crate::cairn::Cairn;
 use crate::error::Error;
-use crate::flow::{Cursor, Flow, Messages, shorter_history, stream_of};
 use crate::journal::Journal;
-use crate::node::Node;
-use crate::pipeline::RequestKind;
-use crate::router::Target;
+use crate::routing::attempt::Failed;
+use crate::routing::router::Target;
+use crate::stream::resumable::{Cursor, Flow, Messages, shorter_history, stream_of};
+use crate::transport::node_channels::Node;
+use crate::transport::pipeline::RequestKind;
 
 /// The events of a journal in order: a stream that goes on by itself after a broken connection.
 ///

@@ -1,6 +1,7 @@
 //! Snapshots of one persistence id.
 
-mod withdrawal;
+mod abort_upload;
+pub(crate) mod save_queue;
 
 use bytes::{Bytes, BytesMut};
 use cairn_api::v1::pipeline_response::response;
@@ -14,17 +15,17 @@ use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::attempt::Failed;
 use crate::error::Error;
-use crate::incoming::{Incoming, Incomplete};
 use crate::journal::Journal;
 use crate::limits::{OVERTAKEN_TRIES_MAX, PIPELINED_SAVE_BYTES_MAX, UPLOAD_TRIES_MAX};
-use crate::node::tries;
-use crate::pipeline::RequestKind;
-use crate::router::Effect;
-use crate::save_order::Place;
-use crate::signs_of_life::SignsOfLife;
-use withdrawal::Withdrawal;
+use crate::routing::attempt::Failed;
+use crate::routing::router::Effect;
+use crate::snapshot::save_queue::Place;
+use crate::stream::download::{Incoming, Incomplete};
+use crate::transport::activity::ServerActivity;
+use crate::transport::node_channels::tries;
+use crate::transport::pipeline::RequestKind;
+use abort_upload::Withdrawal;
 
 /// A state to be saved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -84,7 +85,7 @@ impl Journal {
         let place = self.client().save_order().place(self.persistence_id());
         // In a task of its own, which ends when the call is dropped: one that is kept and not polled would hold up those behind it.
         let mut saving = JoinSet::new();
-        saving.spawn(SignsOfLife::passed_on(self.clone().save_in_turn(place, save, bytes, deadline)));
+        saving.spawn(ServerActivity::passed_on(self.clone().save_in_turn(place, save, bytes, deadline)));
         let saved = saving.join_next().await.expect("there is one task");
         saved.unwrap_or_else(|ended| Err(Error::Unknown { message: ended.to_string() }))
     }

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use cairn_api::event::persistence_id;
-use cairn_api::event_codec::{atomic_write_len, encode_event, length_delimited_len, put_length, take_events};
-use cairn_api::request_fields::{AFTER, ATOMIC_WRITES, EPOCH, EVENTS, PERSISTENCE_ID, WRITER_ID};
 use cairn_api::v1;
 use cairn_api::v1::pipeline_response::response;
+use cairn_api::wire::event::{atomic_write_len, encode_event, length_delimited_len, put_length, take_events};
+use cairn_api::wire::field_numbers::{AFTER, ATOMIC_WRITES, EPOCH, EVENTS, PERSISTENCE_ID, WRITER_ID};
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
 use cairn_machine::{
     Event, Invalid, Payload, PersistenceId, Position, Refusal, SequenceNumber, Timestamp, WriteOutcome, WriteReply, WriterEpoch,
@@ -284,7 +284,7 @@ pub(crate) fn parse_persistence_id(text: impl Into<String>) -> Result<Persistenc
 
 #[cfg(test)]
 mod tests {
-    use cairn_api::event_codec::event_len;
+    use cairn_api::wire::event::event_len;
 
     use super::*;
 

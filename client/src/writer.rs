@@ -17,14 +17,14 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::attempt::Failed;
 use crate::error::Error;
 use crate::journal::Journal;
-use crate::node::Node;
-use crate::pipeline::{Answer, Hears, Pipeline, RequestKind, Submission, Waiter};
-use crate::retry::Retry;
-use crate::router::Target;
-use crate::wait_timer::WaitTimer;
+use crate::routing::attempt::Failed;
+use crate::routing::retry::Retry;
+use crate::routing::router::Target;
+use crate::timer::shared::WaitTimer;
+use crate::transport::node_channels::Node;
+use crate::transport::pipeline::{Answer, Hears, Pipeline, RequestKind, Submission, Waiter};
 use crate::write::{Appended, Heading, NewEvent, appended, encode_write, reply_to_write};
 use window::{Entry, Lasts, Outcome, Place, Problem, Receipt, Step, Window};
 

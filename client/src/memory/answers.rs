@@ -3,8 +3,8 @@
 use std::pin::Pin;
 
 use bytes::Bytes;
-use cairn_api::event_codec::event_len;
 use cairn_api::v1::ShortAnswer;
+use cairn_api::wire::event::event_len;
 use cairn_machine::StoredEvent;
 use futures::{Stream, StreamExt};
 use tonic::{Response, Status};

@@ -14,7 +14,7 @@ use super::cluster_service::ClusterService;
 use super::journal_service::JournalService;
 use super::snapshot_service::SnapshotService;
 use super::world::World;
-use crate::connector::{Connecting, Io};
+use crate::transport::connector::{Connecting, Io};
 
 /// Bytes that a connection holds on their way.
 const PIPE_BYTES: usize = 256 * 1024;

@@ -25,8 +25,8 @@ use cairn_machine::SequenceNumber;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-use crate::attempt::Failed;
 use crate::error::Error;
+use crate::routing::attempt::Failed;
 use crate::write::Appended;
 
 /// An empty window keeps room for so many writes: one burst must not cost its writer megabytes for good.

@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_api::MESSAGE_BYTES_MAX;
-use cairn_api::event_codec::{atomic_write_len, length_delimited_len};
 use cairn_api::v1::Failure;
+use cairn_api::wire::event::{atomic_write_len, length_delimited_len};
 use cairn_client::memory::{Command, Fault, MemoryCairn};
 use cairn_client::{Appended, Error, Event, NewEvent, NewSnapshot, Payload, Refusal, SequenceNumber, WriterEpoch, WriterId};
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_BYTES_MAX, WRITER_ID_BYTES_MAX};

@@ -11,15 +11,15 @@ use futures::future::Either;
 use tokio::time::Instant;
 
 tokio::task_local! {
-    static WATCHED: SignsOfLife;
+    static WATCHED: ServerActivity;
 }
 
 /// What some calls have heard before their end: that a node is overloaded, or that a chunk of a snapshot has arrived. Clones share it.
 /// Streams of events and the writes of a [`JournalWriter`](crate::JournalWriter) are tried again in the background, which it does not see.
 #[derive(Clone, Debug, Default)]
-pub struct SignsOfLife(Arc<Mutex<Option<Instant>>>);
+pub struct ServerActivity(Arc<Mutex<Option<Instant>>>);
 
-impl SignsOfLife {
+impl ServerActivity {
     /// Makes a call, and looks on.
     pub fn watch<Call: Future>(&self, call: Call) -> impl Future<Output = Call::Output> + use<Call> {
         WATCHED.scope(self.clone(), call)

@@ -32,11 +32,11 @@ use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::attempt::Failed;
-use crate::connector::Calls;
 use crate::limits::{
     PIPELINE_MESSAGE_BYTES_TARGET, PIPELINE_MESSAGE_REQUESTS_MAX, PIPELINE_WAITING_MAX, PIPELINE_WATCH_INTERVAL, SILENCE_DOUBTED,
 };
+use crate::routing::attempt::Failed;
+use crate::transport::connector::Calls;
 use caller::Call;
 use frame::{Frame, PipelineCodec};
 use waiting::Waiting;

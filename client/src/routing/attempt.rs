@@ -3,8 +3,8 @@
 use cairn_api::v1::{Failure, Reason, TooMany};
 use tonic::Status;
 
-use crate::connector::is_not_connected;
 use crate::error::Error;
+use crate::transport::connector::is_not_connected;
 
 /// A try that gave no result.
 #[derive(Clone, Debug)]

@@ -20,8 +20,8 @@ use slab::Slab;
 use tokio::runtime::{Handle, Id};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::lazy_timer::LazyTimer;
 use crate::limits::SILENCE_DOUBTED;
+use crate::timer::lazy::LazyTimer;
 
 /// How long after it was made a bell rings: of waits of some milliseconds a few in a hundred hear it.
 const RINGS_AFTER: Duration = Duration::from_millis(250);

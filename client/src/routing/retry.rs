@@ -5,11 +5,11 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tokio::time::Instant;
 
-use crate::attempt::Failed;
 use crate::limits::{
     HINTS_FOLLOWED_MAX, RETRIES_UNSENT_QUICK_MAX, RETRY_DELAY_ASKED_FACTOR, RETRY_DELAY_MAX, RETRY_DELAY_MIN,
     RETRY_DELAY_UNSENT_MAX,
 };
+use crate::routing::attempt::Failed;
 
 /// Delays between tries: growing, with jitter from a seed, and never beyond the deadline.
 pub(crate) struct Retry {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use cairn_api::v1::Reason;
 use tokio::time::Instant;
 
-use crate::attempt::Failed;
 use crate::error::Error;
-use crate::flow::Messages;
-use crate::node::Node;
-use crate::router::{Effect, Router, Target};
-use crate::silence::next_unless_silent;
+use crate::routing::attempt::Failed;
+use crate::routing::router::{Effect, Router, Target};
+use crate::stream::idle_timeout::next_unless_silent;
+use crate::stream::resumable::Messages;
+use crate::transport::node_channels::Node;
 
 /// A stream that is being read.
 pub(crate) struct Incoming<M> {

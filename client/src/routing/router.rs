@@ -16,19 +16,19 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
-use crate::attempt::Failed;
-use crate::cairn::deadline_in;
-use crate::connector::{Address, Connector};
 use crate::error::Error;
 use crate::limits::{
     DOUBT_INTERVAL_MIN, FOLLOW_SILENCE_MAX, MEMBERS_INTERVAL, RECONNECT_INTERVAL_MIN, REFRESH_INTERVAL_MIN, SILENCE_DOUBTED,
     STATUS_GRACE, STATUS_TIMEOUT,
 };
-use crate::node::Node;
-use crate::pipeline::IsDeposed;
-use crate::retry::Retry;
-use crate::shard_map::ShardMap;
-use crate::signs_of_life::SignsOfLife;
+use crate::routing::attempt::Failed;
+use crate::routing::retry::Retry;
+use crate::routing::shard_map::ShardMap;
+use crate::timer::deadline_in;
+use crate::transport::activity::ServerActivity;
+use crate::transport::connector::{Address, Connector};
+use crate::transport::node_channels::Node;
+use crate::transport::pipeline::IsDeposed;
 
 /// Who can serve a call.
 #[derive(Clone, Debug)]
@@ -214,7 +214,7 @@ impl Router {
             return Err(final_error(failure, *may_be_applied));
         }
         if failed.is_overload() {
-            SignsOfLife::note();
+            ServerActivity::note();
         }
         let retry = retry.get_or_insert_with(|| Retry::new(self.random_u64()));
         if retry.wait(failed, deadline).await { Ok(()) } else { Err(failed.at_the_deadline(*may_be_applied)) }

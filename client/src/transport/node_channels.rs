@@ -24,15 +24,15 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 
-use crate::attempt::Failed;
-use crate::connector::{Address, Calls, Connector, OfCluster, connect};
 use crate::error::Error;
 use crate::limits::{
     CONNECT_TIMEOUT, CONNECTION_WINDOW_BYTES, FOLLOW_WINDOW_BYTES, FOLLOWS_CONNECTION_WINDOW_BYTES, FRAME_BYTES,
     KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, KEEP_ALIVE_TIMEOUT_MAX, STREAM_WINDOW_BYTES, WIDE_FOLLOWS_MAX,
 };
-use crate::pipeline::{Answer, IsDeposed, Pipeline, RequestKind};
-use crate::read_turns::ReadTurns;
+use crate::routing::attempt::Failed;
+use crate::transport::connector::{Address, Calls, Connector, OfCluster, connect};
+use crate::transport::pipeline::{Answer, IsDeposed, Pipeline, RequestKind};
+use crate::transport::read_limiter::ReadTurns;
 
 /// The question of the keep-alive waits behind all that the link has buffered of a try, and nothing else counts as a sign of life.
 fn keep_alive_timeout(attempt_timeout: Duration) -> Duration {

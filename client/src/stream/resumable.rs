@@ -15,12 +15,12 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-use crate::attempt::Failed;
 use crate::cairn::Cairn;
 use crate::error::Error;
-use crate::node::Node;
-use crate::router::{Effect, Target};
-use crate::silence::next_unless_silent;
+use crate::routing::attempt::Failed;
+use crate::routing::router::{Effect, Target};
+use crate::stream::idle_timeout::next_unless_silent;
+use crate::transport::node_channels::Node;
 
 /// Messages from a server.
 pub(crate) type Messages<M> = BoxStream<'static, Result<M, Status>>;

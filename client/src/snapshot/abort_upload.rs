@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use crate::journal::Journal;
 use crate::limits::{WITHDRAWAL_TIME_KEPT, WITHDRAWAL_TIME_MAX};
-use crate::node::tries;
-use crate::router::Effect;
+use crate::routing::router::Effect;
+use crate::transport::node_channels::tries;
 
 /// The withdrawal of an upload, ready to be made. Dropped, it is made in the background.
 pub(super) struct Withdrawal(Option<BoxFuture<'static, ()>>);

@@ -9,8 +9,8 @@ use cairn_api::v1::StatusResponse;
 use cairn_machine::{SLICES, ShardId, Slice};
 use tokio::time::Instant;
 
-use crate::connector::{KnownCluster, OfCluster};
 use crate::limits::{LEADER_SUSPECTED, REFRESH_ADDRESSES_MAX};
+use crate::transport::connector::{KnownCluster, OfCluster};
 
 /// The map.
 #[derive(Debug)]

@@ -14,10 +14,10 @@ use futures::FutureExt;
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::node::Node;
-use crate::pipeline::{Answer, Body, RequestKind};
-use crate::router::{Effect, Router, Target, doubted_at};
-use crate::wait_timer::answer_by;
+use crate::routing::router::{Effect, Router, Target, doubted_at};
+use crate::timer::shared::answer_by;
+use crate::transport::node_channels::Node;
+use crate::transport::pipeline::{Answer, Body, RequestKind};
 use crate::write::too_early;
 
 /// See the module.

@@ -12,9 +12,9 @@ use std::time::Duration;
 use futures::task::AtomicWaker;
 use futures::{Stream, StreamExt};
 
-use crate::attempt::Failed;
-use crate::cairn::deadline_in;
-use crate::lazy_timer::LazyTimer;
+use crate::routing::attempt::Failed;
+use crate::timer::deadline_in;
+use crate::timer::lazy::LazyTimer;
 
 /// Notes that a stream has woken its reader.
 #[derive(Default)]

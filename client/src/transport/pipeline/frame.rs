@@ -1,10 +1,10 @@
 //! A message of the pipeline, made of requests that are encoded already.
 
 use bytes::BufMut;
-use cairn_api::codec::CountingDecoder;
-use cairn_api::event_codec::{length_delimited_len, number_len, put_length, put_number};
-use cairn_api::request_fields::{REQUEST_ID, REQUESTS, WRITE};
 use cairn_api::v1::PipelineResponse;
+use cairn_api::wire::bounded_codec::CountingDecoder;
+use cairn_api::wire::event::{length_delimited_len, number_len, put_length, put_number};
+use cairn_api::wire::field_numbers::{REQUEST_ID, REQUESTS, WRITE};
 use cairn_machine::{Gathered, Sink};
 use tonic::Status;
 use tonic::codec::{Codec, EncodeBuf, Encoder};
