@@ -6,8 +6,9 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::shared::Shared;
-use crate::{bench, cluster, config, demo, dev, exit, journal, node, snapshot};
+use crate::commands::{bench, cluster, config, demo, dev, journal, node, snapshot};
+use crate::exit;
+use crate::global_options::Shared;
 
 /// Those of [`Shared`].
 const COMMON_OPTIONS: &[&str] = &["endpoints", "output", "deadline"];

@@ -3,35 +3,19 @@
 //! Where to start reading: `arguments` holds every command; each family of commands has a file of its name; `exit` has the table
 //! of exit codes. `import`, `lines` and `local` are shared: the demo uses the same code as the commands.
 
-mod allocator;
 mod arguments;
-mod bench;
-mod cluster;
-mod config;
-mod connect;
-mod demo;
-mod destination;
-mod dev;
+mod atomic_file;
+mod client;
+mod commands;
+mod error;
 mod exit;
-mod export;
-mod exported_file;
-mod failure;
-mod import;
-mod imported_file;
-mod journal;
-mod lines;
-mod local;
-mod log_lines;
-mod node;
-mod node_client;
-mod open_files;
+mod global_options;
+mod jsonl;
+mod local_cluster;
 mod output;
+mod process;
 mod progress;
 mod settings;
-mod shared;
-mod signals;
-mod snapshot;
-mod source;
 
 use std::process::ExitCode;
 
@@ -44,8 +28,8 @@ fn main() -> ExitCode {
         Ok(()) => exit::Exit::Done.into(),
         Err(error) => {
             // A command that has listened to signals has taken from them what they do by default.
-            let _watched = signals::exit_where_blocked();
-            failure::report(&error).into()
+            let _watched = process::signals::exit_where_blocked();
+            error::report(&error).into()
         }
     }
 }
@@ -56,7 +40,7 @@ fn start(arguments: &Arguments) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
     let result = runtime.block_on(async {
         let running = Box::pin(run(arguments));
-        if arguments.command.goes_on_after_a_signal() { running.await } else { signals::until_killed(running).await }
+        if arguments.command.goes_on_after_a_signal() { running.await } else { process::signals::until_killed(running).await }
     });
     // A blocked read of standard input must not hold up the end.
     runtime.shutdown_background();
@@ -66,13 +50,13 @@ fn start(arguments: &Arguments) -> anyhow::Result<()> {
 async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let shared = &arguments.shared;
     match &arguments.command {
-        Command::Demo(demo) => demo::run(demo).await,
-        Command::Dev(dev) => dev::run(dev).await,
-        Command::Node(node) => node::run(node).await,
-        Command::Config(config) => config::run(config, shared.output),
-        Command::Cluster(cluster) => cluster::run(cluster, shared).await,
-        Command::Journal(journal) => journal::run(journal, shared).await,
-        Command::Snapshot(snapshot) => snapshot::run(snapshot, shared).await,
-        Command::Bench(bench) => signals::unless_stopped(bench::run(bench, shared)).await,
+        Command::Demo(demo) => commands::demo::run(demo).await,
+        Command::Dev(dev) => commands::dev::run(dev).await,
+        Command::Node(node) => commands::node::run(node).await,
+        Command::Config(config) => commands::config::run(config, shared.output),
+        Command::Cluster(cluster) => commands::cluster::run(cluster, shared).await,
+        Command::Journal(journal) => commands::journal::run(journal, shared).await,
+        Command::Snapshot(snapshot) => commands::snapshot::run(snapshot, shared).await,
+        Command::Bench(bench) => process::signals::unless_stopped(commands::bench::run(bench, shared)).await,
     }
 }

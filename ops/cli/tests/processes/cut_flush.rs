@@ -12,8 +12,8 @@ use cairn_machine::{
     WriterId,
 };
 use cairn_storage::blocking::InlineBlocking;
-use cairn_storage::tables::{PositionsPage, PositionsRead};
-use cairn_storage::{Engine, EntryId, FjallEngine, FjallSettings, MemoryDisk, MemoryEngine, Tables, TablesSettings};
+use cairn_storage::store::{PositionsPage, PositionsRead};
+use cairn_storage::{Engine, EntryId, FjallEngine, FjallSettings, MemoryDisk, MemoryEngine, ShardStore, StoreSettings};
 use rustix::process::Signal;
 
 use crate::support::traces_or_skips;
@@ -56,7 +56,7 @@ struct Content {
 /// Opens tables, applies what they lack up to a log index, and flushes that; gives what they hold then.
 fn advance(engine: impl Engine + 'static, to_index: u64) -> Content {
     one_thread().block_on(async {
-        let tables = Tables::open(Arc::new(engine), ShardId(0), Arc::new(InlineBlocking), None, TablesSettings::default());
+        let tables = ShardStore::open(Arc::new(engine), ShardId(0), Arc::new(InlineBlocking), None, StoreSettings::default());
         let tables = tables.await.expect("they open");
         for index in tables.applied().map_or(1, |applied| applied.index + 1)..=to_index {
             tables.apply(EntryId { term: 1, leader: 1, index }, Some(&batch(index)), None).await.expect("it is applied");

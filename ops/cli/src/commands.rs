@@ -1,0 +1,10 @@
+//! One module for each subcommand.
+
+pub(crate) mod bench;
+pub(crate) mod cluster;
+pub(crate) mod config;
+pub(crate) mod demo;
+pub(crate) mod dev;
+pub(crate) mod journal;
+pub(crate) mod node;
+pub(crate) mod snapshot;
