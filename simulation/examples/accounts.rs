@@ -95,7 +95,7 @@ pub(crate) fn main() {
 
 /// Pays, whatever happens, and returns in the middle of the last payment: before it is stored, or before the money has arrived.
 async fn pay(cluster: &Cluster, process: &str, acknowledged: Acknowledged) -> Ended {
-    let (here, mut dice) = (open(cluster), cluster.dice("payments"));
+    let (here, mut dice) = (open(cluster), cluster.rng("payments"));
     let cut_off_at = dice.count(2, PAYMENTS_OF_A_LIFE / 2);
     for payment in 1..=PAYMENTS_OF_A_LIFE {
         // The swarm mostly hits processes that do not run. This one comes back to accounts that the other branch has taken.
@@ -117,7 +117,7 @@ async fn pay(cluster: &Cluster, process: &str, acknowledged: Acknowledged) -> En
 
 /// The accounts as one process has them. Once a process: its seed is the same each time, and two systems must not share one.
 fn open(cluster: &Cluster) -> Branch {
-    let seed = cluster.dice("accounts").number(0, u64::MAX);
+    let seed = cluster.rng("accounts").number(0, u64::MAX);
     Branch::open(
         &ActorSystem::builder(cluster.client()).seed(seed).build(),
         WriteRetry { time: WRITE_TIME, ..WriteRetry::default() },

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_client::{Cairn, Error, StoredEvent};
-use cairn_simulation::{Cluster, Dice, Simulation};
+use cairn_simulation::{Cluster, SimRng, Simulation};
 
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=3;
 const TELLERS: u64 = 3;
@@ -50,7 +50,7 @@ pub(crate) fn main() {
 
 /// Moves money until it has moved it often enough, whatever happens.
 async fn teller(cluster: Cluster, number: u64, acknowledged: Acknowledged) -> Ended {
-    let (cairn, mut dice) = (cluster.client(), cluster.dice("transfers"));
+    let (cairn, mut dice) = (cluster.client(), cluster.rng("transfers"));
     let mut transfers = 0;
     while transfers < TRANSFERS_OF_A_TELLER {
         match shift(&cairn, &mut dice, number, &mut transfers, &acknowledged).await {
@@ -68,7 +68,7 @@ async fn teller(cluster: Cluster, number: u64, acknowledged: Acknowledged) -> En
 /// Takes the ledger, finds out the balances, and moves money until somebody else takes it.
 async fn shift(
     cairn: &Cairn,
-    dice: &mut Dice,
+    dice: &mut SimRng,
     teller: u64,
     transfers: &mut u64,
     acknowledged: &Acknowledged,

@@ -7,8 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cairn_storage::blocking::{Blocking, Job};
 
-use crate::dice::Dice;
-use crate::disk::{Access, SimulatedDisk};
+use crate::faults::disk::{Access, SimulatedDisk};
+use crate::rng::SimRng;
 
 /// Runs jobs on the world's thread, after and before a wait.
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ pub struct SimulatedBlocking {
 
 #[derive(Debug)]
 struct State {
-    dice: Dice,
+    dice: SimRng,
     time_max: Duration,
     /// How often a job waits at all.
     probability: f64,
@@ -30,7 +30,7 @@ struct State {
 impl SimulatedBlocking {
     /// Jobs of a node with this disk wait `time_max` at most on either side, so often; and while it is stuck, if the tables lie on it.
     #[must_use]
-    pub fn new(dice: Dice, time_max: Duration, probability: f64, disk: SimulatedDisk, is_on_disk: bool) -> Self {
+    pub fn new(dice: SimRng, time_max: Duration, probability: f64, disk: SimulatedDisk, is_on_disk: bool) -> Self {
         Self { state: Arc::new(Mutex::new(State { dice, time_max, probability })), disk, is_on_disk }
     }
 
@@ -71,16 +71,16 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::disk::DiskSpeed;
-    use crate::watch::Watch;
+    use crate::check::invariants::Watch;
+    use crate::faults::disk::DiskSpeed;
 
     const LONG: Duration = Duration::from_secs(60);
 
     #[tokio::test(start_paused = true)]
     async fn work_hangs_with_the_disk_that_it_is_done_on_and_goes_on_after_though_nobody_waits_for_it() {
-        let disk = SimulatedDisk::new(Dice::new(1), DiskSpeed::INSTANT, Watch::default().tap(1));
+        let disk = SimulatedDisk::new(SimRng::new(1), DiskSpeed::INSTANT, Watch::default().tap(1));
         let [beside, on] =
-            [false, true].map(|is_on| SimulatedBlocking::new(Dice::new(1), Duration::ZERO, 0.0, disk.clone(), is_on));
+            [false, true].map(|is_on| SimulatedBlocking::new(SimRng::new(1), Duration::ZERO, 0.0, disk.clone(), is_on));
         disk.set_stuck(true);
         timeout(LONG, beside.run(|| ())).await.expect("that is another disk");
         let (done, is_done) = oneshot::channel();

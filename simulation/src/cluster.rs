@@ -11,12 +11,12 @@ use std::time::Duration;
 use cairn_client::{Builder, Cairn, NodeId};
 use tokio::sync::oneshot;
 
-use crate::dice::Dice;
 use crate::fault::{Cut, FOR_EVER, Fault, Who};
 use crate::history;
 use crate::machine::client_address;
 use crate::network;
 use crate::plan::Plan;
+use crate::rng::SimRng;
 
 /// How long a call of a client may take, all its tries together; its owner may say otherwise.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -34,12 +34,12 @@ pub struct Cluster {
     /// Whose closure's it is, counted from 1.
     guest: u16,
     requests: Requests,
-    dice: Arc<Mutex<Dice>>,
+    dice: Arc<Mutex<SimRng>>,
 }
 
 impl Cluster {
     pub(crate) fn new(plan: &Plan, guest: u16, requests: Requests) -> Self {
-        let dice = Dice::new(plan.seed).stream(&format!("guest-{guest}"));
+        let dice = SimRng::new(plan.seed).stream(&format!("guest-{guest}"));
         Self { nodes: plan.nodes, guest, requests, dice: Arc::new(Mutex::new(dice)) }
     }
 
@@ -59,8 +59,14 @@ impl Cluster {
 
     /// Dice for the closure's own choices, from the world's seed: another name, other dice.
     #[must_use]
-    pub fn dice(&self, name: &str) -> Dice {
+    pub fn rng(&self, name: &str) -> SimRng {
         self.lock_dice().stream(name)
+    }
+
+    /// Alias of [`Self::rng`].
+    #[must_use]
+    pub fn dice(&self, name: &str) -> SimRng {
+        self.rng(name)
     }
 
     /// How long the world has been going.
@@ -175,7 +181,7 @@ impl Cluster {
         answered.await.expect("the world outlives what lives in it")
     }
 
-    fn lock_dice(&self) -> MutexGuard<'_, Dice> {
+    fn lock_dice(&self) -> MutexGuard<'_, SimRng> {
         self.dice.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

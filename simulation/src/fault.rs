@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{Access, Moment};
+use crate::faults::disk::{Access, Moment};
 
 /// A node takes no writes while its disk has fewer bytes left.
 pub(crate) const NEARLY_FULL_BYTES: u64 = 20_000;

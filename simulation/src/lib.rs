@@ -15,56 +15,49 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("the simulation needs Linux: it answers the calls for time and randomness that libraries make there");
 
-mod audit;
 mod blocking;
-mod broken;
-mod chronicle;
+mod check;
 mod clock;
 mod cluster;
-mod damage;
-mod dice;
-mod disk;
 mod entropy;
-mod evidence;
+mod external;
 mod fault;
+mod faults;
 mod fjall;
-mod fold;
-mod gate;
 mod history;
-mod links;
+mod injected_bugs;
 mod machine;
 mod network;
-mod outside;
-mod pace;
 mod panics;
 mod plan;
-mod properties;
-mod pulse;
 mod replicas;
-mod room;
+mod rng;
 pub mod scenarios;
 mod simulation;
 mod site;
-mod stamp;
 mod summary;
-mod watch;
+mod trace;
+mod watchdog;
 mod workload;
 mod world;
 
-pub use audit::AUDITOR;
-pub use broken::Bug;
-pub use chronicle::{Chronicled, Detail, Line};
+pub use check::final_reads::AUDITOR;
 pub use cluster::Cluster;
-pub use dice::Dice;
-pub use disk::{Access, DiskSpeed, Moment};
 pub use entropy::{NotDeterministic, check};
+pub use external::{Outside, Told};
 pub use fault::{Cut, Fault, Loss, Scheduled, Who};
+pub use faults::disk::{Access, DiskSpeed, Moment};
 pub use history::{
     Answer, Bounds, Call, Ending, Filter, Fresh, Operation, OperationId, Outcome, ReadEvent, ReadSnapshot, Written, history_lines,
 };
-pub use outside::{Outside, Told};
+pub use injected_bugs::Bug;
 pub use plan::{Load, Plan};
+pub use rng::SimRng;
 pub use simulation::Simulation;
-pub use stamp::Stamp;
 pub use summary::{Broken, Summary};
+pub use trace::{Chronicled, Detail, Line};
+pub use workload::payload::Stamp;
 pub use world::{Report, Violation, run};
+
+// Names from 0.1.0, kept as aliases.
+pub use self::SimRng as Dice;

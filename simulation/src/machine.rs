@@ -4,22 +4,22 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_node::{CairnRules, EngineFactory, Node, OnRuntime, Parts, Settings};
+use cairn_node::{CairnStateMachine, Components, EngineFactory, Node, OnRuntime, Settings};
 use cairn_storage::MemoryDisk;
 use futures::FutureExt;
 use tokio::sync::oneshot;
 
 use crate::blocking::SimulatedBlocking;
-use crate::broken::Broken;
+use crate::check::invariants::{Seen, Watch};
 use crate::clock::SimulatedClock;
-use crate::dice::Dice;
-use crate::disk::SimulatedDisk;
+use crate::faults::clock_rate::SimulatedPace;
+use crate::faults::disk::SimulatedDisk;
+use crate::faults::disk_full::OnDisk;
 use crate::fjall::FjallFiles;
+use crate::injected_bugs::Broken;
 use crate::network::{CLIENT_PORT, PEER_PORT, SimulatedNetwork};
-use crate::pace::SimulatedPace;
 use crate::plan::Plan;
-use crate::room::OnDisk;
-use crate::watch::{Seen, Watch};
+use crate::rng::SimRng;
 
 /// A stop in order ends so long after its deadline at most, whatever hangs: the node promises about three seconds.
 const STOP_OVERDUE_MAX: Duration = Duration::from_secs(5);
@@ -29,7 +29,7 @@ const TABLE_WAIT_MAX: Duration = Duration::from_millis(5);
 
 /// What keeps a machine's tables.
 #[derive(Clone)]
-pub enum Tables {
+pub enum Backend {
     /// In memory, durable at each ingestion.
     Memory(MemoryDisk),
     /// fjall, on files.
@@ -46,7 +46,7 @@ struct Inner {
     id: u64,
     settings: Settings,
     disk: SimulatedDisk,
-    tables: Tables,
+    tables: Backend,
     /// Whether the tables are on the same disk as the log, so that one can fill it for the other.
     has_one_disk: bool,
     /// See [`Machine::is_cured_by_power_cut`].
@@ -62,7 +62,7 @@ struct Inner {
 }
 
 struct State {
-    dice: Dice,
+    dice: SimRng,
     /// How often the node was started.
     lives: u64,
     node: Option<Node>,
@@ -86,7 +86,7 @@ pub enum Ended {
 impl Machine {
     /// A machine that is not running yet.
     #[must_use]
-    pub fn new(settings: Settings, tables: Tables, dice: &Dice, watch: Watch, plan: &Plan) -> Self {
+    pub fn new(settings: Settings, tables: Backend, dice: &SimRng, watch: Watch, plan: &Plan) -> Self {
         let id = settings.node.id;
         let dice = dice.stream(&format!("machine-{id}"));
         let disk_dice = dice.stream("disk");
@@ -138,7 +138,7 @@ impl Machine {
 
     /// Its tables.
     #[must_use]
-    pub fn tables(&self) -> &Tables {
+    pub fn tables(&self) -> &Backend {
         &self.inner.tables
     }
 
@@ -231,12 +231,12 @@ impl Machine {
         if power_cut {
             self.inner.disk.cut_power();
         }
-        if let Tables::Memory(tables) = &self.inner.tables {
+        if let Backend::Memory(tables) = &self.inner.tables {
             tables.restart();
         }
     }
 
-    fn begin_life(&self) -> (Settings, Parts) {
+    fn begin_life(&self) -> (Settings, Components) {
         let settings = self.inner.settings.clone();
         let mut state = self.state();
         state.lives += 1;
@@ -251,7 +251,7 @@ impl Machine {
             true => Arc::new(OnDisk { tables, disk: self.inner.disk.clone() }),
             false => Arc::new(tables),
         };
-        let parts = Parts {
+        let parts = Components {
             network: Arc::new(self.inner.network.clone()),
             clock: self.inner.clock.clone(),
             seed,
@@ -262,7 +262,7 @@ impl Machine {
             log_runner: Arc::new(OnRuntime),
             process: Arc::new(NoProcess),
             pace: Some(self.inner.pace.clone()),
-            rules: Arc::new(CairnRules),
+            rules: Arc::new(CairnStateMachine),
             applied: Some(self.inner.watch.observer(self.inner.id)),
         };
         match &self.inner.broken {
@@ -276,7 +276,7 @@ impl Machine {
     }
 }
 
-impl EngineFactory for Tables {
+impl EngineFactory for Backend {
     fn open(
         &self,
         dir: &Path,

@@ -17,7 +17,7 @@ use tokio::time::Sleep;
 use turmoil::net::{TcpListener, TcpStream};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::watch::{Conversation, PeerTap};
+use crate::check::invariants::{Conversation, PeerTap};
 
 /// The port of every node for clients.
 pub const CLIENT_PORT: u16 = 7101;
@@ -320,7 +320,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::chronicle::{Chronicle, Detail};
+    use crate::trace::{Chronicle, Detail};
 
     /// Reads `here`'s connections to their ends, and writes down what came in which order.
     async fn serve(here: SimulatedNetwork, came: Rc<RefCell<Vec<String>>>) -> turmoil::Result {

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::broken::Bug;
-use crate::dice::Dice;
-use crate::disk::DiskSpeed;
 use crate::fault::{Cut, Fault, NEARLY_FULL_BYTES, Scheduled, Who};
+use crate::faults::disk::DiskSpeed;
+use crate::injected_bugs::Bug;
+use crate::rng::SimRng;
 use kinds::{KINDS, Kind};
 
 /// When faults begin: by then the cluster is born.
@@ -109,7 +109,7 @@ impl Plan {
     /// The plan of a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
-        let dice = Dice::new(seed).stream("plan");
+        let dice = SimRng::new(seed).stream("plan");
         let nodes = *dice.stream("nodes").weighted(&[(7, 3), (2, 5), (1, 7)]);
         Self::draw_of(seed, nodes)
     }
@@ -122,7 +122,7 @@ impl Plan {
 
     /// As [`Plan::draw_of`], of so many shards if that is said: its faults aim at all of them, and at no other. They may use the spares.
     pub(crate) fn draw_shaped(seed: u64, nodes: u64, shards: Option<u16>, spares_min: u64) -> Self {
-        let dice = Dice::new(seed).stream("plan");
+        let dice = SimRng::new(seed).stream("plan");
         let mut shape = dice.stream("shape");
         // Drawn in any case, so that the rest of the shape is the seed's.
         let shards = shards.unwrap_or(*shape.weighted(&[(3, 1), (4, 2), (1, 4)]));
@@ -170,7 +170,7 @@ fn disk_speed(access_max: u64, sync_min: u64, sync_max: u64) -> DiskSpeed {
 }
 
 impl Load {
-    fn draw(dice: &mut Dice) -> Self {
+    fn draw(dice: &mut SimRng) -> Self {
         Self {
             clients: u16::try_from(dice.number(2, 4)).expect("is small"),
             sessions: u16::try_from(dice.number(2, 4)).expect("is small"),
@@ -184,7 +184,7 @@ impl Load {
 }
 
 /// The faults of a world's own mixture.
-fn draw_faults(of_plan: &Dice, plan: &Plan) -> Vec<Scheduled> {
+fn draw_faults(of_plan: &SimRng, plan: &Plan) -> Vec<Scheduled> {
     let dice = &mut of_plan.stream("faults");
     let weights = draw_weights(dice, plan);
     let mut faults = draw_sequence(dice, &weights, plan);
@@ -193,7 +193,7 @@ fn draw_faults(of_plan: &Dice, plan: &Plan) -> Vec<Scheduled> {
 }
 
 /// The kinds of faults, each with its weight; a plan keeps some of them.
-fn draw_weights(dice: &mut Dice, plan: &Plan) -> Vec<Weighted> {
+fn draw_weights(dice: &mut SimRng, plan: &Plan) -> Vec<Weighted> {
     let mut weights = KINDS.map(|kind| (*dice.weighted(&[(2, 0), (2, 1), (1, 4)]) * (kind.factor)(plan), kind));
     // Too narrow a world proves little: kinds that it lacks come in.
     while sure(&weights).len() < KINDS_MIN {
@@ -211,7 +211,7 @@ fn sure(weights: &[Weighted]) -> Vec<Kind> {
 }
 
 /// One fault after the other, every few seconds.
-fn draw_sequence(dice: &mut Dice, weights: &[Weighted], plan: &Plan) -> Vec<Scheduled> {
+fn draw_sequence(dice: &mut SimRng, weights: &[Weighted], plan: &Plan) -> Vec<Scheduled> {
     let mut unused = sure(weights);
     let mut faults = Vec::new();
     let mut at = FAULTS_FROM;
@@ -237,7 +237,7 @@ fn draw_sequence(dice: &mut Dice, weights: &[Weighted], plan: &Plan) -> Vec<Sche
 
 /// Short faults that come hard on the begin or the end of another: during the election, the recovery or the catching up that it has set off,
 /// which faults that are seconds apart seldom meet. None where our own clients do so little that the world might be void for them.
-fn draw_aftershocks(dice: &mut Dice, weights: &[Weighted], sequence: &[Scheduled], plan: &Plan) -> Vec<Scheduled> {
+fn draw_aftershocks(dice: &mut SimRng, weights: &[Weighted], sequence: &[Scheduled], plan: &Plan) -> Vec<Scheduled> {
     let share = if plan.load.pause_max < PAUSE_LONG { *dice.pick(&[0.3, 1.0]) } else { 0.0 };
     let mut aftershocks = Vec::new();
     // Those that come for certain begin undisturbed.
@@ -253,7 +253,7 @@ fn draw_aftershocks(dice: &mut Dice, weights: &[Weighted], sequence: &[Scheduled
 }
 
 /// In some worlds logs are damaged at once: of a minority, or of one more, so that nobody is served meanwhile. By then they hold something.
-fn draw_damaged_logs(dice: &mut Dice, nodes: u64) -> Vec<Scheduled> {
+fn draw_damaged_logs(dice: &mut SimRng, nodes: u64) -> Vec<Scheduled> {
     let at = dice.time(FAULTS_FROM + FAULTS_FOR / 2, FAULTS_FROM + FAULTS_FOR * 3 / 4);
     let lasts = dice.time(Duration::from_secs(2), Duration::from_secs(8));
     let first = dice.number(0, nodes - 1);
@@ -263,7 +263,7 @@ fn draw_damaged_logs(dice: &mut Dice, nodes: u64) -> Vec<Scheduled> {
 }
 
 /// Trouble that leaves a connected quorum: links between some machines, or anything of fewer than half of them.
-fn draw_remainder(dice: &mut Dice, nodes: u64, shards: u16, attempt_timeout: Duration) -> Vec<Fault> {
+fn draw_remainder(dice: &mut SimRng, nodes: u64, shards: u16, attempt_timeout: Duration) -> Vec<Fault> {
     let shard = u16::try_from(dice.number(0, u64::from(shards) - 1)).expect("is small");
     let first = if dice.chance(0.6) { Who::Leader(shard) } else { Who::Node(dice.number(1, nodes)) };
     let mut apart = dice.aside("minority");

@@ -6,8 +6,8 @@ use std::time::Duration;
 use cairn_client::{Cairn, Error};
 use futures::future::try_join_all;
 
-use crate::dice::Dice;
 use crate::plan::Plan;
+use crate::rng::SimRng;
 use crate::site::Site;
 
 /// A healed cluster answers within this.
@@ -20,7 +20,7 @@ pub(crate) type NotWhole = (&'static str, String);
 
 /// Writes to journals of its own, then compares every journal on every node; counts those that it has compared.
 pub(crate) async fn check(plan: &Plan, members: &[u64], compared: &Cell<usize>) -> Result<(), NotWhole> {
-    let mut dice = Dice::new(plan.seed).stream("replicas");
+    let mut dice = SimRng::new(plan.seed).stream("replicas");
     let cairn = Site::World.connect(plan, &mut dice).with_deadline(DEADLINE);
     let not_served = |error: Error| ("L1", format!("a healed cluster does not serve: {error}"));
     for number in 0..JOURNALS {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use cairn_machine::limits::SHARDS_MAX;
 use futures::FutureExt;
 
-use crate::chronicle::Detail;
 use crate::cluster::Cluster;
-use crate::dice::Dice;
 use crate::fault::{Fault, Scheduled};
 use crate::plan::Plan;
+use crate::rng::SimRng;
 use crate::summary::Summary;
+use crate::trace::Detail;
 use crate::world::{self, Ended, GuestList, Report};
 
 /// How long closures may take, in the world's time.
@@ -142,9 +142,15 @@ impl Simulation {
     /// stays down, or a hand-over that fails. Else that fails the run, as it has not tested what it was meant to. In a
     /// [swarm](Self::swarm) it always passes: drawn faults may be in the way of yours.
     #[must_use]
-    pub fn tolerating_faults_in_vain(mut self) -> Self {
+    pub fn tolerating_ineffective_faults(mut self) -> Self {
         self.guests.tolerates_faults_in_vain = true;
         self
+    }
+
+    /// Alias of [`Self::tolerating_ineffective_faults`].
+    #[must_use]
+    pub fn tolerating_faults_in_vain(self) -> Self {
+        self.tolerating_ineffective_faults()
     }
 
     /// How much is written down; [`Detail::TracePrinted`] prints every message.
@@ -200,7 +206,7 @@ impl Simulation {
             plan.faults_end = self.guests.time_max;
         }
         // They were drawn for as many clients as our own worlds have.
-        let mut dice = Dice::new(self.seed).stream("closures that are cut off");
+        let mut dice = SimRng::new(self.seed).stream("closures that are cut off");
         for scheduled in &mut plan.faults {
             if let Fault::ClientCutOff { client } = &mut scheduled.fault {
                 *client = u16::try_from(dice.number(1, plan.load.clients.into())).expect("one of them");

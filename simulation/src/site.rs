@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use cairn_client::{Cairn, Connector};
 
-use crate::broken::{self, Bug};
-use crate::dice::Dice;
-use crate::gate::Gate;
+use crate::faults::delayed_request::Gate;
+use crate::injected_bugs::{self, Bug};
 use crate::machine::client_address;
 use crate::network;
 use crate::plan::Plan;
+use crate::rng::SimRng;
 
 /// The way to a cluster's nodes.
 #[derive(Clone, Debug)]
@@ -33,16 +33,16 @@ impl Site {
     }
 
     /// A client that knows all nodes of the plan.
-    pub(crate) fn connect(&self, plan: &Plan, dice: &mut Dice) -> Cairn {
+    pub(crate) fn connect(&self, plan: &Plan, dice: &mut SimRng) -> Cairn {
         self.connect_over(self.connector(plan), plan, dice)
     }
 
     /// The same, behind a gate.
-    pub(crate) fn connect_behind(&self, gate: &Gate, plan: &Plan, dice: &mut Dice) -> Cairn {
+    pub(crate) fn connect_behind(&self, gate: &Gate, plan: &Plan, dice: &mut SimRng) -> Cairn {
         self.connect_over(gate.clone().before(self.connector(plan)), plan, dice)
     }
 
-    fn connect_over(&self, connector: impl Connector, plan: &Plan, dice: &mut Dice) -> Cairn {
+    fn connect_over(&self, connector: impl Connector, plan: &Plan, dice: &mut SimRng) -> Cairn {
         let builder = Cairn::builder()
             .endpoints((1..=plan.nodes).map(|node| self.address(node)))
             .connector(connector)
@@ -54,7 +54,7 @@ impl Site {
 
     fn connector(&self, plan: &Plan) -> impl Connector + use<> {
         let connector: Box<dyn Connector> = match (self, plan.bug) {
-            (Self::World, Some(Bug::WireDamages)) => Box::new(broken::connect_over_bad_wire),
+            (Self::World, Some(Bug::WireDamages)) => Box::new(injected_bugs::connect_over_bad_wire),
             (Self::World, _) => Box::new(network::connect),
             (Self::Outside(_), _) => Box::new(cairn_client::connect_tcp),
         };

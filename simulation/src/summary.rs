@@ -137,7 +137,7 @@ mod tests {
         };
         let told = |property, history| {
             let violation = Violation { property, at: Duration::ZERO, what: "something".to_owned() };
-            let (faults, chronicle) = (BTreeMap::new(), crate::chronicle::Chronicled::default());
+            let (faults, chronicle) = (BTreeMap::new(), crate::trace::Chronicled::default());
             let (elapsed, cpu) = (Duration::ZERO, Duration::ZERO);
             let report = Report { plan: Plan::draw(1), violation: Some(violation), history, faults, chronicle, elapsed, cpu };
             Summary::of(&report).describe("again")

@@ -3,11 +3,13 @@
 //! A client runs several sessions at the same time, most of them over the same connections; a session does one thing after another, each
 //! drawn anew: own a journal and write to it, write to it as a stranger, read, delete, save and load snapshots, follow.
 
+pub(crate) mod actor_state;
 mod own;
+pub(crate) mod payload;
 mod read;
 pub(crate) mod recorder;
 mod snapshots;
-mod strange;
+mod unclaimed;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -16,13 +18,13 @@ use std::time::Duration;
 use cairn_client::Cairn;
 use cairn_machine::{PersistenceId, SequenceNumber, WriterId};
 
-use crate::broken::Bug;
-use crate::dice::Dice;
-use crate::gate::Gate;
+use crate::faults::delayed_request::Gate;
 use crate::history::History;
+use crate::injected_bugs::Bug;
 use crate::plan::{Load, Plan};
+use crate::rng::SimRng;
 use crate::site::Site;
-use crate::stamp::Stamp;
+use crate::workload::payload::Stamp;
 
 pub use recorder::Recorder;
 
@@ -64,7 +66,7 @@ pub(crate) struct Session {
     /// Another client of the same process, whose requests can be held at its gate.
     pub gated: (Cairn, Gate),
     pub recorder: Recorder,
-    pub dice: Dice,
+    pub dice: SimRng,
     pub load: Load,
     pub journals: Arc<Vec<PersistenceId>>,
     pub site: Site,
@@ -79,7 +81,7 @@ pub(crate) struct Session {
 
 /// Runs one client until it is told to stop; ends when everything that it began has ended.
 pub(crate) async fn run(client: u16, plan: &Plan, site: &Site, history: History, until: Until) {
-    let dice = Dice::new(plan.seed).stream(&format!("client-{client}"));
+    let dice = SimRng::new(plan.seed).stream(&format!("client-{client}"));
     let operations = Arc::new(AtomicU32::new(0));
     let shared = site.connect(plan, &mut dice.stream("shared"));
     let sessions = (0..plan.load.sessions).map(|number| {
@@ -122,7 +124,7 @@ impl Session {
         while !self.until.is_over() {
             match *self.dice.weighted(&[(6, "own"), (2, "strange"), (4, "read"), (1, "snapshots"), (1, "follow")]) {
                 "own" => own::run(&mut self).await,
-                "strange" => strange::run(&mut self).await,
+                "strange" => unclaimed::run(&mut self).await,
                 "snapshots" => snapshots::run(&mut self).await,
                 "follow" => read::follow(&mut self).await,
                 _ => read::run(&mut self).await,

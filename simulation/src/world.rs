@@ -4,9 +4,8 @@
 //! kill nodes, cut power and links, damage disks, look at every node.
 
 mod damaged_logs;
+mod exit_check;
 mod faults;
-mod giving_up;
-mod guests;
 mod judging;
 mod l1_healed_comes_back;
 mod l2_quorum_serves;
@@ -16,7 +15,8 @@ mod operator;
 mod r12_tables_stay;
 mod r15_same_state;
 mod r18_damaged_stays_down;
-mod void;
+mod user_clients;
+mod vacuity_check;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -31,30 +31,30 @@ use cairn_node::{FounderSettings, GroupStatus, InFlight, Role, Settings};
 use tokio::sync::oneshot;
 use turmoil::Sim;
 
-use crate::audit;
-use crate::chronicle::{Chronicle, Chronicled, Detail};
-use crate::dice::Dice;
+use crate::check::final_reads;
+use crate::check::invariants::{Seen, Watch};
 use crate::entropy::{self, Hold, NotDeterministic};
 use crate::fault::{NEARLY_FULL_BYTES, SEGMENT_BYTES};
+use crate::faults::partition::Links;
 use crate::fjall::FjallFiles;
 use crate::history::{History, Operation};
-use crate::links::Links;
-use crate::machine::{Machine, Tables, client_address, peer_address};
+use crate::machine::{Backend, Machine, client_address, peer_address};
 use crate::panics;
 use crate::plan::Plan;
-use crate::pulse::{self, Pulse};
 use crate::replicas;
+use crate::rng::SimRng;
 use crate::site::Site;
-use crate::watch::{Seen, Watch};
+use crate::trace::{Chronicle, Chronicled, Detail};
+use crate::watchdog::{self, Pulse};
 use crate::workload::{self, Until};
 
 use faults::{Active, Rolling};
-use guests::Guests;
 use losses::Losing;
 use members::Roster;
 use operator::Operator;
+use user_clients::Guests;
 
-pub(crate) use guests::{Ended, GuestList};
+pub(crate) use user_clients::{Ended, GuestList};
 
 /// Messages that a socket holds; turmoil's default is too few for HTTP/2.
 const TCP_CAPACITY: usize = 65_536;
@@ -120,7 +120,7 @@ pub(crate) fn run_with(plan: Plan, detail: Detail, guests: GuestList) -> Result<
     panics::keep();
     // One world at a time in a process: see `entropy::align_task_ids`.
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let (seed, (pulse, feeler)) = (plan.seed, pulse::pulse());
+    let (seed, (pulse, feeler)) = (plan.seed, watchdog::pulse());
     #[expect(
         clippy::disallowed_methods,
         reason = "a fresh thread, so that no hash key or generator carries over from another world"
@@ -129,7 +129,7 @@ pub(crate) fn run_with(plan: Plan, detail: Detail, guests: GuestList) -> Result<
     assert!(
         feeler.wait(),
         "world {seed} stands still, for {:?} of real time: something in it blocks, or loops without waiting for time to pass",
-        pulse::LOOK_INTERVAL * pulse::STILL_LOOKS_MAX
+        watchdog::LOOK_INTERVAL * watchdog::STILL_LOOKS_MAX
     );
     Ok(thread.join().unwrap_or_else(|_| panic!("world {seed}: the harness itself panicked")))
 }
@@ -166,7 +166,7 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
 
 pub(crate) struct World {
     plan: Plan,
-    dice: Dice,
+    dice: SimRng,
     hold: Hold,
     pulse: Pulse,
     sim: Sim<'static>,
@@ -197,7 +197,7 @@ pub(crate) struct World {
 
 impl World {
     fn new(plan: Plan, hold: Hold, guests: GuestList, pulse: Pulse) -> Self {
-        let dice = Dice::new(plan.seed).stream("world");
+        let dice = SimRng::new(plan.seed).stream("world");
         let watch = Watch::default();
         let mut sim = turmoil::Builder::new()
             .tick_duration(plan.tick)
@@ -283,7 +283,7 @@ impl World {
         let members = self.present();
         self.note("audit");
         self.sim.client("auditor", async move {
-            audit::run(&plan, &Site::World, &members, history).await;
+            final_reads::run(&plan, &Site::World, &members, history).await;
             done.set(true);
             Ok(())
         });
@@ -414,7 +414,7 @@ impl World {
     fn enlist_spare(&mut self) -> u64 {
         self.roster.spares_left -= 1;
         let id = self.machines.len() as u64 + 1;
-        let machine = machine(&self.plan, &Dice::new(self.plan.seed).stream("spares"), id, &self.watch);
+        let machine = machine(&self.plan, &SimRng::new(self.plan.seed).stream("spares"), id, &self.watch);
         house(&mut self.sim, &machine);
         self.machines.push(machine);
         // Whoever is cut off is so from this one, too.
@@ -473,11 +473,11 @@ fn house(sim: &mut Sim<'_>, machine: &Machine) {
     });
 }
 
-fn machine(plan: &Plan, dice: &Dice, id: u64, watch: &Watch) -> Machine {
+fn machine(plan: &Plan, dice: &SimRng, id: u64, watch: &Watch) -> Machine {
     let tables = if plan.fjall {
-        Tables::Fjall(FjallFiles::new().expect("the system gives a folder"))
+        Backend::Fjall(FjallFiles::new().expect("the system gives a folder"))
     } else {
-        Tables::Memory(Default::default())
+        Backend::Memory(Default::default())
     };
     Machine::new(settings(plan, id), tables, dice, watch.clone(), plan)
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use anyhow::Context as _;
-use cairn_simulation::{Broken, Bug, Dice, Summary};
+use cairn_simulation::{Broken, Bug, SimRng, Summary};
 use comfy_table::{ContentArrangement, Table};
 
 use crate::job::{Job, Shape};
@@ -81,7 +81,7 @@ fn bugs(arguments: &HarnessArguments) -> anyhow::Result<Vec<Bug>> {
 
 /// So many bugs: the same ones for the same words.
 fn sample(count: u64, drawn_from: &str) -> Vec<Bug> {
-    let (mut bugs, mut dice) = (Bug::ALL.to_vec(), Dice::new(0).stream(drawn_from));
+    let (mut bugs, mut dice) = (Bug::ALL.to_vec(), SimRng::new(0).stream(drawn_from));
     (0..count.min(bugs.len() as u64)).map(|_| bugs.swap_remove(dice.count(0, bugs.len() - 1))).collect()
 }
 

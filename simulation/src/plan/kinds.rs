@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use super::{MINORITY_FROM_NODES, PADDING_LARGE, Plan};
-use crate::dice::Dice;
-use crate::disk::{Access, Moment};
 use crate::fault::{Cut, Fault, Loss, NEARLY_FULL_BYTES, Who};
+use crate::faults::disk::{Access, Moment};
+use crate::rng::SimRng;
 
 /// Most of them need a machine that stands by, and come to nothing without one.
 const LOSSES: [(u32, Loss); 7] = [
@@ -36,7 +36,7 @@ type Make = fn(Aim<'_>) -> Fault;
 struct Aim<'a> {
     who: Who,
     cut: Cut,
-    dice: &'a mut Dice,
+    dice: &'a mut SimRng,
     plan: &'a Plan,
 }
 
@@ -86,7 +86,7 @@ pub(super) const KINDS: [Kind; 30] = [
 ];
 
 impl Kind {
-    pub fn draw(self, dice: &mut Dice, plan: &Plan) -> Fault {
+    pub fn draw(self, dice: &mut SimRng, plan: &Plan) -> Fault {
         let shard = below(dice, plan.shards);
         let who = match dice.number(0, 3) {
             0 | 1 => Who::Leader(shard),
@@ -99,11 +99,11 @@ impl Kind {
     }
 }
 
-fn below(dice: &mut Dice, end: u16) -> u16 {
+fn below(dice: &mut SimRng, end: u16) -> u16 {
     u16::try_from(dice.number(0, u64::from(end) - 1)).expect("is small")
 }
 
-fn millis(dice: &mut Dice, least: u64, most: u64) -> Duration {
+fn millis(dice: &mut SimRng, least: u64, most: u64) -> Duration {
     dice.time(Duration::from_millis(least), Duration::from_millis(most))
 }
 

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use super::{Scenario, step_millis};
-use crate::disk::DiskSpeed;
 use crate::fault::{Fault, Who};
+use crate::faults::disk::DiskSpeed;
 use crate::plan::Plan;
 
 pub(super) const SCENARIO: Scenario = Scenario {

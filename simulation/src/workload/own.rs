@@ -7,9 +7,9 @@ use futures::stream::FuturesUnordered;
 
 use super::recorder::{self, stored};
 use super::{Session, snapshots};
-use crate::fold::Fold;
 use crate::history::{Answer, Call, Fresh, Numbered};
-use crate::stamp::Stamp;
+use crate::workload::actor_state::Fold;
+use crate::workload::payload::Stamp;
 
 /// Atomic writes of one burst at most.
 const BURST_MAX: usize = 12;

@@ -7,9 +7,9 @@ use cairn_machine::{PersistenceId, SLICES, SequenceNumber};
 
 use super::Session;
 use super::recorder::{self, outcome_of, read_followed};
-use crate::broken::{self, Bug};
 use crate::history::{Answer, Call, Filter, Fresh, OperationId, Outcome, ReadEvent};
-use crate::stamp::any_tag;
+use crate::injected_bugs::{self, Bug};
+use crate::workload::payload::any_tag;
 
 /// A follower that sees nothing for so long stops following.
 const FOLLOW_SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -40,7 +40,7 @@ pub(super) async fn run(session: &mut Session) {
 /// Looks a journal up in a listing, and writes that down as a strong read of its highest number: no property takes it that such a read settles
 /// writes in doubt, which a listing does not.
 async fn list(session: &Session, persistence_id: &PersistenceId, node: Option<u64>) {
-    let freshness = broken::freshness(session.bug, Freshness::Strong);
+    let freshness = injected_bugs::freshness(session.bug, Freshness::Strong);
     let mut journals = session.cairn.journals(persistence_id.as_str()).with_freshness(freshness).first_page_of(1);
     if let Some(node) = node {
         journals = journals.read_at(session.site.address(node));
@@ -59,7 +59,8 @@ pub(crate) fn journal(session: &Session, persistence_id: &PersistenceId, fresh: 
         Fresh::AtLeast(number) => Freshness::AtLeast(number),
         Fresh::Local => Freshness::Local,
     };
-    let journal = session.cairn.journal_of(persistence_id.clone()).with_freshness(broken::freshness(session.bug, freshness));
+    let journal =
+        session.cairn.journal_of(persistence_id.clone()).with_freshness(injected_bugs::freshness(session.bug, freshness));
     match node {
         Some(node) => journal.read_at(session.site.address(node)),
         None => journal,
@@ -201,7 +202,7 @@ fn end_follow(session: &Session, id: OperationId, seen: Result<Answer, String>) 
 
 /// What a client shows of an event that it follows; none of one that it skips.
 fn shown(bug: Option<Bug>) -> impl Fn(ShardEvent) -> Result<Option<(String, ReadEvent)>, String> {
-    move |event| broken::shows(bug, event.stored.position.0).then(|| read_followed(&event)).transpose()
+    move |event| injected_bugs::shows(bug, event.stored.position.0).then(|| read_followed(&event)).transpose()
 }
 
 /// Reads what a follower is shown, now and then slowly, until it has seen enough or nothing comes; and says whether the stream has ended.

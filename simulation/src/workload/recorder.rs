@@ -9,11 +9,11 @@ use cairn_client::{
 use cairn_machine::{PersistenceId, Refusal};
 use tokio::time::Instant;
 
-use crate::broken::{self, Bug};
 use crate::history::{
     Answer, Bounds, Call, Ending, Fresh, History, Numbered, OperationId, Outcome, ReadEvent, ReadSnapshot, Written,
 };
-use crate::stamp::Stamp;
+use crate::injected_bugs::{self, Bug};
+use crate::workload::payload::Stamp;
 
 /// The record as one client writes it.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ impl Recorder {
 
     /// It is told.
     pub fn end(&self, id: OperationId, outcome: Result<Answer, Error>) {
-        self.history.end(id, broken::told(self.bug, outcome_of(outcome)));
+        self.history.end(id, injected_bugs::told(self.bug, outcome_of(outcome)));
     }
 
     /// It is told what cannot be right.

@@ -6,9 +6,9 @@ use cairn_client::{Criteria, Journal, WriterEpoch};
 use cairn_machine::SequenceNumber;
 
 use super::{Session, recorder};
-use crate::fold::Fold;
 use crate::history::{Answer, Call, Fresh};
-use crate::stamp::Stamp;
+use crate::workload::actor_state::Fold;
+use crate::workload::payload::Stamp;
 
 /// Bytes of a large snapshot at most: several chunks.
 const LARGE_BYTES_MAX: u64 = 1_500_000;

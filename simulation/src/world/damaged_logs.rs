@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use crate::damage;
-use crate::disk::Damage;
+use crate::faults::corruption;
+use crate::faults::disk::Damage;
 use crate::machine::Machine;
 
 use super::{Violation, World};
@@ -22,7 +22,7 @@ impl World {
     pub(super) fn damage_log(&mut self, machine: &Machine, is_cut: bool) {
         // What is left of the log by then is there for good: no later power cut can make the damage its end.
         self.take_down(machine, true, Duration::ZERO);
-        let place = damage::place_in_log(machine.disk().files(), &mut self.dice);
+        let place = corruption::place_in_log(machine.disk().files(), &mut self.dice);
         self.note(format!("{} has a damaged log: {place:?}", machine.host()));
         machine.disk().set_damage(place.map(|(path, at)| Damage { path, at, is_cut }));
     }

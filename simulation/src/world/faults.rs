@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use tokio::sync::oneshot::error::TryRecvError;
 
-use crate::disk::{Deadly, DiskSpeed};
 use crate::fault::{Cut, FOR_EVER, Fault, Scheduled, Who};
-use crate::links::Links;
-use crate::machine::{Ended, Machine, Tables, host_name};
+use crate::faults::disk::{Deadly, DiskSpeed};
+use crate::faults::partition::Links;
+use crate::machine::{Backend, Ended, Machine, host_name};
 
 use super::World;
 use super::operator::{Order, Outcome};
@@ -183,7 +183,7 @@ impl World {
             Fault::LateDelivery { .. } => machine.network().keep_back(),
             Fault::DiesIn { .. } => machine.disk().strike(deadly_call_of(fault)),
             Fault::DiesInFlush { flushes, .. } => {
-                if let Tables::Memory(tables) = machine.tables() {
+                if let Backend::Memory(tables) = machine.tables() {
                     tables.crash_after(flushes);
                 }
             }
@@ -248,7 +248,7 @@ impl World {
     pub(super) fn count_flush(&mut self, machine: &Machine, ended: &Ended) {
         let strikes = |active: &&Active| active.node == machine.id() && matches!(active.fault, Fault::DiesInFlush { .. });
         if let (Ended::Failed(why), Some(active)) = (ended, self.active.iter().find(strikes))
-            && why.contains(super::giving_up::NAME_OF_A_FAILED_FLUSH)
+            && why.contains(super::exit_check::NAME_OF_A_FAILED_FLUSH)
         {
             self.struck(active.fault.kind());
         }
@@ -357,9 +357,9 @@ impl World {
             Fault::FullDisk { .. } => machine.disk().set_room(alike.and_then(room_of)),
             Fault::DiesIn { .. } => machine.disk().strike(alike.and_then(deadly_call_of)),
             Fault::DiesInFlush { .. } => match (machine.tables(), alike) {
-                (Tables::Memory(tables), Some(Fault::DiesInFlush { flushes, .. })) => tables.crash_after(flushes),
-                (Tables::Memory(tables), _) => tables.restart(),
-                (Tables::Fjall(_), _) => {}
+                (Backend::Memory(tables), Some(Fault::DiesInFlush { flushes, .. })) => tables.crash_after(flushes),
+                (Backend::Memory(tables), _) => tables.restart(),
+                (Backend::Fjall(_), _) => {}
             },
             // What it has begun is the other one's by now.
             _ if alike.is_some() => {}

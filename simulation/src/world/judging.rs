@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::dice::Dice;
-use crate::evidence::Evidence;
+use crate::check::history::{self, linearizable};
+use crate::check::index::Evidence;
 use crate::history::{Call, Operation};
-use crate::properties::{self, linearizable};
+use crate::rng::SimRng;
 
-use super::void::Happened;
+use super::vacuity_check::Happened;
 use super::{Report, Violation, World};
 
 /// Journals of a world that the independent checker is asked about when nothing broke.
@@ -21,16 +21,16 @@ impl World {
     pub(super) fn judge(&self, struck: &BTreeMap<&'static str, u64>) -> Result<(), Violation> {
         let operations = self.history.operations();
         let evidence = Evidence::new(&operations, self.plan.shards);
-        properties::judge(&evidence).map_err(|(property, what)| self.violation(property, what))?;
+        history::judge(&evidence).map_err(|(property, what)| self.violation(property, what))?;
         self.ask_about_sample(&evidence)?;
-        properties::check_served(&operations)
-            .and_then(|()| properties::check_deadlines(&operations, &self.plan.load, LATE_MAX))
+        history::check_served(&operations)
+            .and_then(|()| history::check_deadlines(&operations, &self.plan.load, LATE_MAX))
             .map_err(|(property, what)| self.violation(property, what))?;
         self.check_not_void(&operations, struck)
     }
 
     fn ask_about_sample(&self, evidence: &Evidence<'_>) -> Result<(), Violation> {
-        for persistence_id in sample(evidence, &mut Dice::new(self.plan.seed).stream("linearizability")) {
+        for persistence_id in sample(evidence, &mut SimRng::new(self.plan.seed).stream("linearizability")) {
             match linearizable::check(evidence, persistence_id, linearizable::Effort::SAMPLE) {
                 linearizable::Verdict::Linearizable => self.note(format!("linearizable: {persistence_id:?}")),
                 linearizable::Verdict::BeginsLinearizable => self.note(format!("begins linearizably: {persistence_id:?}")),
@@ -56,7 +56,7 @@ impl World {
 }
 
 /// The journals that the independent checker is asked about. Those in which clients met come first: the others have little to put in order.
-fn sample<'a>(evidence: &Evidence<'a>, dice: &mut Dice) -> Vec<&'a str> {
+fn sample<'a>(evidence: &Evidence<'a>, dice: &mut SimRng) -> Vec<&'a str> {
     let contended = contended(evidence.operations);
     let journals = evidence.journals.keys().copied().filter(|name| !name.is_empty());
     let (mut first, mut others): (Vec<&str>, Vec<&str>) = journals.partition(|name| contended.contains(name));
@@ -122,7 +122,7 @@ mod tests {
         }
         let evidence = Evidence::new(&operations, 1);
         for seed in 1..=20 {
-            let drawn: BTreeSet<&str> = sample(&evidence, &mut Dice::new(seed)).into_iter().collect();
+            let drawn: BTreeSet<&str> = sample(&evidence, &mut SimRng::new(seed)).into_iter().collect();
             assert!(drawn.contains("met") && drawn.len() == CHECKED_JOURNALS, "{drawn:?}");
         }
     }

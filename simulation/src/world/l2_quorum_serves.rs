@@ -20,7 +20,7 @@ use cairn_machine::ShardId;
 use cairn_node::GroupStatus;
 use tokio::sync::oneshot;
 
-use crate::audit;
+use crate::check::final_reads;
 use crate::fault::{Fault, Scheduled, Who};
 use crate::site::Site;
 
@@ -116,7 +116,7 @@ impl World {
         let (plan, history, done) = (self.plan.clone(), self.history.clone(), served.clone());
         self.sim.client(WITNESS, async move {
             begun.await?;
-            audit::serve(&plan, &Site::World, history).await;
+            final_reads::serve(&plan, &Site::World, history).await;
             done.set(true);
             Ok(())
         });
@@ -175,8 +175,8 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::DiskSpeed;
     use crate::fault::Cut;
+    use crate::faults::disk::DiskSpeed;
     use crate::plan::{Load, Plan};
 
     #[test]

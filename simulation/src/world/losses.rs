@@ -15,10 +15,10 @@ use cairn_machine::{NodeId, ShardId};
 use cairn_node::Node;
 use cairn_raft::{GroupStatus, Role};
 
-use crate::damage::{self, Copy};
+use crate::check::invariants::{Held, lost_in_silence};
 use crate::fault::{Fault, Loss};
-use crate::machine::{Ended, Machine, Tables};
-use crate::watch::{Held, lost_in_silence};
+use crate::faults::corruption::{self, Copy};
+use crate::machine::{Backend, Ended, Machine};
 
 use super::r18_damaged_stays_down::wrong_to_run;
 use super::{Violation, World};
@@ -85,7 +85,7 @@ struct Led {
 impl World {
     /// Begins a loss; false if that cannot be begun now.
     pub(super) fn begin_loss(&mut self, machine: &Machine, loss: Loss, lasts: Duration) -> bool {
-        let Tables::Memory(tables) = machine.tables() else { return false };
+        let Backend::Memory(tables) = machine.tables() else { return false };
         let id = machine.id();
         let can_be_replaced = self.roster.spares_left > 0 && self.may_leave(id);
         let is_possible = self.is_settled() && machine.node().is_some();
@@ -220,12 +220,12 @@ impl World {
 
     /// The others need the victim for nothing: its files change, and it comes back. False if there was nothing to change.
     fn lose(&mut self, losing: &mut Losing, machine: &Machine, held_by_others: BTreeMap<ShardId, Option<u64>>) -> bool {
-        let Tables::Memory(tables) = machine.tables() else { return false };
+        let Backend::Memory(tables) = machine.tables() else { return false };
         let files = machine.disk().files();
-        let noted_batch = damage::noted_batch(files);
+        let noted_batch = corruption::noted_batch(files);
         let what = match losing.loss {
             Loss::Wiped => {
-                damage::wipe(files, tables);
+                corruption::wipe(files, tables);
                 Some("everything".to_owned())
             }
             Loss::Old => losing.copy.as_ref().map(|copy| {
@@ -237,16 +237,16 @@ impl World {
                 losing.copy = Some(Copy::take(files, tables));
                 let other = self.present().into_iter().find(|id| *id != losing.victim).map(|id| self.machine(id));
                 other.map(|other| {
-                    damage::put_files(other.disk().files(), files);
+                    corruption::put_files(other.disk().files(), files);
                     format!("for those of {}", other.host())
                 })
             }
             Loss::Tables => {
-                damage::wipe_tables(tables);
+                corruption::wipe_tables(tables);
                 Some("its tables".to_owned())
             }
-            Loss::Flipped => damage::flip(files, &mut self.dice),
-            Loss::Truncated => damage::truncate(files, &mut self.dice),
+            Loss::Flipped => corruption::flip(files, &mut self.dice),
+            Loss::Truncated => corruption::truncate(files, &mut self.dice),
         };
         if losing.loss == Loss::Tables {
             machine.disk().forget_tables();
@@ -315,7 +315,7 @@ impl World {
             Loss::Tables => false,
             Loss::Foreign => {
                 self.take_down(machine, false, Duration::ZERO);
-                if let (Some(copy), Some(held), Tables::Memory(tables)) = (&losing.copy, losing.held.take(), machine.tables()) {
+                if let (Some(copy), Some(held), Backend::Memory(tables)) = (&losing.copy, losing.held.take(), machine.tables()) {
                     copy.put_back(machine.disk().files(), tables);
                     machine.disk().remember(held);
                 }

@@ -7,8 +7,8 @@ use cairn_machine::NodeId;
 use tokio::sync::{mpsc, oneshot};
 use turmoil::Sim;
 
-use crate::dice::Dice;
 use crate::plan::Plan;
+use crate::rng::SimRng;
 use crate::site::Site;
 
 /// How long an order may take.
@@ -43,7 +43,7 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    pub(super) fn start(sim: &mut Sim<'_>, plan: &Plan, dice: &Dice) -> Self {
+    pub(super) fn start(sim: &mut Sim<'_>, plan: &Plan, dice: &SimRng) -> Self {
         let (orders, mut waiting) = mpsc::unbounded_channel::<(Order, oneshot::Sender<Outcome>)>();
         let mut dice = dice.stream("operator");
         let cairn = Site::World.connect(plan, &mut dice);

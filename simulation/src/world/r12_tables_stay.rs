@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::chronicle::TABLES_LOST;
 use crate::fault::{Fault, Loss};
+use crate::trace::TABLES_LOST;
 
 /// What is wrong with a run that has come by these marks, and in which these faults have struck.
 pub(super) fn lost_by_itself(marks: &BTreeMap<&'static str, u64>, faults: &BTreeMap<&'static str, u64>) -> Option<&'static str> {

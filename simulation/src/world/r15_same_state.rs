@@ -9,11 +9,11 @@ use std::time::Duration;
 use cairn_machine::ShardId;
 use cairn_node::ShardDigest;
 use cairn_storage::blocking::InlineBlocking;
-use cairn_storage::tables::Generation;
-use cairn_storage::{Engine, MemoryDisk, MemoryEngine, Tables, TablesError, TablesSettings};
+use cairn_storage::store::Generation;
+use cairn_storage::{Engine, MemoryDisk, MemoryEngine, ShardStore, StoreError, StoreSettings};
 
+use crate::check::invariants::{Broken, Installed, Rows, are_indexes_in_order};
 use crate::machine::Machine;
-use crate::watch::{Broken, Installed, Rows, are_indexes_in_order};
 
 /// Between two tries.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -31,10 +31,10 @@ pub(super) async fn compare_installed(installed: &[Installed]) -> Result<(), Bro
 }
 
 /// What rows come to, whatever shard they are of: tables of their own say.
-async fn digest(rows: &Rows) -> Result<u128, TablesError> {
+async fn digest(rows: &Rows) -> Result<u128, StoreError> {
     let shard = ShardId(0);
     let engine = Arc::new(MemoryEngine::open(MemoryDisk::new()));
-    let open = || Tables::open(engine.clone(), shard, Arc::new(InlineBlocking), None, TablesSettings::default());
+    let open = || ShardStore::open(engine.clone(), shard, Arc::new(InlineBlocking), None, StoreSettings::default());
     // The first to open them makes the table.
     drop(open().await?);
     let table = engine.open(&Generation { shard, number: 1 }.table_name())?;
@@ -88,7 +88,7 @@ mod tests {
     use cairn_storage::keys::{head, meta};
 
     use super::*;
-    use crate::watch::Watch;
+    use crate::check::invariants::Watch;
 
     /// Takes a checkpoint of one journal on node 1 and fills a table of node 2 with it, where the journal ends at this number.
     async fn install(highest: u64) -> Result<(), Broken> {

@@ -419,7 +419,7 @@ fn faults_of_ones_own_strike_and_are_healed_also_after_the_drawn_ones() {
 fn the_same_seed_gives_the_same_run_and_another_one_another() {
     async fn work(cluster: Cluster) -> Ended {
         let mut account = cluster.client().journal("account-1")?.claim().await?;
-        for number in 0..cluster.dice("events").number(5, 20) {
+        for number in 0..cluster.rng("events").number(5, 20) {
             account.append(format!("event {number}")).await?;
             cluster.begin_for(Fault::Partition { who: Who::Leader(0), cut: Cut::Mute }, Duration::from_secs(1)).await;
         }

@@ -29,7 +29,7 @@ fn dies(calls_before: u64) -> Fault {
 
 /// After these steps a node makes more than ten writes, and dies in none.
 fn no_death_follows<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) -> Steps) {
-    let report = Simulation::new(1).nodes(1).tolerating_faults_in_vain().run(move |cluster| async move {
+    let report = Simulation::new(1).nodes(1).tolerating_ineffective_faults().run(move |cluster| async move {
         steps(cluster.clone()).await;
         for _ in 0..10 {
             assert!(takes_writes(&cluster).await);
@@ -54,7 +54,7 @@ fn the_end_of_one_fault_leaves_a_machine_as_another_one_keeps_it() {
 
 #[test]
 fn a_disk_has_the_room_of_the_fault_that_stays_and_not_that_of_one_that_is_over() {
-    Simulation::new(1).nodes(1).tolerating_faults_in_vain().run(|cluster| async move {
+    Simulation::new(1).nodes(1).tolerating_ineffective_faults().run(|cluster| async move {
         let full = |bytes| Fault::FullDisk { who: WHO, bytes };
         overlap(&cluster, full(9_000_000), full(15_000)).await;
         assert!(takes_writes(&cluster).await);
@@ -231,7 +231,7 @@ fn dies_in_flush(flushes: u64) -> Fault {
 
 /// How often a node has died in a flush: after a write, these steps, and a stop, which flushes.
 fn deaths_in_a_flush<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) -> Steps) -> Option<u64> {
-    let report = Simulation::new(1).nodes(1).tolerating_faults_in_vain().run(move |cluster| async move {
+    let report = Simulation::new(1).nodes(1).tolerating_ineffective_faults().run(move |cluster| async move {
         assert!(takes_writes(&cluster).await);
         steps(cluster.clone()).await;
         cluster.begin_for(Fault::Stop { who: WHO }, SECOND).await;

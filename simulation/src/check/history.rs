@@ -1,0 +1,102 @@
+//! What must hold, one file a property, each worded in its first line.
+//!
+//! A property looks at evidence and says what breaks it, naming the operations. Most take time in proportion to the history.
+
+mod counting;
+mod follows;
+mod fresh_enough;
+mod j01_durability;
+mod j02_atomicity;
+mod j03_order;
+mod j04_chain;
+mod j05_highest_never_decreases;
+mod j06_linear_order;
+mod j07_one_state;
+mod j08_deletion_is_final;
+mod j09_refused_never_appears;
+mod j10_applied_once;
+mod j11_fencing;
+mod j12_unknown_is_superseded;
+mod j13_independent_entries;
+mod j14_edges;
+mod j15_no_cross_talk;
+mod l1_healed_serves;
+mod l3_deadlines;
+pub(crate) mod linearizable;
+mod positions;
+mod refusals;
+mod s1_greatest_within_bounds;
+mod s2_last_save_wins;
+mod s3_deletions_are_exact;
+mod s4_whole_or_not;
+mod s5_deletions_keep_apart;
+mod s6_timestamps;
+mod s7_snapshot_and_replay;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use crate::check::final_reads::{self, AUDITOR};
+use crate::check::index::Evidence;
+use crate::history::Operation;
+use crate::plan::Load;
+
+/// A property: its name, and its check, which says what breaks it.
+pub(crate) type Property = (&'static str, fn(&Evidence<'_>) -> Result<(), String>);
+
+/// All properties that are judged from what clients saw.
+const OF_HISTORY: &[Property] = &[
+    ("J15", j15_no_cross_talk::check),
+    ("J3", j03_order::check),
+    ("J14", j14_edges::check),
+    ("J9", j09_refused_never_appears::check),
+    ("J10", j10_applied_once::check),
+    ("J12", j12_unknown_is_superseded::check),
+    // Before those that hold everybody to what was stored: it says by what it was lost.
+    ("S5", s5_deletions_keep_apart::check),
+    ("J1", j01_durability::check),
+    ("J2", j02_atomicity::check),
+    ("J4", j04_chain::check),
+    ("J5", j05_highest_never_decreases::check),
+    ("J6", j06_linear_order::check),
+    ("J7", j07_one_state::check),
+    ("J8", j08_deletion_is_final::check),
+    ("J11", j11_fencing::check),
+    ("J13", j13_independent_entries::check),
+    ("refusals", refusals::check),
+    ("positions", positions::check),
+    ("follows", follows::check),
+    ("freshness", fresh_enough::check),
+    ("S4", s4_whole_or_not::check),
+    ("S6", s6_timestamps::check),
+    ("S2", s2_last_save_wins::check),
+    ("S3", s3_deletions_are_exact::check),
+    ("S1", s1_greatest_within_bounds::check),
+    ("S7", s7_snapshot_and_replay::check),
+];
+
+/// Holds evidence against every property.
+///
+/// # Errors
+/// The first property that does not hold, and what breaks it.
+pub(crate) fn judge(evidence: &Evidence<'_>) -> Result<(), (&'static str, String)> {
+    OF_HISTORY.iter().try_for_each(|(property, check)| check(evidence).map_err(|what| (*property, what)))
+}
+
+/// L3: no operation outlives its deadline by more than `late_max`; `load` is what the clients were given.
+///
+/// # Errors
+/// The operation that did.
+pub(crate) fn check_deadlines(operations: &[Operation], load: &Load, late_max: Duration) -> Result<(), (&'static str, String)> {
+    let deadline = |operation: &Operation| if operation.client == AUDITOR { final_reads::DEADLINE } else { load.deadline };
+    l3_deadlines::check(operations, deadline, late_max).map_err(|what| ("L3", what))
+}
+
+/// L1 and L2: a cluster that is whole serves the auditor, and so does a quorum.
+///
+/// # Errors
+/// What it did not answer.
+pub(crate) fn check_served(operations: &[Operation]) -> Result<(), (&'static str, String)> {
+    l1_healed_serves::check(operations)
+}

@@ -1,0 +1,59 @@
+//! Freshness: who asks for a state that has come to a number at least is not told of an older one, whichever node answers. Nor is a
+//! recovery, of one that is older than its claim.
+//!
+//! Contract 1.6: a reader that knows of a write finds it. What a linearizable read must show is J5 to J7.
+
+use crate::check::index::Evidence;
+use crate::history::{Answer, Call, Ending, Fresh, Outcome};
+
+pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
+    for (id, operation) in evidence.operations.iter().enumerate() {
+        let (Call::Highest { fresh: Fresh::AtLeast(number), .. }
+        | Call::Replay { fresh: Fresh::AtLeast(number), .. }
+        | Call::Replay { claimed_at: Some(number), .. }) = operation.call
+        else {
+            continue;
+        };
+        let told = match &operation.outcome {
+            Outcome::Ok(Answer::Highest { highest, .. } | Answer::Replayed { end: Ending::Whole { highest, .. }, .. }) => {
+                *highest
+            }
+            _ => continue,
+        };
+        if told < number {
+            let persistence_id = &operation.persistence_id;
+            return Err(format!("{persistence_id:?}: operation {id} was to show {number} at least, and was told {told}"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::Operation;
+
+    #[test]
+    fn an_answer_from_before_the_number_that_was_asked_for_breaks_it() {
+        let holds = |fresh, highest| {
+            let answer = Answer::Highest { highest, deleted_to: 0, epoch: 0, saves: 0 };
+            let operations = [Operation::of_test((0, 1), Call::Highest { fresh, node: Some(2) }, Some(answer))];
+            check(&Evidence::new(&operations, 1)).is_ok()
+        };
+        assert!(holds(Fresh::AtLeast(7), 7));
+        assert!(!holds(Fresh::AtLeast(7), 6));
+        assert!(holds(Fresh::Local, 0));
+    }
+
+    #[test]
+    fn a_recovery_that_ends_before_what_its_claim_has_seen_breaks_it() {
+        let holds = |highest| {
+            let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, false, Fresh::Strong);
+            let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None, claimed_at: Some(7) };
+            let end = Ending::Whole { highest, deleted_to: highest };
+            let answer = Answer::Replayed { events: Vec::new(), end, waited: std::time::Duration::ZERO };
+            check(&Evidence::new(&[Operation::of_test((0, 1), call, Some(answer))], 1)).is_ok()
+        };
+        assert_eq!([6, 7, 8].map(holds), [false, true, true]);
+    }
+}

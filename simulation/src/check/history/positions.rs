@@ -1,0 +1,52 @@
+//! Positions: each position of a shard holds one event for ever, and none is left out.
+//!
+//! Contract 4.2, the guarantee for streams: an index without gaps, given by consensus. What its followers see is the property of that name.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::check::index::{Evidence, Fate};
+use crate::workload::payload::Stamp;
+
+/// The event that is known to stand at each position of a shard: its journal, its number and what it holds.
+pub(super) type Known<'a> = BTreeMap<u64, (&'a str, u64, Stamp)>;
+
+pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
+    for (shard, known) in known(evidence)? {
+        let Some(last) = known.keys().next_back() else { continue };
+        let (unknown, untold) = (last.saturating_sub(known.len() as u64), untold(evidence, shard, &known));
+        if known.contains_key(&0) || unknown > untold {
+            return Err(format!("shard {shard} has come to position {last} with {} events, and {untold} in doubt", known.len()));
+        }
+    }
+    Ok(())
+}
+
+/// How many events may be stored in a shard besides the known ones.
+fn untold(evidence: &Evidence<'_>, shard: u16, known: &Known<'_>) -> u64 {
+    let known: BTreeSet<Stamp> = known.values().map(|(.., stamp)| *stamp).collect();
+    let journals = evidence.journals.iter().filter(|(persistence_id, _)| evidence.shard_of(persistence_id) == shard);
+    let in_doubt = journals.flat_map(|(_, journal)| &journal.attempts).filter(|attempt| attempt.fate == Fate::Unknown);
+    let stamps: BTreeSet<Stamp> = in_doubt.flat_map(|attempt| attempt.events).map(|(_, stamp)| *stamp).collect();
+    stamps.difference(&known).count() as u64
+}
+
+/// Every event that was read or acknowledged, by shard and position.
+pub(super) fn known<'a>(evidence: &Evidence<'a>) -> Result<BTreeMap<u16, Known<'a>>, String> {
+    let mut known: BTreeMap<u16, Known<'a>> = BTreeMap::new();
+    for (persistence_id, journal) in &evidence.journals {
+        let shard = known.entry(evidence.shard_of(persistence_id)).or_default();
+        let read = journal.known.iter().map(|(number, (_, event))| (event.position, (*number, event.stamp)));
+        let acknowledged = journal.attempts.iter().filter_map(|attempt| Some((attempt.position()?, attempt.events)));
+        let acknowledged = acknowledged.flat_map(|(position, events)| (position..).zip(events.iter().copied()));
+        for (position, (number, stamp)) in read.chain(acknowledged) {
+            let other = *shard.entry(position).or_insert((persistence_id, number, stamp));
+            if other != (persistence_id, number, stamp) {
+                let (of, other, held) = other;
+                return Err(format!(
+                    "position {position} holds event {number} of {persistence_id:?} ({stamp}) and event {other} of {of:?} ({held})"
+                ));
+            }
+        }
+    }
+    Ok(known)
+}

@@ -1,0 +1,423 @@
+//! The history, put in order for the properties: journal by journal, who tried to write what and what became of it, and everything that
+//! was ever read.
+//!
+//! Invariant: an event is *known* because somebody read it, an atomic write *acknowledged* because somebody was told so. Nothing is
+//! concluded here but how far a deletion can have reached, and that a number which only rises had not passed what was read later.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cairn_machine::{PersistenceId, Slice};
+
+use crate::history::{Answer, Call, Ending, Filter, Fresh, Numbered, Operation, Outcome, ReadEvent, ReadSnapshot, Written};
+use crate::workload::payload::Stamp;
+
+mod ceilings;
+mod snapshots;
+
+pub(crate) use ceilings::Ceilings;
+pub(crate) use snapshots::{Save, Snapshots, UNTOLD};
+
+/// One atomic write as one operation tried it.
+#[derive(Clone, Debug)]
+pub(crate) struct Attempt<'a> {
+    /// Which operation.
+    pub operation: usize,
+    pub began: Duration,
+    pub ended: Option<Duration>,
+    pub writer: &'a str,
+    pub epoch: Option<u64>,
+    /// What its request expected the highest number to be; only of the first atomic write of a request.
+    pub after: Option<u64>,
+    /// Whether its request expected anything.
+    pub expects: bool,
+    pub events: &'a [Numbered],
+    pub fate: Fate<'a>,
+}
+
+/// What its client was told about an atomic write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate<'a> {
+    Stored {
+        previous: u64,
+        position: u64,
+        timestamp: i64,
+    },
+    /// Refused, or certainly not applied.
+    Not(&'a str),
+    /// It may have been stored, or may still be.
+    Unknown,
+}
+
+impl Attempt<'_> {
+    pub(crate) fn first(&self) -> u64 {
+        self.events[0].0
+    }
+
+    pub(crate) fn last(&self) -> u64 {
+        self.events[self.events.len() - 1].0
+    }
+
+    /// That of its first event, if it was acknowledged.
+    pub(crate) fn position(&self) -> Option<u64> {
+        match self.fate {
+            Fate::Stored { position, .. } => Some(position),
+            Fate::Not(_) | Fate::Unknown => None,
+        }
+    }
+
+    /// Whether its events may be there.
+    pub(crate) fn may_be_stored(&self) -> bool {
+        !matches!(self.fate, Fate::Not(_))
+    }
+}
+
+/// A replay that was answered, in whole or in part.
+#[derive(Clone, Debug)]
+pub(crate) struct Replayed<'a> {
+    pub operation: usize,
+    pub began: Duration,
+    pub ended: Duration,
+    pub from: u64,
+    pub to: u64,
+    pub max: u64,
+    pub include_deleted: bool,
+    pub is_strong: bool,
+    /// The snapshot that it follows, in a recovery.
+    pub after: Option<&'a ReadSnapshot>,
+    pub events: &'a [ReadEvent],
+    pub end: Ending,
+}
+
+impl Replayed<'_> {
+    pub(crate) fn shows(&self, number: u64) -> bool {
+        self.events.binary_search_by_key(&number, |event| event.number).is_ok()
+    }
+
+    /// The greatest number about which it says whether it is there; none if it says nothing.
+    pub(crate) fn covers_to(&self) -> Option<u64> {
+        let last = self.events.last().map(|event| event.number);
+        if self.end.watermarks().is_none() || self.events.len() as u64 >= self.max { last } else { Some(self.to) }
+    }
+}
+
+/// Somebody learnt at `ended` that the highest number is at least `at_least`; who asked for a fresh answer learnt that it was exactly
+/// that at some time since `began`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seen {
+    pub operation: usize,
+    pub began: Duration,
+    pub ended: Duration,
+    pub at_least: u64,
+    pub is_exact: bool,
+}
+
+/// What a number that only rises had reached before a moment, at least.
+pub(crate) fn reached_before(seen: &[Seen], moment: Duration) -> u64 {
+    seen.iter().filter(|seen| seen.ended < moment).map(|seen| seen.at_least).max().unwrap_or(0)
+}
+
+/// A deletion of events.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Deleted {
+    pub operation: usize,
+    pub began: Duration,
+    pub ended: Option<Duration>,
+    pub to: u64,
+    pub permanent: bool,
+    /// The epoch that it carries.
+    pub epoch: Option<u64>,
+    /// The watermark that it was told; none if its outcome is unknown.
+    pub told: Option<u64>,
+    /// The greatest number that it may have removed.
+    pub reach: u64,
+}
+
+/// A claim.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Claim<'a> {
+    pub operation: usize,
+    pub began: Duration,
+    /// When its effect, if any, was over; none if it may still come.
+    pub ended: Option<Duration>,
+    /// The caller's name, if it chose one.
+    pub writer: Option<&'a str>,
+    /// Whether it is the head of a recovery.
+    pub recovers: bool,
+    /// The epoch that it is to follow; none: any.
+    pub former: Option<u64>,
+    /// What it was told; none if it was told no epoch.
+    pub epoch: Option<u64>,
+}
+
+impl<'a> Claim<'a> {
+    fn of(id: usize, operation: &Operation, writer: Option<&'a str>, recovers: bool, former: Option<u64>) -> Self {
+        let (epoch, ended) = match &operation.outcome {
+            Outcome::Ok(Answer::Claimed { epoch, .. }) => (Some(*epoch), operation.ended),
+            // It may have had the journal for a moment, until another one took it.
+            Outcome::NotApplied(_) => (None, operation.ended),
+            _ => (None, None),
+        };
+        Self { operation: id, began: operation.began, ended, writer, recovers, former, epoch }
+    }
+}
+
+/// Everything about one journal.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Journal<'a> {
+    pub attempts: Vec<Attempt<'a>>,
+    pub replays: Vec<Replayed<'a>>,
+    pub highest_seen: Vec<Seen>,
+    pub watermark_seen: Vec<Seen>,
+    watermark_ceilings: Ceilings,
+    pub deletions: Vec<Deleted>,
+    pub claims: Vec<Claim<'a>>,
+    pub epochs_seen: Vec<Seen>,
+    /// Events that were read, by number: as they were read first, and by which operation.
+    pub known: BTreeMap<u64, (usize, &'a ReadEvent)>,
+    pub snapshots: Snapshots<'a>,
+}
+
+impl Journal<'_> {
+    /// Whether a number may have been deleted by the time `by`; only for ever, if deleted ones were asked for.
+    ///
+    /// A deletion in doubt may come at any time, but had not come if the watermark was read later and was still below the number. A
+    /// watermark that is read below an acknowledged one is for J5.
+    pub(crate) fn may_be_deleted(&self, number: u64, by: Duration, permanently: bool) -> bool {
+        self.deletions.iter().any(|deletion| {
+            let covers = deletion.began <= by && (deletion.permanent || !permanently) && deletion.reach >= number;
+            covers && (deletion.told.is_some() || self.watermark_ceilings.greatest_until(by) >= number)
+        })
+    }
+
+    /// A deletion of everything means what is there when it is asked for: whatever became of it, it removes nothing that nobody had tried to
+    /// write by its end.
+    fn bound_deletions(&mut self) {
+        for deletion in &mut self.deletions {
+            let tried = self.attempts.iter().filter(|attempt| deletion.ended.is_none_or(|ended| attempt.began <= ended));
+            // What it was told may be the doing of another one.
+            deletion.reach = deletion.told.unwrap_or_else(|| tried.map(Attempt::last).max().unwrap_or(0)).min(deletion.to);
+        }
+    }
+
+    /// Numbers that are stored for certain: read by somebody, or acknowledged.
+    pub(crate) fn stored(&self) -> BTreeSet<u64> {
+        let acknowledged = self.attempts.iter().filter(|attempt| matches!(attempt.fate, Fate::Stored { .. }));
+        let numbers = acknowledged.flat_map(|attempt| attempt.events.iter().map(|(number, _)| *number));
+        numbers.chain(self.known.keys().copied()).collect()
+    }
+}
+
+/// What is followed, and from where on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Followable<'a> {
+    /// Some of a shard, after a position.
+    Shard(u16, u64, &'a Filter),
+    /// A journal, from a number.
+    Journal(&'a str, u64),
+}
+
+/// What a follower saw.
+#[derive(Clone, Debug)]
+pub(crate) struct Followed<'a> {
+    pub operation: usize,
+    pub began: Duration,
+    pub ended: Duration,
+    pub what: Followable<'a>,
+    pub events: &'a [(String, ReadEvent)],
+    /// How far it had come when it ended: what to resume after.
+    pub to: u64,
+    /// Whether it was to end with what is there, and did.
+    pub is_complete: bool,
+}
+
+/// The whole history, in order.
+pub(crate) struct Evidence<'a> {
+    pub operations: &'a [Operation],
+    pub shards: u16,
+    pub journals: BTreeMap<&'a str, Journal<'a>>,
+    pub follows: Vec<Followed<'a>>,
+}
+
+impl<'a> Evidence<'a> {
+    pub(crate) fn new(operations: &'a [Operation], shards: u16) -> Self {
+        let mut evidence = Self { operations, shards, journals: BTreeMap::new(), follows: Vec::new() };
+        for (id, operation) in operations.iter().enumerate() {
+            evidence.take(id, operation);
+        }
+        for journal in evidence.journals.values_mut() {
+            journal.bound_deletions();
+            journal.watermark_ceilings = Ceilings::new(&journal.watermark_seen, []);
+            journal.snapshots.note_found();
+        }
+        evidence
+    }
+
+    /// The shard that owns a journal.
+    pub(crate) fn shard_of(&self, persistence_id: &str) -> u16 {
+        slice_of(persistence_id).shard(self.shards).0
+    }
+
+    fn take(&mut self, id: usize, operation: &'a Operation) {
+        let persistence_id = operation.persistence_id.as_str();
+        match &operation.call {
+            Call::Write { .. } => self.take_write(id, operation),
+            Call::DeleteTo { to, permanent, epoch } => {
+                let told = match &operation.outcome {
+                    Outcome::Ok(Answer::Deleted { to }) => Some(*to),
+                    Outcome::NotApplied(_) => return,
+                    _ => None,
+                };
+                let deleted = Deleted {
+                    operation: id,
+                    began: operation.began,
+                    ended: operation.ended,
+                    to: *to,
+                    permanent: *permanent,
+                    epoch: *epoch,
+                    told,
+                    reach: *to,
+                };
+                self.journals.entry(persistence_id).or_default().deletions.push(deleted);
+                if let (Some(told), Some(ended)) = (told, operation.ended) {
+                    let seen = Seen { operation: id, began: operation.began, ended, at_least: told, is_exact: true };
+                    self.journals.entry(persistence_id).or_default().watermark_seen.push(seen);
+                }
+            }
+            Call::SaveSnapshot { .. }
+            | Call::LoadSnapshot { .. }
+            | Call::DeleteSnapshot { .. }
+            | Call::DeleteSnapshots { .. } => {
+                self.journals.entry(persistence_id).or_default().snapshots.take(id, operation);
+            }
+            Call::Claim { writer, recovers, former } => {
+                let claim = Claim::of(id, operation, writer.as_deref(), *recovers, *former);
+                self.journals.entry(persistence_id).or_default().claims.push(claim);
+            }
+            Call::Highest { .. }
+            | Call::Replay { .. }
+            | Call::Follow { .. }
+            | Call::FollowShard { .. }
+            | Call::FollowBeginnings { .. } => {}
+        }
+        let (Outcome::Ok(answer), Some(ended)) = (&operation.outcome, operation.ended) else { return };
+        let seen = |at_least, is_exact| Seen { operation: id, began: operation.began, ended, at_least, is_exact };
+        let followed = |what, events, to: &u64, is_complete: &bool| Followed {
+            operation: id,
+            began: operation.began,
+            ended,
+            what,
+            events,
+            to: *to,
+            is_complete: *is_complete,
+        };
+        match (&operation.call, answer) {
+            (Call::Claim { .. }, Answer::Claimed { epoch, highest }) => {
+                let journal = self.journals.entry(persistence_id).or_default();
+                journal.epochs_seen.push(seen(*epoch, true));
+                journal.highest_seen.push(seen(*highest, true));
+            }
+            (Call::Highest { fresh, .. }, Answer::Highest { highest, deleted_to, epoch, saves }) => {
+                let journal = self.journals.entry(persistence_id).or_default();
+                journal.highest_seen.push(seen(*highest, *fresh == Fresh::Strong));
+                journal.watermark_seen.push(seen(*deleted_to, *fresh == Fresh::Strong));
+                journal.epochs_seen.push(seen(*epoch, *fresh == Fresh::Strong));
+                journal.snapshots.saves_seen.push(seen(*saves, *fresh == Fresh::Strong));
+            }
+            (Call::SaveSnapshot { .. }, Answer::Saved { save_number, .. }) => {
+                let journal = self.journals.entry(persistence_id).or_default();
+                journal.snapshots.saves_seen.push(seen(*save_number, true));
+            }
+            (Call::Replay { from, to, max, include_deleted, fresh, after, .. }, Answer::Replayed { events, end, .. }) => {
+                let is_strong = *fresh == Fresh::Strong;
+                let journal = self.journals.entry(persistence_id).or_default();
+                for event in events {
+                    journal.known.entry(event.number).or_insert((id, event));
+                }
+                if let Ending::Whole { highest, deleted_to } = end {
+                    journal.highest_seen.push(seen(*highest, is_strong));
+                    journal.watermark_seen.push(seen(*deleted_to, is_strong));
+                }
+                let (from, to, max, include_deleted, end) = (*from, *to, *max, *include_deleted, *end);
+                journal.replays.push(Replayed {
+                    operation: id,
+                    began: operation.began,
+                    ended,
+                    from,
+                    to,
+                    max,
+                    include_deleted,
+                    is_strong,
+                    after: after.as_ref(),
+                    events,
+                    end,
+                });
+            }
+            (Call::FollowShard { shard, after, filter }, Answer::Followed { events, to, is_complete }) => {
+                self.take_followed(followed(Followable::Shard(*shard, *after, filter), events, to, is_complete));
+            }
+            (Call::Follow { from }, Answer::Followed { events, to, is_complete }) => {
+                self.take_followed(followed(Followable::Journal(persistence_id, *from), events, to, is_complete));
+            }
+            _ => {}
+        }
+    }
+
+    fn take_followed(&mut self, followed: Followed<'a>) {
+        for (persistence_id, event) in followed.events {
+            self.journals.entry(persistence_id).or_default().known.entry(event.number).or_insert((followed.operation, event));
+        }
+        self.follows.push(followed);
+    }
+
+    fn take_write(&mut self, id: usize, operation: &'a Operation) {
+        let Call::Write { writer, epoch, after, atomic_writes } = &operation.call else { return };
+        let journal = self.journals.entry(operation.persistence_id.as_str()).or_default();
+        for (index, events) in atomic_writes.iter().enumerate() {
+            let fate = match &operation.outcome {
+                Outcome::Ok(Answer::Written(written)) => match &written[index] {
+                    Written::Stored { previous, position, timestamp } => {
+                        Fate::Stored { previous: *previous, position: *position, timestamp: *timestamp }
+                    }
+                    // What can no longer be known is no refusal.
+                    Written::Forgotten => Fate::Unknown,
+                    Written::Refused(why) => Fate::Not(why),
+                },
+                Outcome::NotApplied(why) => Fate::Not(why),
+                Outcome::Ok(_) | Outcome::Pending | Outcome::Unknown(_) | Outcome::Wrong(_) => Fate::Unknown,
+            };
+            let (began, ended) = (operation.began, operation.ended);
+            if let (Fate::Stored { .. }, Some(ended)) = (fate, ended) {
+                let at_least = events[events.len() - 1].0;
+                journal.highest_seen.push(Seen { operation: id, began, ended, at_least, is_exact: false });
+            }
+            journal.attempts.push(Attempt {
+                operation: id,
+                began,
+                ended,
+                writer,
+                epoch: *epoch,
+                after: after.filter(|_| index == 0),
+                expects: after.is_some(),
+                events,
+                fate,
+            });
+        }
+    }
+}
+
+/// The slice in which a journal lives.
+pub(crate) fn slice_of(persistence_id: &str) -> Slice {
+    Slice::of(&PersistenceId::new(persistence_id).expect("the workload's names are legal"))
+}
+
+/// What was tried under each stamp: the same write may have been sent by several operations.
+pub(crate) fn by_stamp<'a, 'b>(journal: &'b Journal<'a>) -> BTreeMap<Stamp, Vec<&'b Attempt<'a>>> {
+    let mut attempts: BTreeMap<Stamp, Vec<&Attempt<'_>>> = BTreeMap::new();
+    for attempt in &journal.attempts {
+        for (_, stamp) in attempt.events {
+            attempts.entry(*stamp).or_default().push(attempt);
+        }
+    }
+    attempts
+}

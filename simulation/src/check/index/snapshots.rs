@@ -1,0 +1,172 @@
+//! Everything about the snapshots of one persistence id.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::history::{Answer, Bounds, Call, Operation, Outcome, ReadSnapshot};
+use crate::workload::payload::Stamp;
+
+use super::Seen;
+
+/// Stands for a timestamp that the cluster gave and told nobody: it is later than all that clients give, or bound their questions by.
+pub(crate) const UNTOLD: i64 = i64::MAX;
+
+/// A save, refused ones left out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Save {
+    pub operation: usize,
+    pub began: Duration,
+    pub ended: Option<Duration>,
+    pub number: u64,
+    /// As the caller gave it.
+    pub given: Option<i64>,
+    /// As the caller was told; none if the outcome is unknown.
+    pub told: Option<i64>,
+    /// Which save of the journal it is, as the caller was told.
+    pub save_number: Option<u64>,
+    pub stamp: Stamp,
+    /// The epoch that it carries.
+    pub epoch: Option<u64>,
+    /// None if no load found it.
+    pub found: Option<Found>,
+}
+
+/// What the loads say that found a save.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Found {
+    /// When the first one ended.
+    pub first_ended: Duration,
+    /// As that one showed it.
+    pub timestamp: i64,
+    /// When the last one began.
+    pub last_began: Duration,
+}
+
+impl Save {
+    /// When it was first acknowledged or found; none if nobody can know that it was done.
+    pub(crate) fn known(&self) -> Option<Duration> {
+        let acknowledged = self.ended.filter(|_| self.told.is_some());
+        acknowledged.into_iter().chain(self.found.map(|found| found.first_ended)).min()
+    }
+
+    /// Whether it was acknowledged or found before a moment.
+    pub(crate) fn is_done_by(&self, moment: Duration) -> bool {
+        self.known().is_some_and(|known| known < moment)
+    }
+
+    /// Its timestamp, if anybody can know it.
+    pub(crate) fn timestamp(&self) -> Option<i64> {
+        self.given.or(self.told).or(self.found.map(|found| found.timestamp))
+    }
+}
+
+/// A load that was answered.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Load<'a> {
+    pub operation: usize,
+    pub began: Duration,
+    pub ended: Duration,
+    pub bounds: Bounds,
+    pub found: Option<&'a ReadSnapshot>,
+}
+
+/// A deletion, refused ones left out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Removal {
+    pub operation: usize,
+    pub began: Duration,
+    pub ended: Option<Duration>,
+    pub bounds: Bounds,
+    pub is_done: bool,
+}
+
+/// All of it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Snapshots<'a> {
+    pub saves: Vec<Save>,
+    pub loads: Vec<Load<'a>>,
+    pub removals: Vec<Removal>,
+    /// How many saves there were.
+    pub saves_seen: Vec<Seen>,
+}
+
+impl<'a> Snapshots<'a> {
+    pub(crate) fn take(&mut self, id: usize, operation: &'a Operation) {
+        let (began, ended) = (operation.began, operation.ended);
+        if matches!(operation.outcome, Outcome::NotApplied(_)) {
+            return;
+        }
+        match &operation.call {
+            Call::SaveSnapshot { number, timestamp, stamp, epoch } => {
+                let (told, save_number) = match operation.outcome {
+                    Outcome::Ok(Answer::Saved { timestamp, save_number }) => (Some(timestamp), Some(save_number)),
+                    _ => (None, None),
+                };
+                let (number, given, stamp, epoch) = (*number, *timestamp, *stamp, *epoch);
+                self.saves.push(Save {
+                    operation: id,
+                    began,
+                    ended,
+                    number,
+                    given,
+                    told,
+                    save_number,
+                    stamp,
+                    epoch,
+                    found: None,
+                });
+            }
+            Call::DeleteSnapshot { number, timestamp } => {
+                let timestamps = if *timestamp == 0 { (i64::MIN, i64::MAX) } else { (*timestamp, *timestamp) };
+                self.take_removal(id, operation, Bounds { numbers: (*number, *number), timestamps });
+            }
+            Call::DeleteSnapshots(bounds) => self.take_removal(id, operation, *bounds),
+            Call::LoadSnapshot(bounds) => {
+                let (Outcome::Ok(Answer::Loaded(found)), Some(ended)) = (&operation.outcome, ended) else { return };
+                self.loads.push(Load { operation: id, began, ended, bounds: *bounds, found: found.as_ref() });
+            }
+            _ => {}
+        }
+    }
+
+    fn take_removal(&mut self, id: usize, operation: &Operation, bounds: Bounds) {
+        let is_done = matches!(operation.outcome, Outcome::Ok(_));
+        self.removals.push(Removal { operation: id, began: operation.began, ended: operation.ended, bounds, is_done });
+    }
+
+    /// Once all is taken: each save learns of the loads that found it.
+    pub(super) fn note_found(&mut self) {
+        let mut by_stamp: BTreeMap<Stamp, Found> = BTreeMap::new();
+        for load in &self.loads {
+            let Some(&ReadSnapshot { stamp, timestamp, .. }) = load.found else { continue };
+            let found = by_stamp.entry(stamp).or_insert(Found { first_ended: load.ended, timestamp, last_began: load.began });
+            (found.first_ended, found.timestamp) = (load.ended, timestamp).min((found.first_ended, found.timestamp));
+            found.last_began = load.began.max(found.last_began);
+        }
+        for save in &mut self.saves {
+            save.found = by_stamp.get(&save.stamp).copied();
+        }
+    }
+
+    /// Whether a load may miss a save that was done before it and is within its bounds: it may have been taken away, or replaced by one
+    /// that is not within them or may have been taken away itself.
+    pub(crate) fn may_miss(&self, load: &Load<'_>, save: &Save) -> bool {
+        let by = load.ended;
+        let is_later = |began: Duration, ended: Option<Duration>| began <= by && ended.is_none_or(|ended| ended >= save.began);
+        let removed = self.removals.iter().any(|removal| {
+            let admits = save.timestamp().is_none_or(|timestamp| removal.bounds.admit(save.number, timestamp));
+            is_later(removal.began, removal.ended) && admits
+        });
+        let replaced = self.saves.iter().any(|other| {
+            // A save with an unknown outcome may still come when its client has given up long ago; a deletion spares what is newer.
+            let ended = other.ended.filter(|_| other.told.is_some());
+            let is_within = load.bounds.admit(other.number, other.timestamp().unwrap_or(UNTOLD));
+            let mut removals = self.removals.iter().filter(|removal| removal.began <= by);
+            other.operation != save.operation
+                && other.number == save.number
+                && is_later(other.began, ended)
+                && (!is_within || removals.any(|removal| removal.bounds.admit_number(other.number)))
+        });
+        removed || replaced
+    }
+}
