@@ -30,7 +30,7 @@ use crate::context::Context;
 use crate::effect::{Defer, Effect, Few, Handler, Persist, Step};
 use crate::kind::{ActorKind, StashOverflow};
 use crate::mailbox::{Asked, Mailbox, Taken};
-use crate::recovery::{Recovery, RecoveryFailure, Restored, claims_in_vain, recover};
+use crate::recovery::{Recovery, RecoveryFailure, Restored, claim_abandoned, recover};
 use crate::restart_policy::{Failure, panic_message};
 use crate::retention::{RetentionCycle, SnapshotDue};
 use crate::signal::Signal;
@@ -143,7 +143,7 @@ impl<B: Behavior> Cell<B> {
         let recovered = tokio::select! {
             biased;
             recovered = AssertUnwindSafe(recover(system, kind, mailbox, recovery, &mut behavior, &mut context)).catch_unwind() => recovered,
-            () = claims_in_vain(mailbox) => return Err(Ending::Stopped),
+            () = claim_abandoned(mailbox) => return Err(Ending::Stopped),
         };
         let recovered = recovered.unwrap_or_else(|panic| Err(RecoveryFailure::Panicked(panic_message(panic.as_ref()))));
         let restored = match recovered {
@@ -208,7 +208,7 @@ impl<B: Behavior> Cell<B> {
     async fn handle_all(&mut self) -> Ending {
         loop {
             // Checked only between complete effects, so that store requests issued after the stop step are awaited too.
-            if matches!(self.pending.front(), Front::Stop) && self.maintenance.lets_stop() {
+            if matches!(self.pending.front(), Front::Stop) && self.maintenance.is_ready_to_stop() {
                 self.end(Ending::Done);
             }
             if let Some(ending) = self.ending.take() {
@@ -311,7 +311,7 @@ impl<B: Behavior> Cell<B> {
     }
 
     fn can_obey(&mut self, asked: Asked) -> bool {
-        if asked == Asked::Stop { self.pending.is_empty() && self.maintenance.lets_stop() } else { self.can_rest() }
+        if asked == Asked::Stop { self.pending.is_empty() && self.maintenance.is_ready_to_stop() } else { self.can_rest() }
     }
 
     fn poll_idle(&mut self, cx: &mut TaskContext<'_>) -> Poll<Input<B>> {

@@ -449,10 +449,10 @@ impl<C> Mailbox<C> {
         .await
     }
 
-    async fn wait_for<T>(&self, look: impl Fn(&Self) -> Option<T>) -> T {
+    async fn wait_for<T>(&self, check: impl Fn(&Self) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
-            if let Some(found) = look(self) {
+            if let Some(found) = check(self) {
                 return found;
             }
             changed.await;

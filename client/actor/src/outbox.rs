@@ -21,7 +21,7 @@ use crate::delivery::{Delivery, DeliveryId, DeliverySettings, DeliverySnapshot, 
 const MESSAGES_PER_COMMAND_MAX: usize = 1000;
 
 type Sender<D, M> = Box<dyn FnMut(UnconfirmedDelivery<D, M>) + Send>;
-type Tell<C, D, M> = Box<dyn FnMut(Vec<UnconfirmedDelivery<D, M>>) -> C + Send>;
+type MakeCommand<C, D, M> = Box<dyn FnMut(Vec<UnconfirmedDelivery<D, M>>) -> C + Send>;
 
 /// The interface through which the actor runtime drives an outbox, independent of its destination and message types.
 pub trait Redelivery<C> {
@@ -64,8 +64,8 @@ pub struct Outbox<C, D, M> {
     persistence_id: PersistenceId,
     delivery: Delivery<D, M>,
     send: Sender<D, M>,
-    on_warning: Option<Tell<C, D, M>>,
-    on_given_up: Option<Tell<C, D, M>>,
+    on_warning: Option<MakeCommand<C, D, M>>,
+    on_given_up: Option<MakeCommand<C, D, M>>,
     /// Set by `snapshot` and `restore`. A `Cell`, because `before_snapshot` takes `&self`.
     snapshot_flag: Cell<bool>,
     /// Whether a runtime drives this outbox through [`Redelivery`].
@@ -215,7 +215,7 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
 }
 
 fn notify<C, D: Clone, M: Clone>(
-    command: &mut Option<Tell<C, D, M>>,
+    command: &mut Option<MakeCommand<C, D, M>>,
     deliveries: &[UnconfirmedDelivery<D, M>],
     persistence_id: &PersistenceId,
     what: &str,

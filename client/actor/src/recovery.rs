@@ -1,15 +1,17 @@
-//! How an actor comes back: the journal is claimed, the newest snapshot that reads is taken, and the events after it are applied.
+//! Actor recovery: claim the journal, load the latest usable snapshot, and replay the events after it.
 //!
-//! Invariants
-//! - The claim comes first: what is replayed is all that any earlier incarnation has stored or ever will.
-//! - Once an actor has had the journal, a restart claims only what its own last incarnation had: who has claimed since keeps it, and the
-//!   actor ends.
-//! - A number that the claim does not know of ends the recovery, and the actor: another incarnation writes.
-//! - A snapshot that cannot be used is never the reason for a state with a hole: more events are replayed instead, from an older
-//!   snapshot or from the first, and if the first of these are gone, or the one at its own number, the recovery fails.
-//! - Where numbers have no events, and no snapshot stands for them, the state is made of the others, with a warning: an actor may delete
-//!   what its state does without, and a foreign writer may leave numbers out.
-//! - A state that bounds have kept from the present one is known as such, for as long as the incarnation lasts.
+//! # Guarantees
+//!
+//! - The claim comes first, so the replay includes everything that any earlier incarnation has stored or will ever store.
+//! - Once an actor has held the journal, a restart claims it only from its own previous incarnation. If another writer has
+//!   claimed it since, that writer keeps it and the actor stops.
+//! - An event above the highest sequence number at the claim means that another incarnation is writing. It ends the recovery and
+//!   stops the actor.
+//! - An unusable snapshot never causes an incomplete state. Recovery replays from an older snapshot or from the first event
+//!   instead. It fails if the first of those events, or the event at the snapshot's own number, is gone.
+//! - If sequence numbers have no events and no snapshot covers them, the state is built from the remaining events and a warning
+//!   is logged. An actor may delete events that its state does not need, and a foreign writer may skip numbers.
+//! - If recovery bounds leave events out, the state is marked as partial for the rest of the incarnation.
 
 use std::ops::RangeBounds;
 use std::sync::Arc;
@@ -33,21 +35,22 @@ use crate::snapshot_loader::{Found, Newest, Search, SearchFailure, TimeLimit, Un
 use crate::store::{Claim, Events, RecoverRequest, Recovered, Store, count_for_store, is_outage, is_superseded};
 use crate::system::ActorSystem;
 
-/// Gaps of one journal that are warned of: a foreign writer may leave any number of them.
-const GAPS_TOLD_MAX: u32 = 8;
+/// The maximum number of gap warnings per recovery. A foreign writer may leave any number of gaps.
+const GAP_WARNINGS_MAX: u32 = 8;
 
-/// What an actor recovers at start.
+/// Selects the snapshot and events that an actor recovers at start. The default is the latest snapshot and all events after it.
 ///
 /// Akka: `Recovery`, `Recovery.default`, `Recover`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recovery {
-    /// Which snapshot may be taken; none takes none. One that does not read gives way to an older one, and at last to all events.
+    /// Selects the snapshot, or `None` to use no snapshot. If it is unreadable, recovery falls back to an older one, and finally
+    /// to all events.
     /// Akka: `fromSnapshot`, `SnapshotSelectionCriteria`, `SnapshotSelectionCriteria.latest`, `snapshot-is-optional`,
     /// `withSnapshotSelectionCriteria`, `SnapshotSelectionCriteria.Latest`
     pub criteria: Option<Criteria>,
-    /// The last event to replay, inclusive. Akka: `toSequenceNr`
+    /// The last sequence number to replay, inclusive. Akka: `toSequenceNr`
     pub to: SequenceNumber,
-    /// How many stored events to replay at most, with those that a replay filter leaves out. Akka: `replayMax`
+    /// The maximum number of stored events to replay, including those that a replay filter drops. Akka: `replayMax`
     pub max: u64,
 }
 
@@ -67,7 +70,7 @@ impl From<SearchFailure> for RecoveryFailure {
 }
 
 impl From<Unusable> for RecoveryFailure {
-    /// What becomes of a recovery that needs it.
+    /// The failure of a recovery that depends on this snapshot.
     fn from(unusable: Unusable) -> Self {
         match unusable {
             Unusable::Refused { number: snapshot, reason } => Self::SnapshotNeeded { snapshot, reason },
@@ -77,8 +80,8 @@ impl From<Unusable> for RecoveryFailure {
 }
 
 impl Recovery {
-    /// Neither snapshot nor events: the actor starts empty, and goes on above the journal's highest number. A view
-    /// [goes on with the first event](crate::view::ViewKind::recovery).
+    /// Recovers neither a snapshot nor events. The actor starts with the empty state, and persists above the journal's highest
+    /// sequence number. A view instead [continues with the first event](crate::view::ViewKind::recovery).
     ///
     /// Akka: `Recovery.none`, `Recovery.disabled`
     #[must_use]
@@ -86,7 +89,7 @@ impl Recovery {
         Self { criteria: None, to: SequenceNumber(0), max: 0 }
     }
 
-    /// Without a snapshot: all events.
+    /// Ignores snapshots and replays all events.
     ///
     /// Akka: `SnapshotSelectionCriteria.None`, `SnapshotSelectionCriteria.none`
     #[must_use]
@@ -98,68 +101,68 @@ impl Recovery {
         self.to.0 > 0 && self.max > 0
     }
 
-    /// Whether the bounds may have left events out, of a journal whose highest number is this.
+    /// Whether the bounds may have excluded events of a journal with this highest number.
     fn is_short_of(&self, highest: SequenceNumber) -> bool {
         self.to < highest || self.max < highest.0
     }
 
-    /// Whether no snapshot is beyond its bounds.
+    /// Whether the bounds exclude no snapshot.
     pub(crate) fn asks_for_newest_snapshot(&self) -> bool {
         self.criteria == Some(Criteria::LATEST) && self.to >= SequenceNumber::MAX
     }
 }
 
-/// Why an actor did not come back.
+/// The reason why a recovery failed.
 ///
 /// Akka: `RecoveryFailure`, `RecoveryTimedOut`, the cause of `RecoveryFailed`, `AsyncReplayTimeoutException`
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryFailure {
-    /// The store failed; also if a snapshot is damaged there, and neither events nor older snapshots make up for it.
+    /// The store failed. This includes a corrupt snapshot that neither events nor older snapshots can replace.
     #[error(transparent)]
     Store(#[from] Error),
-    /// Nothing to go on with came for so long: neither the claim with a snapshot that can be used, if there is any, nor the next event.
-    #[error("nothing came for {0:?}")]
+    /// The idle timeout elapsed while waiting for the claim and a usable snapshot, or for the next event.
+    #[error("recovery made no progress for {0:?}")]
     TimedOut(Duration),
-    /// A stored event does not become an event.
+    /// A stored event could not be decoded.
     #[error("event {number}: {error}")]
     Format {
-        /// Which.
+        /// The event's sequence number.
         number: SequenceNumber,
-        /// Why.
+        /// The decoding error.
         error: FormatError,
     },
-    /// The actor refused an event that was applied.
+    /// [`Behavior::applied`] returned an error for an event.
     #[error("event {number}: {reason}")]
     Refused {
-        /// Which.
+        /// The event's sequence number.
         number: SequenceNumber,
-        /// What it said.
+        /// The error message.
         reason: String,
     },
-    /// An event came out of order, or one that was stored after the claim.
-    #[error("event {number} after {last}, where the highest is {highest}")]
+    /// An event arrived out of order, or was stored after the claim.
+    #[error("unexpected event {number} after {last}; the highest at the claim was {highest}")]
     Order {
-        /// The number that came.
+        /// The event's sequence number.
         number: SequenceNumber,
-        /// The number before it.
+        /// The previous sequence number.
         last: SequenceNumber,
-        /// The journal's highest number when it was claimed.
+        /// The journal's highest sequence number when it was claimed.
         highest: SequenceNumber,
     },
-    /// The snapshot cannot be used, and not all events before it are there any more.
-    #[error("the snapshot at {snapshot} cannot be used, and events that it stands for are gone: {reason}")]
+    /// A snapshot is unusable, and some of the events that it covers no longer exist.
+    #[error("the snapshot at {snapshot} cannot be used, and events that it covers are gone: {reason}")]
     SnapshotNeeded {
-        /// The number of the snapshot.
+        /// The snapshot's sequence number.
         snapshot: SequenceNumber,
         /// Why it cannot be used.
         reason: String,
     },
-    /// The store gave no claim.
-    #[error("the store gave no claim")]
+    /// The store's response contained no claim.
+    #[error("the store returned no claim")]
     NoClaim,
-    /// The next incarnation was started, by the same [`Setup`](crate::Setup), before this one had the journal.
-    #[error("the next incarnation was started before this one had the journal")]
+    /// The same [`Setup`](crate::Setup) started the next incarnation before this one had claimed the journal.
+    #[error("the next incarnation was started before this one had claimed the journal")]
     Replaced,
     /// A handler panicked.
     #[error("panicked: {0}")]
@@ -167,7 +170,8 @@ pub enum RecoveryFailure {
 }
 
 impl RecoveryFailure {
-    /// Logs it, as its hook does by default: as an error, unless the store was not reached. Of that the supervisor warns, once for each outage.
+    /// Logs the failure, as [`Behavior::recovery_failed`] does by default. A store outage is logged at debug level, because the
+    /// supervisor warns once per outage. Other failures are logged as errors.
     pub fn log(&self, persistence_id: &PersistenceId) {
         if self.is_outage() {
             tracing::debug!(?persistence_id, failure = %self, "recovery failed");
@@ -176,7 +180,7 @@ impl RecoveryFailure {
         }
     }
 
-    /// Whether the store was not reached, so that nothing is known to be wrong with the actor.
+    /// Whether the store was unreachable, which says nothing about the actor itself.
     pub(crate) fn is_outage(&self) -> bool {
         match self {
             Self::Store(error) => is_outage(error),
@@ -185,7 +189,8 @@ impl RecoveryFailure {
         }
     }
 
-    /// Whether another incarnation has the journal: the claim was refused for it, or is its own, or it has stored an event since.
+    /// Whether another incarnation owns the journal: it caused the claim to be refused, took the claim over, or has stored an
+    /// event since.
     pub(crate) fn is_superseded(&self) -> bool {
         match self {
             Self::Store(error) => is_superseded(error),
@@ -196,30 +201,30 @@ impl RecoveryFailure {
     }
 }
 
-/// A state that has come back.
+/// The result of a recovery.
 pub(crate) struct Restored<S> {
     pub(crate) state: S,
     pub(crate) claim: Claim,
     /// The journal's highest number at the claim.
     pub(crate) highest: SequenceNumber,
-    /// How many stored events were replayed.
+    /// The number of stored events replayed.
     pub(crate) replayed: u64,
-    /// Whether the state lacks what events or a snapshot hold, as the recovery was bounded.
+    /// Whether the recovery bounds left events or a snapshot out of the state.
     pub(crate) is_partial: bool,
-    /// None where the retention need know of no snapshot but the one that the state came from.
+    /// `None` if retention needs to know only the recovered snapshot.
     pub(crate) retention: Option<Box<RetentionCycle>>,
 }
 
-/// Ends when an actor that does not get its journal soon has been stopped, and has nothing left to do. Its claim is tried on through an outage,
-/// and takes the journal from anybody: also from whoever has followed.
-pub(crate) async fn claims_in_vain<C>(mailbox: &Mailbox<C>) {
-    /// Who is stopped as it starts still recovers, where the store is there and its snapshot not very large.
-    const SOON: Duration = Duration::from_secs(1);
-    tokio::time::sleep(SOON).await;
+/// Completes when a stopped actor with an empty mailbox has not claimed its journal within the grace period. Otherwise its
+/// unconditional claim would be retried through an outage, and could fence a successor.
+pub(crate) async fn claim_abandoned<C>(mailbox: &Mailbox<C>) {
+    /// Lets an actor that is stopped during startup still recover, if the store is reachable and the snapshot is not huge.
+    const GRACE_PERIOD: Duration = Duration::from_secs(1);
+    tokio::time::sleep(GRACE_PERIOD).await;
     std::future::poll_fn(|cx| if mailbox.has_had_journal() { Poll::Pending } else { mailbox.poll_nothing_left(cx) }).await;
 }
 
-/// Claims the journal and brings the state back.
+/// Claims the journal and recovers the state.
 pub(crate) async fn recover<B: Behavior>(
     system: &ActorSystem,
     kind: &ActorKind<B>,
@@ -247,7 +252,7 @@ pub(crate) async fn recover<B: Behavior>(
         max,
     };
     let time_limit = TimeLimit::of(idle);
-    let (Recovered { claim, snapshot, mut events, highest }, damage) = start(system.store(), request, time_limit).await?;
+    let (Recovered { claim, snapshot, mut events, highest }, corruption) = start(system.store(), request, time_limit).await?;
     let claim = claim.ok_or(RecoveryFailure::NoClaim)?;
     if !mailbox.set_claimed(claim.epoch) {
         return Err(RecoveryFailure::Replaced);
@@ -268,23 +273,23 @@ pub(crate) async fn recover<B: Behavior>(
     if let (Some(criteria), Some(codec)) = (criteria, &settings.snapshots) {
         let (journal, snapshots) = (&persistence_id, &persistence_id);
         let search = Search { store: system.store(), journal, snapshots, criteria, time_limit, codec: &**codec };
-        // A behavior can be sent to another thread and not shared with one: hence borrowed alone.
+        // A behavior is `Send` but not `Sync`, so the closure must hold a unique borrow.
         let judge = &mut *behavior;
-        let is_replayed_from_first = damage.is_some();
-        let newest = damage.map_or_else(|| snapshot.into(), Newest::Damaged);
+        let is_replayed_from_first = corruption.is_some();
+        let newest = corruption.map_or_else(|| snapshot.into(), Newest::Damaged);
         let Found { taken, unusable } = search.run(newest, move |state, number| judge.accepts_snapshot(state, number)).await?;
         if let Some((number, mut usable)) = taken {
             behavior.after_snapshot(&mut usable);
             if behavior.outbox().is_some_and(|outbox| !outbox.take_met_snapshot()) {
-                tracing::warn!(?persistence_id, %number, "`after_snapshot` has restored no deliveries: if there were any, they are lost");
+                tracing::warn!(?persistence_id, %number, "`after_snapshot` restored no deliveries: any that were unconfirmed are lost");
             }
             state = Some(usable);
             replay.last = number;
             context.last_sequence_number = number;
             context.last_snapshot_number = number;
         }
-        let begins_elsewhere = if is_replayed_from_first { replay.last.0 > 0 } else { !unusable.is_empty() };
-        if begins_elsewhere {
+        let needs_new_replay = if is_replayed_from_first { replay.last.0 > 0 } else { !unusable.is_empty() };
+        if needs_new_replay {
             let more = system.store().replay(&persistence_id, replay.last.0 + 1..=recovery.to.0, max);
             events = replay.filtered(more);
         }
@@ -299,9 +304,10 @@ pub(crate) async fn recover<B: Behavior>(
         check_no_snapshot(system.store(), &persistence_id, asked, idle).await?;
     }
     context.last_sequence_number = replay.last.max(highest);
-    // A snapshot that was not asked for may be all that is left of events that were deleted.
+    // A snapshot outside the criteria may be the only record of deleted events.
     let may_lack_snapshot = replay.lacks_first && !recovery.asks_for_newest_snapshot();
-    // Where writers have overlapped there are more events than numbers: those that count may be behind the highest number's first one.
+    // With overlapping writers there are more events than numbers, so the valid events may follow the first one with the highest
+    // number.
     let may_lack_newer =
         recovery.replays() && replay.count_unfiltered.is_some_and(|count| count.load(Ordering::Relaxed) >= recovery.max);
     let is_partial = may_lack_snapshot || may_lack_newer || replay.last < highest && recovery.is_short_of(highest);
@@ -309,8 +315,8 @@ pub(crate) async fn recover<B: Behavior>(
     Ok(Restored { state, claim, highest, replayed: replay.count, is_partial, retention })
 }
 
-/// The snapshots that earlier incarnations have left, for a retention that counts them: an entity that rests often may never save as many
-/// as it keeps. Where the store does not tell, less is deleted.
+/// Lists the snapshots of earlier incarnations for count-based retention, because an entity that is passivated often may never
+/// save as many as it keeps. If the listing fails, fewer are deleted.
 async fn find_kept<B: Behavior>(
     store: &Arc<dyn Store>,
     kind: &ActorKind<B>,
@@ -321,12 +327,13 @@ async fn find_kept<B: Behavior>(
     let listing = TimeLimit::of(kind.shared().recovery_idle).keep(store.numbers_below(persistence_id, recovered, count));
     let listed = listing.await.map_err(RecoveryFailure::TimedOut).and_then(|listed| Ok(listed?));
     let older = listed
-        .inspect_err(|error| tracing::warn!(?persistence_id, %error, "older snapshots are not known: more are kept"))
+        .inspect_err(|error| tracing::warn!(?persistence_id, %error, "failed to list older snapshots; retention will keep more than configured"))
         .ok()?;
     Some(Box::new(RetentionCycle::after_all(older.into_iter().rev().chain([recovered]))))
 }
 
-/// Claims and reads. A snapshot that the store cannot read fails all of it: then again without one, and with what was wrong with it.
+/// Claims the journal and starts reading. A corrupt snapshot fails the whole request, so retry without a snapshot and return the
+/// corruption error too.
 async fn start(
     store: &Arc<dyn Store>,
     request: RecoverRequest,
@@ -336,17 +343,17 @@ async fn start(
         Ok(outcome) => outcome.map_err(RecoveryFailure::Store),
         Err(allowed) => Err(RecoveryFailure::TimedOut(allowed)),
     };
-    // The claim of the same incarnation is the same claim. If something else is damaged, this finds it, too.
+    // Repeating a claim with the same writer id is idempotent. Corruption elsewhere fails the retry too.
     let without_snapshot = request.criteria.map(|_| RecoverRequest { criteria: None, ..request.clone() });
     match (try_once(request).await, without_snapshot) {
-        (Err(RecoveryFailure::Store(damage @ Error::Damaged { .. })), Some(request)) => {
-            Ok((try_once(request).await?, Some(damage)))
+        (Err(RecoveryFailure::Store(corruption @ Error::Damaged { .. })), Some(request)) => {
+            Ok((try_once(request).await?, Some(corruption)))
         }
         (outcome, _) => Ok((outcome?, None)),
     }
 }
 
-/// Of a kind that reads no snapshots, whose first events are gone: they may have been deleted behind one.
+/// For a kind without a snapshot codec whose first events are gone: fails if a snapshot may cover them.
 async fn check_no_snapshot(
     store: &Arc<dyn Store>,
     persistence_id: &PersistenceId,
@@ -360,7 +367,7 @@ async fn check_no_snapshot(
     }
 }
 
-/// The next event. Most are there already, and need no timer.
+/// Returns the next event. Most are already buffered and need no timer.
 async fn next_within(events: &mut Events, idle: Duration) -> Result<Option<StoredEvent>, RecoveryFailure> {
     let next = match futures::poll!(events.next()) {
         Poll::Ready(next) => next,
@@ -374,20 +381,20 @@ struct Replay<'a, B: Behavior> {
     persistence_id: &'a PersistenceId,
     highest: SequenceNumber,
     last: SequenceNumber,
-    /// Stored events so far.
+    /// Stored events replayed so far.
     count: u64,
-    /// Those that the store has given to a filter, if there is one.
+    /// Events that the store has passed to the replay filter, if there is one.
     count_unfiltered: Option<Arc<AtomicU64>>,
-    /// Places so far where numbers have no events.
+    /// Gaps in the sequence numbers so far.
     gaps: u32,
-    /// Whether one of them is before all events, as deletions leave one.
+    /// Whether there is a gap before the first event, as a deletion leaves.
     lacks_first: bool,
-    /// The snapshots in whose place events are replayed.
+    /// The snapshots whose events are replayed instead.
     unusable: Unusables,
 }
 
 impl<B: Behavior> Replay<'_, B> {
-    /// What is to be replayed of these events, in the place of any before.
+    /// Applies the replay filter to a new event stream, and resets the unfiltered count.
     fn filtered(&mut self, events: Events) -> Events {
         let filtering = &self.kind.shared().filtering;
         if !filtering.is_set() {
@@ -422,7 +429,7 @@ impl<B: Behavior> Replay<'_, B> {
     }
 
     fn check(&mut self, number: SequenceNumber) -> Result<(), RecoveryFailure> {
-        // A filter has an opinion of its own about the order.
+        // A replay filter has its own ordering rules.
         let is_in_order = number > self.last || self.kind.shared().filtering.is_set();
         if !is_in_order || number > self.highest {
             return Err(RecoveryFailure::Order { number, last: self.last, highest: self.highest });
@@ -434,7 +441,8 @@ impl<B: Behavior> Replay<'_, B> {
         Ok(())
     }
 
-    /// A replay in the place of a snapshot has given at least one event, and has come to its number, unless it was not to.
+    /// Checks that a replay that replaces a snapshot returned at least one event and reached the snapshot's number, unless bounds
+    /// prevented it.
     fn check_end(&mut self, recovery: Recovery) -> Result<(), RecoveryFailure> {
         if !self.kind.shared().history.is_kept() && self.last < self.highest {
             return Err(RecoveryFailure::Format { number: self.highest, error: FormatError::of_emptied_journal() });
@@ -449,17 +457,17 @@ impl<B: Behavior> Replay<'_, B> {
         Ok(())
     }
 
-    /// Tells of numbers up to this one that neither an event nor a snapshot stands for.
+    /// Records and logs a gap up to `to` that no snapshot covers.
     fn note_gap(&mut self, to: SequenceNumber) {
         self.gaps += 1;
         self.lacks_first |= self.count == 0;
-        if self.gaps <= GAPS_TOLD_MAX && self.kind.shared().history.is_kept() {
+        if self.gaps <= GAP_WARNINGS_MAX && self.kind.shared().history.is_kept() {
             let (persistence_id, from) = (self.persistence_id, self.last.0 + 1);
-            tracing::warn!(?persistence_id, from, %to, "no events have these numbers: if they were deleted, the state lacks them");
+            tracing::warn!(?persistence_id, from, %to, "gap in sequence numbers: if these events were deleted, the state lacks them");
         }
     }
 
-    /// Fails if a snapshot that cannot be used stands for these numbers, which no events have.
+    /// Fails if an unusable snapshot covers these missing sequence numbers.
     fn check_missing(&self, numbers: impl RangeBounds<u64>) -> Result<(), RecoveryFailure> {
         self.unusable.needed_for(numbers, self.count == 0).map_or(Ok(()), |needed| Err(needed.into()))
     }

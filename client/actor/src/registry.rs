@@ -1,8 +1,9 @@
-//! Actors by persistence id: they start when they are needed, and rest when they are not.
+//! Entities: actors addressed by persistence id, which start on demand and are passivated when idle.
 //!
-//! Invariants
-//! - One mailbox for one persistence id, as long as anybody holds a reference to it: so there is one actor at most.
-//! - A reference stays good while its actor rests; a command through it starts the actor again.
+//! # Guarantees
+//!
+//! - A persistence id has one mailbox for as long as any reference to it exists, so there is at most one actor for it.
+//! - A reference stays valid while its actor is passivated. Sending a command starts the actor again.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -15,10 +16,12 @@ use crate::mailbox::{Asked, Mailbox, Starter};
 use crate::supervisor::Supervisor;
 use crate::system::parse_persistence_id;
 
-/// Names of actors that nobody refers to are looked for when there are twice as many names as after the last look, and this many.
-const LOOK_FROM: usize = 1024;
+/// Unreferenced entries are swept when the map has doubled since the last sweep and has at least this many.
+const SWEEP_ENTRIES_MIN: usize = 1024;
 
-/// The actors of one kind in this process. Cheap to clone. To drop the last one stops no actor: [`stop_all`](Self::stop_all) does.
+/// The actors of one kind in this process. Cheap to clone.
+///
+/// Dropping the last clone does not stop the actors. Use [`stop_all`](Self::stop_all) for that.
 ///
 /// Akka: `ClusterSharding` of one process, `EntityRef`
 #[derive(derive_more::Debug)]
@@ -35,9 +38,9 @@ struct Shared<B: Behavior> {
 
 struct Mailboxes<C> {
     by_id: HashMap<PersistenceId, Weak<Mailbox<C>>>,
-    /// How many names there may be before the next look.
-    look_at: usize,
-    /// Those that were there when all were asked to stop: no other one starts then. Kept for whoever asks once more what became of them.
+    /// The size of `by_id` that triggers the next sweep.
+    sweep_at: usize,
+    /// The mailboxes that existed when `stop_all` was called, kept for repeated calls. Once set, no new actor starts.
     stopped: Option<Vec<Arc<Mailbox<C>>>>,
 }
 
@@ -49,13 +52,15 @@ impl<B: Behavior> Clone for Entities<B> {
 
 impl<B: Behavior> Entities<B> {
     pub(crate) fn new(supervisor: Supervisor<B>) -> Self {
-        let mailboxes = Mutex::new(Mailboxes { by_id: HashMap::new(), look_at: LOOK_FROM, stopped: None });
+        let mailboxes = Mutex::new(Mailboxes { by_id: HashMap::new(), sweep_at: SWEEP_ENTRIES_MIN, stopped: None });
         let starter = Arc::new(supervisor.clone());
         Self { shared: Arc::new(Shared { supervisor, starter, mailboxes }) }
     }
 
-    /// A reference to an actor, which starts with the first command. The persistence id is the whole name of its journal, whatever its kind:
-    /// `cart|42` beside `user|42`.
+    /// Returns a reference to an actor, which starts when it receives its first command.
+    ///
+    /// The persistence id is the full name of the journal. The kind adds no prefix, so include one yourself, as in `cart|42` and
+    /// `user|42`.
     ///
     /// Akka: `entityRefFor`
     ///
@@ -65,7 +70,7 @@ impl<B: Behavior> Entities<B> {
         Ok(self.get_by_id(&parse_persistence_id(persistence_id)?))
     }
 
-    /// A reference to an actor whose name is parsed already.
+    /// Like [`get`](Self::get), for a persistence id that is already validated.
     #[must_use]
     pub fn get_by_id(&self, persistence_id: &PersistenceId) -> ActorRef<B::Command> {
         let mut mailboxes = self.mailboxes();
@@ -80,11 +85,11 @@ impl<B: Behavior> Entities<B> {
             mailbox.stop(StopReason::Done);
         }
         mailboxes.by_id.insert(persistence_id.clone(), Arc::downgrade(&mailbox));
-        mailboxes.forget_the_unused();
+        mailboxes.sweep_unused();
         ActorRef::new(mailbox)
     }
 
-    /// Lets an actor rest as soon as it has nothing left to do. A command that comes then starts it again.
+    /// Passivates an actor as soon as it has no more work. A later command starts it again.
     ///
     /// Akka: `Passivate`
     pub fn passivate(&self, persistence_id: &PersistenceId) {
@@ -94,25 +99,28 @@ impl<B: Behavior> Entities<B> {
         }
     }
 
-    /// [Stops](ActorRef::stop) all of these actors for good, and waits until each is through with its mailbox: for a process that is about
-    /// to end. From now on every reference, old or new, refuses commands, those that actors pipe to themselves too; what they have stashed is
-    /// dropped. Messages that are not confirmed go out with their actor's next recovery, [which somebody must bring about](crate::book::delivery).
+    /// Permanently [stops](ActorRef::stop) all of these actors, and waits until each has drained its mailbox. Use it for graceful
+    /// shutdown.
     ///
-    /// Gives those that have ended by a failure or were superseded, with the reason: whatever waited for them is dropped.
+    /// From then on, every reference, old or new, refuses commands, including those that actors pipe to themselves. Stashed
+    /// commands are dropped. Unconfirmed messages are sent on their actor's next recovery, [which the application must
+    /// trigger](crate::book::delivery).
     ///
-    /// While the store is away or full, each command that waits takes as long as its retries do, up to the last restart: whoever cannot wait
-    /// sets itself a time, and may call again for the same answer.
+    /// Returns the actors that failed or were superseded, with the reason. Their queued commands are dropped.
+    ///
+    /// While the store is unreachable or full, each queued command takes as long as its retries do, up to the last restart. Use a
+    /// timeout if that is too long. The call can be repeated, and returns the same result.
     ///
     /// Akka: `GracefulShutdown` of a shard region
     pub async fn stop_all(&self) -> Vec<(PersistenceId, StopReason)> {
-        let living = self.mailboxes().close();
-        living.iter().for_each(|mailbox| mailbox.ask(Asked::Stop));
-        let mut given_up = Vec::new();
-        for mailbox in living {
+        let live = self.mailboxes().close();
+        live.iter().for_each(|mailbox| mailbox.ask(Asked::Stop));
+        let mut failed = Vec::new();
+        for mailbox in live {
             let reason = Some(mailbox.stopped().await).filter(|reason| *reason != StopReason::Done);
-            given_up.extend(reason.map(|reason| (mailbox.persistence_id().clone(), reason)));
+            failed.extend(reason.map(|reason| (mailbox.persistence_id().clone(), reason)));
         }
-        given_up
+        failed
     }
 
     fn mailboxes(&self) -> MutexGuard<'_, Mailboxes<B::Command>> {
@@ -121,22 +129,22 @@ impl<B: Behavior> Entities<B> {
 }
 
 impl<C> Mailboxes<C> {
-    /// Lets no other one start, and gives those that were there then.
+    /// Prevents new actors from starting, and returns the mailboxes that existed at the first call.
     fn close(&mut self) -> Vec<Arc<Mailbox<C>>> {
-        let living = || {
-            let mut living: Vec<_> = self.by_id.values().filter_map(Weak::upgrade).collect();
-            // So that a simulation repeats.
-            living.sort_unstable_by(|one, other| one.persistence_id().cmp(other.persistence_id()));
-            living
+        let live = || {
+            let mut live: Vec<_> = self.by_id.values().filter_map(Weak::upgrade).collect();
+            // Sorted to keep simulations deterministic.
+            live.sort_unstable_by(|one, other| one.persistence_id().cmp(other.persistence_id()));
+            live
         };
-        self.stopped.get_or_insert_with(living).clone()
+        self.stopped.get_or_insert_with(live).clone()
     }
 
-    fn forget_the_unused(&mut self) {
-        if self.by_id.len() >= self.look_at {
+    fn sweep_unused(&mut self) {
+        if self.by_id.len() >= self.sweep_at {
             self.by_id.retain(|_, mailbox| mailbox.strong_count() > 0);
-            self.look_at = (2 * self.by_id.len()).max(LOOK_FROM);
-            self.by_id.shrink_to(self.look_at);
+            self.sweep_at = (2 * self.by_id.len()).max(SWEEP_ENTRIES_MIN);
+            self.by_id.shrink_to(self.sweep_at);
         }
     }
 }

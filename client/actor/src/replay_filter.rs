@@ -1,16 +1,17 @@
-//! The replay filter: finds where several incarnations of an actor wrote over each other, and repairs what they left if it can.
+//! The replay filter: detects events written by overlapping incarnations of an actor, and repairs the replay where it can.
 //!
-//! A journal of Cairn holds no such places: it fences the older writer, and takes no number twice. Nor does an import bring any. They
-//! come with other stores.
+//! Cairn's journals never contain such overlaps, even after an import, because Cairn fences the older writer and accepts each
+//! sequence number once. The filter is for other stores.
 //!
-//! The filter holds back a window of events, as a newer writer proves the numbers of an older one wrong only afterwards. What has
-//! left the window cannot be repaired any more.
+//! The filter buffers a window of events, because an older writer's events turn out to be invalid only when a newer writer's
+//! events follow. Events that have left the window cannot be repaired.
 //!
-//! Invariants
-//! - Events leave in the order in which they came; the filter only leaves some out.
-//! - It holds at most a window of events, and knows at most so many old writers.
-//! - Every anomaly that is found is told, whatever the mode. That an event was overwritten is found while it is in the window, from which the
-//!   oldest has left before the next one is looked at, as in Akka: a window of one finds none.
+//! # Guarantees
+//!
+//! - The filter may drop events, but never reorders them.
+//! - It buffers at most one window of events, and remembers a bounded number of old writers.
+//! - Every detected anomaly is reported, in any mode. An overwritten event is detected only while it is in the window. As in
+//!   Akka, the oldest event leaves the window before the next one is examined, so a window of one detects none.
 
 mod stream;
 
@@ -25,25 +26,26 @@ pub(crate) use stream::Filtering;
 
 pub use stream::FilteredEvents;
 
-/// What is done about an anomaly.
+/// How the filter handles an anomaly.
 ///
 /// Akka: `replay-filter.mode`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum ReplayFilterMode {
-    /// Events of older writers that a newer one wrote over are left out. Akka: `replay-filter.mode = repair-by-discard-old`
+    /// Drop the events of older writers that a newer writer overwrote. Akka: `replay-filter.mode = repair-by-discard-old`
     #[default]
     RepairByDiscardOld,
-    /// The replay fails. Akka: `replay-filter.mode = fail`
+    /// Fail the replay. Akka: `replay-filter.mode = fail`
     Fail,
-    /// All events are delivered as they are stored. Akka: `replay-filter.mode = warn`
+    /// Log a warning, and deliver all events as stored. Akka: `replay-filter.mode = warn`
     Warn,
-    /// Nothing is looked at, and nothing held back: as without a filter, a number that does not rise fails a recovery. Akka: `replay-filter.mode = off`
+    /// Disable the filter. As without one, a sequence number that does not increase fails the recovery. Akka:
+    /// `replay-filter.mode = off`
     Off,
 }
 
-/// No such mode.
+/// Error returned when a string is not a [`ReplayFilterMode`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no mode of the replay filter: {0:?}; there are repair-by-discard-old, fail, warn and off")]
+#[error("unknown replay filter mode {0:?}; expected repair-by-discard-old, fail, warn or off")]
 pub struct UnknownMode(pub String);
 
 impl FromStr for ReplayFilterMode {
@@ -74,18 +76,19 @@ impl ReplayFilterMode {
     }
 }
 
-/// How a replay is filtered.
+/// Replay filter settings.
 ///
 /// Akka: `replay-filter`; `replay-filter.debug` is the level TRACE of this module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplayFilterSettings {
-    /// What is done about an anomaly.
+    /// How to handle an anomaly.
     pub mode: ReplayFilterMode,
-    /// How many events are held back; 100 by default. The first one is delivered when one more is there, or at the end.
+    /// The number of events to buffer. Defaults to 100. The first event is delivered when the window overflows or the replay
+    /// ends.
     ///
     /// Akka: `replay-filter.window-size`.
     pub window: NonZeroUsize,
-    /// How many writers before the newest are remembered; 10 by default.
+    /// The number of earlier writers to remember. Defaults to 10.
     ///
     /// Akka: `replay-filter.max-old-writers`.
     pub old_writers_max: NonZeroUsize,
@@ -102,27 +105,27 @@ impl Default for ReplayFilterSettings {
 /// How one event contradicts another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AnomalyKind {
-    /// The writer had written a higher number before it.
+    /// The same writer had already written a higher sequence number.
     OutOfSequence,
-    /// A newer writer had written before it.
+    /// A newer writer had already written.
     OldWriter,
-    /// A newer writer wrote the same or a lower number after it.
+    /// A newer writer later wrote the same or a lower sequence number.
     Overwritten,
 }
 
 /// An event that contradicts another.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("event {number} of writer {writer:?}: {}, the newest being {newest_number} of {newest_writer:?}", self.text())]
+#[error("event {number} of writer {writer:?}: {} (latest event: {newest_number} of writer {newest_writer:?})", self.text())]
 pub struct Anomaly {
-    /// How.
+    /// The kind of contradiction.
     pub kind: AnomalyKind,
-    /// The number of the event in question.
+    /// The event's sequence number.
     pub number: SequenceNumber,
-    /// Its writer.
+    /// The event's writer.
     pub writer: WriterId,
-    /// The number of the event that it contradicts.
+    /// The sequence number of the event that it contradicts.
     pub newest_number: SequenceNumber,
-    /// The writer of that one.
+    /// The writer of the event that it contradicts.
     pub newest_writer: WriterId,
 }
 
@@ -136,24 +139,24 @@ impl Anomaly {
     }
 }
 
-/// What an event brought about.
+/// The result of passing one event to the filter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Step {
-    /// To be delivered now.
+    /// The event to deliver now, if any.
     pub released: Option<StoredEvent>,
-    /// What was found. In the mode [`Fail`](ReplayFilterMode::Fail) the replay has failed if there is any.
+    /// The anomalies found. In [`Fail`](ReplayFilterMode::Fail) mode, any anomaly fails the replay.
     pub anomalies: Vec<Anomaly>,
 }
 
-/// The filter of one replay: a pure state machine.
+/// The filter for one replay, as a pure state machine.
 ///
 /// Akka: `ReplayFilter`.
 #[derive(Debug)]
 pub struct ReplayFilter {
     settings: ReplayFilterSettings,
-    /// Held back, in order.
+    /// The window, oldest first.
     buffer: VecDeque<StoredEvent>,
-    /// Those before the newest writer, in the order of their going.
+    /// Writers before the newest, oldest first.
     old_writers: VecDeque<WriterId>,
     newest: WriterId,
     newest_number: SequenceNumber,
@@ -161,7 +164,7 @@ pub struct ReplayFilter {
 }
 
 impl ReplayFilter {
-    /// A filter for one replay.
+    /// Creates a filter for one replay.
     #[must_use]
     pub fn new(settings: ReplayFilterSettings) -> Self {
         Self {
@@ -174,7 +177,7 @@ impl ReplayFilter {
         }
     }
 
-    /// Takes the next event of the replay.
+    /// Passes the next event of the replay to the filter.
     pub fn offer(&mut self, event: StoredEvent) -> Step {
         if self.failed {
             return Step::default();
@@ -192,12 +195,13 @@ impl ReplayFilter {
         Step { released, anomalies }
     }
 
-    /// What is still held back, when the replay has ended, well or not. Empty after it has failed here.
+    /// Returns the buffered events. Call it when the replay has ended, successfully or not. Empty if the filter failed the
+    /// replay.
     pub fn finish(self) -> impl Iterator<Item = StoredEvent> {
         self.buffer.into_iter()
     }
 
-    /// Whether an anomaly has failed the replay.
+    /// Returns `true` if an anomaly has failed the replay.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.failed
@@ -205,9 +209,9 @@ impl ReplayFilter {
 
     fn take(&mut self, event: StoredEvent) -> Vec<Anomaly> {
         let number = event.event.sequence_number;
-        // What is before every writer was written by nobody known, and is followed by anyone.
+        // `newest` starts as the empty writer id, which matches events without a writer. Any writer may follow those.
         if event.writer == self.newest {
-            // The same number twice is one stored event that an adapter made two of.
+            // A repeated number is one stored event that an adapter split in two.
             if number < self.newest_number {
                 return self.refuse(event, AnomalyKind::OutOfSequence);
             }
@@ -228,7 +232,7 @@ impl ReplayFilter {
         anomalies
     }
 
-    /// An event that comes too late: a repair leaves it out.
+    /// Reports a stale event, and drops it unless the mode is `Warn`.
     fn refuse(&mut self, event: StoredEvent, kind: AnomalyKind) -> Vec<Anomaly> {
         let anomaly = self.anomaly(&event, kind);
         if self.settings.mode == ReplayFilterMode::Warn {
@@ -237,7 +241,7 @@ impl ReplayFilter {
         vec![anomaly]
     }
 
-    /// A writer that was not there before is the newest.
+    /// Makes a previously unseen writer the newest.
     fn succeed(&mut self, writer: WriterId, number: SequenceNumber) {
         let previous = std::mem::replace(&mut self.newest, writer);
         self.newest_number = number;

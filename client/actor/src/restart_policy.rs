@@ -1,8 +1,8 @@
-//! Whether an actor or a view that has failed is started again, and when: what a [`Supervision`] says, carried out.
+//! Restart policy: applies a [`Supervision`] to decide whether and when a failed actor or view restarts.
 //!
 //! Invariants
-//! - Outages are counted apart: they use up none of the restarts that there are for faults of its own.
-//! - Nobody is started again only to be stopped.
+//! - Store outages are counted separately, so they do not use up the restarts for the actor's own failures.
+//! - An actor is never restarted only to be stopped.
 
 use std::any::Any;
 use std::future::poll_fn;
@@ -13,18 +13,18 @@ use tokio::time::Instant;
 use crate::kind::Supervision;
 use crate::mailbox::Mailbox;
 
-/// Between the tries of one that is past its last restart, at least: a kind may have no back-off.
+/// The minimum delay between attempts beyond the restart limit, because a kind may have no backoff.
 const LATE_RESTART_MIN: Duration = Duration::from_secs(1);
 
-/// Why an incarnation has failed.
+/// Why an incarnation failed.
 pub(crate) struct Failure {
     pub(crate) reason: String,
-    /// The store was not reached, or took no writes, for as long as was waited for it.
+    /// The store was unreachable or refused writes until the timeout.
     pub(crate) is_outage: bool,
 }
 
 impl Failure {
-    /// One that is no outage.
+    /// A failure that is not a store outage.
     pub(crate) fn own(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), is_outage: false }
     }
@@ -34,7 +34,7 @@ impl Failure {
     }
 }
 
-/// Failures in a row.
+/// Counts of consecutive failures.
 #[derive(Default)]
 pub(crate) struct Restarts {
     own: u32,
@@ -42,15 +42,15 @@ pub(crate) struct Restarts {
 }
 
 impl Restarts {
-    /// Forgets them if an incarnation was well, which ends now and had recovered then if ever. None is that began when it was to stop
-    /// already: one that has only waited for its write so long would be started again and again, while its owner waits.
+    /// Resets the counts if the ending incarnation ran for `stable_after` since it recovered. One that started after a stop
+    /// request never counts: a long wait for a write would reset the counts on every restart, and the stop would never complete.
     pub(crate) fn forget_if_stable(&mut self, supervision: &Supervision, recovered: Option<Instant>, began_stopping: bool) {
         if !began_stopping && recovered.is_some_and(|recovered| recovered.elapsed() >= supervision.stable_after) {
             *self = Self::default();
         }
     }
 
-    /// Counts a failure, and waits for the restart behind it; false if there is none. `who` has failed, for the log.
+    /// Counts a failure and waits out the backoff. Returns `false` if there is no restart. `who` names the subject in the log.
     pub(crate) async fn wait<C>(
         &mut self,
         who: &'static str,
@@ -70,24 +70,25 @@ impl Restarts {
             if before == supervision.restarts_max {
                 tracing::warn!(
                     ?persistence_id,
-                    "{who} is past its last restart: it is tried on, and drops its commands at each failure"
+                    "{who} has exhausted its restarts; it keeps retrying and drops its queued commands on each failure"
                 );
             }
-            // Whoever asked is told, as of one that is given up.
+            // Fail pending asks, as for an actor that is not restarted.
             mailbox.clear();
             delay = delay.max(LATE_RESTART_MIN);
         }
-        // Behind an open circuit breaker every actor of a program fails again and again, and for the same reason.
+        // With an open circuit breaker, every actor fails repeatedly for the same reason, so warn only once.
         if *is_outage && before > 0 {
-            tracing::debug!(?persistence_id, reason, ?delay, "{who} has still not reached its store");
+            tracing::debug!(?persistence_id, reason, ?delay, "{who} still cannot reach its store");
         } else {
-            tracing::warn!(?persistence_id, reason, ?delay, "{who} failed and is started again");
+            tracing::warn!(?persistence_id, reason, ?delay, "{who} failed and will be restarted");
         }
         back_off(delay, mailbox).await
     }
 }
 
-/// Waits for a restart. False as soon as that would only be to stop: its claim might take the journal from whoever has followed.
+/// Waits out a restart delay. Returns `false` as soon as the actor would restart only to stop, because its claim could fence a
+/// successor.
 pub(crate) async fn back_off<C>(delay: Duration, mailbox: &Mailbox<C>) -> bool {
     tokio::select! {
         biased;
@@ -96,7 +97,7 @@ pub(crate) async fn back_off<C>(delay: Duration, mailbox: &Mailbox<C>) -> bool {
     }
 }
 
-/// What a panic said.
+/// Extracts the message of a panic.
 pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned());

@@ -1,13 +1,19 @@
-//! Retention: when a snapshot is taken, and what is deleted once it is saved.
+//! Retention: when to save snapshots, and which events and snapshots to delete afterwards.
 //!
-//! Invariants
-//! - Nothing is deleted before the snapshot that makes it superfluous is saved.
-//! - Events are deleted only if that was asked for, and before the snapshots that precede them: what is left can always be recovered.
-//! - Of the snapshots since the one from which the actor came back, that included, the last ones stay, as many as are to be kept, with the
-//!   events after the oldest of them, however far apart they are: one atomic write may pass several numbers at which one was due, and leaves
-//!   one.
-//! - One cycle of snapshot and deletions at a time; one that falls into another is left out. Nothing is tried again before the next.
-//! - Where snapshots are [counted](Retention::keeping) none is left out: a cycle is deletions alone, and takes all that has become superfluous.
+//! A retention *cycle* saves a snapshot, then deletes what it has made obsolete.
+//!
+//! # Guarantees
+//!
+//! - Nothing is deleted until the snapshot that makes it obsolete has been saved.
+//! - Events are deleted only if configured, and before the snapshots that precede them, so the remaining data is always
+//!   recoverable.
+//! - Counting from the snapshot that the actor recovered from, the configured number of latest snapshots is kept, with all events
+//!   after the oldest of them. This holds however far apart they are: an atomic write that crosses several snapshot intervals
+//!   produces one snapshot.
+//! - One cycle runs at a time. A cycle that becomes due during another is skipped, and a failed step is not retried before the
+//!   next cycle.
+//! - With [count-based retention](Retention::keeping), no snapshot is skipped. A cycle then only deletes, and covers everything
+//!   that has become obsolete.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -17,19 +23,19 @@ use cairn_client::{Criteria, SequenceNumber};
 
 type Predicate<S, E> = Arc<dyn Fn(&S, &E, SequenceNumber) -> bool + Send + Sync>;
 
-/// Whether a snapshot is due; the greater of several counts.
+/// Whether a snapshot is due. When several results apply, the greatest wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SnapshotDue {
-    /// None.
+    /// No snapshot is due.
     #[default]
     No,
-    /// One that is no part of a cycle: nothing is deleted after it, unless snapshots are [counted](Retention::keeping).
+    /// A snapshot outside a cycle is due. Nothing is deleted after it, except with [count-based retention](Retention::keeping).
     Alone,
-    /// One, after which the retention deletes what it makes superfluous.
+    /// A snapshot is due, followed by the deletion of what it makes obsolete.
     WithRetention,
 }
 
-/// When snapshots are taken, and how many are kept. By default none are taken, and nothing is deleted.
+/// A retention policy: when to save snapshots and how many to keep. The default saves and deletes nothing.
 ///
 /// ```
 /// use cairn_actor::retention::{Retention, SnapshotDue};
@@ -43,7 +49,7 @@ pub enum SnapshotDue {
 ///
 /// Akka: `RetentionCriteria`, `SnapshotCountRetentionCriteria`, `EventSourcedBehavior.withRetention`.
 pub struct Retention<S, E> {
-    /// In events.
+    /// The snapshot interval, in events.
     every: Option<u64>,
     keep: Keep,
     deletes_events: bool,
@@ -51,13 +57,13 @@ pub struct Retention<S, E> {
     waits_for_saves: bool,
 }
 
-/// Which snapshots stay.
+/// Which snapshots are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Keep {
     All,
-    /// So many of the regular ones, and all between them (contract 3.7).
+    /// This many periodic snapshots, and all others between them.
     Regular(u64),
-    /// So many, whoever has asked for them.
+    /// This many snapshots, whatever triggered them.
     Newest(u64),
 }
 
@@ -87,7 +93,7 @@ impl<S, E> fmt::Debug for Retention<S, E> {
 }
 
 impl<S, E> Retention<S, E> {
-    /// No snapshots, no deletions.
+    /// Saves no snapshots and deletes nothing.
     ///
     /// Akka: `RetentionCriteria.disabled`.
     #[must_use]
@@ -95,28 +101,32 @@ impl<S, E> Retention<S, E> {
         Self { every: None, keep: Keep::All, deletes_events: false, when: Vec::new(), waits_for_saves: true }
     }
 
-    /// A snapshot at every number that so many divide, of which so many are kept. Cairn takes 10,000 of a journal at most, and the oldest
-    /// goes only behind the next save: with so many kept, every later save is refused.
+    /// Saves a snapshot whenever the sequence number is a multiple of `events`, and keeps `keep` of them.
+    ///
+    /// Cairn stores at most 10,000 snapshots per journal, and the oldest is deleted only after the next one is saved. If that
+    /// many are kept, every later save is refused.
     ///
     /// Akka: `RetentionCriteria.snapshotEvery`.
     ///
     /// # Panics
-    /// If either is 0.
+    /// If `events` or `keep` is 0.
     #[must_use]
     pub fn snapshot_every(events: u64, keep: u64) -> Self {
-        assert!(events > 0, "a snapshot covers events");
-        assert!(keep > 0, "the newest snapshot is kept");
+        assert!(events > 0, "the snapshot interval must be at least 1 event");
+        assert!(keep > 0, "at least 1 snapshot must be kept");
         Self { every: Some(events), keep: Keep::Regular(keep), ..Self::disabled() }
     }
 
-    /// Behind each save, keeps the newest so many snapshots and deletes the others, whether a [predicate](Self::snapshot_when), a number or
-    /// an [effect](crate::Effect::save_snapshot) has asked for them. It takes the place of what [`snapshot_every`](Self::snapshot_every) was
-    /// told to keep, and has its limit. With more than two, a recovery [asks](crate::store::SnapshotStore::numbers_below) which older ones there are.
+    /// Enables count-based retention: after each save, keeps the latest `snapshots` snapshots and deletes the rest, whether a
+    /// [predicate](Self::snapshot_when), the interval or an [effect](crate::Effect::save_snapshot) triggered them.
     ///
-    /// With [`deleting_events`](Self::deleting_events) keep two at least: an only snapshot that does not read is the loss of the state.
-    /// Snapshots that the actor deletes by their age may go on counting: fewer may then stand for the deleted events, the newest at least.
+    /// This replaces the `keep` argument of [`snapshot_every`](Self::snapshot_every), and has the same limit. If more than two
+    /// are kept, recovery [lists](crate::store::SnapshotStore::numbers_below) the older ones. A kind that recovers without
+    /// snapshots counts only those of the current incarnation.
     ///
-    /// A kind that recovers without its snapshots counts only those of one incarnation.
+    /// With [`deleting_events`](Self::deleting_events), keep at least two: if the only snapshot is unreadable, the state is lost.
+    /// Snapshots that the actor itself deletes by age may still be counted, so fewer may remain to cover the deleted events, but
+    /// always at least the latest.
     ///
     /// ```
     /// # use cairn_actor::retention::Retention;
@@ -124,33 +134,36 @@ impl<S, E> Retention<S, E> {
     /// ```
     ///
     /// # Panics
-    /// If they are 0.
+    /// If `snapshots` is 0.
     #[must_use]
     pub fn keeping(self, snapshots: u64) -> Self {
-        assert!(snapshots > 0, "the newest snapshot is kept");
+        assert!(snapshots > 0, "at least 1 snapshot must be kept");
         Self { keep: Keep::Newest(snapshots), ..self }
     }
 
-    /// How many snapshots stay, at the first save of an incarnation, below the one that it came back from, if they must be looked for.
+    /// How many snapshots below the recovered one survive the incarnation's first save, if they need to be listed.
     pub(crate) fn kept_below_recovered(&self) -> Option<u64> {
         if let Keep::Newest(snapshots @ 3..) = self.keep { Some(snapshots - 2) } else { None }
     }
 
-    /// Deletes the events, too, that the snapshots which are kept make superfluous.
+    /// Also deletes the events that the retained snapshots make obsolete.
     ///
     /// Akka: `SnapshotCountRetentionCriteria.withDeleteEventsOnSnapshot`.
     ///
     /// # Panics
-    /// Without [`snapshot_every`](Self::snapshot_every) or [`keeping`](Self::keeping) before it: there is nothing that events could be deleted behind.
+    /// If neither [`snapshot_every`](Self::snapshot_every) nor [`keeping`](Self::keeping) was called first, because no snapshot
+    /// would bound the deletion.
     #[must_use]
     pub fn deleting_events(self) -> Self {
-        assert!(self.keep != Keep::All, "events are deleted behind snapshots of which some are kept: say first how many");
+        assert!(self.keep != Keep::All, "deleting events requires retained snapshots: call `snapshot_every` or `keeping` first");
         Self { deletes_events: true, ..self }
     }
 
-    /// A snapshot, too, whenever this holds of the state after an event, the event and its number. By itself it deletes nothing.
-    /// So that they do not pile up, say how many to [keep](Self::keeping), or add it to [`snapshot_every`](Self::snapshot_every), whose cycles delete them with their own.
-    /// It is not asked of an event that adapters store as none: that has no number.
+    /// Also saves a snapshot whenever `predicate` returns `true`. It is called with the state after an event, the event and its
+    /// sequence number. It is not called for an event that adapters drop, which has no number.
+    ///
+    /// This alone deletes nothing. To keep snapshots from piling up, add [`keeping`](Self::keeping), or combine it with
+    /// [`snapshot_every`](Self::snapshot_every), whose cycles delete these snapshots too.
     ///
     /// Akka: `EventSourcedBehavior.snapshotWhen`, `shouldSnapshot`.
     #[must_use]
@@ -159,9 +172,11 @@ impl<S, E> Retention<S, E> {
         self
     }
 
-    /// Goes on with handlers and commands while a snapshot is saved. Without this they wait for it, as in Akka (contract 3.7); with it no
-    /// answer is later for a snapshot, but more of them are left out where the store is slow. Those that are [counted](Self::keeping) wait
-    /// then, as many as an actor may have open requests, and the next ones fail.
+    /// Keeps running handlers and commands while a snapshot is saved. By default they wait for the save, as in Akka.
+    ///
+    /// Snapshots then never delay a reply, but more of them are skipped when the store is slow. With [count-based
+    /// retention](Self::keeping) they are queued instead, up to the actor's limit on pending store requests, and further saves
+    /// fail.
     #[must_use]
     pub fn saving_in_background(mut self) -> Self {
         self.waits_for_saves = false;
@@ -172,13 +187,14 @@ impl<S, E> Retention<S, E> {
         self.waits_for_saves
     }
 
-    /// Whether events are ever deleted: together with snapshots that may fail to read, this loses them.
+    /// Returns `true` if the policy deletes events. The state is then lost if its snapshots become unreadable.
     #[must_use]
     pub fn deletes_events(&self) -> bool {
         self.deletes_events
     }
 
-    /// Whether one event makes a snapshot due. Of those of an atomic write the greatest counts, once, after all of them.
+    /// Returns whether a snapshot is due after one event. For an atomic write, the greatest result applies once, after all of its
+    /// events.
     #[must_use]
     pub fn due(&self, state: &S, event: &E, number: SequenceNumber) -> SnapshotDue {
         if self.every.is_some_and(|every| number.0.is_multiple_of(every)) {
@@ -187,42 +203,43 @@ impl<S, E> Retention<S, E> {
         if self.when.iter().any(|predicate| predicate(state, event, number)) { SnapshotDue::Alone } else { SnapshotDue::No }
     }
 
-    /// Whether a recovery that replayed so many events makes a snapshot due: the next one shall be shorter.
+    /// Returns whether a snapshot is due after a recovery that replayed this many events, to shorten the next recovery.
     #[must_use]
     pub fn due_after_recovery(&self, replayed: u64) -> SnapshotDue {
         if self.every.is_some_and(|every| replayed >= every) { SnapshotDue::Alone } else { SnapshotDue::No }
     }
 }
 
-/// What is to be done next in a cycle of retention.
+/// The next action of a retention cycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RetentionStep {
-    /// Delete the events up to this number, inclusive.
+    /// Delete events.
     DeleteEvents {
-        /// The last one.
+        /// The last sequence number to delete, inclusive.
         to: SequenceNumber,
     },
     /// Delete the snapshots that match.
     DeleteSnapshots(Criteria),
-    /// Nothing: the cycle is over.
+    /// Nothing more to do.
     Done,
 }
 
-/// One cycle after another: a pure state machine, told what happened and answering with what is next.
+/// The retention cycle as a pure state machine. The caller reports each result and gets the next step.
 ///
 /// Akka: the retention progress of `EventSourcedBehavior`.
 #[derive(Clone, Debug)]
 pub struct RetentionCycle {
     is_running: bool,
-    /// The snapshots that are kept, the newest last: those before the first cycle, and those that have been saved since, and count.
+    /// The retained snapshots that count toward the limit, oldest first, including those from before the first cycle.
     kept: VecDeque<SequenceNumber>,
-    /// Whether one was counted since the last cycle began.
+    /// Whether a snapshot was counted since the last cycle started.
     is_behind: bool,
-    /// Of the one that was counted last.
+    /// The timestamp of the last counted snapshot.
     newest_timestamp: Option<i64>,
-    /// The actor's own deletions of snapshots that have not ended: they may take the one behind which a cycle would delete.
+    /// The actor's own snapshot deletions in flight. They may remove the snapshot that a cycle would rely on.
     discounts_awaited: usize,
-    /// Cycles have deleted the snapshots below this. They are not asked for again: a store may go through all that it has deleted there.
+    /// Earlier cycles have deleted the snapshots below this. Later deletions exclude that range, because a store may scan its
+    /// tombstones.
     deleted_below: SequenceNumber,
 }
 
@@ -233,13 +250,13 @@ impl Default for RetentionCycle {
 }
 
 impl RetentionCycle {
-    /// The cycles of an actor whose newest snapshot is at this number; 0 = it has none, and needs all events to come back.
+    /// Creates the state for an actor whose latest snapshot is at `newest`. 0 means that it has none and needs all of its events.
     #[must_use]
     pub fn after(newest: SequenceNumber) -> Self {
         Self::after_all([newest])
     }
 
-    /// The same where the snapshots before the newest are known too: all of them, ascending.
+    /// Like [`after`](Self::after), given all known snapshots in ascending order.
     #[must_use]
     pub fn after_all(snapshots: impl IntoIterator<Item = SequenceNumber>) -> Self {
         Self {
@@ -252,7 +269,7 @@ impl RetentionCycle {
         }
     }
 
-    /// Keeps a new snapshot, and no more than so many. Gives the oldest of them.
+    /// Adds a snapshot, trims the list to `most`, and returns the oldest one left.
     fn keep(&mut self, number: SequenceNumber, most: u64) -> SequenceNumber {
         self.kept.push_back(number);
         while self.kept.len() as u64 > most {
@@ -261,7 +278,7 @@ impl RetentionCycle {
         self.kept.front().copied().unwrap_or(number)
     }
 
-    /// A snapshot is due: whether it shall be taken.
+    /// Returns `true` if a due snapshot should be saved, and starts a cycle if the snapshot belongs to one.
     pub fn begin(&mut self, due: SnapshotDue) -> bool {
         match due {
             SnapshotDue::No => false,
@@ -270,17 +287,17 @@ impl RetentionCycle {
         }
     }
 
-    /// The snapshot of the cycle is saved. Not to be told of snapshots that stand alone.
+    /// Reports that the cycle's snapshot was saved. Use [`count`](Self::count) for snapshots outside a cycle.
     pub fn snapshot_saved<S, E>(&mut self, retention: &Retention<S, E>, number: SequenceNumber) -> RetentionStep {
         let (Some(every), Keep::Regular(keep)) = (retention.every, retention.keep) else { return self.end() };
         let oldest = self.keep(number, keep);
         self.delete_before(retention, oldest, SequenceNumber(number.0.saturating_sub(keep.saturating_mul(every))))
     }
 
-    /// A snapshot is saved that is no part of a cycle.
+    /// Reports that a snapshot outside a cycle was saved.
     pub fn count<S, E>(&mut self, retention: &Retention<S, E>, number: SequenceNumber, timestamp: i64) {
         self.newest_timestamp = Some(timestamp);
-        // One at the same number has replaced the last.
+        // A snapshot at the same number replaces the previous one.
         if let Keep::Newest(keep) = retention.keep
             && self.kept.back() != Some(&number)
         {
@@ -289,13 +306,16 @@ impl RetentionCycle {
         }
     }
 
-    /// The actor itself asks for a deletion of snapshots: nothing [catches up](Self::catch_up) until that is [told](Self::discount).
+    /// Reports that the actor itself has requested a snapshot deletion. [`catch_up`](Self::catch_up) starts no cycle until
+    /// [`discount`](Self::discount) reports its end.
     pub fn await_discount(&mut self) {
         self.discounts_awaited += 1;
     }
 
-    /// The actor itself has deleted snapshots, or may have: they count no more. Bounds in time that spare the newest one, which
-    /// is all that a deletion relies on, are taken to spare all: who deletes by age behind each save would else never have enough of them.
+    /// Reports that the actor itself has deleted snapshots, or may have, so they no longer count.
+    ///
+    /// Timestamp bounds that spare the latest snapshot, which is the only one that a deletion relies on, are assumed to spare
+    /// all. Otherwise an actor that deletes by age after each save would never reach the count.
     pub fn discount<S, E>(&mut self, retention: &Retention<S, E>, criteria: Criteria) {
         self.discounts_awaited = self.discounts_awaited.saturating_sub(1);
         if let Keep::Newest(_) = retention.keep {
@@ -303,7 +323,7 @@ impl RetentionCycle {
         }
     }
 
-    /// Begins a cycle for what [counted](Self::count) snapshots have made superfluous, unless one is running.
+    /// Starts a cycle that deletes what the [counted](Self::count) snapshots have made obsolete, unless one is running.
     pub fn catch_up<S, E>(&mut self, retention: &Retention<S, E>) -> RetentionStep {
         let has_all = retention.keep == Keep::Newest(self.kept.len() as u64);
         if self.is_running || self.discounts_awaited > 0 || !has_all || !std::mem::take(&mut self.is_behind) {
@@ -313,14 +333,14 @@ impl RetentionCycle {
         self.delete_before(retention, self.kept[0], SequenceNumber::MAX)
     }
 
-    /// The first deletion of a cycle: of what the oldest snapshot that is kept makes superfluous, up to a number at most.
+    /// The first deletion of a cycle: what the oldest retained snapshot makes obsolete, up to `to_max`.
     fn delete_before<S, E>(
         &mut self,
         retention: &Retention<S, E>,
         oldest: SequenceNumber,
         to_max: SequenceNumber,
     ) -> RetentionStep {
-        // The events up to the oldest snapshot that is kept are in it; the snapshot itself is not to be deleted.
+        // The oldest retained snapshot covers the events up to its number, but must not be deleted itself.
         let spared = if retention.deletes_events { oldest } else { SequenceNumber(oldest.0.saturating_sub(1)) };
         match spared.min(to_max) {
             SequenceNumber(0) => self.end(),
@@ -329,9 +349,9 @@ impl RetentionCycle {
         }
     }
 
-    /// The events up to this number are deleted.
+    /// Reports that the events up to `to` were deleted.
     pub fn events_deleted(&mut self, to: SequenceNumber) -> RetentionStep {
-        // A snapshot at that very number is still of use: the events after it are there.
+        // A snapshot at exactly that number is still usable, because the events after it remain.
         match to.0.checked_sub(1).filter(|to| *to > 0) {
             Some(to) => self.delete_snapshots_to(SequenceNumber(to)),
             None => self.end(),
@@ -346,19 +366,19 @@ impl RetentionCycle {
         })
     }
 
-    /// The snapshots up to this number are deleted.
+    /// Reports that the snapshots up to `to` were deleted.
     pub fn snapshots_deleted(&mut self, to: SequenceNumber) -> RetentionStep {
         self.deleted_below = SequenceNumber(to.0.saturating_add(1));
         self.end()
     }
 
-    /// A step failed: until the next cycle nothing is tried again.
+    /// Ends the cycle, for example after a failed step. Nothing is retried before the next cycle.
     pub fn end(&mut self) -> RetentionStep {
         self.is_running = false;
         RetentionStep::Done
     }
 
-    /// Whether a cycle is running.
+    /// Returns `true` if a cycle is running.
     #[must_use]
     pub fn is_running(&self) -> bool {
         self.is_running

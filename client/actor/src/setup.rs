@@ -1,4 +1,4 @@
-//! What another framework's supervisor starts a persistent actor with, one incarnation after the other.
+//! Support for running a persistent actor under another framework's supervisor.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,19 +11,21 @@ use crate::mailbox::Mailbox;
 use crate::supervisor::{Pause, Start, Supervisor};
 use crate::system::{ActorSystem, parse_persistence_id};
 
-/// The mailbox of the last incarnation.
+/// The mailbox of the previous incarnation.
 type Last<C> = Mutex<Option<Arc<Mailbox<C>>>>;
 
-/// What a persistent actor is started with where its own supervision is off, as another one has that task.
+/// Starts the incarnations of one persistent actor on behalf of an external supervisor. Cairn's own supervision is disabled.
 ///
-/// All clones are of one actor: once it has had the journal, an incarnation that is started after another one claims it only if nobody else
-/// has since, and else ends as [`Superseded`](crate::StopReason::Superseded). Who wants the journal back makes a new setup. One that was
-/// killed before it had the journal ends so too, and drops what it was sent, once the next one is started.
+/// All clones represent the same actor. Once it has held the journal, a new incarnation claims it only if no other writer has
+/// claimed it since. Otherwise the incarnation ends as [`Superseded`](crate::StopReason::Superseded); create a new `Setup` to
+/// take the journal back. An incarnation that was killed before it claimed the journal also ends as superseded once the next one
+/// starts, and drops its commands.
 ///
-/// Each incarnation has a mailbox of its own: what waits there when it fails is dropped, and whoever asked is told so. Behind one that
-/// has not reached the store the next one recovers six seconds after that one began to, at the earliest, and keeps its commands until then: so an
-/// outage does not use up the restarts that kameo allows by default, also behind an open circuit breaker. Behind one whose recovery has failed
-/// otherwise it waits for half a second.
+/// Each incarnation has its own mailbox. If it fails, its queued commands are dropped and their asks fail.
+///
+/// After a store outage, the next incarnation queues its commands and starts to recover no earlier than 6 s after the previous
+/// one did. An outage therefore does not use up kameo's default restart limit, even with an open circuit breaker. After any other
+/// recovery failure, the delay is 0.5 s.
 #[derive(derive_more::Debug)]
 #[debug("Setup {{ persistence_id: {persistence_id:?}, .. }}")]
 pub struct Setup<B: Behavior> {
@@ -48,16 +50,16 @@ impl<B: Behavior> Clone for Setup<B> {
 }
 
 impl<B: Behavior> Setup<B> {
-    /// The first one of an actor. The supervision of its kind does not count.
+    /// Creates the setup for an actor. The kind's supervision settings are ignored.
     pub fn new(system: ActorSystem, kind: ActorKind<B>, persistence_id: impl Into<String>) -> Self {
         let kind = kind.supervision(Supervision::STOP);
         Self { system, kind, persistence_id: persistence_id.into(), last: Arc::default(), pause: Pause::default() }
     }
 
-    /// Whose journal it is.
+    /// Returns the actor's persistence id.
     ///
     /// # Errors
-    /// As [`start`](Self::start).
+    /// See [`start`](Self::start).
     pub fn persistence_id(&self) -> Result<PersistenceId, Error> {
         parse_persistence_id(self.persistence_id.as_str())
     }

@@ -1,100 +1,123 @@
-//! How snapshots and deletions ended: told to the actor, whom none of them stops but one: the store's answer that another incarnation
-//! has taken the journal.
+//! Signals: the results of snapshot operations and deletions, delivered to the actor.
+//!
+//! A failure does not stop the actor, unless it shows that another incarnation has claimed the journal.
 
 use cairn_client::{Criteria, Error, PersistenceId, SequenceNumber};
 
 use crate::format::FormatError;
 use crate::store::is_superseded;
 
-/// How something that an effect asked for ended, or what the actor has found out by itself.
+/// The result of a snapshot operation or deletion, or a notification from the runtime. See
+/// [`Behavior::on_signal`](crate::Behavior::on_signal).
 ///
 /// Akka: `EventSourcedSignal`
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Signal<S> {
+    /// A snapshot was saved.
+    ///
     /// Akka: `SaveSnapshotSuccess`, `SnapshotCompleted`
     SnapshotSaved {
-        /// The number of the last event that it covers.
+        /// The sequence number of the last event that it covers.
         number: SequenceNumber,
-        /// When it was saved, in milliseconds since 1970 UTC.
+        /// When it was saved, in milliseconds since the Unix epoch.
         timestamp: i64,
     },
+    /// Saving a snapshot failed.
+    ///
     /// Akka: `SaveSnapshotFailure`, `SnapshotFailed`
     SnapshotNotSaved {
-        /// The number of the last event that it would cover.
+        /// The sequence number of the last event that it would have covered.
         number: SequenceNumber,
-        /// Why.
+        /// The cause.
         error: SnapshotError,
     },
+    /// A snapshot load completed.
+    ///
     /// Akka: `LoadSnapshotResult`, `SnapshotOffer`
     SnapshotLoaded {
-        /// The snapshot, with the number of the last event that it covers; none if none matched.
+        /// The snapshot's sequence number and state, or `None` if no snapshot matched.
         snapshot: Option<(SequenceNumber, S)>,
     },
+    /// Loading a snapshot failed.
+    ///
     /// Akka: `LoadSnapshotFailed`
     SnapshotNotLoaded {
-        /// Why.
+        /// The cause.
         error: SnapshotError,
     },
+    /// A snapshot was deleted.
+    ///
     /// Akka: `DeleteSnapshotSuccess`, `DeletionTarget.Individual`
     SnapshotDeleted {
-        /// Which.
+        /// The snapshot's sequence number.
         number: SequenceNumber,
     },
+    /// Deleting a snapshot failed.
+    ///
     /// Akka: `DeleteSnapshotFailure`
     SnapshotNotDeleted {
-        /// Which.
+        /// The snapshot's sequence number.
         number: SequenceNumber,
-        /// Why.
+        /// The cause.
         error: Error,
     },
+    /// The snapshots that match the criteria were deleted.
+    ///
     /// Akka: `DeleteSnapshotsSuccess`, `DeleteSnapshotsCompleted`, `DeletionTarget.Criteria`
     SnapshotsDeleted {
-        /// Which.
+        /// The requested criteria.
         criteria: Criteria,
     },
+    /// Deleting snapshots by criteria failed.
+    ///
     /// Akka: `DeleteSnapshotsFailure`, `DeleteSnapshotsFailed`
     SnapshotsNotDeleted {
-        /// Which.
+        /// The requested criteria.
         criteria: Criteria,
-        /// Why.
+        /// The cause.
         error: Error,
     },
+    /// Events were deleted.
+    ///
     /// Akka: `DeleteMessagesSuccess`, `DeleteEventsCompleted`
     EventsDeleted {
-        /// Up to which, as it was asked for.
+        /// The requested upper bound.
         to: SequenceNumber,
     },
+    /// Deleting events failed.
+    ///
     /// Akka: `DeleteMessagesFailure`, `DeleteEventsFailed`
     EventsNotDeleted {
-        /// Up to which, as it was asked for.
+        /// The requested upper bound.
         to: SequenceNumber,
-        /// Why.
+        /// The cause.
         error: DeleteError,
     },
-    /// Another incarnation has taken the journal, as one that writes nothing has found out while it [delivers](crate::outbox::Outbox). It
-    /// ends then. Who finds that out by a write, a save or a deletion is told by the failure of that.
+    /// An incarnation that was only [redelivering](crate::outbox::Outbox) messages found that another has claimed the journal. It
+    /// ends afterwards. If a write, save or deletion reveals this instead, it is reported as the failure of that operation.
     Superseded {
-        /// The store's answer.
+        /// The store's error.
         error: Error,
     },
 }
 
-/// Why a snapshot was not saved or loaded.
+/// The reason why a snapshot was not saved or loaded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
-    /// The kind of actor has no format for snapshots.
-    #[error("this kind of actor has no format for snapshots")]
+    /// The actor's kind has no snapshot codec.
+    #[error("this actor kind has no snapshot codec")]
     NoFormat,
-    /// The actor or the view came back within [bounds](crate::recovery::Recovery) that left events out: its state is not the one at its number.
+    /// The actor or view recovered with [bounds](crate::recovery::Recovery) that left events out, so its state does not match its
+    /// sequence number.
     #[error("the state lacks events that the recovery left out")]
     Partial,
-    /// The actor has delivered messages, and has not [put them into its state](crate::Behavior::before_snapshot). A recovery from such a
-    /// snapshot would send none of them again, and give their ids to others.
-    #[error("the state lacks the deliveries of the outbox: put `Outbox::snapshot` into it in `before_snapshot`")]
+    /// The actor has delivered messages, but did not [copy the delivery state into its own](crate::Behavior::before_snapshot). A
+    /// recovery from such a snapshot would not resend them, and would reuse their ids.
+    #[error("the state lacks the outbox's deliveries: store `Outbox::snapshot` in it in `before_snapshot`")]
     LacksDeliveries,
-    /// The state did not become bytes, or the bytes no state.
+    /// The state could not be encoded or decoded.
     #[error(transparent)]
     Format(#[from] FormatError),
     /// The store failed.
@@ -102,32 +125,33 @@ pub enum SnapshotError {
     Store(#[from] Error),
 }
 
-/// Why events were not deleted.
+/// The reason why events were not deleted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeleteError {
-    /// The number is above the actor's last one: nothing was asked of the journal.
-    #[error("{to} is above the last number {last}")]
+    /// The bound is above the actor's last sequence number. No request was sent.
+    #[error("{to} is above the last sequence number, {last}")]
     Beyond {
-        /// What was asked for.
+        /// The requested upper bound.
         to: SequenceNumber,
-        /// The actor's last number.
+        /// The actor's last sequence number.
         last: SequenceNumber,
     },
-    /// A snapshot was not saved, and the actor had not heard so when it asked for this: nothing was asked of the journal.
-    #[error("the snapshot before it was not saved")]
+    /// An earlier snapshot save failed, and the actor had not received that result when it requested the deletion. No request was
+    /// sent.
+    #[error("the preceding snapshot was not saved")]
     BehindFailedSave,
-    /// The actor has [delivered](crate::outbox::Outbox) messages, and no snapshot stands for all these events: it would lose what is
-    /// unconfirmed, and give ids again, which a receiver takes for repetitions. Nothing was asked of the journal.
-    #[error("no snapshot holds the deliveries of these events")]
+    /// The actor has [delivered](crate::outbox::Outbox) messages, and no snapshot covers all of these events. Deleting them would
+    /// lose unconfirmed messages and reuse delivery ids, which a receiver would treat as duplicates. No request was sent.
+    #[error("no snapshot covers the deliveries of these events")]
     HoldsDeliveries,
-    /// The journal failed.
+    /// The store failed.
     #[error(transparent)]
     Store(#[from] Error),
 }
 
 impl<S> Signal<S> {
-    /// The store's answer that another incarnation has taken the journal, if it is that.
+    /// Returns the store's error if this signal shows that another incarnation has claimed the journal.
     pub(crate) fn fenced(&self) -> Option<&Error> {
         let error = match self {
             Self::SnapshotNotSaved { error: SnapshotError::Store(error), .. }
@@ -141,7 +165,8 @@ impl<S> Signal<S> {
         is_superseded(error).then_some(error)
     }
 
-    /// Logs it if it tells of a failure, as [`on_signal`](crate::Behavior::on_signal) does by default: for the signals that an override passes over.
+    /// Logs the signal if it reports a failure, as [`on_signal`](crate::Behavior::on_signal) does by default. Call it for the
+    /// signals that an override does not handle.
     pub fn log_failure(&self, persistence_id: &PersistenceId) {
         let (what, error): (_, &dyn std::fmt::Display) = match self {
             Self::SnapshotNotSaved { error, .. } => ("a snapshot was not saved", error),
@@ -149,7 +174,7 @@ impl<S> Signal<S> {
             Self::SnapshotNotDeleted { error, .. } => ("a snapshot was not deleted", error),
             Self::SnapshotsNotDeleted { error, .. } => ("snapshots were not deleted", error),
             Self::EventsNotDeleted { error, .. } => ("events were not deleted", error),
-            Self::Superseded { error } => ("another incarnation has taken the journal", error),
+            Self::Superseded { error } => ("another incarnation has claimed the journal", error),
             Self::SnapshotSaved { .. }
             | Self::SnapshotLoaded { .. }
             | Self::SnapshotDeleted { .. }

@@ -1,10 +1,10 @@
-//! Which snapshot a state comes back from: the newest that reads and is accepted, of a few.
+//! Snapshot fallback: finds the latest snapshot that decodes and is accepted. Used by actors and views.
 //!
-//! One that does not read is rarely alone, and all events are as good: after three the search ends, unless the first event is deleted.
-//! Then an older snapshot is all that may help, and the search goes on. Actors and views search alike.
+//! Unreadable snapshots tend to come in groups, and a full replay is equivalent, so the search ends after three. If the first
+//! event has been deleted, only an older snapshot can help, and the search continues.
 //!
-//! A store that is away says nothing about a snapshot: the search fails, and is worth another try. A store that has one and cannot read
-//! it says that the snapshot is lost, at least there: all events are as good as it was, or, where the first one is deleted, an older snapshot.
+//! An unreachable store says nothing about a snapshot, so the search fails and can be retried. A corrupt snapshot is considered
+//! lost: recovery replays all events or, if the first has been deleted, looks for an older snapshot.
 
 use std::ops::RangeBounds;
 use std::sync::Arc;
@@ -17,15 +17,14 @@ use tokio::time::{Instant, timeout};
 use crate::format::Codec;
 use crate::store::Store;
 
-/// How many snapshots are tried, the newest first, before all events are replayed if they are there: as Akka's local store does
-/// (contract 3.7).
+/// The number of snapshots tried, newest first, before falling back to a full replay. Akka's local snapshot store does the same.
 const TRIED_MAX: u32 = 3;
 
-/// What came of looking for a snapshot.
+/// The result of a snapshot search.
 pub(crate) struct Found<S> {
     /// The snapshot's number and state.
     pub(crate) taken: Option<(SequenceNumber, S)>,
-    /// Those above it.
+    /// The newer snapshots that were skipped.
     pub(crate) unusable: Unusables,
 }
 
@@ -38,13 +37,13 @@ impl<S> Default for Found<S> {
 /// A snapshot that cannot be used.
 #[derive(Clone, Debug)]
 pub(crate) enum Unusable {
-    /// It becomes no state, or is not accepted. It stands for the events up to the number: for none, if it is of another journal.
+    /// It does not decode or was not accepted. It covers the events up to `number`, which is 0 if it belongs to another journal.
     Refused { number: SequenceNumber, reason: String },
-    /// The store has it, and cannot read it. Its number is known only where older ones were looked for.
+    /// The store reports it as corrupt. Its number is known only if older snapshots were searched.
     Damaged { error: Error, number: Option<SequenceNumber> },
 }
 
-/// Snapshots that cannot be used, the newest first: the events that they stand for must be there.
+/// Unusable snapshots, newest first. The events that they cover must still exist.
 #[derive(Default)]
 pub(crate) struct Unusables(Vec<Unusable>);
 
@@ -53,7 +52,7 @@ impl Unusables {
         self.0.is_empty()
     }
 
-    /// Whether one of them may stand for events behind this number.
+    /// Whether any of them may cover events after `last`.
     pub(crate) fn may_be_above(&self, last: SequenceNumber) -> bool {
         self.0.iter().any(|unusable| match *unusable {
             Unusable::Refused { number, .. } => number > last,
@@ -61,11 +60,12 @@ impl Unusables {
         })
     }
 
-    /// One that holds what a state would lack, where no events have these numbers. Before the first event that is replayed deletions have
-    /// taken them. Between events a writer may have left them out, but not the number of a snapshot.
+    /// Returns a snapshot that covers the `missing` events, without which the state would be incomplete. A gap before the first
+    /// replayed event comes from a deletion. A later gap may be numbers that a writer skipped, unless it contains a snapshot's
+    /// number.
     pub(crate) fn needed_for(&self, missing: impl RangeBounds<u64>, is_before_first: bool) -> Option<Unusable> {
         let is_needed = |unusable: &&Unusable| match unusable {
-            // One of nothing stands for no events.
+            // A snapshot at 0 covers no events.
             Unusable::Refused { number, .. } => number.0 > 0 && (is_before_first || missing.contains(&number.0)),
             Unusable::Damaged { number, .. } => is_before_first || number.is_some_and(|number| missing.contains(&number.0)),
         };
@@ -73,7 +73,7 @@ impl Unusables {
     }
 }
 
-/// The newest snapshot within bounds, as the store has it.
+/// The result of loading the latest snapshot within the bounds.
 pub(crate) enum Newest {
     None,
     Loaded(Snapshot),
@@ -86,56 +86,57 @@ impl From<Option<Snapshot>> for Newest {
     }
 }
 
-/// Why the search did not end.
+/// Why a search failed.
 pub(crate) enum SearchFailure {
     /// The store failed.
     Store(Error),
-    /// Nothing came for so long.
+    /// The time limit elapsed.
     TimedOut(Duration),
 }
 
-/// How long several calls may take together.
+/// A time limit shared by several calls.
 #[derive(Clone, Copy)]
 pub(crate) struct TimeLimit {
-    begun: Instant,
+    started: Instant,
     allowed: Duration,
 }
 
 impl TimeLimit {
-    /// From now on.
+    /// Starts the clock.
     pub(crate) fn of(allowed: Duration) -> Self {
-        Self { begun: Instant::now(), allowed }
+        Self { started: Instant::now(), allowed }
     }
 
-    /// What a call gives, unless the time is over before it: then how long all of them had.
+    /// Runs a call within the remaining time. On timeout, returns the total limit.
     pub(crate) async fn keep<T>(self, call: impl Future<Output = T>) -> Result<T, Duration> {
-        let left = self.allowed.saturating_sub(self.begun.elapsed());
+        let left = self.allowed.saturating_sub(self.started.elapsed());
         timeout(left, call).await.map_err(|_| self.allowed)
     }
 }
 
-/// The manifest of the metadata that says whose events the snapshot of a view stands for. Persisted: never change.
+/// The manifest of the metadata that names the source journal of a view's snapshot. Part of the stored format: never change it.
 const SOURCE_MANIFEST: &str = "cairn.view-of.v1";
 
-/// That metadata. Views of several journals that were given one id would else come back from each other's snapshots, and pass over their own events.
+/// Builds that metadata. Without it, views of different journals that share an id would recover from each other's snapshots and
+/// skip their own events.
 pub(crate) fn source_of_snapshot(journal: &PersistenceId) -> Payload {
     Payload { manifest: SOURCE_MANIFEST.to_owned(), bytes: journal.as_bytes().to_vec().into(), ..Payload::default() }
 }
 
-/// The journal of the view that has saved a snapshot; none if no view has.
+/// The source journal of a view's snapshot, or `None` if a view did not save it.
 pub(crate) fn source_named_by(snapshot: &SnapshotInfo) -> Option<&[u8]> {
     snapshot.metadata.as_ref().filter(|metadata| metadata.manifest == SOURCE_MANIFEST).map(|metadata| &*metadata.bytes)
 }
 
-/// Where snapshots are looked for, and what they become.
+/// The parameters of a snapshot search.
 pub(crate) struct Search<'a, S> {
     pub(crate) store: &'a Arc<dyn Store>,
-    /// Whose events the snapshots stand for.
+    /// The journal whose events the snapshots cover.
     pub(crate) journal: &'a PersistenceId,
-    /// The id of the snapshots: the journal's, or a view's own.
+    /// The id under which the snapshots are stored: the journal's, or a view's own.
     pub(crate) snapshots: &'a PersistenceId,
     pub(crate) criteria: Criteria,
-    /// How long the search may take, with what came before it.
+    /// Shared with the calls that preceded the search.
     pub(crate) time_limit: TimeLimit,
     pub(crate) codec: &'a dyn Codec<S>,
 }
@@ -155,7 +156,7 @@ impl<S: 'static> Search<'_, S> {
         }
     }
 
-    /// Tries snapshots from the newest on, which is loaded already.
+    /// Tries snapshots in descending order, starting with the already loaded `newest`.
     pub(crate) async fn run(
         mut self,
         newest: Newest,
@@ -168,33 +169,33 @@ impl<S: 'static> Search<'_, S> {
             let snapshot = match next {
                 Newest::Loaded(snapshot) => snapshot,
                 Newest::Damaged(error) => {
-                    tracing::warn!(?persistence_id, ?snapshots, %error, "a snapshot is damaged: more events are replayed");
-                    let number = if self.has_first_event().await? { None } else { Some(self.number_of_damaged().await?) };
+                    tracing::warn!(?persistence_id, ?snapshots, %error, "a snapshot is corrupt; replaying more events instead");
+                    let number = if self.has_first_event().await? { None } else { Some(self.corrupt_snapshot_number().await?) };
                     unusable.0.push(Unusable::Damaged { error, number });
                     let Some(number) = number else { break };
-                    next = self.go_below(number).await?;
+                    next = self.load_below(number).await?;
                     continue;
                 }
                 Newest::None => break,
             };
             let number = snapshot.info.sequence_number;
-            let stands_for = if self.other_source(&snapshot).is_some() { SequenceNumber(0) } else { number };
+            let covers_to = if self.other_source(&snapshot).is_some() { SequenceNumber(0) } else { number };
             let reason = match self.usable(snapshot, &accepts) {
                 Ok(state) => return Ok(Found { taken: Some((number, state)), unusable }),
                 Err(reason) => reason,
             };
-            tracing::warn!(?persistence_id, ?snapshots, %number, reason, "a snapshot cannot be used: more events are replayed");
-            unusable.0.push(Unusable::Refused { number: stands_for, reason });
+            tracing::warn!(?persistence_id, ?snapshots, %number, reason, "a snapshot cannot be used; replaying more events instead");
+            unusable.0.push(Unusable::Refused { number: covers_to, reason });
             if tried == TRIED_MAX && self.has_first_event().await? {
                 break;
             }
-            next = self.go_below(number).await?;
+            next = self.load_below(number).await?;
         }
         Ok(Found { taken: None, unusable })
     }
 
     /// Lowers the bounds, and loads the newest snapshot that is left.
-    async fn go_below(&mut self, number: SequenceNumber) -> Result<Newest, SearchFailure> {
+    async fn load_below(&mut self, number: SequenceNumber) -> Result<Newest, SearchFailure> {
         if number <= self.criteria.sequence_number_min {
             return Ok(Newest::None);
         }
@@ -202,9 +203,9 @@ impl<S: 'static> Search<'_, S> {
         self.newest().await
     }
 
-    /// The number of the newest snapshot within the bounds, which a store does not tell of a damaged one: the greatest lower bound with which
-    /// there is any, found by halving. Of one above the journal's highest number, the number after that.
-    async fn number_of_damaged(&self) -> Result<SequenceNumber, SearchFailure> {
+    /// Finds the number of the latest snapshot within the bounds by binary search on the lower bound, because the store does not
+    /// report it for a corrupt snapshot. The result is capped at the journal's highest number plus one.
+    async fn corrupt_snapshot_number(&self) -> Result<SequenceNumber, SearchFailure> {
         let highest = self.time_limit.keep(self.store.highest(self.journal)).await.map_err(SearchFailure::TimedOut)?;
         let mut most = self.criteria.sequence_number_max.0.min(highest.map_err(SearchFailure::Store)?.0 + 1);
         let mut least = self.criteria.sequence_number_min.0;
@@ -219,22 +220,22 @@ impl<S: 'static> Search<'_, S> {
         Ok(SequenceNumber(least))
     }
 
-    /// Whether the journal has its first event still.
+    /// Whether the journal still has its first event.
     async fn has_first_event(&self) -> Result<bool, SearchFailure> {
         let mut events = self.store.replay(self.journal, 1..=1, 1);
         let first = self.time_limit.keep(events.next()).await.map_err(SearchFailure::TimedOut)?;
         Ok(first.transpose().map_err(SearchFailure::Store)?.is_some())
     }
 
-    /// The journal of the view that has saved a snapshot, if that is another one.
+    /// The snapshot's source journal, if a view of another journal saved it.
     fn other_source<'s>(&self, snapshot: &'s Snapshot) -> Option<&'s [u8]> {
         source_named_by(&snapshot.info).filter(|source| *source != self.journal.as_bytes())
     }
 
-    /// The state of a snapshot, or why it is none.
+    /// Decodes a snapshot, or returns why it is unusable.
     fn usable(&self, snapshot: Snapshot, accepts: impl Fn(&S, SequenceNumber) -> bool) -> Result<S, String> {
         if let Some(other) = self.other_source(&snapshot) {
-            return Err(format!("a view of {:?} has saved it: each view needs an id of its own", String::from_utf8_lossy(other)));
+            return Err(format!("it was saved by a view of {:?}: each view needs its own id", String::from_utf8_lossy(other)));
         }
         let number = snapshot.info.sequence_number;
         let state = self.codec.decode(&snapshot.into()).map_err(|error| error.to_string())?;

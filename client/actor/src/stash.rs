@@ -1,9 +1,10 @@
-//! Commands that the actor has put aside. They go back to the mailbox with the incarnation.
+//! The stash: commands that the actor has deferred. They return to the mailbox when the incarnation ends.
 //!
 //! Invariants
-//! - What is aside comes back in the order in which it was put there.
-//! - Among those that were brought back before and still wait, it takes its place by when it first came.
-//! - What an outbox has to tell its actor ends with the incarnation, unless the actor has put it aside: the next one has its own outbox.
+//! - Commands are unstashed in the order in which they were stashed.
+//! - An unstashed command is merged by original arrival order with those unstashed earlier and not yet handled.
+//! - Outbox notifications are dropped with the incarnation unless they are stashed, because the next incarnation has its own
+//!   outbox.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,24 +13,24 @@ use std::task::{Context, Poll, ready};
 use crate::mailbox::{Mailbox, Queued, Taken, take_first};
 use crate::timers::Timers;
 
-/// The place of a command among those that came to an incarnation, from 1.
+/// A command's arrival index within an incarnation, starting at 1.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Arrival(u64);
 
-/// A command that is handled before all that have not come yet.
+/// An unstashed command or outbox notification, which is handled before the mailbox.
 struct Brought<C> {
     arrival: Arrival,
     command: C,
     is_of_outbox: bool,
 }
 
-/// The commands that have come, and are still to be handled.
+/// Commands that have left the mailbox but are still to be handled.
 pub(crate) struct Stashed<C> {
-    /// By arrival.
+    /// Sorted by arrival.
     front: VecDeque<Brought<C>>,
     aside: VecDeque<(Arrival, C)>,
     newest: Arrival,
-    /// Of the command that was handled last: what is put aside has its place, or a later one.
+    /// The arrival of the last handled command. A stashed command gets this index or a later one.
     handled: Arrival,
 }
 
@@ -47,10 +48,11 @@ impl<C> Stashed<C> {
         self.aside.push_back((arrival, command));
     }
 
-    /// Brings back so many of those that were put aside first.
+    /// Unstashes the oldest `count` commands.
     pub(crate) fn bring_back(&mut self, count: usize) {
         let mut coming = self.aside.drain(..count.min(self.aside.len())).peekable();
-        // The queue is turned to each place, so that nothing has to make way, and back at the end. So many have not gone round.
+        // Merge by rotating the queue to each insertion point, which avoids shifting, and rotate back at the end. `ahead` counts
+        // the entries not yet rotated.
         let mut ahead = self.front.len();
         let first_place = coming.peek().map_or(0, |(first, _)| self.front.partition_point(|other| other.arrival <= *first));
         self.front.rotate_left(first_place);
@@ -67,7 +69,7 @@ impl<C> Stashed<C> {
         }
     }
 
-    /// Has commands of the actor's outbox handled before those that have not come yet.
+    /// Queues outbox notifications ahead of the mailbox.
     pub(crate) fn bring(&mut self, commands: Vec<C>) {
         for command in commands {
             let arrival = self.arrive();
@@ -75,7 +77,7 @@ impl<C> Stashed<C> {
         }
     }
 
-    /// The next one that was brought back, to be handled now.
+    /// Takes the next unstashed command.
     pub(crate) fn take(&mut self) -> Option<C> {
         self.take_brought().map(|brought| brought.command)
     }
@@ -84,7 +86,7 @@ impl<C> Stashed<C> {
         take_first(&mut self.front).inspect(|brought| self.handled = brought.arrival)
     }
 
-    /// A new command is handled now.
+    /// Records that a new command is being handled.
     pub(crate) fn note_new(&mut self) {
         self.handled = self.arrive();
     }
@@ -95,18 +97,18 @@ impl<C> Stashed<C> {
     }
 }
 
-/// What is stashed, and the mailbox behind it.
+/// The stash and the mailbox behind it.
 pub(crate) struct Stash<C> {
     stashed: Stashed<C>,
     mailbox: Arc<Mailbox<C>>,
-    /// How many of the commands that were handled came of the actor itself, piped or by its timers or its outbox, and were not put aside.
+    /// The number of handled commands that came from the actor's own piped futures, timers or outbox, and were not stashed.
     own: u64,
-    /// Whether the one that is handled is among them.
+    /// Whether the current command is one of those.
     handles_own: bool,
     taken: MailboxPlace,
 }
 
-/// So many commands were taken from the mailbox by one incarnation.
+/// The number of commands that an incarnation has taken from the mailbox.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MailboxPlace(u64);
 
@@ -115,7 +117,7 @@ impl<C> Stash<C> {
         Self { stashed: Stashed::new(), mailbox, own: 0, handles_own: false, taken: MailboxPlace::default() }
     }
 
-    /// Puts a command aside, or gives it back if as many are there as have room.
+    /// Stashes a command, or returns it if the stash is full.
     pub(crate) fn put_aside(&mut self, command: C, room: usize) -> Result<(), C> {
         if self.stashed.aside_count() >= room {
             return Err(command);
@@ -139,22 +141,22 @@ impl<C> Stash<C> {
         self.stashed.front.is_empty() && self.stashed.aside.is_empty()
     }
 
-    /// The place behind all commands that wait now; none if the actor was asked to stop.
+    /// The position after all currently queued commands, or `None` if the actor was asked to stop.
     pub(crate) fn place_behind_all(&self) -> Option<MailboxPlace> {
         self.mailbox.waiting_count().map(|waiting| MailboxPlace(self.taken.0 + waiting as u64))
     }
 
-    /// Whether all commands before a place were handed out, and all that were brought back.
+    /// Whether all commands before a position, and all unstashed ones, have been taken.
     pub(crate) fn has_reached(&self, place: MailboxPlace) -> bool {
         self.taken >= place && self.stashed.front.is_empty()
     }
 
-    /// Whether the incarnation is through with any command but its own: if not, all that came goes to the next one.
+    /// Whether the incarnation has finished any external command. If not, everything that it received goes to the next one.
     pub(crate) fn has_finished_any(&self) -> bool {
         self.stashed.newest.0 - self.own > (self.stashed.front.len() + self.stashed.aside.len()) as u64
     }
 
-    /// Gives memory back that is kept for commands that may come.
+    /// Frees spare capacity.
     pub(crate) fn release(&mut self) {
         if self.stashed.front.is_empty() {
             self.stashed.front = VecDeque::new();
@@ -167,12 +169,12 @@ impl<C> Stash<C> {
         self.mailbox.prefetch();
     }
 
-    /// The next command, or what is asked for when there is none.
+    /// Returns the next command or, if there is none, the pending lifecycle request.
     pub(crate) fn poll_take(&mut self, cx: &mut Context<'_>) -> Poll<Taken<C>> {
         self.poll_take_beside(&mut Timers::new(), cx)
     }
 
-    /// The same, where timers bring commands too: behind those that were brought back, as if they were piped.
+    /// Like `poll_take`, but also polls timers. Their commands follow unstashed ones, and count as piped.
     pub(crate) fn poll_take_beside(&mut self, timers: &mut Timers<C>, cx: &mut Context<'_>) -> Poll<Taken<C>> {
         if let Some(Brought { command, is_of_outbox, .. }) = self.stashed.take_brought() {
             self.note_handling(is_of_outbox);
@@ -217,8 +219,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_brought_back_stands_behind_all_that_came_no_later() {
-        // Each of five arrivals may be among those that wait, and among those that are aside.
+    fn unstash_merges_by_arrival_order() {
+        // Each of five arrivals may be in the front queue, in the stash, or both.
         for (choice, count) in (0..1 << 10).flat_map(|choice| [0, 1, 2, usize::MAX].map(|count| (choice, count))) {
             let chosen = |side: u64| (0..5).filter(move |at| choice >> (5 * side + at) & 1 == 1).map(move |at| (at, side));
             let mut stashed = Stashed::new();
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn many_commands_that_were_put_aside_take_no_memory_once_they_are_handled() {
+    fn stash_memory_is_freed_once_drained() {
         let mut stashed = Stashed::new();
         (0..100).for_each(|command| stashed.put_aside(command));
         stashed.bring_back(usize::MAX);

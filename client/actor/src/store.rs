@@ -1,11 +1,13 @@
-//! What an actor needs of a store: a journal and snapshots.
+//! The storage interface of persistent actors: a journal store and a snapshot store.
 //!
-//! [`Cairn`](cairn_client::Cairn) is one, over a cluster, an embedded node or memory; tests wrap it to fail on purpose, and the test
-//! kit holds any other against the contract. An [`Arc`] of a store is one, too, for those who look at it meanwhile.
+//! [`Cairn`](cairn_client::Cairn) implements it for a cluster, an embedded node or memory. Tests can wrap a store to inject
+//! faults, and the [`tck`](crate::tck) checks other implementations. An [`Arc`] of a store is also a store, so it can be shared
+//! with other code.
 //!
-//! Invariants
-//! - A write has one outcome. Who got [`Error::Unknown`] hands in the same [`Write`] again until it is known.
-//! - Reads see every write that was answered before they began.
+//! # Requirements
+//!
+//! - A write has exactly one outcome. After [`Error::Unknown`], the caller retries the same [`Write`] until the outcome is known.
+//! - A read sees every write that was acknowledged before the read started.
 
 mod cairn;
 mod shared;
@@ -20,33 +22,34 @@ use cairn_client::{
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
-/// What a call to a store gives. A store does nothing before it is polled, as with an `async` block: an open circuit breaker drops it
-/// unpolled, and says that nothing was stored.
+/// The future returned by a store call.
+///
+/// It must be lazy, like an `async` block: an open circuit breaker drops it without polling, and reports that nothing was stored.
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
-/// What [`JournalStore::write_owned`] gives.
+/// The future returned by [`JournalStore::write_owned`].
 pub type OwnedAnswer = BoxFuture<'static, Result<WriteReply, Box<ReturnedWrite>>>;
 
-/// Events in order; ends after its first error.
+/// An ordered stream of events. It ends after its first error.
 pub type Events = BoxStream<'static, Result<StoredEvent, Error>>;
 
-/// Whether an error says that the store was not reached, and nothing about what was asked of it.
+/// Whether an error means that the store was unreachable, as opposed to a response to the request.
 pub(crate) fn is_outage(error: &Error) -> bool {
     matches!(error, Error::Unavailable { .. } | Error::Unknown { .. })
 }
 
-/// Whether an error says that another incarnation has taken the journal. A claim that is handed in again by the same incarnation is
-/// answered as it was the first time, and with this only if another one has come since.
+/// Whether an error means that another incarnation has claimed the journal. A retried claim gets its original response, and fails
+/// like this only if another claim came in between.
 pub(crate) fn is_superseded(error: &Error) -> bool {
     matches!(error, Error::Fenced { .. } | Error::EpochMoved { .. })
 }
 
-/// How often something is begun that others overtake each time.
-pub(crate) const OVERTAKEN_TRIES_MAX: u32 = 16;
+/// The maximum number of attempts of an operation that keeps losing races with other writers.
+pub(crate) const RACE_ATTEMPTS_MAX: u32 = 16;
 
-/// Reads the newest of something, anew if that is removed meanwhile in favour of a newer one.
-pub(crate) async fn again_if_gone<T, Read: Future<Output = Result<T, Error>>>(read: impl Fn() -> Read) -> Result<T, Error> {
-    for _ in 1..OVERTAKEN_TRIES_MAX {
+/// Reads the latest version of an item, retrying if a newer one replaces it during the read.
+pub(crate) async fn retry_if_gone<T, Read: Future<Output = Result<T, Error>>>(read: impl Fn() -> Read) -> Result<T, Error> {
+    for _ in 1..RACE_ATTEMPTS_MAX {
         match read().await {
             Err(Error::Gone { .. }) => {}
             outcome => return outcome,
@@ -55,126 +58,134 @@ pub(crate) async fn again_if_gone<T, Read: Future<Output = Result<T, Error>>>(re
     read().await
 }
 
-/// In whose name deletions and saves are made: a later claim fences them.
+/// An incarnation's ownership of a journal. Saves and deletions made under a claim are fenced by any later claim.
 ///
-/// Akka: the `writerUuid` of an incarnation, to which a claim gives force
+/// Akka: the `writerUuid` of an incarnation, which here is enforced
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The incarnation.
+    /// The incarnation's writer id.
     pub writer: WriterId,
-    /// The epoch that its claim got.
+    /// The epoch that the claim was granted.
     pub epoch: WriterEpoch,
 }
 
-/// What to recover.
+/// The parameters of [`JournalStore::recover`].
 #[derive(Clone, Debug)]
 pub struct RecoverRequest {
-    /// Whose journal.
+    /// The journal to recover.
     pub persistence_id: PersistenceId,
-    /// Claims the journal under this name; none claims nothing and fences nobody. It is new for each incarnation, but that one which does
-    /// not know whether it has claimed leaves its name to the next: the same claim again gets the same epoch.
+    /// The writer id with which to claim the journal, or `None` to read without claiming or fencing.
+    ///
+    /// Each incarnation has a new id, except that one whose claim has an unknown outcome passes its id on to the next. Repeating
+    /// a claim must return the same epoch.
     pub writer: Option<WriterId>,
-    /// The epoch after which the claim is to be the next one: where others have claimed since, it is refused with [`Error::Fenced`], and
-    /// fences nobody. None claims after any.
+    /// Makes the claim conditional on directly following this epoch. If another writer has claimed since, the claim fails with
+    /// [`Error::Fenced`] and fences no one. `None` claims unconditionally.
     pub former_epoch: Option<WriterEpoch>,
-    /// Which snapshot may be offered; none offers none.
+    /// Selects the snapshot to return, or `None` to return no snapshot.
     pub criteria: Option<Criteria>,
-    /// The last event to replay, inclusive.
+    /// The last sequence number to replay, inclusive.
     pub to: SequenceNumber,
-    /// How many stored events at most; [`SequenceNumber::MAX`] for all.
+    /// The maximum number of stored events to replay. [`SequenceNumber::MAX`] means no limit.
     pub max: u64,
 }
 
-/// The count that a store is asked for, where so many events at most are wanted. Users may set any, and `u64::MAX` is the default; a store is asked
-/// for no more than a signed number holds (contract 1.5).
+/// Caps an event count to the signed 64-bit range that stores accept. Users may set any value, and the default is `u64::MAX`.
 pub(crate) fn count_for_store(max: u64) -> u64 {
     max.min(SequenceNumber::MAX.0)
 }
 
-/// What an actor needs at start.
+/// The result of [`JournalStore::recover`].
 #[derive(derive_more::Debug)]
 #[debug("Recovered {{ claim: {claim:?}, snapshot: {snapshot:?}, highest: {highest:?}, .. }}")]
 pub struct Recovered {
-    /// The claim, if one was asked for.
+    /// The claim, if one was requested.
     pub claim: Option<Claim>,
-    /// The newest snapshot within the criteria, not yet deserialised.
+    /// The latest snapshot that matches the criteria, still serialized.
     pub snapshot: Option<Snapshot>,
     /// The events after the snapshot, within the bounds.
     pub events: Events,
-    /// The journal's highest number when it was claimed, or else when it was read: whatever the bounds of the replay.
+    /// The journal's highest sequence number at the time of the claim, or of the read if there was no claim. The replay bounds do
+    /// not affect it.
     pub highest: SequenceNumber,
 }
 
-/// The journals of persistent actors (contract sections 1.4 to 1.8).
+/// Stores the events of persistent actors.
 ///
 /// Akka: `AsyncWriteJournal`, `SyncWriteJournal`, `AsyncRecovery`, `SyncRecovery`, `WriteJournalBase`, `AsyncWritePlugin`,
 /// `AsyncRecoveryPlugin`, `Journal` of .NET
 pub trait JournalStore: Send + Sync + 'static {
-    /// Claims, and reads what an actor needs at start.
+    /// Claims the journal if requested, and reads the snapshot and events that an actor needs at start.
     ///
     /// Akka: `ReplayMessages` and `LoadSnapshot` of an actor that starts; `ReplayedMessage`, `RecoverySuccess`, `ReplayMessagesFailure`,
     /// `AsyncReplay`, `replayMessages`
     fn recover(&self, request: RecoverRequest) -> Answer<'_, Recovered>;
 
-    /// Whether the journal can take the events of an atomic write, as far as that can be told from them alone. Persistent actors ask before
-    /// they number them for good: what is not admitted is [rejected](crate::Behavior::on_persist_rejected), and the actor goes on, where a
-    /// write that fails ends it. Limits that every journal has, those of Cairn, need no mention here.
-    /// [`DurableStates`](crate::durable_state::DurableStates) asks too, and fails with [`Error::Invalid`].
+    /// Checks whether the store can accept an atomic write, judging only by its events. The default accepts everything. Cairn's
+    /// own limits apply to every store and need not be checked here. A store that wraps another should delegate to it.
     ///
-    /// A store around another one asks that.
+    /// Actors call this before the events consume sequence numbers. Events that fail it are
+    /// [rejected](crate::Behavior::on_persist_rejected) and the actor keeps running, whereas a failed write ends the incarnation.
+    /// [`DurableStates`](crate::durable_state::DurableStates) calls it too, and fails with [`Error::Invalid`].
     ///
     /// Akka: `WriteMessageRejected`
     ///
     /// # Errors
-    /// Why it cannot.
+    /// The reason why the store cannot accept the events.
     fn admit(&self, events: &[Event]) -> Result<(), String> {
         let _ = events;
         Ok(())
     }
 
-    /// Stores atomic writes of one journal: each all or none, in order; an outcome for each. Calls that are under way together are ordered by
-    /// `after` alone.
+    /// Stores a batch of atomic writes for one journal, in order, and returns an outcome for each. Concurrent calls are ordered
+    /// only by their `after` fields.
     ///
-    /// The same write again gets its first answer, also where its writer has been fenced since: who is told that it is fenced takes its events
-    /// for never stored.
+    /// Writes are idempotent. A retry must return the original response even if its writer has been fenced since, because a
+    /// caller that gets a fencing error assumes that its events were never stored.
     ///
-    /// One that is refused, because its numbers are taken or it is over a limit, say, takes none of the others with it. Only where the
-    /// write expects a number, with `after`, is nothing stored behind a refused one, and one over a limit may make the whole call
-    /// [`Error::Invalid`]; a call may be that, too, if all of its atomic writes are over a limit. Persistent actors hold events against the
-    /// limits before they number them, so that theirs never are.
+    /// An atomic write that is refused, for example because its sequence numbers are taken or it exceeds a limit, does not affect
+    /// the others. The exception is a write with `after` set: nothing after a refused atomic write is stored, and one that
+    /// exceeds a limit may fail the whole call with [`Error::Invalid`]. Any call may also fail that way if all of its atomic
+    /// writes exceed a limit. Actors check the limits before numbering events, so their writes never do.
     ///
-    /// Akka: `asyncWriteMessages`, `writeMessages`, `WriteMessagesAsync`, `WriteMessages` with its `messages`, `PersistentEnvelope`,
-    /// `preparePersistentBatch`; `AtomicWrite` with its `AtomicWrite.payload`, `AtomicWrite.size`, `lowestSequenceNr` and
-    /// `highestSequenceNr`: the events, how many they are, the number of the first and of the last; `WriteMessageSuccess`; `WriteMessageFailure`,
-    /// `JournalFailureException`, `NotSupportedException`: what kind of [`Error`] it is says what became of the write;
-    /// `WriteMessagesSuccessful`, `WriteMessagesFailed`: whether the call has a reply
+    /// Akka: `asyncWriteMessages`, `writeMessages`, `WriteMessagesAsync`, `WriteMessages` with its `messages`,
+    /// `PersistentEnvelope`, `preparePersistentBatch`; `AtomicWrite` with its `AtomicWrite.payload`, `AtomicWrite.size`,
+    /// `lowestSequenceNr` and `highestSequenceNr` (the events, their count, and the first and last sequence number);
+    /// `WriteMessageSuccess`; `WriteMessageFailure`, `JournalFailureException`, `NotSupportedException` (the [`Error`] variant
+    /// gives the outcome); `WriteMessagesSuccessful`, `WriteMessagesFailed` (whether the call returns a reply)
     fn write<'a>(&'a self, write: &'a Write) -> Answer<'a, WriteReply>;
 
-    /// As [`JournalStore::write`], for who needs the write again only after an error: this is how persistent actors write first. A store that
-    /// makes something else of a write may let go of it meanwhile; the others leave this as it is.
+    /// Like [`JournalStore::write`], but takes ownership of the write and returns it on error. Actors use this for the first
+    /// attempt.
+    ///
+    /// A store that converts the write into another form can override this to free the original while the call is in flight.
+    /// Other stores should keep the default.
     fn write_owned(self: Arc<Self>, write: Write) -> OwnedAnswer {
         Box::pin(async move { self.write(&write).await.map_err(|error| ReturnedWrite::boxed(write, error)) })
     }
 
-    /// The events with these numbers, in order, at most `max` of them, which is [`SequenceNumber::MAX`] for all; the deleted ones are left out.
+    /// Streams up to `max` events in a range of sequence numbers, in order, omitting deleted ones. A `max` of
+    /// [`SequenceNumber::MAX`] means no limit.
     ///
-    /// Akka: `asyncReplayMessages`, `ReplayMessagesAsync` from `fromSequenceNr` to `toSequenceNr`, at most `max`, and what
-    /// `recoveryCallback` or `replayCallback` is given: `PersistentRepr`, `Persistent`, `IPersistentRepresentation` with `sequenceNr`,
+    /// Akka: `asyncReplayMessages`, `ReplayMessagesAsync` with `fromSequenceNr`, `toSequenceNr` and `max`, and the argument of
+    /// `recoveryCallback` or `replayCallback`: `PersistentRepr`, `Persistent`, `IPersistentRepresentation` with `sequenceNr`,
     /// `SequenceNr`, `PersistentRepr.timestamp`, `PersistentRepr.metadata`, `IsDeleted`
     fn replay(&self, persistence_id: &PersistenceId, numbers: RangeInclusive<u64>, max: u64) -> Events;
 
-    /// The events from a number on, and then those to come. A store that cannot tell of these ends the stream, with an error or without:
-    /// views look for events at intervals then.
+    /// Tails a journal: streams the stored events starting at `from`, then new events as they are stored. A store that cannot
+    /// push new events ends the stream, with or without an error, and views fall back to polling.
     fn follow(&self, persistence_id: &PersistenceId, from: SequenceNumber) -> Events;
 
-    /// The highest number that was ever stored; 0 if none was. It counts a write that the store has taken in, or that write is never stored.
-    /// One that is on its way there is settled only by a recovery that claims. Unlike Akka's it takes no hint,
-    /// so that none can be too high (contract 7.14).
+    /// Returns the highest sequence number ever stored, or 0 if there is none.
+    ///
+    /// A write that the store has already admitted must either be counted or never be stored. A write still in transit is
+    /// resolved only by a recovery that claims the journal. Unlike Akka's method, this takes no lower-bound hint, so a wrong hint
+    /// cannot inflate the result.
     ///
     /// Akka: `asyncReadHighestSequenceNr`, `ReadHighestSequenceNrAsync`
     fn highest(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber>;
 
-    /// Deletes the events up to a number, inclusive; [`SequenceNumber::MAX`] = all that are there now.
+    /// Deletes the events up to and including `to`. [`SequenceNumber::MAX`] means all events stored now.
     ///
     /// Akka: `asyncDeleteMessagesTo`, `deleteMessagesTo`, `DeleteMessagesToAsync`, `DeleteMessagesTo`; `permanent`, `isPermanent`
     fn delete_to(
@@ -186,19 +197,20 @@ pub trait JournalStore: Send + Sync + 'static {
     ) -> Answer<'_, ()>;
 }
 
-/// Saved states (contract section 3.7).
+/// Stores the snapshots of persistent actors and views.
 ///
 /// Akka: `SnapshotStore`, `SnapshotStorePlugin`
 pub trait SnapshotStore: Send + Sync + 'static {
-    /// The snapshot with the greatest number within the bounds; none if none matches.
+    /// Loads the matching snapshot with the highest sequence number, or `None` if none matches.
     ///
     /// Akka: `loadAsync`, `LoadAsync`, `SelectedSnapshot`; `SnapshotSelectionCriteria` with `maxSequenceNr`, `maxTimestamp`,
     /// `minSequenceNr`, `minTimestamp`, `MaxSequenceNr`, `MaxTimeStamp`, `withMaxSequenceNr`, `withMaxTimestamp`, `withMinSequenceNr`,
     /// `withMinTimestamp`: the fields of a [`Criteria`]
     fn load(&self, persistence_id: &PersistenceId, criteria: Criteria) -> Answer<'_, Option<Snapshot>>;
 
-    /// The numbers of the newest snapshots below a number, descending, at most `max` of them. By default each is loaded for that: a store that
-    /// can list them does so, and a store around another one asks that.
+    /// Returns the sequence numbers of up to `max` snapshots below `number`, newest first.
+    ///
+    /// The default loads each snapshot. Override it if the store can list snapshots, or if it wraps another store.
     fn numbers_below(&self, persistence_id: &PersistenceId, number: SequenceNumber, max: u64) -> Answer<'_, Vec<SequenceNumber>> {
         let persistence_id = persistence_id.clone();
         Box::pin(async move {
@@ -213,13 +225,14 @@ pub trait SnapshotStore: Send + Sync + 'static {
         })
     }
 
-    /// Saves one, replacing one at the same number. Gives its timestamp: the caller's, or else the store's.
+    /// Saves a snapshot, replacing any with the same sequence number. Returns its timestamp, which the store assigns if the
+    /// caller gave none.
     ///
     /// Akka: `saveAsync`, `SaveAsync`, `Saved`, `SnapshotMetadata`, `SnapshotMetadata.Timestamp`; `Snapshot.Data` is its payload;
     /// `SnapshotMetadata.metadata`, `SnapshotMetadata.withMetadata`
     fn save(&self, persistence_id: &PersistenceId, snapshot: NewSnapshot, claim: Option<&Claim>) -> Answer<'_, i64>;
 
-    /// Deletes the one at a number, if its timestamp is this; none = any. Nothing found is a success.
+    /// Deletes the snapshot at `number`. If `timestamp` is given, it must match too. Succeeds if no snapshot matches.
     ///
     /// Akka: `deleteAsync(metadata)`, `Delete(metadata)`, `DeleteAsync`
     fn delete(
@@ -230,18 +243,18 @@ pub trait SnapshotStore: Send + Sync + 'static {
         claim: Option<&Claim>,
     ) -> Answer<'_, ()>;
 
-    /// Deletes all within the bounds.
+    /// Deletes all snapshots that match the criteria.
     ///
     /// Akka: `deleteAsync(persistenceId, criteria)`, `Delete(pid, criteria)`, `DeleteAsync`
     fn delete_matching(&self, persistence_id: &PersistenceId, criteria: Criteria, claim: Option<&Claim>) -> Answer<'_, ()>;
 }
 
-/// The snapshots below a number, if there can be any.
+/// Criteria for the snapshots below `number`, or `None` if it is 0.
 fn below(number: SequenceNumber) -> Option<Criteria> {
     Some(Criteria { sequence_number_max: SequenceNumber(number.0.checked_sub(1)?), ..Criteria::LATEST })
 }
 
-/// Journal and snapshots in one.
+/// A journal store and snapshot store in one. Implemented for every type that is both.
 pub trait Store: JournalStore + SnapshotStore {}
 
 impl<T: JournalStore + SnapshotStore> Store for T {}

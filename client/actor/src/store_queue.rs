@@ -1,11 +1,13 @@
-//! What an actor asks the stores for beside its writes: one after the other, in the order in which it was asked for.
+//! Store request queue: runs an actor's snapshot operations and deletions one at a time, in request order.
 //!
 //! Invariants
-//! - Each request ends, so that whoever is to stop does, also where a store never answers.
-//! - There is a bound on how many wait: one more is refused, without a wait for the others. So there is on the bytes of their snapshots.
-//! - Refusals, and requests that end at once, take turns with all else that comes to the actor: neither keeps the other waiting for ever.
-//! - An actor's deletion is not made where a save fails of which it had not heard: what it deletes may be all that is left of the state.
-//!   Nor is one of snapshots where a deletion of events fails so: the events that are left would be taken for all.
+//! - Every request completes or times out, so an actor can stop even if the store never responds.
+//! - The queue is bounded in length and in snapshot bytes. A request over the length limit is refused without waiting for the
+//!   others.
+//! - Refusals and immediately completed requests alternate with the actor's other inputs, so neither starves the other.
+//! - An actor's deletion is skipped if an earlier save failed and the actor had not seen that failure, because the data to delete
+//!   may be the only copy of the state. A deletion of snapshots is likewise skipped after a failed deletion of events, because
+//!   the remaining events would be mistaken for the full history.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,109 +24,109 @@ use crate::format::Codec;
 use crate::signal::{DeleteError, Signal, SnapshotError};
 use crate::store::{Claim, Store};
 
-/// Requests that may have no answer, the one under way included.
+/// The maximum number of pending requests, including the one in flight.
 const REQUESTS_MAX: usize = 256;
 
-/// Bytes of the snapshots among them. None counts for more than half: there is room for two of any size.
+/// The limit on the bytes of pending snapshots. Each counts for at most half, so two of any size fit.
 const UNSAVED_BYTES_MAX: u32 = 128 * 1024 * 1024;
 
-/// Signals that may be kept back from the behavior, as by handlers that persist again and again: as many as Akka stashes.
+/// The maximum number of signals buffered while handlers keep persisting. Equal to Akka's stash capacity.
 const HELD_MAX: usize = 4096;
 
-/// How long a store may take for one request: far longer than a client tries, also for a large snapshot on a slow link. Once a stop has
-/// its turn, the actor waits no longer than this for all that are left.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(600);
+/// The timeout of one request: far above the client's deadline, even for a large snapshot on a slow link. It also bounds the
+/// total wait for the remaining requests once the actor is ready to stop.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The stores, in the name of one incarnation.
+/// The store, with one incarnation's persistence id and claim.
 #[derive(Clone)]
 pub(crate) struct Stores {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) persistence_id: PersistenceId,
-    /// None for whoever claims nothing, and fences nobody.
+    /// `None` for a caller that does not claim the journal.
     pub(crate) claim: Option<Claim>,
 }
 
-/// Who asked.
+/// What issued a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// An effect.
     Actor,
-    /// The retention, for a snapshot that is no part of a cycle.
+    /// Retention, for a snapshot outside a cycle.
     Alone,
-    /// A cycle of retention.
+    /// A retention cycle.
     Cycle,
-    /// A kind that keeps its last event alone.
+    /// History removal, for a kind that keeps only its last event.
     History,
 }
 
-/// What has failed before a request has its turn, and the actor had not heard of when it asked: its deletions rely on both.
+/// Failures of earlier requests that the actor had not seen when it issued this one. They make its deletions unsafe.
 #[derive(Clone, Copy, Default)]
-struct Unheard {
+struct UnseenFailures {
     has_save_failed: bool,
     has_deletion_failed: bool,
 }
 
-impl Unheard {
+impl UnseenFailures {
     fn note<S>(&mut self, signal: &Signal<S>) {
         self.has_save_failed |= matches!(signal, Signal::SnapshotNotSaved { .. });
         self.has_deletion_failed |= matches!(signal, Signal::EventsNotDeleted { .. });
     }
 
-    /// Says why snapshots stay, if they do.
-    fn let_snapshots_go(self) -> Result<(), Error> {
+    /// Fails if snapshots must not be deleted.
+    fn check_snapshot_deletion(self) -> Result<(), Error> {
         if self.has_save_failed {
             return Err(Error::Unavailable { message: DeleteError::BehindFailedSave.to_string() });
         }
         if self.has_deletion_failed {
-            return Err(Error::Unavailable { message: "the deletion of events before it has failed".to_owned() });
+            return Err(Error::Unavailable { message: "the preceding deletion of events failed".to_owned() });
         }
         Ok(())
     }
 }
 
-/// Begins a request, which may take so long.
-type Begin<S> = Box<dyn FnOnce(Duration, Unheard) -> BoxFuture<'static, Signal<S>> + Send>;
+/// Starts a request with the given timeout.
+type Begin<S> = Box<dyn FnOnce(Duration, UnseenFailures) -> BoxFuture<'static, Signal<S>> + Send>;
 
-/// A request that waits for its turn.
-struct Waiting<S> {
+/// A queued request.
+struct QueuedRequest<S> {
     origin: Origin,
-    unheard: Unheard,
+    unseen: UnseenFailures,
     begin: Begin<S>,
 }
 
-impl<S> Waiting<S> {
-    /// Other deletions than the actor's own follow a request that has ended, or need none.
+impl<S> QueuedRequest<S> {
+    /// Only the actor's own deletions need this. Others follow a completed request, or depend on none.
     fn note(&mut self, signal: &Signal<S>) {
         if self.origin == Origin::Actor {
-            self.unheard.note(signal);
+            self.unseen.note(signal);
         }
     }
 }
 
-/// What was asked for and has not been told of; none takes no room.
+/// Pending requests and undelivered signals. Allocated only while there are any.
 pub(crate) struct Maintenance<S>(Option<Box<Requests<S>>>);
 
 struct Requests<S> {
     under_way: Option<(Origin, BoxFuture<'static, Signal<S>>)>,
-    waiting: VecDeque<Waiting<S>>,
-    /// What is told of those that were one too many.
+    waiting: VecDeque<QueuedRequest<S>>,
+    /// Failure signals for requests refused because the queue was full.
     refused: VecDeque<(Origin, Signal<S>)>,
-    /// How many of these are told before all else has its turn.
+    /// How many refusals to report before yielding to other inputs.
     refusals_due: usize,
-    /// What has ended, and the behavior has not heard of.
+    /// Signals not yet delivered to the behavior.
     held: VecDeque<Signal<S>>,
-    /// When the last one ends, as the actor is to stop.
+    /// The deadline for all remaining requests, set when the actor is ready to stop.
     ends_at: Option<Instant>,
-    /// The number of the last snapshot that was to be saved, unless that has failed.
+    /// The sequence number of the last requested snapshot, or 0 if that save failed.
     saving_to: SequenceNumber,
-    /// One permit a byte of a snapshot.
-    snapshot_room: Arc<Semaphore>,
+    /// One permit per byte of pending snapshots.
+    snapshot_budget: Arc<Semaphore>,
 }
 
 impl<S: Send + 'static> Requests<S> {
     fn new() -> Box<Self> {
         let (waiting, refused, held) = Default::default();
-        let snapshot_room = Arc::new(Semaphore::new(UNSAVED_BYTES_MAX as usize));
+        let snapshot_budget = Arc::new(Semaphore::new(UNSAVED_BYTES_MAX as usize));
         Box::new(Self {
             under_way: None,
             waiting,
@@ -133,18 +135,18 @@ impl<S: Send + 'static> Requests<S> {
             held,
             ends_at: None,
             saving_to: SequenceNumber(0),
-            snapshot_room,
+            snapshot_budget,
         })
     }
 
-    fn room_for(&self, snapshot: &Payload) -> Result<OwnedSemaphorePermit, Error> {
+    fn reserve_bytes(&self, snapshot: &Payload) -> Result<OwnedSemaphorePermit, Error> {
         let bytes = u32::try_from(snapshot.bytes.len()).unwrap_or(u32::MAX).min(UNSAVED_BYTES_MAX / 2);
-        self.snapshot_room.clone().try_acquire_many_owned(bytes).map_err(|_| Error::Unavailable {
-            message: format!("the snapshots of this actor that are not saved yet may have {UNSAVED_BYTES_MAX} bytes"),
+        self.snapshot_budget.clone().try_acquire_many_owned(bytes).map_err(|_| Error::Unavailable {
+            message: format!("this actor's pending snapshots would exceed the limit of {UNSAVED_BYTES_MAX} bytes"),
         })
     }
 
-    /// Tells those that wait how one before them has ended.
+    /// Propagates a request's result to the queued requests.
     fn note(&mut self, signal: &Signal<S>) {
         self.waiting.iter_mut().for_each(|waiting| waiting.note(signal));
         if matches!(signal, Signal::SnapshotNotSaved { number, .. } if *number == self.saving_to) {
@@ -160,9 +162,9 @@ impl<S: Send + 'static> Requests<S> {
         self.waiting.len() + usize::from(self.under_way.is_some()) >= REQUESTS_MAX
     }
 
-    /// How long a request may take that begins now.
+    /// The timeout for a request that starts now.
     fn time_left(&self) -> Duration {
-        self.ends_at.map_or(ANSWER_TIME_MAX, |ends_at| ends_at.saturating_duration_since(Instant::now()))
+        self.ends_at.map_or(REQUEST_TIMEOUT, |ends_at| ends_at.saturating_duration_since(Instant::now()))
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(Origin, Signal<S>)> {
@@ -170,30 +172,30 @@ impl<S: Send + 'static> Requests<S> {
         if begins {
             let time_left = self.time_left();
             self.under_way =
-                self.waiting.pop_front().map(|Waiting { origin, unheard, begin }| (origin, begin(time_left, unheard)));
+                self.waiting.pop_front().map(|QueuedRequest { origin, unseen, begin }| (origin, begin(time_left, unseen)));
         }
-        if let Some((origin, answer)) = &mut self.under_way
-            && let Poll::Ready(signal) = answer.as_mut().poll(cx)
+        if let Some((origin, future)) = &mut self.under_way
+            && let Poll::Ready(signal) = future.as_mut().poll(cx)
         {
             if !begins {
-                let told = (*origin, signal);
+                let result = (*origin, signal);
                 self.under_way = None;
-                return Poll::Ready(told);
+                return Poll::Ready(result);
             }
-            // All else has its turn first: an actor that asks again for what fails at once would hear of nothing else.
-            *answer = std::future::ready(signal).boxed();
+            // Yield first: an actor that retries an immediate failure would otherwise starve its other inputs.
+            *future = std::future::ready(signal).boxed();
             cx.waker().wake_by_ref();
         }
         self.poll_refused(cx)
     }
 
-    /// Tells those that are refused by now; then all else has its turn before those that are refused meanwhile, as an actor that asks again
-    /// at once would hear of nothing else.
+    /// Reports the current refusals, then yields before reporting newer ones. An actor that retries immediately would otherwise
+    /// starve its other inputs.
     fn poll_refused(&mut self, cx: &mut Context<'_>) -> Poll<(Origin, Signal<S>)> {
         if self.refusals_due == 0 {
             self.refusals_due = self.refused.len();
             if self.refusals_due > 0 {
-                // There may be nothing else to wake the actor.
+                // Nothing else may wake the actor.
                 cx.waker().wake_by_ref();
             }
             return Poll::Pending;
@@ -212,75 +214,75 @@ impl<S: Send + 'static> Maintenance<S> {
         self.0.as_ref().is_none_or(|requests| requests.is_empty())
     }
 
-    /// Whether an actor that is to stop need not wait. From the first time on that it asks, what is left has one common time to end.
-    pub(crate) fn lets_stop(&mut self) -> bool {
+    /// Whether a stopping actor has nothing to wait for. The first call sets a common deadline for the remaining requests.
+    pub(crate) fn is_ready_to_stop(&mut self) -> bool {
         if let Some(requests) = &mut self.0 {
-            requests.ends_at.get_or_insert_with(|| Instant::now() + ANSWER_TIME_MAX);
+            requests.ends_at.get_or_insert_with(|| Instant::now() + REQUEST_TIMEOUT);
         }
         self.is_idle()
     }
 
-    /// Whether a request is answered: not after the time that is left to an actor that is to stop.
+    /// Whether a new request would get a signal. `false` once the stop deadline has passed.
     pub(crate) fn takes_requests(&self) -> bool {
         self.0.as_ref().is_none_or(|requests| !requests.time_left().is_zero())
     }
 
-    /// How one of them ended, or that it was one too many.
+    /// Returns the signal of a completed or refused request.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(Origin, Signal<S>)> {
         let Some(requests) = &mut self.0 else { return Poll::Pending };
-        let told = requests.poll(cx);
-        if let Poll::Ready((_, signal)) = &told {
+        let result = requests.poll(cx);
+        if let Poll::Ready((_, signal)) = &result {
             requests.note(signal);
         }
-        if told.is_pending() && requests.is_empty() && requests.ends_at.is_none() {
+        if result.is_pending() && requests.is_empty() && requests.ends_at.is_none() {
             self.0 = None;
         }
-        told
+        result
     }
 
-    /// Keeps a signal until the behavior may hear of it; gives the oldest one back where there are too many.
+    /// Buffers a signal until the behavior can receive it. Returns the oldest one if the buffer overflows.
     pub(crate) fn hold(&mut self, signal: Signal<S>) -> Option<Signal<S>> {
         let held = &mut self.0.get_or_insert_with(Requests::new).held;
         held.push_back(signal);
         if held.len() > HELD_MAX { held.pop_front() } else { None }
     }
 
-    /// The oldest signal that is kept, if there is one and it is its turn.
+    /// Takes the oldest buffered signal, if signals are not blocked.
     pub(crate) fn take_held_if(&mut self, is_unblocked: impl FnOnce() -> bool) -> Option<Signal<S>> {
         self.0.as_mut().filter(|requests| !requests.held.is_empty() && is_unblocked())?.held.pop_front()
     }
 
-    /// The number of a snapshot that is on its way, or 0: an actor's deletion behind it is not made if it fails.
+    /// The sequence number of the snapshot being saved, or 0. If the save fails, the actor's deletions after it are skipped.
     pub(crate) fn saving_to(&self) -> SequenceNumber {
         self.0.as_ref().map_or(SequenceNumber(0), |requests| requests.saving_to)
     }
 
-    /// Carries out a request when its turn comes. What is told if it fails, gets no answer in time, or is one too many, `failed` says.
-    fn push<E: From<Error> + Send + 'static, Answer: Future<Output = Result<Signal<S>, E>> + Send + 'static>(
+    /// Queues a request. `failed` builds the signal for an error, a timeout or a full queue.
+    fn push<E: From<Error> + Send + 'static, Fut: Future<Output = Result<Signal<S>, E>> + Send + 'static>(
         &mut self,
         origin: Origin,
         failed: impl FnOnce(E) -> Signal<S> + Send + 'static,
-        request: impl FnOnce(Unheard) -> Answer + Send + 'static,
+        request: impl FnOnce(UnseenFailures) -> Fut + Send + 'static,
     ) {
         if !self.takes_requests() {
-            // An actor that asks again for whatever has failed would never stop.
+            // Drop it silently: an actor that retries every failure would never stop.
             return;
         }
         let requests = self.0.get_or_insert_with(Requests::new);
         if requests.is_full() {
-            let message = format!("{REQUESTS_MAX} requests of this actor have no answer yet");
+            let message = format!("this actor already has {REQUESTS_MAX} pending store requests");
             return requests.refused.push_back((origin, failed(Error::Unavailable { message }.into())));
         }
-        let begin = move |time_left, unheard| {
-            let late = |_| Err(Error::Unknown { message: "no answer came in time".to_owned() }.into());
-            timeout(time_left, request(unheard)).map(move |outcome| outcome.unwrap_or_else(late).unwrap_or_else(failed)).boxed()
+        let begin = move |time_left, unseen| {
+            let late = |_| Err(Error::Unknown { message: "the store request timed out".to_owned() }.into());
+            timeout(time_left, request(unseen)).map(move |outcome| outcome.unwrap_or_else(late).unwrap_or_else(failed)).boxed()
         };
-        let mut waiting = Waiting { origin, unheard: Unheard::default(), begin: Box::new(begin) };
+        let mut waiting = QueuedRequest { origin, unseen: UnseenFailures::default(), begin: Box::new(begin) };
         requests.held.iter().for_each(|signal| waiting.note(signal));
         requests.waiting.push_back(waiting);
     }
 
-    /// Saves a snapshot that is bytes already, or tells why it is none.
+    /// Saves an encoded snapshot, or reports its encoding error.
     pub(crate) fn save(
         &mut self,
         origin: Origin,
@@ -292,16 +294,15 @@ impl<S: Send + 'static> Maintenance<S> {
         let failed = move |error: SnapshotError| Signal::SnapshotNotSaved { number, error };
         let requests = self.0.get_or_insert_with(Requests::new);
         requests.saving_to = number;
-        let admitted = payload.and_then(|payload| Ok((requests.room_for(&payload)?, payload)));
+        let admitted = payload.and_then(|payload| Ok((requests.reserve_bytes(&payload)?, payload)));
         self.push(origin, failed, move |_| async move {
-            let (_room, payload) = admitted?;
+            let (_permit, payload) = admitted?;
             let snapshot = NewSnapshot { sequence_number: number, payload, metadata, timestamp: None };
             let timestamp = stores.store.save(&stores.persistence_id, snapshot, stores.claim.as_ref()).await?;
             Ok(Signal::SnapshotSaved { number, timestamp })
         });
     }
 
-    /// Loads a snapshot.
     pub(crate) fn load(&mut self, stores: Stores, criteria: Criteria, codec: Option<Arc<dyn Codec<S>>>) {
         let failed = |error: SnapshotError| Signal::SnapshotNotLoaded { error };
         self.push(Origin::Actor, failed, move |_| async move {
@@ -314,29 +315,29 @@ impl<S: Send + 'static> Maintenance<S> {
         });
     }
 
-    /// Deletes one snapshot, or tells why it may not.
+    /// Deletes one snapshot, or reports the error in `stores`.
     pub(crate) fn delete_snapshot(&mut self, stores: Result<Stores, Error>, number: SequenceNumber) {
         let failed = move |error: Error| Signal::SnapshotNotDeleted { number, error };
-        self.push(Origin::Actor, failed, move |unheard| async move {
+        self.push(Origin::Actor, failed, move |unseen| async move {
             let stores = stores?;
-            unheard.let_snapshots_go()?;
+            unseen.check_snapshot_deletion()?;
             stores.store.delete(&stores.persistence_id, number, None, stores.claim.as_ref()).await?;
             Ok(Signal::SnapshotDeleted { number })
         });
     }
 
-    /// Deletes snapshots, or tells why it may not.
+    /// Deletes snapshots, or reports the error in `stores`.
     pub(crate) fn delete_snapshots(&mut self, origin: Origin, stores: Result<Stores, Error>, criteria: Criteria) {
         let failed = move |error: Error| Signal::SnapshotsNotDeleted { criteria, error };
-        self.push(origin, failed, move |unheard| async move {
+        self.push(origin, failed, move |unseen| async move {
             let stores = stores?;
-            unheard.let_snapshots_go()?;
+            unseen.check_snapshot_deletion()?;
             stores.store.delete_matching(&stores.persistence_id, criteria, stores.claim.as_ref()).await?;
             Ok(Signal::SnapshotsDeleted { criteria })
         });
     }
 
-    /// Deletes the events that are allowed of those up to a number, or tells why none are.
+    /// Deletes events up to `allowed`, or reports its error. The signal carries the requested bound `to`.
     pub(crate) fn delete_events(
         &mut self,
         origin: Origin,
@@ -346,9 +347,9 @@ impl<S: Send + 'static> Maintenance<S> {
         deletion: Deletion,
     ) {
         let failed = move |error: DeleteError| Signal::EventsNotDeleted { to, error };
-        self.push(origin, failed, move |unheard| async move {
+        self.push(origin, failed, move |unseen| async move {
             let allowed = allowed?;
-            if unheard.has_save_failed {
+            if unseen.has_save_failed {
                 return Err(DeleteError::BehindFailedSave);
             }
             stores.store.delete_to(&stores.persistence_id, allowed, deletion, stores.claim.as_ref()).await?;
@@ -366,7 +367,7 @@ mod tests {
     use crate::testing::faulty::{Call, Fault, FaultyStore};
 
     #[tokio::test]
-    async fn snapshots_that_wait_have_a_bound_in_bytes_with_room_for_two_of_any_size() {
+    async fn pending_snapshots_are_bounded_in_bytes_but_two_always_fit() {
         let store = FaultyStore::new(MemoryCairn::new().client());
         store.inject(|_, _| Fault::Fail(Error::Forgotten));
         let stores = Stores { store: Arc::new(store.clone()), persistence_id: PersistenceId::new("a").unwrap(), claim: None };

@@ -1,12 +1,13 @@
-//! Runs the incarnations of an actor, one after the other, and decides after each what comes next.
+//! Supervisor: runs an actor's incarnations in sequence, and decides after each whether to restart, passivate or stop.
 //!
 //! Invariants
-//! - One incarnation at a time: the next one starts when the last one is gone.
-//! - What waits in the mailbox outlives an incarnation. A command during which it failed is gone: whoever asked is told so.
-//! - An actor that was superseded does not take the journal back by itself; nor does one that failed before it could be told so.
-//! - However an incarnation ends, a stop that its owner asked for is not forgotten.
-//! - An entity whose messages wait for confirmation is never left at rest by failures, unless it is never to be restarted: nobody else would wake it to send them.
-//! - No outage of the store ends an actor that nobody could start again, unless it is never to be restarted.
+//! - One incarnation runs at a time.
+//! - Queued commands outlive an incarnation. The command that it failed on is lost, and its ask fails.
+//! - A superseded actor does not claim the journal back on its own, even if it failed before it learned that it was superseded.
+//! - A stop request is honored however the incarnation ends.
+//! - Failures never leave an entity with unconfirmed messages passivated, unless restarts are disabled, because nothing would
+//!   wake it to send them.
+//! - A store outage never stops an actor that nothing could start again, unless restarts are disabled.
 
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
@@ -38,39 +39,40 @@ impl<B: Behavior> Clone for Supervisor<B> {
     }
 }
 
-/// When an actor begins to recover.
+/// When an actor starts to recover.
 pub(crate) enum Start {
     AtOnce,
-    /// As soon as the pause is over that an earlier incarnation has left, under another framework's supervisor.
+    /// After the pause left by an earlier incarnation, under an external supervisor.
     After(Pause),
-    /// When its owner says so.
+    /// When the owner starts it manually.
     Waiting(oneshot::Receiver<Recovery>),
 }
 
-/// Keeps incarnations apart that do not reach the store or do not recover, where no back-off of ours does: each may fail at once. Clones share it.
+/// A delay between incarnations under an external supervisor, where our backoff does not apply and each may fail immediately.
+/// Shared by clones.
 #[derive(Clone, Default)]
 pub(crate) struct Pause {
     until: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Pause {
-    /// kameo gives an actor up for good after five restarts, unless more than five seconds lie between two of them.
-    const OF_AN_OUTAGE: Duration = Duration::from_secs(6);
-    /// Each try is a claim, which a quorum syncs. Short: kameo is to give such an actor up.
-    const OF_A_FAILED_RECOVERY: Duration = Duration::from_millis(500);
+    /// kameo stops an actor permanently after five restarts, unless two of them are more than 5 s apart.
+    const AFTER_OUTAGE: Duration = Duration::from_secs(6);
+    /// Each attempt is a claim, which costs an fsync on a quorum. Kept short so that kameo still reaches its restart limit.
+    const AFTER_FAILED_RECOVERY: Duration = Duration::from_millis(500);
 
-    /// Begins, if an incarnation that began at this moment has ended so that the next one has to wait.
-    fn begin_behind(&self, ending: &Ending, began: Instant, has_recovered: bool) {
+    /// Starts a pause if the incarnation that started at `began` ended in a way that requires one.
+    fn start_after(&self, ending: &Ending, began: Instant, has_recovered: bool) {
         let until = match ending {
-            Ending::Failed(Failure { is_outage: true, .. }) => began + Self::OF_AN_OUTAGE,
-            Ending::Failed(_) if !has_recovered => Instant::now() + Self::OF_A_FAILED_RECOVERY,
+            Ending::Failed(Failure { is_outage: true, .. }) => began + Self::AFTER_OUTAGE,
+            Ending::Failed(_) if !has_recovered => Instant::now() + Self::AFTER_FAILED_RECOVERY,
             _ => return,
         };
         *self.until.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
     }
 
-    /// Waits for what is left of it. An error is why the incarnation ends instead of recovering: its claim might take the journal from whoever
-    /// has followed.
+    /// Waits for the rest of the pause. Returns an error if the incarnation should end instead of recovering, because its claim
+    /// could fence a successor.
     async fn wait<C>(&self, mailbox: &Mailbox<C>) -> Result<(), StopReason> {
         let until = *self.until.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(left) = until.and_then(|until| until.checked_duration_since(Instant::now())) else { return Ok(()) };
@@ -81,31 +83,31 @@ impl Pause {
     }
 }
 
-/// What comes after an incarnation.
+/// What follows an incarnation.
 enum Next {
-    Again,
-    /// It was given up, and a command has come before it could rest: that one starts it with a new count.
-    Anew,
-    Over,
+    Restart,
+    /// Restarts were exhausted, but a command arrived before passivation. It starts the actor with a reset failure count.
+    RestartFresh,
+    Exit,
 }
 
-/// The mailbox of the task of an actor or a view. One that is dropped with its runtime would leave it open, and whoever asks or stops it waiting for ever.
-pub(crate) struct Unfinished<C> {
+/// Closes the mailbox if an actor's or view's task is dropped, for example with its runtime. Otherwise asks and stops would hang.
+pub(crate) struct MailboxGuard<C> {
     mailbox: Arc<Mailbox<C>>,
     is_over: bool,
 }
 
-impl<C> Unfinished<C> {
+impl<C> MailboxGuard<C> {
     pub(crate) fn of(mailbox: Arc<Mailbox<C>>) -> Self {
         Self { mailbox, is_over: false }
     }
 }
 
-impl<C> Drop for Unfinished<C> {
+impl<C> Drop for MailboxGuard<C> {
     fn drop(&mut self) {
         if !self.is_over && self.mailbox.stop_reason().is_none() {
             let reason =
-                if std::thread::panicking() { "its task has panicked" } else { "the runtime of its actor system has ended" };
+                if std::thread::panicking() { "its task panicked" } else { "the runtime of its actor system has shut down" };
             self.mailbox.stop(StopReason::Failed(reason.to_owned()));
         }
     }
@@ -129,10 +131,10 @@ impl<B: Behavior> Supervisor<B> {
     /// Starts the task of an actor.
     pub(crate) fn start(self, mailbox: Arc<Mailbox<B::Command>>, start: Start) {
         let system = self.system.clone();
-        system.run(self.run(Unfinished::of(mailbox), start));
+        system.run(self.run(MailboxGuard::of(mailbox), start));
     }
 
-    async fn run(self, mut task: Unfinished<B::Command>, start: Start) {
+    async fn run(self, mut task: MailboxGuard<B::Command>, start: Start) {
         let mailbox = &task.mailbox;
         let mut paced = None;
         let mut recovery = match start {
@@ -161,29 +163,29 @@ impl<B: Behavior> Supervisor<B> {
             let ending = AssertUnwindSafe(incarnation).catch_unwind().await;
             let ending = ending.unwrap_or_else(|panic| Ending::Failed(Failure::of_panic(panic.as_ref())));
             if let Some((pause, began)) = paced.as_deref() {
-                pause.begin_behind(&ending, *began, recovered.is_some());
+                pause.start_after(&ending, *began, recovered.is_some());
             }
             if recovered.is_some() {
-                // The owner's bounds would leave out what was persisted since.
+                // Manual recovery bounds would exclude events persisted since.
                 recovery = self.kind.shared().recovery;
             }
             restarts.forget_if_stable(&self.kind.shared().supervision, recovered, began_stopping);
             let is_done_at_once = matches!(ending, Ending::DoneAtOnce);
             if std::mem::replace(&mut was_done_at_once, is_done_at_once) && is_done_at_once {
-                // What waits would start it for ever, each time with a claim.
-                tracing::debug!(persistence_id = ?mailbox.persistence_id(), "commands are dropped: the actor stops before them");
+                // The queued commands would restart it endlessly, with a claim each time.
+                tracing::debug!(persistence_id = ?mailbox.persistence_id(), "dropping queued commands: the actor keeps stopping before it handles any");
                 mailbox.clear();
             }
             match self.next(mailbox, ending, &mut restarts).await {
-                Next::Again => {}
-                Next::Anew => restarts = Restarts::default(),
-                Next::Over => break,
+                Next::Restart => {}
+                Next::RestartFresh => restarts = Restarts::default(),
+                Next::Exit => break,
             }
         }
         task.is_over = true;
     }
 
-    /// Tells also when it had recovered.
+    /// Runs one incarnation, and records in `recovered` when it recovered.
     async fn incarnation(
         &self,
         mailbox: &Arc<Mailbox<B::Command>>,
@@ -209,36 +211,40 @@ impl<B: Behavior> Supervisor<B> {
             }
             Ending::Rests | Ending::Done | Ending::DoneAtOnce | Ending::Stopped => {
                 mailbox.stop(StopReason::Done);
-                Next::Over
+                Next::Exit
             }
             Ending::Superseded => {
-                // Whoever has the journal sends the messages, once it has recovered. If it ends before that, they wait for whoever is asked
-                // for something next: taking the journal back from one that lives would cost more than that.
+                // The new owner sends the unconfirmed messages once it has recovered. If it ends first, they wait for the next
+                // command to any incarnation. That is better than taking the journal from a live owner.
                 mailbox.set_owes(false);
-                self.give_up(mailbox, StopReason::Superseded)
+                self.stop_restarting(mailbox, StopReason::Superseded)
             }
             Ending::Failed(failure) => {
                 let restart = restarts.wait("an actor", &self.kind.shared().supervision, &failure, mailbox, self.system.random());
-                // In a box: an actor that runs keeps no room for it.
-                if Box::pin(restart).await { Next::Again } else { self.give_up(mailbox, StopReason::Failed(failure.reason)) }
+                // Boxed to keep the future of a running actor small.
+                if Box::pin(restart).await {
+                    Next::Restart
+                } else {
+                    self.stop_restarting(mailbox, StopReason::Failed(failure.reason))
+                }
             }
         }
     }
 
-    /// Drops what waits: whoever asked is told.
-    fn give_up(&self, mailbox: &Mailbox<B::Command>, reason: StopReason) -> Next {
-        tracing::warn!(persistence_id = ?mailbox.persistence_id(), ?reason, "an actor is given up");
+    /// Stops restarting the actor, and drops its queued commands, which fails their asks.
+    fn stop_restarting(&self, mailbox: &Mailbox<B::Command>, reason: StopReason) -> Next {
+        tracing::warn!(persistence_id = ?mailbox.persistence_id(), ?reason, "an actor will not be restarted");
         if !mailbox.can_rest() {
             mailbox.stop(reason);
-            return Next::Over;
+            return Next::Exit;
         }
         mailbox.end_run();
         mailbox.clear();
-        if mailbox.rest(reason) { Next::Over } else { Next::Anew }
+        if mailbox.rest(reason) { Next::Exit } else { Next::RestartFresh }
     }
 }
 
-/// Lets the actor rest, or stop if it was asked to, unless commands have come.
+/// Passivates the actor, or stops it if requested. Restarts it if commands have arrived.
 fn rest<C>(mailbox: &Mailbox<C>) -> Next {
-    if mailbox.rest(StopReason::Done) { Next::Over } else { Next::Again }
+    if mailbox.rest(StopReason::Done) { Next::Exit } else { Next::Restart }
 }

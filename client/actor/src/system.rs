@@ -1,4 +1,4 @@
-//! What all actors of a process share: the store, the permits to recover, and where names and chance come from.
+//! The actor system: the store, recovery permits and random number generator that all actors of a process share.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -17,19 +17,22 @@ use crate::registry::Entities;
 use crate::store::Store;
 use crate::supervisor::{Start, Supervisor};
 
-/// Actors that may recover at the same time by default (contract 3.4).
+/// The default limit on concurrent recoveries.
 const RECOVERIES_MAX_DEFAULT: usize = 50;
 
-/// What all actors of a process share. Cheap to clone.
+/// Runs persistent actors and views on one store. Cheap to clone.
 ///
-/// All actors run on the runtime in which the system was made; if that was outside of one, on the first that starts an actor. From then on references
-/// can be used from anywhere; only [who asks](ActorRef::ask) needs a runtime, which may be any.
-/// When the system's runtime ends its actors stop, as [failed](crate::StopReason::Failed); one that rests does so at its next command, which is lost.
+/// All actors run on the Tokio runtime in which the system was created or, if there was none, on the first runtime that starts an
+/// actor. After that, references can be used from any thread. Only [`ask`](ActorRef::ask) needs a runtime, which can be any.
+///
+/// When the system's runtime shuts down, its actors stop as [failed](crate::StopReason::Failed). A passivated actor does so on
+/// its next command, which is lost.
 ///
 /// Akka: `ActorSystem`, `Persistence` extension
 ///
 /// # Panics
-/// Who starts the first actor or view of a system that was made outside of a runtime must be within one. An entity's first command starts it.
+/// If the system was created outside a runtime, starting its first actor or view outside a runtime panics. An entity is started
+/// by its first command.
 #[derive(Clone, derive_more::Debug)]
 #[debug("ActorSystem {{ .. }}")]
 pub struct ActorSystem {
@@ -38,16 +41,16 @@ pub struct ActorSystem {
 
 struct Shared {
     store: Arc<dyn Store>,
-    /// First come, first served.
+    /// Granted in FIFO order.
     recoveries: Arc<Semaphore>,
-    /// Views take one of these before that: their first update may be long, and thousands of them must not stand before all actors.
+    /// Views take one of these first. Their initial update may be long, and thousands of them must not queue ahead of all actors.
     view_recoveries: Arc<Semaphore>,
     random: Mutex<StdRng>,
-    /// Where all actors run.
+    /// The runtime of all actors.
     runtime: OnceLock<Handle>,
 }
 
-/// Settings and parts of a system.
+/// Builds an [`ActorSystem`].
 #[derive(derive_more::Debug)]
 #[debug("Builder {{ recoveries_max: {recoveries_max:?}, seed: {seed:?}, .. }}")]
 pub struct Builder {
@@ -57,21 +60,21 @@ pub struct Builder {
 }
 
 impl ActorSystem {
-    /// A system on a store: [`Cairn`](cairn_client::Cairn), say.
+    /// Creates a system with default settings on a store, such as [`Cairn`](cairn_client::Cairn).
     ///
     /// Akka: `akka.persistence.journal.plugin`, `akka.persistence.snapshot-store.plugin`
     pub fn new(store: impl Store) -> Self {
         Self::builder(store).build()
     }
 
-    /// A system with settings of its own.
+    /// Returns a builder for a system with custom settings.
     pub fn builder(store: impl Store) -> Builder {
         Builder { store: Arc::new(store), recoveries_max: RECOVERIES_MAX_DEFAULT, seed: None }
     }
 
-    /// Starts an actor, once: when it has stopped, it stays so. To drop all references does not stop it: [`ActorRef::stop`] does.
+    /// Starts an actor. Once it has stopped, it stays stopped. Dropping all references does not stop it; use [`ActorRef::stop`].
     ///
-    /// Akka: `spawn`, `ActorOf`; `PersistenceId.ofUniqueId`, `PersistenceId.of` with a bar between the type and the id
+    /// Akka: `spawn`, `ActorOf`; `PersistenceId.ofUniqueId`, `PersistenceId.of` (join the type and the id with a vertical bar)
     ///
     /// # Errors
     /// [`Error::Invalid`] if the persistence id is blank or longer than 1024 bytes.
@@ -83,8 +86,8 @@ impl ActorSystem {
         self.start(kind, persistence_id, Start::AtOnce)
     }
 
-    /// Makes an actor that does not recover before its owner says so, and how. If it is stopped before that, it ends at once, and drops
-    /// what it was sent.
+    /// Creates an actor that does not recover until [`ManualRecovery::start`] is called. If it is stopped before that, it ends
+    /// immediately and drops its commands.
     ///
     /// Akka: `Recover` as a message, `PreStart` without recovery
     ///
@@ -112,23 +115,23 @@ impl ActorSystem {
         Ok(ActorRef::new(mailbox))
     }
 
-    /// Actors of a kind that start with the first command and may rest when they have nothing to do.
+    /// Creates a registry of actors of one kind, which start on their first command and can be passivated when idle.
     ///
-    /// Call it once for a kind, and hand out clones: each call makes actors of its own, and two of one persistence id take the journal from
-    /// each other.
+    /// Call this once per kind and clone the result. Each call creates an independent registry, and two actors with the same
+    /// persistence id would fence each other.
     ///
     /// Akka: `ClusterSharding.init`
     pub fn entities<B: Behavior>(&self, kind: ActorKind<B>) -> Entities<B> {
         Entities::new(Supervisor::new(self.clone(), kind))
     }
 
-    /// The store.
+    /// Returns the store.
     #[must_use]
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.shared.store
     }
 
-    /// A name for an incarnation, which no other has.
+    /// Generates a unique writer id for an incarnation.
     pub(crate) fn new_writer(&self) -> WriterId {
         let mut bytes = [0; 16];
         self.shared.random.lock().unwrap_or_else(PoisonError::into_inner).fill_bytes(&mut bytes);
@@ -139,44 +142,45 @@ impl ActorSystem {
         self.shared.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
     }
 
-    /// Runs a task of an actor: never on the runtime of whoever happened to wake it, which may end before the actor does.
+    /// Spawns an actor's task on the system's runtime. The runtime of the caller that woke the actor may shut down earlier.
     pub(crate) fn run(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.shared.runtime.get_or_init(Handle::current).spawn(task);
     }
 
-    /// Waits until one more may recover.
+    /// Waits for a recovery permit.
     pub(crate) async fn recovery_permit(&self) -> OwnedSemaphorePermit {
         self.shared.recoveries.clone().acquire_owned().await.expect("never closed")
     }
 
-    /// Waits until one more view may.
+    /// Waits for a view's recovery permits.
     pub(crate) async fn view_permit(&self) -> ViewPermit {
         let of_views = self.shared.view_recoveries.clone().acquire_owned().await.expect("never closed");
         [of_views, self.recovery_permit().await]
     }
 }
 
-/// What a view holds while it recovers.
+/// The permits that a view holds while it recovers.
 pub(crate) type ViewPermit = [OwnedSemaphorePermit; 2];
 
 pub(crate) fn parse_persistence_id(text: impl Into<String>) -> Result<PersistenceId, Error> {
     Ok(PersistenceId::new(text.into())?)
 }
 
-/// Makes of a seed another one: a client with the same seed would draw the same names, and each incarnation needs one of its own.
+/// Mixed into the seed, because a client with the same seed would otherwise generate the same writer ids.
 const SEED_OF_ACTORS: u64 = u64::from_be_bytes(*b"actors\0\0");
 
 impl Builder {
-    /// Makes the names of incarnations and all jitter those of this seed: for tests and simulations. Two processes on one journal
-    /// must not have the same seed.
+    /// Seeds the generator of writer ids and jitter, for reproducible tests and simulations. Two processes that share a journal
+    /// must not use the same seed.
     #[must_use]
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
         self
     }
 
-    /// How many actors may recover at the same time; 50 by default, 1 at least. Views count too, until their first update is over, and
-    /// take half of these places at most, rounded up: an only one too.
+    /// Sets the maximum number of concurrent recoveries. Defaults to 50. The minimum is 1.
+    ///
+    /// Views count too, until their first update has completed. They use at most half of the permits, rounded up.
     ///
     /// Akka: `max-concurrent-recoveries`
     #[must_use]
@@ -185,10 +189,10 @@ impl Builder {
         self
     }
 
-    /// The system.
+    /// Builds the system.
     #[must_use]
     pub fn build(self) -> ActorSystem {
-        // The default of the part, for production: anything that needs the same choices again hands in a seed.
+        // OS randomness is the production default. Callers that need reproducibility supply a seed.
         let random = self.seed.map_or_else(StdRng::from_os_rng, |seed| StdRng::seed_from_u64(seed ^ SEED_OF_ACTORS));
         let recoveries_max = self.recoveries_max.clamp(1, Semaphore::MAX_PERMITS);
         let shared = Shared {
@@ -202,23 +206,24 @@ impl Builder {
     }
 }
 
-/// Starts an actor that waits for it. Dropped, it stops the actor.
+/// Starts the recovery of an actor created by [`ActorSystem::spawn_waiting`]. Dropping it stops the actor.
 ///
 /// Akka: `Recover`
 #[derive(derive_more::Debug)]
 #[debug("ManualRecovery {{ .. }}")]
-#[must_use = "the actor waits for it"]
+#[must_use = "the actor does not recover until `start` is called"]
 pub struct ManualRecovery {
     start: oneshot::Sender<Recovery>,
-    /// The actor's task may hear of a stop and of the start at once, and could not tell which came first.
+    /// The actor's task may see a stop and the start together, and could not tell which came first.
     is_stopping: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl ManualRecovery {
-    /// Starts the actor's recovery. These bounds hold until it has recovered once: after a later failure it comes back as its kind says.
+    /// Starts the actor's recovery. These bounds apply until it has recovered once. Later restarts use the kind's recovery
+    /// settings.
     pub fn start(self, recovery: Recovery) {
         if !(self.is_stopping)() {
-            // An actor that is gone needs none.
+            // The actor may already have stopped.
             let _ = self.start.send(recovery);
         }
     }

@@ -1,8 +1,8 @@
-//! The test kit: what persistent actors rely on, held against any store.
+//! The technology compatibility kit (TCK): checks that a store provides what persistent actors rely on.
 //!
-//! A [`Subject`] is a store with what it can do and hooks around each case; [`examine`] runs one [`Case`], [`run`] many, and
-//! [`store_tests!`](crate::store_tests) makes a test of each. A case is a claim: its name says what holds of a store that passes.
-//! A store that has queries hands in its [`ReadSide`], too.
+//! Implement [`Subject`] to describe the store, its capabilities and the hooks around each case. [`examine`] runs one [`Case`],
+//! [`run`] runs several, and [`store_tests!`](crate::store_tests) generates a test for each. The name of a case states the
+//! property that it checks. A store that supports queries also provides a [`ReadSide`].
 //!
 //! ```
 //! use cairn_actor::store::Store;
@@ -23,11 +23,13 @@
 //! # }
 //! ```
 //!
-//! Invariants
-//! - A case uses journals of its own: cases may run in any order, and on a store that holds other things. At the same time too, but for
-//!   those that meter, disturb, cut off or restart the whole subject.
-//! - What a store cannot do is said by the subject, and skipped by name; nothing is skipped silently.
-//! - Whoever is told that an outcome is unknown, or that nobody served the call, tries the same again: within a bound.
+//! # Guarantees
+//!
+//! - Each case uses its own journals, so cases can run in any order and on a store that holds other data. They can also run
+//!   concurrently, except those that meter, disrupt, disconnect or restart the whole subject.
+//! - A case that needs a capability that the subject lacks is reported as skipped, with that capability. Nothing is skipped
+//!   silently.
+//! - A call that fails with an unknown outcome or an unavailable store is retried, up to a limit.
 
 mod cases;
 mod dropping;
@@ -58,20 +60,20 @@ use tokio::time::Instant;
 
 use sample::Examined;
 
-/// Holds a store against one case, with the subject's hooks before and after.
+/// Runs one case against a store, between the subject's `before` and `after` hooks.
 pub async fn examine(subject: &dyn Subject, case: &Case) -> CaseReport {
     if let Some(missing) = case.all_needs().find(|needed| !subject.can(*needed) || lacks_hook(subject, *needed)) {
         let (name, outcome) = (case.name, Outcome::Skipped(missing));
         return CaseReport { name, outcome, took: Duration::ZERO, measured: Vec::new() };
     }
     subject.before(case.name).await;
-    let begun = Instant::now();
+    let started = Instant::now();
     let examined = Examined::new(subject, case.name);
     let verdict = match tokio::time::timeout(subject.effort().case_time_max, (case.run)(&examined)).await {
         Ok(verdict) => verdict,
-        Err(_) => Err(Violation::new(format!("not within {:?}", subject.effort().case_time_max))),
+        Err(_) => Err(Violation::new(format!("timed out after {:?}", subject.effort().case_time_max))),
     };
-    let took = begun.elapsed();
+    let took = started.elapsed();
     subject.after(case.name).await;
     let outcome = verdict.map_or_else(Outcome::Failed, |()| Outcome::Passed);
     let report = CaseReport { name: case.name, outcome, took, measured: examined.into_measured() };
@@ -79,7 +81,7 @@ pub async fn examine(subject: &dyn Subject, case: &Case) -> CaseReport {
     report
 }
 
-/// Whether a hook that something needs is not given, whatever the subject says that it can do.
+/// Whether the subject lacks a hook that a capability needs, even if it declares the capability.
 fn lacks_hook(subject: &dyn Subject, needed: Capability) -> bool {
     match needed {
         Capability::Rejection => subject.unstorable().is_none(),
@@ -91,7 +93,7 @@ fn lacks_hook(subject: &dyn Subject, needed: Capability) -> bool {
     }
 }
 
-/// Holds a store against cases, one after the other.
+/// Runs cases against a store, one at a time.
 ///
 /// Akka: `JournalSpec`, `SnapshotStoreSpec`, `JournalPerfSpec`, `JavaJournalSpec`, `JavaSnapshotStoreSpec`, `JavaJournalPerfSpec`;
 /// `akka-persistence-tck`, `Akka.Persistence.TestKit`.

@@ -13,7 +13,7 @@ use super::{Change, Revision, StateFormat};
 use crate::behavior::PersistOutcome;
 use crate::format::FormatError;
 use crate::kind::WriteRetry;
-use crate::store::{OVERTAKEN_TRIES_MAX, again_if_gone};
+use crate::store::{RACE_ATTEMPTS_MAX, retry_if_gone};
 use crate::system::ActorSystem;
 use crate::write_retry::{WriteFailure, write_until_known};
 
@@ -153,7 +153,7 @@ impl<S: 'static> DurableStates<S> {
                 return Ok(revision);
             }
             match self.store_after(persistence_id, revision, self.format.deletion()).await {
-                Err(StateError::Conflict { .. }) if attempts < OVERTAKEN_TRIES_MAX => attempts += 1,
+                Err(StateError::Conflict { .. }) if attempts < RACE_ATTEMPTS_MAX => attempts += 1,
                 stored => return stored.map(|()| revision.next()),
             }
         }
@@ -169,7 +169,7 @@ impl<S: 'static> DurableStates<S> {
 
     /// Reads the latest revision, without decoding its value.
     async fn newest(&self, persistence_id: &PersistenceId) -> Result<Revised<Payload>, StateError> {
-        let read = || again_if_gone(|| self.last_event(persistence_id));
+        let read = || retry_if_gone(|| self.last_event(persistence_id));
         let stored = match read().await? {
             Some(stored) => stored,
             None if self.system.store().highest(persistence_id).await?.0 == 0 => {

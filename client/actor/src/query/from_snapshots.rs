@@ -1,12 +1,13 @@
-//! Queries in which the newest snapshot of a journal stands for the events that it covers (contract section 4.2).
+//! Queries that start from snapshots: a journal's latest snapshot replaces the events that it covers.
 //!
-//! Snapshots have no place in the order of a shard. So they come first, and move no offset: who stops among them gets all of them again.
+//! Snapshots have no position in a shard's order, so they are emitted first and do not advance the offset. A reader that stops
+//! among them gets all of them again.
 //!
 //! Invariants
-//! - Within a stream the numbers of a journal rise, of snapshots and events alike.
-//! - The snapshot of a view stands for no events of the id that it is saved under, and is passed over (decision 68).
-//! - An event that does not follow the last number of its journal is given only after a look for a snapshot that fills the gap: retention
-//!   goes on while a reader catches up. A stream that ends looks for those behind its last events, too.
+//! - Within a stream, the sequence numbers of a journal increase, across snapshots and events.
+//! - A view's snapshot does not cover events of the id that it is saved under, and is skipped.
+//! - Retention continues while a reader catches up, so an event after a gap is emitted only after a search for a snapshot that
+//!   fills the gap. A finite stream also searches for snapshots that cover deletions after its last events.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -22,35 +23,38 @@ use futures::{StreamExt, TryStreamExt};
 use super::merged::{Selection, Until};
 use super::{Envelope, Envelopes, Offset, ReadJournal};
 use crate::snapshot_loader::source_named_by;
-use crate::store::again_if_gone;
+use crate::store::retry_if_gone;
 
-/// Snapshots that are loaded together, and held until the reader takes them.
+/// The number of snapshots loaded concurrently and buffered for the reader.
 const SNAPSHOTS_AHEAD_MAX: usize = 8;
 
-/// What a query that starts from snapshots gives.
+/// An item of a query that starts from snapshots.
 ///
 /// Akka: `EventEnvelope.source`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotOrEvent {
-    /// Stands for all events of its journal up to its number. It has no offset: the reader keeps the one that it has.
+    /// A snapshot that covers its journal's events up to its sequence number. It has no offset, so the reader keeps its current
+    /// one.
     Snapshot(Snapshot),
-    /// One that no snapshot before it covers.
+    /// An event that no earlier snapshot in the stream covers.
     Event(Envelope<StoredEvent>),
 }
 
-/// Snapshots, and the events after them; ends after its first error.
+/// A stream of snapshots and the events after them. It ends after its first error.
 pub type SnapshotsAndEvents = BoxStream<'static, Result<SnapshotOrEvent, Error>>;
 
 type Starts = BoxStream<'static, Result<Start, Error>>;
 
-/// Journals, each with the number up to which its events are deleted when the stream is first polled, or later.
+/// Journals with their highest deleted sequence number, read no earlier than the stream's first poll.
 type Deletions = BoxStream<'static, Result<(PersistenceId, SequenceNumber), Error>>;
 
 impl ReadJournal {
-    /// As [`ReadJournal::events_by_persistence_id`], but the newest snapshot at one of these numbers comes in the place of the events that it covers.
+    /// Like [`ReadJournal::events_by_persistence_id`], but the latest snapshot within the range replaces the events that it
+    /// covers.
     ///
     /// # Errors
-    /// See [`Error`]. A snapshot that is damaged ends this and all other queries from snapshots: the events that it covers may be deleted.
+    /// See [`Error`]. A corrupt snapshot ends this and every other query from snapshots, because the events that it covers may
+    /// have been deleted.
     ///
     /// Akka: `eventsByPersistenceIdStartingFromSnapshot`, `EventsByPersistenceIdStartingFromSnapshotQuery`.
     pub async fn events_by_persistence_id_from_snapshot(
@@ -61,7 +65,7 @@ impl ReadJournal {
         self.journal_from_snapshot(persistence_id, numbers, Until::Never).await
     }
 
-    /// As [`ReadJournal::events_by_persistence_id_from_snapshot`], of the events that are stored now.
+    /// Like [`ReadJournal::events_by_persistence_id_from_snapshot`], but ends with the currently stored events.
     ///
     /// # Errors
     /// See [`Error`].
@@ -75,16 +79,19 @@ impl ReadJournal {
         self.journal_from_snapshot(persistence_id, numbers, Until::Now).await
     }
 
-    /// As [`ReadJournal::events_by_slices`], but the newest snapshot of each journal comes first, unless the offset is past it, and the events
-    /// that it covers are left out. For a new reader of long journals, and of those whose first events are deleted.
+    /// Like [`ReadJournal::events_by_slices`], but starts with each journal's latest snapshot, unless the offset is past it, and
+    /// omits the events that it covers. Use it to start a new reader on long journals, or on journals whose early events were
+    /// deleted.
     ///
-    /// Who asks again after an offset misses nothing, and may be given again what a snapshot has covered: leave out what is not above the last
-    /// number of its journal. The stream keeps that number for each journal that it meets, and covered events are still sent to it.
-    /// Going on after an offset costs up to three reads for each journal: a reader that has caught up is better off without snapshots, where no events are deleted. And each
-    /// time it lists all journals of the type, whatever their slices.
+    /// A query resumed from an offset misses nothing, but may repeat what a snapshot covered. Skip items at or below the last
+    /// sequence number seen for their journal.
+    ///
+    /// The stream keeps one sequence number in memory per journal, and the cluster still sends it the covered events. Every call
+    /// lists all journals of the entity type, in all slices, and resuming costs up to three reads per journal. If no events are
+    /// deleted, a reader that has caught up should switch to the plain query.
     ///
     /// # Errors
-    /// As [`ReadJournal::events_by_slices`].
+    /// See [`ReadJournal::events_by_slices`].
     ///
     /// Akka: `eventsBySlicesStartingFromSnapshots`, `EventsBySliceStartingFromSnapshotsQuery`.
     pub async fn events_by_slices_from_snapshots(
@@ -96,11 +103,13 @@ impl ReadJournal {
         self.slices_from_snapshots(Selection::of_slices(entity_type, slices)?, offset, Until::Never).await
     }
 
-    /// As [`ReadJournal::events_by_slices_from_snapshots`], of the events that are stored now. A snapshot is the newest when its turn comes.
-    /// Where snapshots cover all events there is no new offset: who asks again is given them again.
+    /// Like [`ReadJournal::events_by_slices_from_snapshots`], but ends with the currently stored events.
+    ///
+    /// Each snapshot is the latest at the time that it is loaded. If snapshots cover all events, the query yields no new offset,
+    /// and repeating it returns the same snapshots.
     ///
     /// # Errors
-    /// As [`ReadJournal::events_by_slices`].
+    /// See [`ReadJournal::events_by_slices`].
     ///
     /// Akka: `currentEventsBySlicesStartingFromSnapshots`, `CurrentEventsBySliceStartingFromSnapshotsQuery`.
     pub async fn current_events_by_slices_from_snapshots(
@@ -145,12 +154,12 @@ impl ReadJournal {
     ) -> Result<SnapshotsAndEvents, Error> {
         let events = selection.clone().events(&self.cairn, offset, until).await?;
         let (cairn, positions) = (self.cairn.clone(), offset.positions(self.cairn.shards().await?)?);
-        // Where there never was an event, as under the id of a view, no snapshot stands for one.
+        // Skip ids that never had an event, such as a view's: their snapshots cover no events.
         let listed =
             selection.clone().journals(&cairn).try_filter(|journal| ready(journal.snapshots > 0 && journal.known.highest.0 > 0));
         let starts = listed.map_ok(move |journal| {
             let after = positions.get(&journal.shard).copied();
-            // Left half done by a reader that is busy, or has dropped its `next`, a load would pass its deadline.
+            // Keep the load running: it would miss its deadline if a busy reader stopped polling it or dropped `next`.
             attended(Start::after(cairn.clone(), journal.persistence_id, after))
         });
         let starts = starts.try_buffered(SNAPSHOTS_AHEAD_MAX).try_filter_map(|start| ready(Ok(start)));
@@ -161,12 +170,12 @@ impl ReadJournal {
     }
 }
 
-/// Where a journal begins for a reader.
+/// The starting point of one journal.
 struct Start {
     persistence_id: PersistenceId,
-    /// Events up to this are not given.
+    /// Events up to this number are not emitted.
     last: SequenceNumber,
-    /// What stands for them; none if the reader has no need of it.
+    /// The snapshot that covers them, or `None` if the reader does not need it.
     snapshot: Option<Snapshot>,
 }
 
@@ -179,13 +188,13 @@ impl Start {
         }
     }
 
-    /// For a reader that has come to this position of the journal's shard, if to any; none if there is no snapshot.
+    /// The start for a reader at `position` in the journal's shard, or `None` if the journal has no snapshot.
     async fn after(cairn: Cairn, persistence_id: PersistenceId, position: Option<Position>) -> Result<Option<Self>, Error> {
         let journal = cairn.journal_of(persistence_id.clone());
         if let Some(position) = position
             && let Some(SnapshotInfo { sequence_number: last, .. }) =
-                journal.snapshots(Criteria::LATEST).await?.into_iter().rfind(is_of_no_view)
-            // The last event that it covers, or else the first one after it.
+                journal.snapshots(Criteria::LATEST).await?.into_iter().rfind(is_actor_snapshot)
+            // The last event that the snapshot covers, or else the first one after it.
             && let Some(stored) = journal.replay(last.0..).max(1).start().next().await?
             && stored.position <= position
         {
@@ -195,11 +204,11 @@ impl Start {
     }
 }
 
-fn is_of_no_view(snapshot: &SnapshotInfo) -> bool {
+fn is_actor_snapshot(snapshot: &SnapshotInfo) -> bool {
     source_named_by(snapshot).is_none()
 }
 
-/// The numbers begin with 1 or more.
+/// Loads the latest snapshot in `numbers` that is not a view's. The range must start at 1 or above.
 async fn newest_snapshot(
     cairn: &Cairn,
     persistence_id: &PersistenceId,
@@ -210,10 +219,10 @@ async fn newest_snapshot(
     let journal = cairn.journal_of(persistence_id.clone());
     while sequence_number_min <= sequence_number_max {
         let criteria = Criteria { sequence_number_min, sequence_number_max, ..Criteria::LATEST };
-        match again_if_gone(|| journal.load_snapshot(criteria)).await? {
-            Some(snapshot) if !is_of_no_view(&snapshot.info) => {
-                // By the list: a view may have kept many, and large ones.
-                let Some(own) = journal.snapshots(criteria).await?.into_iter().rfind(is_of_no_view) else { break };
+        match retry_if_gone(|| journal.load_snapshot(criteria)).await? {
+            Some(snapshot) if !is_actor_snapshot(&snapshot.info) => {
+                // List instead of loading each one: a view may have many large snapshots.
+                let Some(own) = journal.snapshots(criteria).await?.into_iter().rfind(is_actor_snapshot) else { break };
                 sequence_number_max = own.sequence_number.min(SequenceNumber(snapshot.info.sequence_number.0 - 1));
             }
             newest => return Ok(newest),
@@ -222,19 +231,19 @@ async fn newest_snapshot(
     Ok(None)
 }
 
-/// Gives the snapshots, and then the events that are not covered.
+/// Emits the snapshots, then the events that they do not cover.
 struct Reader {
     cairn: Cairn,
     starts: Starts,
     events: Peekable<Envelopes>,
-    /// Whether an event waits for the covered ones behind it, and takes their offset: it may be the last that is given.
+    /// Whether an event waits for the covered events after it and takes their offset, because it may be the last item.
     looks_ahead: bool,
     deletions: Deletions,
-    /// No snapshot above this number is given.
+    /// No snapshot above this number is emitted.
     to: u64,
-    /// How far each journal has come.
+    /// The last sequence number emitted or covered, per journal.
     last: BTreeMap<PersistenceId, SequenceNumber>,
-    /// An event before which a snapshot was put.
+    /// An event held back while a snapshot is emitted before it.
     held: Option<Envelope<StoredEvent>>,
 }
 
@@ -277,7 +286,7 @@ impl Reader {
         Ok(None)
     }
 
-    /// A snapshot that brings a journal further, if that has not come to a number up to which no event will.
+    /// Loads a snapshot that advances a journal, if the stream has not reached `gap_to` and no event will take it there.
     async fn fill_gap(&mut self, persistence_id: &PersistenceId, gap_to: SequenceNumber) -> Result<Option<Snapshot>, Error> {
         let last = self.last_of(persistence_id);
         if last >= gap_to {

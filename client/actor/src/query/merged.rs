@@ -1,4 +1,4 @@
-//! What several shards show, as one stream.
+//! Merges the streams of several shards into one.
 
 use std::future::ready;
 use std::ops::RangeInclusive;
@@ -19,25 +19,25 @@ use super::{Envelopes, ReadJournal};
 /// All slices.
 pub(super) const ALL_SLICES: RangeInclusive<u16> = 0..=SLICES - 1;
 
-/// How long a question is answered.
+/// When a query ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Until {
-    /// To the state of its start: every shard is opened when the question is answered.
+    /// A current query. Every shard is opened before the query returns, which fixes its end.
     Now,
-    /// For ever.
+    /// A live query.
     Never,
 }
 
-/// How far a shard has come, and what stands there, unless that is passed over.
-struct Shown<T> {
+/// A shard's position, with the item there unless it was skipped.
+struct Progress<T> {
     shard: ShardId,
     position: Position,
-    /// In a box: an event is large, and would be copied from each stream into the next.
+    /// Boxed, because an event is large and would be copied through each stream adapter.
     item: Option<Box<T>>,
 }
 
-/// The items of a shard, and how far it has come where it has none.
-fn shown<T: InShard>(shard: ShardId, mut followed: FollowShard<T>) -> impl Stream<Item = Result<Shown<T>, Error>> {
+/// Streams a shard's items, and its position whenever that advances without an item.
+fn progress<T: InShard>(shard: ShardId, mut followed: FollowShard<T>) -> impl Stream<Item = Result<Progress<T>, Error>> {
     let mut position = followed.followed_to();
     stream::poll_fn(move |context| {
         let item = match followed.poll_next_unpin(context)? {
@@ -46,24 +46,24 @@ fn shown<T: InShard>(shard: ShardId, mut followed: FollowShard<T>) -> impl Strea
             nothing => return nothing.map(|_| None),
         };
         position = item.as_deref().map_or(followed.followed_to(), T::position);
-        Poll::Ready(Some(Ok(Shown { shard, position, item })))
+        Poll::Ready(Some(Ok(Progress { shard, position, item })))
     })
 }
 
-fn is_passed_over<T>(shown: &Result<Shown<T>, Error>) -> bool {
-    matches!(shown, Ok(Shown { item: None, .. }))
+fn is_skipped<T>(progress: &Result<Progress<T>, Error>) -> bool {
+    matches!(progress, Ok(Progress { item: None, .. }))
 }
 
-/// Takes in turn what the shards of these slices show after an offset, and gives what is meant, each with the offset behind it.
+/// Merges the shards of `slices` after `offset`, and yields each selected item with the offset after it.
 ///
-/// An offset is behind what was passed over, too, also in shards that show nothing: else whoever resumes would have all that read anew, each time.
+/// The offset also covers skipped items, even in shards that yield nothing. Otherwise every resumed query would read them again.
 pub(super) async fn merged<T: InShard>(
     cairn: &Cairn,
     slices: RangeInclusive<u16>,
     offset: &Offset,
     until: Until,
     request: impl Fn(ShardId, Position) -> FollowShardRequest<T>,
-    is_meant: impl Fn(&T) -> bool + Send + 'static,
+    is_selected: impl Fn(&T) -> bool + Send + 'static,
 ) -> Result<BoxStream<'static, Result<(T, Offset), Error>>, Error> {
     let shards = cairn.shards().await?;
     let positions = offset.positions(shards)?;
@@ -72,28 +72,28 @@ pub(super) async fn merged<T: InShard>(
         let request = request(shard, positions.get(&shard).copied().unwrap_or_default());
         let followed = if until == Until::Now { request.current().start() } else { request.start() };
         async move {
-            let mut shown = Box::pin(shown(shard, followed).peekable());
-            // A shard that refuses the offset, or does not answer, leaves no state of all of them.
+            let mut progress = Box::pin(progress(shard, followed).peekable());
+            // A current query needs every shard, so fail if one rejects the offset or does not respond.
             if until == Until::Now
-                && let Some(Err(error)) = shown.as_mut().peek().await
+                && let Some(Err(error)) = progress.as_mut().peek().await
             {
                 return Err(error.clone());
             }
-            Ok(shown)
+            Ok(progress)
         }
     });
-    let sifted = move |shown: Shown<T>| Shown { item: shown.item.filter(|item| is_meant(item)), ..shown };
-    let all = select_all(try_join_all(opening).await?).map_ok(sifted).boxed().peekable();
+    let filter_item = move |progress: Progress<T>| Progress { item: progress.item.filter(|item| is_selected(item)), ..progress };
+    let all = select_all(try_join_all(opening).await?).map_ok(filter_item).boxed().peekable();
     let merged = stream::try_unfold((positions, Box::pin(all)), move |(mut positions, mut all)| async move {
-        while let Some(shown) = all.next().await {
-            let Shown { shard, position, item } = shown?;
+        while let Some(progress) = all.next().await {
+            let Progress { shard, position, item } = progress?;
             positions.insert(shard, position);
             let Some(item) = item else { continue };
-            // It may be the last one, and no other would tell how far the shards have come.
+            // This item may be the last, so its offset must include the progress of all shards.
             while until == Until::Now
-                && let Some(Ok(passed)) = all.as_mut().next_if(is_passed_over).await
+                && let Some(Ok(skipped)) = all.as_mut().next_if(is_skipped).await
             {
-                positions.insert(passed.shard, passed.position);
+                positions.insert(skipped.shard, skipped.position);
             }
             let offset = Offset::Positions { shards, positions: positions.clone() };
             return Ok(Some(((*item, offset), (positions, all))));
@@ -103,14 +103,11 @@ pub(super) async fn merged<T: InShard>(
     Ok(merged.boxed())
 }
 
-/// Which events.
+/// The filter of a query.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Selection {
-    /// With this tag.
     tag: Option<String>,
-    /// Of these slices.
     slices: Option<RangeInclusive<u16>>,
-    /// Of journals of this entity type.
     entity_type: Option<String>,
 }
 
@@ -121,33 +118,35 @@ impl Selection {
 
     pub(super) fn of_slices(entity_type: Option<&str>, slices: RangeInclusive<u16>) -> Result<Self, Error> {
         if slices.is_empty() || *slices.end() >= SLICES {
-            return Err(Error::Invalid { message: format!("slices {slices:?}: not within {ALL_SLICES:?}") });
+            return Err(Error::Invalid {
+                message: format!("invalid slice range {slices:?}: it must be non-empty and within {ALL_SLICES:?}"),
+            });
         }
         Ok(Self { slices: Some(slices), entity_type: entity_type.map(str::to_owned), ..Self::default() })
     }
 
-    /// What is stored after an offset.
+    /// Streams the selected events after `offset`.
     pub(super) async fn events(self, cairn: &Cairn, offset: &Offset, until: Until) -> Result<Envelopes, Error> {
         let slices = self.slices.clone().unwrap_or(ALL_SLICES);
         let selection = self.clone();
-        // What the cluster does not look at.
-        let is_meant = move |event: &ShardEvent| selection.has_entity_type_of(&event.persistence_id);
+        // The cluster does not filter by entity type.
+        let is_selected = move |event: &ShardEvent| selection.has_entity_type_of(&event.persistence_id);
         let request = |shard, after| self.request(cairn, shard, after);
-        let events = merged(cairn, slices, offset, until, request, is_meant).await?;
-        // One event in a page of others that are passed over must not keep them all.
-        let is_sifted = self.entity_type.is_some();
+        let events = merged(cairn, slices, offset, until, request, is_selected).await?;
+        // Detach, so that one selected event does not keep a whole page of skipped ones in memory.
+        let is_filtered = self.entity_type.is_some();
         let envelope = move |(event, offset): (ShardEvent, Offset)| {
-            Envelope::new(event.persistence_id, if is_sifted { event.stored.detached() } else { event.stored }, offset)
+            Envelope::new(event.persistence_id, if is_filtered { event.stored.detached() } else { event.stored }, offset)
         };
         Ok(events.map_ok(envelope).boxed())
     }
 
-    /// The journals of its slices and its entity type.
+    /// Lists the journals of the selected slices and entity type.
     pub(super) fn journals(self, cairn: &Cairn) -> BoxStream<'static, Result<Listing, Error>> {
         let listed = cairn.journals(self.entity_type.clone().unwrap_or_default()).into_stream();
         let slices = self.slices.clone().unwrap_or(ALL_SLICES);
-        let is_meant = move |name: &PersistenceId| self.has_entity_type_of(name) && slices.contains(&Slice::of(name).number());
-        listed.try_filter(move |journal| ready(is_meant(&journal.persistence_id))).boxed()
+        let is_selected = move |name: &PersistenceId| self.has_entity_type_of(name) && slices.contains(&Slice::of(name).number());
+        listed.try_filter(move |journal| ready(is_selected(&journal.persistence_id))).boxed()
     }
 
     fn has_entity_type_of(&self, persistence_id: &PersistenceId) -> bool {

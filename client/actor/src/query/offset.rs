@@ -1,4 +1,4 @@
-//! Where a query stands: what to resume after.
+//! Query offsets: the positions from which queries resume.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,8 +7,9 @@ use std::str::FromStr;
 use cairn_client::{Error, Position, SequenceNumber, ShardId};
 use serde::{Deserialize, Serialize};
 
-/// Where a query stands. Exclusive: a query after it begins with what comes next. Its text, which is also its serialised form, can
-/// be stored.
+/// A position from which a query can resume. It is exclusive: the query starts with the next event.
+///
+/// To store an offset, use its string form, which is also its serde representation.
 ///
 /// Akka: `Offset`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,22 +20,22 @@ pub enum Offset {
     /// Akka: `NoOffset`, `Offset.noOffset`.
     #[default]
     Start,
-    /// At an event of a single journal. Queries of single journals take the number to begin with, which is the next one.
+    /// An event of a single journal. Queries by persistence id take a range instead: start it at the next sequence number.
     ///
     /// Akka: `Sequence`, `Offset.sequence`.
     Sequence(SequenceNumber),
-    /// At these positions of the shards of a cluster; a shard that is not named is at its start.
+    /// A position in each shard of a cluster. A shard that is not listed is at its start.
     Positions {
-        /// How many shards the cluster has.
+        /// The cluster's shard count.
         shards: u16,
-        /// The last event of each shard that was seen, or passed over.
+        /// The last position delivered or skipped in each shard.
         positions: BTreeMap<ShardId, Position>,
     },
 }
 
-/// A text that is no offset.
+/// Error returned when a string is not a valid [`Offset`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no offset")]
+#[error("{text:?} is not a valid offset")]
 pub struct OffsetError {
     text: String,
 }
@@ -43,12 +44,12 @@ impl Offset {
     /// Before the first event.
     pub const START: Self = Self::Start;
 
-    /// The positions of a cluster with so many shards.
+    /// Returns the per-shard positions, checking that the offset is for `shards` shards.
     pub(super) fn positions(&self, shards: u16) -> Result<BTreeMap<ShardId, Position>, Error> {
         match self {
             Self::Start => Ok(BTreeMap::new()),
             Self::Positions { shards: found, positions } if *found == shards => Ok(positions.clone()),
-            other => Err(Error::Invalid { message: format!("offset {other}: not one of events of {shards} shards") }),
+            other => Err(Error::Invalid { message: format!("offset {other} is not valid for a query over {shards} shards") }),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A replay that is filtered on its way.
+//! The replay filter as a stream adapter.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -11,10 +11,10 @@ use futures::Stream;
 use super::{Anomaly, ReplayFilter, ReplayFilterMode, ReplayFilterSettings, Step};
 use crate::store::Events;
 
-/// Sees each anomaly, and whose journal it is in.
+/// A callback for each anomaly and its journal.
 type Watch = Arc<dyn Fn(&PersistenceId, &Anomaly) + Send + Sync>;
 
-/// What all actors or views of one kind do with the events that they replay.
+/// The replay filter configuration of an actor or view kind.
 #[derive(Clone, Default)]
 pub(crate) struct Filtering {
     settings: Option<ReplayFilterSettings>,
@@ -30,27 +30,29 @@ impl Filtering {
         self.watch = Some(Arc::new(watch));
     }
 
-    /// Whether there is a filter, which has an opinion of its own about the order of events.
+    /// Whether a filter is enabled. It then decides which event order is valid.
     pub(crate) fn is_set(&self) -> bool {
         self.settings.is_some()
     }
 
-    /// The events through the filter, if there is one.
+    /// Applies the filter, if one is enabled.
     pub(crate) fn filtered(&self, persistence_id: &PersistenceId, events: Events) -> Events {
         let Some(settings) = self.settings else { return events };
         Box::pin(FilteredEvents { watch: self.watch.clone(), ..FilteredEvents::new(persistence_id.clone(), events, settings) })
     }
 }
 
-/// The events of a replay without those that the filter leaves out. Anomalies are logged: as errors in the mode
-/// [`Fail`](ReplayFilterMode::Fail), which ends the replay with [`Error::Damaged`], and else as warnings.
+/// A stream of replayed events, without those that the filter drops.
+///
+/// In [`Fail`](ReplayFilterMode::Fail) mode, an anomaly is logged as an error and ends the stream with [`Error::Damaged`]. In
+/// other modes it is logged as a warning.
 #[derive(derive_more::Debug)]
 #[debug("FilteredEvents {{ persistence_id: {persistence_id:?}, mode: {mode:?}, anomalies: {anomalies:?}, .. }}")]
 pub struct FilteredEvents {
     persistence_id: PersistenceId,
     mode: ReplayFilterMode,
     source: Events,
-    /// None once the source has ended.
+    /// `None` once the source has ended.
     filter: Option<ReplayFilter>,
     ready: VecDeque<Result<StoredEvent, Error>>,
     anomalies: u64,
@@ -72,7 +74,7 @@ impl FilteredEvents {
         }
     }
 
-    /// How many anomalies there were so far.
+    /// Returns the number of anomalies so far.
     #[must_use]
     pub fn anomalies(&self) -> u64 {
         self.anomalies
@@ -84,7 +86,7 @@ impl FilteredEvents {
             self.anomalies += 1;
             let Self { persistence_id, mode, watch, .. } = self;
             match mode {
-                ReplayFilterMode::Fail => tracing::error!(?persistence_id, %anomaly, "replay filter: fail the replay"),
+                ReplayFilterMode::Fail => tracing::error!(?persistence_id, %anomaly, "replay filter: failing the replay"),
                 _ => tracing::warn!(?persistence_id, %mode, %anomaly, "replay filter: writers overlap"),
             }
             if let Some(watch) = watch {
@@ -97,7 +99,7 @@ impl FilteredEvents {
         }
     }
 
-    /// What is held back comes before the end of the replay, also before a bad one.
+    /// Flushes the buffered events before the end of the stream or its error.
     fn end(&mut self, error: Option<Error>) {
         self.ready.extend(self.filter.take().into_iter().flat_map(ReplayFilter::finish).map(Ok));
         self.ready.extend(error.map(Err));

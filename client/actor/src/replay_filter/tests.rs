@@ -1,4 +1,4 @@
-//! The vectors of contract section 3.1, the consequences named there, and an independent account of what a repair leaves.
+//! Test vectors for the replay filter, and property tests of the repaired output.
 
 use std::num::NonZeroUsize;
 
@@ -24,7 +24,7 @@ fn event(number: u64, writer: &str, position: usize) -> StoredEvent {
     }
 }
 
-/// `1A` is the event 1 of writer A, `2` one of nobody.
+/// `1A` is event 1 of writer A, and `2` is event 2 without a writer.
 fn parse(events: &str) -> Vec<StoredEvent> {
     let digits = |text: &str| text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
     let parse = |(position, text): (usize, &str)| {
@@ -45,7 +45,7 @@ fn settings(mode: ReplayFilterMode, window: usize, old_writers_max: usize) -> Re
     ReplayFilterSettings { mode, window, old_writers_max }
 }
 
-/// What a whole replay delivers, what it found, and whether it failed.
+/// Returns the delivered events, the anomalies, and whether the replay failed.
 fn run(settings: ReplayFilterSettings, events: Vec<StoredEvent>) -> (Vec<StoredEvent>, Vec<AnomalyKind>, bool) {
     let mut filter = ReplayFilter::new(settings);
     let mut delivered = Vec::new();
@@ -60,7 +60,7 @@ fn run(settings: ReplayFilterSettings, events: Vec<StoredEvent>) -> (Vec<StoredE
     (delivered, found, failed)
 }
 
-/// A vector: what a repair leaves, and the anomalies.
+/// Checks a test vector in all modes, given its repaired output and its anomalies.
 fn check_in(window: usize, old_writers_max: usize, input: &str, repaired: &str, anomalies: &[AnomalyKind]) {
     let all = parse(input);
     let run = |mode| run(settings(mode, window, old_writers_max), all.clone());
@@ -81,78 +81,78 @@ fn check(input: &str, repaired: &str, anomalies: &[AnomalyKind]) {
 }
 
 #[test]
-fn one_writer_is_no_anomaly() {
+fn single_writer_has_no_anomalies() {
     check_in(2, 10, "1A 2A 3A", "1A 2A 3A", &[]);
     check("1A 2A 3A", "1A 2A 3A", &[]);
     check("", "", &[]);
 }
 
 #[test]
-fn events_of_nobody_come_before_those_of_a_writer() {
+fn events_without_writer_may_precede_a_writer() {
     check("1 2 3A", "1 2 3A", &[]);
 }
 
 #[test]
-fn a_writer_that_goes_on_above_the_last_one_is_no_anomaly() {
+fn new_writer_continuing_the_sequence_is_not_an_anomaly() {
     check("1A 2A 3B", "1A 2A 3B", &[]);
 }
 
 #[test]
-fn the_newer_writer_of_a_number_is_right() {
+fn newer_writer_wins_a_sequence_number() {
     check("1A 2A 3A 3B", "1A 2A 3B", &[Overwritten]);
 }
 
 #[test]
-fn an_old_writer_that_goes_on_is_wrong() {
+fn old_writer_that_continues_is_dropped() {
     check("1A 2A 3B 3A 4A", "1A 2A 3B", &[OldWriter, OldWriter]);
 }
 
 #[test]
-fn three_writers_over_each_other_leave_the_newest_of_each_number() {
+fn three_overlapping_writers_leave_newest_event_per_number() {
     check("1A 2B 3C 2A 3A 3B 4C", "1A 2B 3C 4C", &[OldWriter, OldWriter, OldWriter]);
 }
 
 #[test]
-fn a_newer_writer_discards_all_that_is_held_back_from_its_number_on() {
+fn newer_writer_discards_buffered_events_from_its_number() {
     check("1A 2A 3A 4A 2B 3B", "1A 2B 3B", &[Overwritten, Overwritten, Overwritten]);
 }
 
 #[test]
-fn a_writer_out_of_sequence_with_itself_is_wrong() {
+fn out_of_sequence_event_of_same_writer_is_dropped() {
     check("1A 3A 2A 4A", "1A 3A 4A", &[OutOfSequence]);
 }
 
 #[test]
-fn the_same_number_twice_is_one_event_that_was_adapted_into_two() {
+fn repeated_number_from_same_writer_is_allowed() {
     check("1A 1A 2A 2A", "1A 1A 2A 2A", &[]);
 }
 
 #[test]
-fn gaps_are_no_anomaly() {
+fn gaps_are_not_anomalies() {
     check("1A 5A 9B", "1A 5A 9B", &[]);
 }
 
 #[test]
-fn what_has_left_the_window_cannot_be_repaired() {
+fn events_outside_window_are_not_repaired() {
     check_in(2, 10, "1A 2A 3A 1B", "1A 2A 1B", &[Overwritten]);
     check_in(3, 10, "1A 2A 3A 1B", "1A 1B", &[Overwritten, Overwritten]);
     check_in(4, 10, "1A 2A 3A 1B", "1B", &[Overwritten, Overwritten, Overwritten]);
 }
 
 #[test]
-fn a_writer_of_whom_too_many_came_after_is_forgotten_and_new_again() {
+fn forgotten_old_writer_counts_as_new() {
     check_in(100, 2, "1A 2B 3C 4A", "1A 2B 3C", &[OldWriter]);
     check_in(100, 1, "1A 2B 3C 4A", "1A 2B 3C 4A", &[]);
 }
 
 #[test]
-fn nobody_after_a_writer_is_a_new_writer() {
+fn empty_writer_id_after_a_writer_counts_as_new() {
     check("1 2A 3 4A", "1 2A 3", &[OldWriter]);
     check("1 2A 2", "1 2", &[Overwritten]);
 }
 
 #[test]
-fn the_first_event_is_delivered_when_one_more_than_a_window_is_there() {
+fn first_event_is_released_when_window_overflows() {
     let mut filter = ReplayFilter::new(settings(RepairByDiscardOld, 2, 10));
     let released: Vec<_> = parse("1A 2A 3A 4A").into_iter().map(|event| filter.offer(event).released).collect();
     let numbers: Vec<_> = released.into_iter().map(|event| event.map(|event| event.event.sequence_number.0)).collect();
@@ -160,13 +160,13 @@ fn the_first_event_is_delivered_when_one_more_than_a_window_is_there() {
 }
 
 #[test]
-fn a_failed_replay_swallows_all_that_follows() {
+fn failed_filter_drops_all_later_events() {
     let (delivered, found, failed) = run(settings(Fail, 1, 10), parse("1A 2A 1A 3A 4B 1A"));
     assert_eq!((print(&delivered).as_str(), found.as_slice(), failed), ("1A 2A", &[OutOfSequence][..], true));
 }
 
 #[test]
-fn an_anomaly_says_who_contradicts_whom() {
+fn anomaly_message_names_both_writers() {
     let mut filter = ReplayFilter::new(ReplayFilterSettings::default());
     let anomalies: Vec<_> = parse("7A 7B").into_iter().flat_map(|event| filter.offer(event).anomalies).collect();
     let text = anomalies[0].to_string();
@@ -176,7 +176,7 @@ fn an_anomaly_says_who_contradicts_whom() {
 }
 
 #[test]
-fn modes_are_named_as_in_configurations_whatever_the_case() {
+fn mode_names_parse_case_insensitively() {
     for mode in [RepairByDiscardOld, Fail, Warn, Off] {
         assert_eq!(mode.to_string().parse(), Ok(mode));
         assert_eq!(mode.to_string().to_uppercase().parse(), Ok(mode));
@@ -193,7 +193,7 @@ fn filtered(mode: ReplayFilterMode, items: Vec<Result<StoredEvent, Error>>) -> (
     let mut filtered = FilteredEvents::new(PersistenceId::new("id").unwrap(), events(items), settings(mode, 2, 10));
     let mut delivered = Vec::new();
     let mut ended = None;
-    while let Some(next) = filtered.next().now_or_never().expect("everything is there") {
+    while let Some(next) = filtered.next().now_or_never().expect("the source is ready") {
         match next {
             Ok(event) => delivered.push(event),
             Err(error) => assert!(ended.replace(error).is_none(), "a stream ends after its first error"),
@@ -203,7 +203,7 @@ fn filtered(mode: ReplayFilterMode, items: Vec<Result<StoredEvent, Error>>) -> (
 }
 
 #[test]
-fn a_stream_delivers_what_is_held_back_before_its_end() {
+fn stream_flushes_buffer_before_end_or_error() {
     let items = || parse("1A 2A 3A 4A 4B").into_iter().map(Ok).collect::<Vec<_>>();
     assert_eq!(filtered(RepairByDiscardOld, items()), ("1A 2A 3A 4B".to_owned(), None, 1));
     assert_eq!(filtered(Off, items()), ("1A 2A 3A 4A 4B".to_owned(), None, 0));
@@ -213,7 +213,7 @@ fn a_stream_delivers_what_is_held_back_before_its_end() {
 }
 
 #[test]
-fn a_stream_in_mode_fail_ends_with_damage() {
+fn stream_in_fail_mode_ends_with_damaged_error() {
     let items = parse("1A 2A 3A 4A 4B 5B").into_iter().map(Ok).collect();
     let (delivered, ended, anomalies) = filtered(Fail, items);
     assert_eq!((delivered.as_str(), anomalies), ("1A 2A 3A", 1));
@@ -232,9 +232,9 @@ fn a_filtered_stream_can_be_collected() {
 }
 
 proptest! {
-    /// With a window and a memory that hold everything.
+    /// The window and the writer history are large enough for the whole input.
     #[test]
-    fn a_repair_leaves_a_journal_that_one_writer_after_another_could_have_written(
+    fn repaired_output_could_come_from_sequential_writers(
         input in vec((1_u64..8, 0_usize..4), 0..40),
     ) {
         let all: Vec<_> = input.iter().enumerate().map(|(at, (number, writer))| event(*number, ["A", "B", "C", "D"][*writer], at)).collect();
@@ -244,8 +244,8 @@ proptest! {
             let mut whole = whole.iter();
             part.iter().all(|event| whole.any(|other| other == event))
         };
-        prop_assert!(is_part(&delivered, &all), "the filter only leaves out");
-        prop_assert_eq!(delivered.len() + found.len(), all.len(), "each anomaly is one event that was left out");
+        prop_assert!(is_part(&delivered, &all), "the filter only drops events");
+        prop_assert_eq!(delivered.len() + found.len(), all.len(), "each anomaly is one dropped event");
         for pair in delivered.windows(2) {
             let numbers = (pair[0].event.sequence_number, pair[1].event.sequence_number);
             let rises = if pair[0].writer == pair[1].writer { numbers.0 <= numbers.1 } else { numbers.0 < numbers.1 };
@@ -256,13 +256,13 @@ proptest! {
         let count = writers.len();
         writers.sort();
         writers.dedup();
-        prop_assert_eq!(writers.len(), count, "no writer comes back");
+        prop_assert_eq!(writers.len(), count, "no writer reappears");
         let (again, found, _) = run(settings(RepairByDiscardOld, 1000, 1000), delivered.clone());
-        prop_assert_eq!((again, found), (delivered, vec![]), "what is repaired has no anomaly");
+        prop_assert_eq!((again, found), (delivered, vec![]), "repaired output has no anomalies");
     }
 
     #[test]
-    fn no_mode_but_repair_and_fail_leaves_anything_out(input in vec((1_u64..8, 0_usize..4), 0..40), window in 1_usize..5) {
+    fn only_repair_and_fail_modes_drop_events(input in vec((1_u64..8, 0_usize..4), 0..40), window in 1_usize..5) {
         let all: Vec<_> = input.iter().enumerate().map(|(at, (number, writer))| event(*number, ["", "B", "C", "D"][*writer], at)).collect();
         prop_assert_eq!(&run(settings(Warn, window, 2), all.clone()).0, &all);
         let (delivered, _, failed) = run(settings(Fail, window, 2), all.clone());
@@ -272,6 +272,6 @@ proptest! {
 }
 
 #[test]
-fn by_default_it_repairs_within_100_events_and_remembers_10_writers() {
+fn defaults_are_repair_window_100_and_10_old_writers() {
     assert_eq!(ReplayFilterSettings::default(), settings(RepairByDiscardOld, 100, 10));
 }

@@ -1,4 +1,4 @@
-//! Cairn's client as a store.
+//! The store traits implemented for the Cairn client.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use futures::StreamExt;
 
 use super::{Answer, Claim, Events, JournalStore, OwnedAnswer, RecoverRequest, Recovered, SnapshotStore, below};
 
-/// The journal in the name of a claim, if there is one.
+/// A journal handle that acts under `claim`, if there is one.
 fn claimed(cairn: &Cairn, persistence_id: &PersistenceId, claim: Option<&Claim>) -> Journal {
     let journal = cairn.journal_of(persistence_id.clone());
     match claim {
@@ -39,8 +39,9 @@ impl JournalStore for Cairn {
             let recovered = recover.start().await?;
             let (claim, highest) = match &recovered.writer {
                 Some(writer) => {
-                    let epoch =
-                        writer.epoch().ok_or_else(|| Error::Protocol { message: "a claim without an epoch".to_owned() })?;
+                    let epoch = writer
+                        .epoch()
+                        .ok_or_else(|| Error::Protocol { message: "the claim response has no epoch".to_owned() })?;
                     (Some(Claim { writer: writer.writer_id().clone(), epoch }), writer.submitted())
                 }
                 None => (None, journal.highest_acknowledged().await?.highest),

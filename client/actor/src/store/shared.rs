@@ -1,4 +1,4 @@
-//! A store that several hold: the actors, and whoever looks at it beside them.
+//! The store traits implemented for `Arc`, so that a store can be shared.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

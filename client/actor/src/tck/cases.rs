@@ -1,4 +1,4 @@
-//! Every case by name. This one list makes [`cases`] and the tests of [`store_tests!`](crate::store_tests).
+//! The list of all cases, from which both [`cases`] and the tests of [`store_tests!`](crate::store_tests) are generated.
 
 use futures::future::LocalBoxFuture;
 
@@ -7,12 +7,12 @@ use super::subject::Capability;
 use super::violation::Verdict;
 use super::{dropping, durable_state, extended, journal, layers, performance, queries, saver, snapshots, steps};
 
-/// One claim about a store.
+/// A test of one property of a store.
 #[derive(Clone, Copy)]
 pub struct Case {
-    /// The claim.
+    /// The name, which states the property.
     pub name: &'static str,
-    /// What a store must be able to do for it.
+    /// The capabilities that the case requires, in addition to those of its group.
     pub needs: &'static [Capability],
     group: Group,
     pub(super) run: Run,
@@ -21,7 +21,7 @@ pub struct Case {
 pub(super) type Run = for<'a, 'b> fn(&'a Examined<'b>) -> LocalBoxFuture<'a, Verdict>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-#[expect(non_camel_case_types, reason = "they are called like the modules with the cases")]
+#[expect(non_camel_case_types, reason = "the variants are named after the modules that contain the cases")]
 enum Group {
     journal,
     extended,
@@ -42,7 +42,7 @@ impl std::fmt::Debug for Case {
 }
 
 impl Case {
-    /// What a store must be able to do for it, and for all cases of its kind.
+    /// The capabilities required by the case and by its group.
     pub(super) fn all_needs(&self) -> impl Iterator<Item = Capability> {
         let of_kind: &[Capability] = match self.group {
             Group::snapshots | Group::saver => &[Capability::Snapshots],
@@ -54,17 +54,17 @@ impl Case {
     }
 }
 
-fn of(is_meant: impl Fn(Group) -> bool) -> Vec<Case> {
-    all().into_iter().filter(|case| is_meant(case.group)).collect()
+fn of(is_selected: impl Fn(Group) -> bool) -> Vec<Case> {
+    all().into_iter().filter(|case| is_selected(case.group)).collect()
 }
 
-/// Every case but those of performance.
+/// Returns all cases except the performance cases.
 #[must_use]
 pub fn cases() -> Vec<Case> {
     of(|group| group != Group::performance)
 }
 
-/// The cases of journals.
+/// Returns the journal cases.
 ///
 /// Akka: `JournalSpec`, `JournalSerializationSpec`.
 #[must_use]
@@ -72,13 +72,13 @@ pub fn journal_cases() -> Vec<Case> {
     of(|group| matches!(group, Group::journal | Group::extended | Group::dropping | Group::steps | Group::layers))
 }
 
-/// The cases of a [read side](super::ReadSide).
+/// Returns the cases for a [read side](super::ReadSide).
 #[must_use]
 pub fn query_cases() -> Vec<Case> {
     of(|group| group == Group::queries)
 }
 
-/// The cases of snapshot stores.
+/// Returns the snapshot store cases.
 ///
 /// Akka: `SnapshotStoreSpec`, `SnapshotStoreSaveSnapshotSpec`, `SnapshotStoreSerializationSpec`.
 #[must_use]
@@ -86,7 +86,7 @@ pub fn snapshot_cases() -> Vec<Case> {
     of(|group| matches!(group, Group::snapshots | Group::saver))
 }
 
-/// The cases of durable states.
+/// Returns the durable state cases.
 ///
 /// Akka: `DurableStateStoreSpec`, with `supportsDeleteWithRevisionCheck`, `supportsUpsertWithRevisionCheck` and `supportsSoftDelete` on.
 #[must_use]
@@ -94,7 +94,7 @@ pub fn durable_state_cases() -> Vec<Case> {
     of(|group| group == Group::durable_state)
 }
 
-/// The cases of performance.
+/// Returns the performance cases.
 ///
 /// Akka: `JournalPerfSpec`.
 #[must_use]
@@ -106,17 +106,18 @@ fn all() -> Vec<Case> {
     crate::store_tests!(@list cases)
 }
 
-/// The case with a name, for the tests that [`store_tests!`](crate::store_tests) makes.
+/// Looks up a case by name. Used by [`store_tests!`](crate::store_tests).
 ///
 /// # Panics
-/// If there is none.
+/// If there is no such case.
 #[doc(hidden)]
 #[must_use]
 pub fn case_named(name: &str) -> Case {
-    all().into_iter().find(|case| case.name == name).unwrap_or_else(|| panic!("there is no case {name}"))
+    all().into_iter().find(|case| case.name == name).unwrap_or_else(|| panic!("no TCK case is named {name}"))
 }
 
-/// Makes a test of each case but those of performance, for a store that an expression makes anew for each.
+/// Generates a test for every case except the performance cases. The expression creates a new [`Subject`](crate::tck::Subject)
+/// for each test.
 ///
 /// ```
 /// # use cairn_actor::{store::Store, tck::Subject};
@@ -130,7 +131,7 @@ pub fn case_named(name: &str) -> Case {
 /// # fn main() {}
 /// ```
 ///
-/// The expression may await. Attributes before it are those of each test; without any it is `#[tokio::test]`.
+/// The expression may use `.await`. Attributes before it are applied to each test. The default is `#[tokio::test]`.
 #[macro_export]
 macro_rules! store_tests {
     (@each cases $($group:ident $name:ident [$($need:ident),*];)*) => {

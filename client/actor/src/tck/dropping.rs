@@ -1,4 +1,4 @@
-//! An actor whose format makes nothing of any stored event (contract 7.13).
+//! Checks that the recovery limit counts stored events, using a format that drops them all.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use super::violation::{Verdict, same};
 use crate::format::{EventFormat, FormatError};
 use crate::{ActorKind, Behavior, Context, Effect, Recovery, ReplyTo, Supervision};
 
-/// Counts the stored events that it is shown.
+/// Counts the stored events that it reads.
 struct DropsAll(Arc<AtomicU64>);
 
 impl EventFormat<()> for DropsAll {
@@ -24,7 +24,7 @@ impl EventFormat<()> for DropsAll {
     }
 }
 
-/// Tells its last sequence number.
+/// Replies with its last sequence number.
 struct Numbered;
 
 impl Behavior for Numbered {
@@ -42,11 +42,11 @@ impl Behavior for Numbered {
 }
 
 pub(super) async fn the_count_of_a_recovery_counts_stored_events_whatever_becomes_of_them(examined: &Examined<'_>) -> Verdict {
-    let (sample, shown) = (examined.five_events().await?, Arc::new(AtomicU64::new(0)));
-    let kind = ActorKind::new(|_| Numbered, DropsAll(shown.clone())).recovery(Recovery { max: 3, ..Recovery::default() });
+    let (sample, reads) = (examined.five_events().await?, Arc::new(AtomicU64::new(0)));
+    let kind = ActorKind::new(|_| Numbered, DropsAll(reads.clone())).recovery(Recovery { max: 3, ..Recovery::default() });
     let actor = examined.actors()?.spawn(&kind.supervision(Supervision::STOP), sample.persistence_id.as_str())?;
     let last = actor.ask(examined.effort().case_time_max, |reply_to| reply_to).await;
     actor.stop();
     same("the last number", &last, &Ok(5))?;
-    same("the events that were read", &shown.load(Ordering::Relaxed), &3)
+    same("the events that were read", &reads.load(Ordering::Relaxed), &3)
 }

@@ -1,4 +1,4 @@
-//! What [durable states](crate::durable_state) need of a journal: the ten cases of contract section 2.4, in their order.
+//! Cases for what [durable states](crate::durable_state) need from a journal.
 
 use cairn_client::{Payload, PersistenceId};
 
@@ -7,7 +7,7 @@ use super::violation::{Verdict, Violation, same};
 use crate::durable_state::{DurableStates, Revised, Revision, StateError, StateFormat};
 use crate::format::{Codec, FormatError};
 
-/// Values that are what is stored.
+/// A codec that stores payloads unchanged.
 struct AsIs;
 
 impl Codec<Payload> for AsIs {
@@ -26,7 +26,7 @@ impl From<StateError> for Violation {
     }
 }
 
-/// A state of the case's own.
+/// A state that belongs to one case.
 struct State {
     states: DurableStates<Payload>,
     id: PersistenceId,
@@ -34,11 +34,11 @@ struct State {
 
 impl State {
     fn new(examined: &Examined<'_>, name: &str) -> Self {
-        let system = examined.actors().expect("the case is skipped without");
+        let system = examined.actors().expect("the case is skipped without an actor system");
         Self { states: DurableStates::new(system, StateFormat::new(AsIs)), id: examined.journal(name).persistence_id }
     }
 
-    /// One whose revision 1 is "first", and what might go wrong after that.
+    /// Stores "first" as revision 1, then runs the subject's `between` hook.
     async fn with_first(examined: &Examined<'_>) -> Result<Self, Violation> {
         let state = Self::new(examined, "1");
         state.upsert(1, "first").await?;

@@ -1,5 +1,5 @@
-//! What the specifications of others leave open, and actors rely on: deletions and later events, gaps, duplicates, writers that
-//! were superseded, leaders that die.
+//! Cases that Akka's TCK does not cover but actors rely on: writes after deletions, gaps, duplicates, fencing and leader
+//! failures.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,23 +16,23 @@ use super::sample::{DELETIONS, Examined, NO_BOUND, Sample, event, first_event, s
 use super::violation::{Verdict, Violation, holds, same};
 use crate::store::Claim;
 
-/// How many readers and rounds look at what a writer does meanwhile.
-const LOOKS_MAX: u32 = 200;
-/// Atomic writes beside one disturbance, however long that takes.
+/// The maximum number of reads concurrent with a writer.
+const POLLS_MAX: u32 = 200;
+/// The maximum number of atomic writes per disruption.
 const DISTURBED_WRITES_MAX: u32 = 1000;
-/// And however short it is: a store may fail only in what comes after it.
+/// The minimum number, because a store may fail only after the disruption.
 const DISTURBED_WRITES_MIN: u32 = 200;
-/// How many moments there are at which a write is given up.
-const GIVEN_UP_ROUNDS: u32 = 20;
-/// The same for a large save.
-const GIVEN_UP_SAVES: u32 = 8;
-/// Events of a journal that is longer than what may be sent ahead, and how long each is, in bytes.
+/// The number of different points at which a write is canceled.
+const CANCELED_WRITES: u32 = 20;
+/// The same for a large snapshot save.
+const CANCELED_SAVES: u32 = 8;
+/// The event count and event size of a journal that exceeds the read-ahead limit.
 const LONG_EVENTS: u64 = 2_048;
 const LONG_EVENT_BYTES: usize = 8 * 1024;
-/// How long nothing is asked for, so that it is seen what comes nevertheless.
-const REST: Duration = Duration::from_millis(500);
-/// Between two looks.
-const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+/// How long a reader pauses to observe what the store sends unrequested.
+const READER_PAUSE: Duration = Duration::from_millis(500);
+/// The delay between polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 pub(super) async fn the_deletion_of_all_events_takes_none_that_is_written_later(examined: &Examined<'_>) -> Verdict {
     let samples = DELETIONS.map(|deletion| examined.journal(&format!("{deletion:?}")));
@@ -92,10 +92,12 @@ pub(super) async fn the_number_of_a_last_event_that_was_rejected_is_used_again_a
     let sample = examined.five_events().await?;
     if let Some(payload) = examined.subject.unstorable() {
         let refused = sample.write(&sample.request(vec![vec![Event { payload, ..event(6, "") }]])).await;
-        holds(refused.is_err() || refused.is_ok_and(|reply| stored(reply).is_err()), || "it was stored".to_owned())?;
+        holds(refused.is_err() || refused.is_ok_and(|reply| stored(reply).is_err()), || {
+            "the unstorable event was stored".to_owned()
+        })?;
     }
     let next = sample.by(sample.store, "writer-2");
-    same("the highest number that the next incarnation is told", &next.highest().await?, &5)?;
+    same("the highest number reported to the next incarnation", &next.highest().await?, &5)?;
     next.store_each([event(6, "b-6")]).await?;
     let replayed = next.replay(6, NO_BOUND, NO_BOUND).await?;
     next.are("the events from 6", &replayed, &[event(6, "b-6")])
@@ -106,7 +108,9 @@ pub(super) async fn what_cannot_be_stored_is_known_before_an_actor_numbers_it(ex
     let is_admitted = |events: &[Event]| check_atomic_write(events).is_ok() && store.admit(events).is_ok();
     holds(is_admitted(&[event(1, "a-1")]), || "an ordinary event is not admitted".to_owned())?;
     let unstorable = Event { payload: examined.unstorable()?, ..event(1, "") };
-    holds(!is_admitted(&[unstorable]), || "it is admitted: an actor would end of it, and not go on".to_owned())
+    holds(!is_admitted(&[unstorable]), || {
+        "the unstorable event is admitted, so it would fail an actor instead of being rejected".to_owned()
+    })
 }
 
 pub(super) async fn a_taken_number_is_refused_to_another_writer_and_what_is_stored_stays(examined: &Examined<'_>) -> Verdict {
@@ -135,10 +139,10 @@ pub(super) async fn a_write_that_expects_another_highest_number_is_refused(exami
     sample.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await
 }
 
-/// Of a request with one atomic write.
+/// Checks that a request with one atomic write is refused.
 async fn is_refused(sample: &Sample<'_>, request: Write) -> Verdict {
     let reply = sample.write(&request).await?;
-    holds(matches!(reply.outcomes[..], [WriteOutcome::Refused(_)]), || format!("it was not refused: {reply:?}"))
+    holds(matches!(reply.outcomes[..], [WriteOutcome::Refused(_)]), || format!("the write was not refused: {reply:?}"))
 }
 
 pub(super) async fn an_atomic_write_with_a_taken_number_stores_none_of_its_events(examined: &Examined<'_>) -> Verdict {
@@ -160,34 +164,34 @@ pub(super) async fn the_same_write_again_is_stored_once_and_gets_the_first_answe
     let first = sample.write(&request).await?;
     for _ in 0..3 {
         let again = sample.write(&request).await?;
-        same("the outcome of the same write again", &again.outcomes, &first.outcomes)?;
+        same("the outcome of a retried write", &again.outcomes, &first.outcomes)?;
     }
     sample.replays_events(6, NO_BOUND, NO_BOUND, &[event(6, "b-6"), event(7, "b-7")], 7).await
 }
 
-/// Lets all other tasks have so many turns.
-async fn turns(count: u32) {
+/// Yields to other tasks `count` times.
+async fn yield_times(count: u32) {
     for _ in 0..count {
         tokio::task::yield_now().await;
     }
 }
 
-/// The outcome of a call, unless its caller gives it up before: later in each round.
-async fn unless_given_up<T>(round: u32, call: impl Future<Output = T> + Unpin) -> Option<T> {
+/// Returns the result of a call, or cancels it first. The cancellation comes later in each round.
+async fn unless_canceled<T>(round: u32, call: impl Future<Output = T> + Unpin) -> Option<T> {
     let moment = async {
-        turns(round * 8).await;
+        yield_times(round * 8).await;
         tokio::time::sleep(Duration::from_millis(u64::from(round / 8))).await;
     };
     match select(call, Box::pin(moment)).await {
         Either::Left((outcome, _)) => Some(outcome),
-        Either::Right(((), given_up)) => {
-            drop(given_up);
+        Either::Right(((), canceled)) => {
+            drop(canceled);
             None
         }
     }
 }
 
-/// A write under a claim.
+/// Builds a write under a claim.
 fn claimed(sample: &Sample<'_>, claim: &Claim, events: Vec<Event>) -> Write {
     Write { epoch: Some(claim.epoch), ..sample.request(vec![events]) }
 }
@@ -219,10 +223,10 @@ pub(super) async fn the_same_write_again_gets_the_first_answer_though_its_writer
 ) -> Verdict {
     let first = examined.five_events().await?;
     let request = claimed(&first, &first.claim().await?, vec![event(6, "b-6")]);
-    let answer = first.write(&request).await?;
+    let response = first.write(&request).await?;
     let second = first.by(examined.subject.second_store(), "writer-2");
     stored(second.write(&claimed(&second, &second.claim().await?, vec![event(7, "b-7")])).await?)?;
-    same("the outcome of the same write again", &first.write(&request).await?.outcomes, &answer.outcomes)?;
+    same("the outcome of a retried write", &first.write(&request).await?.outcomes, &response.outcomes)?;
     same("the highest number", &second.highest().await?, &7)
 }
 
@@ -242,11 +246,11 @@ pub(super) async fn a_claim_that_is_to_follow_another_fences_nobody_who_came_bet
     let first = examined.five_events().await?;
     let first_claim = first.claim().await?;
     let next = first.by(examined.subject.second_store(), "writer-2");
-    let next_claim = next.claim_after(&first_claim).await?.ok_or_else(|| Violation::new("a recovery gives no claim"))?;
-    // Whoever did not hear the answer asks again.
-    same("the same claim again", &next.claim_after(&first_claim).await?.as_ref(), &Some(&next_claim))?;
+    let next_claim = next.claim_after(&first_claim).await?.ok_or_else(|| Violation::new("the recovery returned no claim"))?;
+    // A caller that missed the response retries.
+    same("a retried claim", &next.claim_after(&first_claim).await?.as_ref(), &Some(&next_claim))?;
     let late = first.by(first.store, "writer-3").claim_after(&first_claim).await;
-    holds(matches!(late, Err(Error::Fenced { .. })), || format!("a claim after one that is not the last: {late:?}"))?;
+    holds(matches!(late, Err(Error::Fenced { .. })), || format!("a claim conditional on a stale epoch: {late:?}"))?;
     stored(next.write(&claimed(&next, &next_claim, vec![event(6, "b-6")])).await?)?;
     Ok(())
 }
@@ -270,7 +274,7 @@ pub(super) async fn deletions_and_saves_in_the_name_of_the_last_claim_are_carrie
     sample.save(snapshot_at(3)).await?;
     sample.save(snapshot_at(4)).await?;
     for (what, outcome) in maintain(&sample, &claim).await {
-        holds(outcome.is_ok(), || format!("{what} of the writer that has the journal: {outcome:?}"))?;
+        holds(outcome.is_ok(), || format!("{what} by the current owner: {outcome:?}"))?;
     }
     sample.replays(4, NO_BOUND, NO_BOUND, &[4, 5]).await?;
     sample.replays(1, 3, NO_BOUND, &[]).await?;
@@ -289,7 +293,7 @@ fn snapshot_at(number: u64) -> NewSnapshot {
     }
 }
 
-/// All that an actor does beside writing, in the name of its claim: a save at 5, and deletions of the snapshots below it and of three events.
+/// Runs an actor's other operations under its claim: saves a snapshot at 5, and deletes the earlier snapshots and three events.
 async fn maintain(sample: &Sample<'_>, claim: &Claim) -> [(&'static str, Result<(), Error>); 4] {
     let (store, name, claim) = (sample.store, &sample.persistence_id, Some(claim));
     let up_to_4 = Criteria { sequence_number_max: SequenceNumber(4), ..Criteria::LATEST };
@@ -318,19 +322,19 @@ pub(super) async fn a_write_that_nobody_waits_for_any_more_is_there_after_the_ne
 ) -> Verdict {
     let first = examined.five_events().await?;
     let mut highest = 5;
-    for round in 0..GIVEN_UP_ROUNDS {
+    for round in 0..CANCELED_WRITES {
         let writer = first.by(first.store, &format!("writer-{round}-a"));
         let claim = writer.claim().await?;
         let write = claimed(&writer, &claim, vec![event(highest + 1, format!("given up in round {round}"))]);
-        let given_up = unless_given_up(round, writer.store.write(&write)).await;
+        let outcome = unless_canceled(round, writer.store.write(&write)).await;
         let next = first.by(examined.subject.second_store(), &format!("writer-{round}-b"));
         let next_claim = next.claim().await?;
-        let told = next.highest().await?;
-        holds(told == highest || told == highest + 1, || format!("round {round}: the highest number is {told}"))?;
-        if given_up.is_some_and(|answered| answered.is_ok_and(|reply| stored(reply).is_ok())) {
-            same("the highest number after an acknowledged write", &told, &(highest + 1))?;
+        let reported = next.highest().await?;
+        holds(reported == highest || reported == highest + 1, || format!("round {round}: the highest number is {reported}"))?;
+        if outcome.is_some_and(|result| result.is_ok_and(|reply| stored(reply).is_ok())) {
+            same("the highest number after an acknowledged write", &reported, &(highest + 1))?;
         }
-        highest = told + 1;
+        highest = reported + 1;
         stored(next.write(&claimed(&next, &next_claim, vec![event(highest, "the next one's")])).await?)?;
         let numbers: Vec<_> = next.replay(6, NO_BOUND, NO_BOUND).await?.iter().map(|s| s.event.sequence_number.0).collect();
         same(&format!("round {round}: the events"), &numbers, &(6..=highest).collect())?;
@@ -348,10 +352,10 @@ pub(super) async fn no_reader_sees_a_write_without_the_one_before_it(examined: &
                 ..sample.request(vec![vec![event]])
             };
             let (write, next) = (write(event(first, "x")), write(event(first + 1, "y")));
-            // Two calls back to back: the second does not wait for the answer to the first.
+            // Pipelined: the second write does not wait for the response to the first.
             let (written, followed) = join(sample.write(&write), sample.write(&next)).await;
             stored(written?)?;
-            // It may have overtaken the first one, and is refused then.
+            // The second write is refused if it overtook the first.
             if stored(followed?).is_err() {
                 stored(sample.write(&next).await?)?;
             }
@@ -361,7 +365,7 @@ pub(super) async fn no_reader_sees_a_write_without_the_one_before_it(examined: &
     let reader = sample.by(examined.subject.second_store(), "reader");
     let read = async {
         let mut seen = 5;
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..POLLS_MAX {
             let numbers: Vec<_> = reader.replay(1, NO_BOUND, NO_BOUND).await?.iter().map(|s| s.event.sequence_number.0).collect();
             let count = numbers.len() as u64;
             same("what a reader sees", &numbers, &(1..=count).collect())?;
@@ -370,7 +374,7 @@ pub(super) async fn no_reader_sees_a_write_without_the_one_before_it(examined: &
             if seen == 85 {
                 return Ok(());
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok::<_, Violation>(())
     };
@@ -383,26 +387,27 @@ pub(super) async fn an_atomic_write_is_whole_whatever_is_broken_meanwhile(examin
     let sample = examined.five_events().await?;
     let mut highest = 5;
     for round in 0..examined.effort().disturbances {
-        let is_mended = AtomicBool::new(false);
+        let is_healed = AtomicBool::new(false);
         let breaking = async {
-            turns(round * 3).await;
+            yield_times(round * 3).await;
             examined.subject.disturb().await;
-            is_mended.store(true, Ordering::Relaxed);
+            is_healed.store(true, Ordering::Relaxed);
         };
         let writing = async {
             let mut acknowledged = highest;
-            // Without a pause through the whole disturbance, so that each of its moments meets a write.
+            // Write continuously, so that every phase of the disruption overlaps a write.
             for writes in 1..=DISTURBED_WRITES_MAX {
                 let events = (acknowledged + 1..=acknowledged + 20).map(|number| event(number, format!("in {round}"))).collect();
                 acknowledged += 20;
                 same("the highest number after a write", &sample.store_all(vec![events]).await?.0, &acknowledged)?;
-                if writes >= DISTURBED_WRITES_MIN && is_mended.load(Ordering::Relaxed) {
+                if writes >= DISTURBED_WRITES_MIN && is_healed.load(Ordering::Relaxed) {
                     break;
                 }
             }
             Ok::<_, Violation>(acknowledged)
         };
-        // In this order: the first write is under way when the disturbance begins, and has come further in each round.
+        // Poll the writer first, so that its first write is in flight when the disruption starts, and further along in each
+        // round.
         let (acknowledged, ()) = join(writing, breaking).await;
         highest = acknowledged?;
         let numbers: Vec<_> = sample.replay(1, NO_BOUND, NO_BOUND).await?.iter().map(|s| s.event.sequence_number.0).collect();
@@ -414,17 +419,19 @@ pub(super) async fn an_atomic_write_is_whole_whatever_is_broken_meanwhile(examin
 pub(super) async fn an_atomic_write_that_nobody_waits_for_any_more_is_whole_or_not_there(examined: &Examined<'_>) -> Verdict {
     let sample = examined.five_events().await?;
     let mut highest = 5;
-    for round in 0..GIVEN_UP_ROUNDS {
+    for round in 0..CANCELED_WRITES {
         let writer = sample.by(sample.store, &format!("atomic-{round}"));
         let claim = writer.claim().await?;
         let events = (highest + 1..=highest + 30).map(|number| event(number, "whole")).collect();
-        drop(unless_given_up(round, writer.store.write(&claimed(&writer, &claim, events))).await);
+        drop(unless_canceled(round, writer.store.write(&claimed(&writer, &claim, events))).await);
         let next = sample.by(examined.subject.second_store(), &format!("next-{round}"));
         next.claim().await?;
         let numbers: Vec<_> =
             next.replay(highest + 1, NO_BOUND, NO_BOUND).await?.iter().map(|s| s.event.sequence_number.0).collect();
         let whole: Vec<_> = (highest + 1..=highest + 30).collect();
-        holds(numbers.is_empty() || numbers == whole, || format!("round {round}: a part of it is there: {numbers:?}"))?;
+        holds(numbers.is_empty() || numbers == whole, || {
+            format!("round {round}: the atomic write is partially stored: {numbers:?}")
+        })?;
         highest += numbers.len() as u64;
         same("the highest number", &next.highest().await?, &highest)?;
     }
@@ -439,15 +446,15 @@ pub(super) async fn events_that_come_are_shown_once_and_in_order_whatever_is_bro
     let write = async {
         for number in 6..=total {
             sample.store_each([event(number, "seen")]).await?;
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok::<_, Violation>(())
     };
-    let (shown, mut has_shown) = watch::channel(0);
+    let (received, mut has_received) = watch::channel(0);
     let disturb = async {
         for round in 0..u64::from(examined.effort().disturbances) {
-            // A stream that has shown nothing yet cannot go on in the wrong place.
-            if has_shown.wait_for(|number| *number >= 100 * round + 10).await.is_ok() {
+            // Wait for some events first: a stream without any cannot resume at the wrong position.
+            if has_received.wait_for(|number| *number >= 100 * round + 10).await.is_ok() {
                 examined.subject.disturb().await;
             }
         }
@@ -455,9 +462,9 @@ pub(super) async fn events_that_come_are_shown_once_and_in_order_whatever_is_bro
     let mut events = examined.subject.second_store().follow(&sample.persistence_id, SequenceNumber(1));
     let follow = async move {
         for number in 1..=total {
-            let stored = events.next().await.ok_or_else(|| Violation::new("a stream of events to come has ended"))??;
+            let stored = events.next().await.ok_or_else(|| Violation::new("the live event stream ended"))??;
             same("the next event", &stored.event.sequence_number.0, &number)?;
-            shown.send_replace(number);
+            received.send_replace(number);
         }
         Ok::<_, Violation>(())
     };
@@ -483,7 +490,8 @@ pub(super) async fn a_replay_that_is_dropped_early_leaves_the_others_whole(exami
 pub(super) async fn a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends_when_it_is_dropped(
     examined: &Examined<'_>,
 ) -> Verdict {
-    let sent = || examined.subject.sent_bytes().ok_or_else(|| Violation::new("what the subject sends is not counted"));
+    let sent =
+        || examined.subject.sent_bytes().ok_or_else(|| Violation::new("the subject does not count the bytes that it sends"));
     let sample = examined.journal("long");
     let events: Vec<_> = (1..=LONG_EVENTS).map(|number| event(number, vec![7; LONG_EVENT_BYTES])).collect();
     for chunk in events.chunks(256) {
@@ -493,18 +501,18 @@ pub(super) async fn a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends
     let before = sent()?;
     let mut replay = sample.store.replay(&sample.persistence_id, 1..=NO_BOUND, NO_BOUND);
     for expected in &events[..10] {
-        let stored = replay.next().await.ok_or_else(|| Violation::new("the replay ends early"))??;
+        let stored = replay.next().await.ok_or_else(|| Violation::new("the replay ended early"))??;
         same("an event", &stored.event, expected)?;
     }
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(READER_PAUSE).await;
     let ahead = sent()? - before;
     let ahead_max = examined.effort().read_ahead_bytes_max;
     holds(ahead <= ahead_max, || format!("{ahead} bytes were sent to a reader of ten events"))?;
     drop(replay);
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(READER_PAUSE).await;
     let left = sent()?;
-    holds(left - before <= ahead_max, || format!("{} bytes were sent, although the reader is gone", left - before))?;
-    // And what is counted is what is sent.
+    holds(left - before <= ahead_max, || format!("{} bytes were sent although the reader was dropped", left - before))?;
+    // Check that the byte counter really counts what is sent.
     let replayed = sample.replay(1, NO_BOUND, NO_BOUND).await?;
     sample.are("the whole journal", &replayed, &events)?;
     let whole = sent()? - left;
@@ -529,7 +537,7 @@ pub(super) async fn a_failed_save_leaves_the_snapshot_that_was_there(examined: &
     // In both places: a store may take more in a snapshot than in an event, and may keep no metadata.
     let bad = NewSnapshot { payload: payload.clone(), metadata: Some(payload), ..snapshot_at(5) };
     let refused = settled(|| sample.store.save(&sample.persistence_id, bad.clone(), None)).await;
-    holds(refused.is_err(), || "it was saved".to_owned())?;
+    holds(refused.is_err(), || "the unstorable snapshot was saved".to_owned())?;
     same("the snapshot", &sample.load(Criteria::LATEST).await?, &before)
 }
 
@@ -545,13 +553,13 @@ pub(super) async fn a_large_save_that_is_given_up_leaves_itself_or_the_snapshot_
     let began = Instant::now();
     save(&large).await?;
     let whole_time = began.elapsed();
-    for round in 0..GIVEN_UP_SAVES {
+    for round in 0..CANCELED_SAVES {
         save(&good).await?;
-        let answer = tokio::time::timeout(whole_time * round / GIVEN_UP_SAVES, save(&large)).await;
-        let is_acknowledged = answer.ok().transpose()?.is_some();
+        let response = tokio::time::timeout(whole_time * round / CANCELED_SAVES, save(&large)).await;
+        let is_acknowledged = response.ok().transpose()?.is_some();
         let loaded = sample.load(Criteria::LATEST).await?.map(|snapshot| snapshot.bytes);
         let is_right = loaded.as_ref().is_some_and(|bytes| *bytes == large || (*bytes == good && !is_acknowledged));
-        holds(is_right, || format!("round {round}: the bytes that are left: {:?}", loaded.as_ref().map(Bytes::len)))?;
+        holds(is_right, || format!("round {round}: unexpected snapshot, with length {:?}", loaded.as_ref().map(Bytes::len)))?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What a journal does: every case of the specifications of journals on the JVM and on .NET, in our terms.
+//! Journal cases: the equivalents of all cases in the journal TCKs of Akka and Akka.NET.
 
 use bytes::Bytes;
 use cairn_client::{Deletion, Event, Payload, SequenceNumber, WriteOutcome};
@@ -52,7 +52,7 @@ pub(super) async fn a_journal_that_was_never_written_has_no_events_and_the_highe
     sample.replays_events(0, NO_BOUND, NO_BOUND, &[], 0).await
 }
 
-/// Runs a case once for each way to delete, on a journal of five events each.
+/// Runs a case once per deletion mode, each on its own journal of five events.
 async fn for_each_deletion(examined: &Examined<'_>, case: impl AsyncFn(&Sample<'_>, Deletion) -> Verdict) -> Verdict {
     let samples: Vec<_> = DELETIONS.iter().map(|deletion| (examined.journal(&format!("{deletion:?}")), *deletion)).collect();
     for (sample, _) in &samples {
@@ -103,7 +103,7 @@ pub(super) async fn a_deletion_in_a_journal_that_was_never_written_succeeds(exam
 }
 
 /// Replays a range of a journal whose first three events are deleted.
-async fn replays_behind_a_deletion(examined: &Examined<'_>, from: u64, to: u64, expected: &[u64]) -> Verdict {
+async fn replays_after_deletion(examined: &Examined<'_>, from: u64, to: u64, expected: &[u64]) -> Verdict {
     for_each_deletion(examined, async |sample, deletion| {
         sample.delete_to(3, deletion).await?;
         sample.replays(from, to, NO_BOUND, expected).await
@@ -112,23 +112,23 @@ async fn replays_behind_a_deletion(examined: &Examined<'_>, from: u64, to: u64, 
 }
 
 pub(super) async fn a_replay_from_the_last_deleted_event_gives_what_is_left(examined: &Examined<'_>) -> Verdict {
-    replays_behind_a_deletion(examined, 3, NO_BOUND, &[4, 5]).await
+    replays_after_deletion(examined, 3, NO_BOUND, &[4, 5]).await
 }
 
 pub(super) async fn a_replay_that_ends_among_deleted_events_gives_none(examined: &Examined<'_>) -> Verdict {
-    replays_behind_a_deletion(examined, 1, 2, &[]).await
+    replays_after_deletion(examined, 1, 2, &[]).await
 }
 
 pub(super) async fn a_replay_that_ends_at_the_last_deleted_event_gives_none(examined: &Examined<'_>) -> Verdict {
-    replays_behind_a_deletion(examined, 1, 3, &[]).await
+    replays_after_deletion(examined, 1, 3, &[]).await
 }
 
 pub(super) async fn a_replay_from_the_first_event_that_is_left_gives_what_is_left(examined: &Examined<'_>) -> Verdict {
-    replays_behind_a_deletion(examined, 4, NO_BOUND, &[4, 5]).await
+    replays_after_deletion(examined, 4, NO_BOUND, &[4, 5]).await
 }
 
 pub(super) async fn a_replay_over_a_deleted_prefix_gives_what_is_left_of_its_range(examined: &Examined<'_>) -> Verdict {
-    replays_behind_a_deletion(examined, 1, 4, &[4]).await
+    replays_after_deletion(examined, 1, 4, &[4]).await
 }
 
 pub(super) async fn a_deleted_prefix_takes_nothing_from_the_count_of_a_replay(examined: &Examined<'_>) -> Verdict {
@@ -151,7 +151,7 @@ pub(super) async fn what_cannot_be_stored_is_refused_for_ever_and_what_comes_bes
         sample.request([event(6, "b-6"), Event { payload, ..event(7, "") }, event(8, "b-8")].map(|event| vec![event]).into());
     let reply = sample.write(&call).await?;
     let is_apart = matches!(reply.outcomes[..], [Stored { .. }, Refused(_), Stored { .. }]);
-    holds(is_apart, || format!("not the unstorable one alone was refused: {reply:?}"))?;
+    holds(is_apart, || format!("expected only the unstorable event to be refused: {reply:?}"))?;
     sample.replays_events(6, NO_BOUND, NO_BOUND, &[event(6, "b-6"), event(8, "b-8")], 8).await
 }
 
@@ -159,11 +159,11 @@ pub(super) async fn an_atomic_write_that_is_refused_takes_none_of_the_same_call_
     use WriteOutcome::{Refused, Stored};
 
     let sample = examined.five_events().await?;
-    // The third again, then two whose numbers others have, then new ones around a gap.
+    // A retry of event 3, a conflicting event 5, then two new events around a gap.
     let call = [first_event(3), event(5, "another"), event(6, "b-6"), event(8, "b-8")].map(|event| vec![event]);
     let reply = sample.write(&sample.request(call.into())).await?;
     let is_apart = matches!(reply.outcomes[..], [Stored { .. }, Refused(_), Stored { .. }, Stored { .. }]);
-    holds(is_apart, || format!("a taken number was given, or took others with it: {reply:?}"))?;
+    holds(is_apart, || format!("a taken number was reused, or its refusal affected other writes: {reply:?}"))?;
     same("the highest number", &reply.highest, &SequenceNumber(8))?;
     let expected = [first_event(3), first_event(4), first_event(5), event(6, "b-6"), event(8, "b-8")];
     sample.replays_events(3, NO_BOUND, NO_BOUND, &expected, 8).await
@@ -229,9 +229,9 @@ pub(super) async fn a_write_is_seen_by_whoever_reads_after_its_answer(examined: 
     let elsewhere = sample.by(examined.subject.second_store(), "writer-1");
     for number in 6..=25 {
         sample.store_each([first_event(number)]).await?;
-        same("the highest number elsewhere", &elsewhere.highest().await?, &number)?;
+        same("the highest number on the second connection", &elsewhere.highest().await?, &number)?;
         let replayed = elsewhere.replay(number, NO_BOUND, NO_BOUND).await?;
-        elsewhere.are("the replay elsewhere", &replayed, &[first_event(number)])?;
+        elsewhere.are("the replay on the second connection", &replayed, &[first_event(number)])?;
     }
     Ok(())
 }
@@ -243,14 +243,14 @@ pub(super) async fn a_replay_that_is_followed_shows_what_is_there_and_then_what_
     let mut events = examined.store().follow(&sample.persistence_id, SequenceNumber(2));
     let mut next = async || match events.next().await {
         Some(stored) => Ok(stored?.event),
-        None => Err(Violation::new("a stream of events to come has ended")),
+        None => Err(Violation::new("the live event stream ended")),
     };
     for number in 2..=5 {
-        same("an event that is there", &next().await?, &first_event(number))?;
+        same("a stored event", &next().await?, &first_event(number))?;
     }
     for number in 6..=10 {
         sample.store_each([first_event(number)]).await?;
-        same("an event that came", &next().await?, &first_event(number))?;
+        same("a live event", &next().await?, &first_event(number))?;
     }
     Ok(())
 }
@@ -259,7 +259,8 @@ pub(super) async fn names_and_payloads_of_every_kind_are_taken(examined: &Examin
     let prefix = examined.subject.prefix();
     let long = "long-".repeat(60);
     let odd = ["with blanks ", "a|b|c", "100%25", "Zürich|ñ", &long, "-", "привет", "emoji-😀", "日本", "a/b\\c'\"\n"];
-    // What a store that trims, folds, unescapes, normalises or cuts names would take for one of those (contract 1.3).
+    // Ids are compared bytewise. A store that trims, case-folds, unescapes, normalizes or truncates would confuse these with the
+    // above.
     let twins = ["with blanks", "A|B|C", "100%", "Zu\u{308}rich|n\u{303}", &format!("{long}er")];
     let names = [&odd[..], &twins].concat();
     let samples: Vec<_> = names.iter().map(|name| examined.journal_named(format!("{prefix}{name}"))).collect();

@@ -1,6 +1,6 @@
-//! Replay filter, circuit breaker and deliveries, fed with what the store gives (contract 7.17).
+//! Cases for the replay filter, circuit breaker and at-least-once delivery, driven by the store's real responses.
 //!
-//! Their clocks are moved by hand: the runtime's must go on for the store.
+//! They use manual clocks, because the runtime's clock must keep running for the store.
 
 use std::num::NonZeroUsize;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::circuit_breaker::{CallOutcome, CircuitBreaker, CircuitBreakerSettings
 use crate::delivery::{Delivery, DeliveryId, DeliverySettings};
 use crate::replay_filter::{FilteredEvents, ReplayFilterMode, ReplayFilterSettings};
 
-/// The window, the events as number and writer, and what a repair leaves of them (contract 3.1).
+/// The window, the events as number and writer, and the repaired output.
 const FILTER_VECTORS: [(usize, &str, &str); 6] = [
     (2, "1A 2A 3A", "1A 2A 3A"),
     (100, "1 2 3A", "1 2 3A"),
@@ -24,10 +24,10 @@ const FILTER_VECTORS: [(usize, &str, &str); 6] = [
     (100, "1A 2A 3B 3A 4A", "1A 2A 3B"),
     (100, "1A 2B 3C 2A 3A 3B 4C", "1A 2B 3C 4C"),
 ];
-/// How long a store that is out of reach has to say so.
+/// How long an unreachable store has to return an error.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The events of a vector as the store gives them back. Each writer has a journal: a good store lets no two of them have one number.
+/// Round-trips a vector through the store. Each writer has its own journal, because a correct store refuses duplicate numbers.
 async fn stored_vector(examined: &Examined<'_>, ordinal: usize, vector: &'static str) -> Result<Vec<StoredEvent>, Violation> {
     let mut stored = Vec::new();
     for text in vector.split(' ') {
@@ -43,7 +43,8 @@ pub(super) async fn the_replay_filter_tells_writers_apart_by_what_is_replayed(ex
     use ReplayFilterMode::{Fail, Off, RepairByDiscardOld, Warn};
     let name = examined.five_events().await?.persistence_id;
     for (ordinal, (window, all, repaired)) in FILTER_VECTORS.into_iter().enumerate() {
-        let (stored, window) = (stored_vector(examined, ordinal, all).await?, NonZeroUsize::new(window).expect("none is 0"));
+        let (stored, window) =
+            (stored_vector(examined, ordinal, all).await?, NonZeroUsize::new(window).expect("windows are not 0"));
         let unless_failed = (all == repaired).then_some(all);
         for (mode, expected) in [(RepairByDiscardOld, Some(repaired)), (Fail, unless_failed), (Warn, Some(all)), (Off, Some(all))]
         {
@@ -57,13 +58,15 @@ pub(super) async fn the_replay_filter_tells_writers_apart_by_what_is_replayed(ex
     Ok(())
 }
 
-/// What a breaker makes of one try of a write to a store that is out of reach; of one that goes on for longer than [`CALL_TIMEOUT`], that alone.
-async fn tried_in_vain(sample: &Sample<'_>) -> Result<CallOutcome, Violation> {
+/// Attempts one write to an unreachable store, with [`CALL_TIMEOUT`], and checks that a breaker counts it as a failure.
+async fn write_during_outage(sample: &Sample<'_>) -> Result<CallOutcome, Violation> {
     let write = sample.request(vec![vec![event(7, "b-7")]]);
-    let late = |_| Err(Error::Unknown { message: "no answer in time".to_owned() });
-    let answer = timeout(CALL_TIMEOUT, sample.store.write(&write)).await.unwrap_or_else(late);
-    let outcome = CallOutcome::of(&answer);
-    holds(outcome == CallOutcome::NotReached, || format!("no breaker opens for this answer out of an outage: {answer:?}"))?;
+    let late = |_| Err(Error::Unknown { message: "timed out".to_owned() });
+    let result = timeout(CALL_TIMEOUT, sample.store.write(&write)).await.unwrap_or_else(late);
+    let outcome = CallOutcome::of(&result);
+    holds(outcome == CallOutcome::NotReached, || {
+        format!("this result during an outage would not open a circuit breaker: {result:?}")
+    })?;
     Ok(outcome)
 }
 
@@ -72,10 +75,10 @@ pub(super) async fn a_breaker_opens_for_an_outage_alone_and_each_time_for_longer
 ) -> Verdict {
     let sample = examined.five_events().await?;
     let other = sample.by(sample.store, "writer-2");
-    // Whether a taken number is refused or not, that is an answer.
-    let answered = CallOutcome::of(&other.write(&other.request(vec![vec![event(5, "other")]])).await);
+    // Whether or not the taken number is refused, the store was reached.
+    let reached = CallOutcome::of(&other.write(&other.request(vec![vec![event(5, "other")]])).await);
     examined.subject.cut_off().await;
-    let in_vain = tried_in_vain(&sample).await?;
+    let failed = write_during_outage(&sample).await?;
 
     let settings = CircuitBreakerSettings { random_factor: 0.0, ..CircuitBreakerSettings::journal() };
     let (mut breaker, mut now) = (CircuitBreaker::new(settings), Instant::now());
@@ -84,16 +87,16 @@ pub(super) async fn a_breaker_opens_for_an_outage_alone_and_each_time_for_longer
         breaker.settle(permit, outcome, now, || 0.0);
         Ok(breaker.state(now))
     };
-    for outcome in (0..settings.failures_max).map(|_| answered).chain((1..settings.failures_max).map(|_| in_vain)) {
-        same("the breaker behind answers, and one failure too few", &call(outcome, now), &Ok(CircuitState::Closed))?;
+    for outcome in (0..settings.failures_max).map(|_| reached).chain((1..settings.failures_max).map(|_| failed)) {
+        same("the breaker after responses and one failure too few", &call(outcome, now), &Ok(CircuitState::Closed))?;
     }
-    // Half as long again would be beyond the maximum of 60 s.
+    // A further factor of 1.5 would exceed the maximum of 60 s.
     for remaining in [30, 45, 45].map(Duration::from_secs) {
-        same("the breaker behind one more failure", &call(in_vain, now), &Ok(CircuitState::Open))?;
-        same("the next call", &call(answered, now), &Err(CircuitOpen { remaining }))?;
+        same("the breaker after one more failure", &call(failed, now), &Ok(CircuitState::Open))?;
+        same("the next call", &call(reached, now), &Err(CircuitOpen { remaining }))?;
         now += remaining;
     }
-    same("the breaker behind an answer", &call(answered, now), &Ok(CircuitState::Closed))
+    same("the breaker after a response", &call(reached, now), &Ok(CircuitState::Closed))
 }
 
 pub(super) async fn deliveries_that_are_replayed_go_out_at_once_and_all_again_within_one_and_a_half_intervals(
@@ -104,25 +107,25 @@ pub(super) async fn deliveries_that_are_replayed_go_out_at_once_and_all_again_wi
         .store_each((1..).zip(["send", "send", "confirm the second", "send"]).map(|(number, text)| event(number, text)))
         .await?;
     examined.between().await;
-    let (settings, begun) = (DeliverySettings::default(), Instant::now());
+    let (settings, start) = (DeliverySettings::default(), Instant::now());
     let (mut delivery, interval) = (Delivery::new(settings), settings.redeliver_interval);
     let mut events = sample.recover(None, None, NO_BOUND, NO_BOUND).await?.events;
     while let Some(stored) = events.try_next().await? {
         if stored.event.payload.bytes == "send" {
-            same("what is sent during the replay", &delivery.deliver((), drop, begun), &Ok(None))?;
+            same("the messages sent during the replay", &delivery.deliver((), drop, start), &Ok(None))?;
         } else {
-            same("whether the second was waiting", &delivery.confirm(DeliveryId(2)), &true)?;
+            same("whether the second message was unconfirmed", &delivery.confirm(DeliveryId(2)), &true)?;
         }
     }
-    let first: Vec<_> = delivery.recovered(begun).sends.iter().map(|sent| sent.id.0).collect();
-    same("what is sent behind the replay", &first, &vec![1, 3])?;
-    // Just behind a tick, so that it waits as long as any can.
-    holds(delivery.deliver((), drop, begun + Duration::from_millis(1)).is_ok(), || "there is no room for one more".to_owned())?;
+    let first: Vec<_> = delivery.recovered(start).sends.iter().map(|sent| sent.id.0).collect();
+    same("the messages sent after the replay", &first, &vec![1, 3])?;
+    // Just after a tick, so that it waits the longest possible time.
+    holds(delivery.deliver((), drop, start + Duration::from_millis(1)).is_ok(), || "a further delivery was refused".to_owned())?;
     for (halves, expected) in (1..).zip([&[][..], &[1, 3], &[4], &[1, 3], &[4]]) {
-        let now = begun + interval * halves / 2;
+        let now = start + interval * halves / 2;
         same("the next tick", &delivery.next_tick(), &Some(now))?;
         let again: Vec<_> = delivery.tick(now).sends.iter().map(|sent| sent.id.0).collect();
-        same(&format!("what is sent after {halves} half intervals"), &&again[..], &expected)?;
+        same(&format!("the messages sent after {halves} half intervals"), &&again[..], &expected)?;
     }
     Ok(())
 }

@@ -213,7 +213,7 @@ impl<V: View> Cell<V> {
             if !self.context.is_recovering {
                 recovered.get_or_insert_with(Instant::now);
             }
-            if self.is_stopping && self.maintenance.lets_stop() {
+            if self.is_stopping && self.maintenance.is_ready_to_stop() {
                 return Ending::Stopped;
             }
             let input = std::future::poll_fn(|cx| self.poll_input(cx)).await;

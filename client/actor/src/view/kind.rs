@@ -12,7 +12,7 @@ use crate::format::{Codec, EventFormat};
 use crate::kind::{CAPACITY_DEFAULT, IDLE_DEFAULT, Supervision};
 use crate::recovery::Recovery;
 use crate::replay_filter::{Anomaly, Filtering, ReplayFilterSettings};
-use crate::supervisor::Unfinished;
+use crate::supervisor::MailboxGuard;
 use crate::system::{ActorSystem, parse_persistence_id};
 
 /// Between looks at the journal, or tries to follow it again, by default (contract 3.8).
@@ -254,7 +254,7 @@ impl ActorSystem {
             return Err(Error::Invalid { message });
         }
         let view = ViewRef::new(ViewIds { persistence_id, view_id }, kind.shared.mailbox_room);
-        let task = Unfinished::of(view.mailbox().clone());
+        let task = MailboxGuard::of(view.mailbox().clone());
         self.run(Cell::supervise(self.clone(), kind.clone(), view.clone()).map(move |()| drop(task)));
         Ok(view)
     }
