@@ -1,6 +1,7 @@
-//! What an actor costs that has nothing to do, its state excluded: one that has persisted something before.
-//! Alone in its process, as its allocator counts what everybody there takes.
-#![expect(unsafe_code, reason = "an allocator that counts has no safe form")]
+//! Measures the memory of an idle actor that has persisted an event, excluding its state.
+//!
+//! This test has its own binary because the counting allocator sees every allocation in the process.
+#![expect(unsafe_code, reason = "implementing GlobalAlloc requires unsafe")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,13 +22,13 @@ use futures::StreamExt;
 use std::ops::RangeInclusive;
 
 const ACTORS: usize = 100_000;
-/// So many start before the count, for what is made once.
+/// Actors started before the measurement, to exclude one-time allocations.
 const ACTORS_BEFORE: usize = 1_000;
-/// An actor gives back what its last write needed when that could not be under way any more.
+/// An actor frees the resources of its last write once that write can no longer be in flight.
 const SETTLED_AFTER: Duration = Duration::from_secs(121);
-/// The figure that is promised, in bytes.
+/// The documented limit per actor, in bytes.
 const BYTES_MAX: usize = 2_560;
-/// What an allocator of the system adds to a block, and rounds it up to.
+/// The system allocator's per-block overhead and size granularity.
 const BLOCK_HEADER: usize = 8;
 const BLOCK_STEP: usize = 16;
 
@@ -39,17 +40,17 @@ fn block(layout: Layout) -> usize {
     (layout.size() + BLOCK_HEADER).next_multiple_of(BLOCK_STEP.max(layout.align()))
 }
 
-// SAFETY: all is handed on to the system's allocator.
+// SAFETY: every call is forwarded to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         BYTES.fetch_add(block(layout), Ordering::Relaxed);
-        // SAFETY: as for the caller.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         BYTES.fetch_sub(block(layout), Ordering::Relaxed);
-        // SAFETY: as for the caller.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
@@ -57,7 +58,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// Journals without events, that cost nothing.
+/// A store that keeps no events and therefore uses no memory.
 struct Empty;
 
 impl JournalStore for Empty {
@@ -70,44 +71,44 @@ impl JournalStore for Empty {
     fn write<'a>(&'a self, write: &'a Write) -> Answer<'a, WriteReply> {
         let stored = WriteOutcome::Stored { previous: SequenceNumber(0), position: Position(1), timestamp: Timestamp(1) };
         Box::pin(async move {
-            // As from a cluster, the answer is not there at once.
+            // Respond asynchronously, as a cluster would.
             tokio::time::sleep(Duration::from_millis(1)).await;
             Ok(WriteReply { outcomes: vec![stored; write.atomic_writes.len()], highest: SequenceNumber(1), check: None })
         })
     }
 
     fn replay(&self, _: &PersistenceId, _: RangeInclusive<u64>, _: u64) -> Events {
-        unreachable!("nobody reads")
+        unreachable!("the test does not read")
     }
 
     fn follow(&self, _: &PersistenceId, _: SequenceNumber) -> Events {
-        unreachable!("nobody reads")
+        unreachable!("the test does not read")
     }
 
     fn highest(&self, _: &PersistenceId) -> Answer<'_, SequenceNumber> {
-        unreachable!("nobody reads")
+        unreachable!("the test does not read")
     }
 
     fn delete_to(&self, _: &PersistenceId, _: SequenceNumber, _: Deletion, _: Option<&Claim>) -> Answer<'_, ()> {
-        unreachable!("nobody deletes")
+        unreachable!("the test does not delete")
     }
 }
 
 impl SnapshotStore for Empty {
     fn load(&self, _: &PersistenceId, _: Criteria) -> Answer<'_, Option<Snapshot>> {
-        unreachable!("nobody loads")
+        unreachable!("the test does not load snapshots")
     }
 
     fn save(&self, _: &PersistenceId, _: NewSnapshot, _: Option<&Claim>) -> Answer<'_, i64> {
-        unreachable!("nobody saves")
+        unreachable!("the test does not save snapshots")
     }
 
     fn delete(&self, _: &PersistenceId, _: SequenceNumber, _: Option<i64>, _: Option<&Claim>) -> Answer<'_, ()> {
-        unreachable!("nobody deletes")
+        unreachable!("the test does not delete")
     }
 
     fn delete_matching(&self, _: &PersistenceId, _: Criteria, _: Option<&Claim>) -> Answer<'_, ()> {
-        unreachable!("nobody deletes")
+        unreachable!("the test does not delete")
     }
 }
 
@@ -133,7 +134,7 @@ impl Behavior for Idle {
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_actor_costs_less_than_it_is_promised_to() {
+async fn idle_actor_stays_within_its_memory_budget() {
     let system = ActorSystem::builder(Empty).seed(1).build();
     let entities = system.entities(ActorKind::cbor(|_| Idle).passivate_after(Duration::from_secs(3600)));
     let start = |number: usize| {
@@ -148,6 +149,6 @@ async fn idle_actor_costs_less_than_it_is_promised_to() {
     futures::stream::iter(ACTORS_BEFORE..ACTORS_BEFORE + ACTORS).for_each_concurrent(16, start).await;
     tokio::time::sleep(SETTLED_AFTER).await;
     let each = (BYTES.load(Ordering::Relaxed) - before) / ACTORS;
-    println!("{each} bytes an actor");
-    assert!(each < BYTES_MAX, "{each} bytes an actor");
+    println!("{each} bytes per actor");
+    assert!(each < BYTES_MAX, "{each} bytes per actor");
 }

@@ -1,10 +1,12 @@
-//! The test kit against a node inside the program: on files, and stopped and started again where a case asks for it. Alone in
-//! its process, as it has to come in time. How long a sync takes is up to the machine, so the node that is held to a time keeps no files.
+//! Runs the TCK against an embedded node on disk, restarting it when a case requires that.
+//!
+//! These tests have their own binary because they have time limits. Sync latency depends on the machine, so the strict limits
+//! apply only to the in-memory node.
 
 #[path = "common/metered.rs"]
 mod metered;
-#[path = "common/told.rs"]
-mod told;
+#[path = "common/tck_support.rs"]
+mod tck_support;
 #[path = "common/valves.rs"]
 mod valves;
 
@@ -25,7 +27,7 @@ use valves::{ANSWERED, APPLIED, CLIENT, SENT, Valves};
 
 /// A node, with two clients of it.
 struct Embedded {
-    /// None: it keeps everything in memory.
+    /// `None` for an in-memory node.
     folder: Option<TempDir>,
     effort: Cell<Effort>,
     node: Arc<Mutex<Option<Node>>>,
@@ -45,10 +47,10 @@ impl Embedded {
         let address = started.addresses().client.clone();
         let node = Arc::new(Mutex::new(Some(started)));
         let valves = Valves::default();
-        let (lives, fitted) = (Arc::clone(&node), valves.clone());
-        // Whichever node lives in the folder now.
+        let (running_node, fitted) = (Arc::clone(&node), valves.clone());
+        // Connect to whichever node instance is currently running.
         let meter = Metered::new(move |address: String| {
-            let (node, valves) = (Arc::clone(&lives), fitted.clone());
+            let (node, valves) = (Arc::clone(&running_node), fitted.clone());
             async move {
                 let connect = node.lock().await.as_ref().map(Node::connector);
                 let io = connect.ok_or_else(|| std::io::Error::other("no node is running"))?(address.clone()).await?;
@@ -90,11 +92,11 @@ impl Subject for Embedded {
     }
 
     fn unstorable(&self) -> Option<Payload> {
-        Some(told::too_large())
+        Some(tck_support::too_large())
     }
 
     fn before<'a>(&'a self, case: &'a str) -> Hook<'a> {
-        Box::pin(async { self.effort.set(told::effort_of_nodes(case, self.folder.is_some())) })
+        Box::pin(async { self.effort.set(tck_support::effort_of_nodes(case, self.folder.is_some())) })
     }
 
     fn effort(&self) -> Effort {
@@ -115,14 +117,14 @@ impl Subject for Embedded {
 
     fn stop_at<'a>(&'a self, step: &'a str, write: Hook<'a>) -> Hook<'a> {
         Box::pin(async move {
-            // So that what is stopped is the write, and not what a client says when it connects.
-            self.first.journal("any").expect("a name").highest().await.expect("is read");
-            let node = self.node.lock().await.clone().expect("it runs");
-            assert!(self.valves.stop_at(step, &node, write).await, "it is answered, and was only to be {step}");
+            // Connect first, so that the valve blocks the write and not the handshake.
+            self.first.journal("any").expect("a valid id").highest().await.expect("is read");
+            let node = self.node.lock().await.clone().expect("still running");
+            assert!(self.valves.stop_at(step, &node, write).await, "the write completed instead of stopping at: {step}");
         })
     }
 
-    /// A node on the test's own runtime cannot be killed: it loses its connections, and stops.
+    /// A node on the test's own runtime cannot be killed, so reset its connections and restart it.
     fn kill_leader(&self) -> Hook<'_> {
         self.valves.open_all();
         self.restart()
@@ -160,28 +162,28 @@ mod in_an_embedded_node {
     );
 }
 
-/// Replays that are given up: more than the node does of anything else.
-const GIVEN_UP: usize = 100;
+/// Number of abandoned replays. Large enough to stand out from the node's other tasks.
+const ABANDONED: usize = 100;
 
-/// A replay that nobody reads to its end costs its node a task while it is open, and none when it is dropped (contract 7.12).
+/// An unfinished replay holds one task on the node while it is open, and none after it is dropped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replays_that_are_given_up_leave_no_work_behind_on_the_node() {
+async fn dropped_replays_leave_no_tasks_on_the_node() {
     let embedded = Embedded::new().await;
-    let mut writer = embedded.first.journal("long").expect("a name").claim().await.expect("is claimed");
+    let mut writer = embedded.first.journal("long").expect("a valid id").claim().await.expect("is claimed");
     for _ in 0..8 {
         writer.append_all((0..256).map(|_| vec![7; 8 * 1024])).await.expect("is stored");
     }
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
-    let journal = embedded.second.journal("long").expect("a name");
+    let journal = embedded.second.journal("long").expect("a valid id");
     let read_some = async || {
         let mut replay = journal.replay(..).start();
         for number in 1..=10 {
-            let stored = replay.next().await.expect("is read").expect("is there");
+            let stored = replay.next().await.expect("is read").expect("an item exists");
             assert_eq!(stored.event.sequence_number.0, number);
         }
         replay
     };
-    // The connection and all that comes with the first replay is there before it is counted.
+    // Warm up, so that the baseline includes the connection and other one-time tasks.
     drop(read_some().await);
     let settled = async |bound: usize| {
         for _ in 0..1_000 {
@@ -195,20 +197,23 @@ async fn replays_that_are_given_up_leave_no_work_behind_on_the_node() {
     tokio::time::sleep(Duration::from_millis(200)).await;
     let before = tasks();
     let mut open = Vec::new();
-    for _ in 0..GIVEN_UP {
+    for _ in 0..ABANDONED {
         open.push(read_some().await);
     }
     let during = tasks();
-    assert!(during >= before + GIVEN_UP, "{during} tasks with {GIVEN_UP} replays, {before} without: they are not counted");
+    assert!(
+        during >= before + ABANDONED,
+        "open replays are not visible in the task count: {during} tasks with {ABANDONED} replays, {before} without"
+    );
     drop(open);
-    // The node's own tasks come and go by some.
-    assert!(settled(before + GIVEN_UP / 10).await, "{} tasks are left, of {during}; there were {before}", tasks());
+    // Allow for the node's own tasks to vary.
+    assert!(settled(before + ABANDONED / 10).await, "{} of {during} tasks are left; the baseline was {before}", tasks());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_performance_cases_pass_on_files_and_come_in_time_where_no_disk_is_waited_for() {
+async fn performance_cases_pass_on_disk_and_in_memory() {
     for (place, folder) in [("on files", Some(tempfile::tempdir().expect("a folder"))), ("in memory", None)] {
         let report = tck::run(&Embedded::within(folder).await, &tck::performance_cases()).await;
-        told::assert_passed(&format!("one node, {place}"), &report);
+        tck_support::assert_passed(&format!("one node, {place}"), &report);
     }
 }

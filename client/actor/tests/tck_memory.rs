@@ -1,9 +1,9 @@
-//! The test kit against the journal and the snapshots in memory. Alone in its process, as it has to come in time.
+//! Runs the TCK against the in-memory cluster. These tests have their own binary because they have time limits.
 
 #[path = "common/metered.rs"]
 mod metered;
-#[path = "common/told.rs"]
-mod told;
+#[path = "common/tck_support.rs"]
+mod tck_support;
 
 use std::cell::Cell;
 
@@ -17,11 +17,11 @@ use metered::Metered;
 use tokio::sync::{Mutex, oneshot};
 
 const NODES: u16 = 3;
-const NOT_CARRIED_OUT: &str = "with the leader";
-const CARRIED_OUT: &str = "carried out";
+const NOT_EXECUTED: &str = "with the leader";
+const EXECUTED: &str = "carried out";
 const ANSWERED: &str = "answered";
 
-/// A cluster of three nodes in memory; another one leads once a case has begun, and every connection breaks.
+/// A three-node in-memory cluster. During each case, the leader changes and all connections break.
 struct InMemory {
     cluster: MemoryCairn,
     first: Cairn,
@@ -45,16 +45,16 @@ impl InMemory {
         self.cluster.break_connections();
     }
 
-    /// Ready when the next command has reached the leader, and has met this there.
-    fn next_command_meets(&self, fault: Fault) -> oneshot::Receiver<()> {
-        let (tell, has_come) = oneshot::channel();
-        let mut next = Some((tell, fault));
+    /// Injects `fault` into the next command. The receiver completes when that command reaches the leader.
+    fn inject_into_next_command(&self, fault: Fault) -> oneshot::Receiver<()> {
+        let (notify, reached) = oneshot::channel();
+        let mut next = Some((notify, fault));
         self.cluster.inject(move |_| {
-            let Some((tell, fault)) = next.take() else { return Fault::None };
-            tell.send(()).expect("it is waited for");
+            let Some((notify, fault)) = next.take() else { return Fault::None };
+            notify.send(()).expect("the receiver is alive");
             fault
         });
-        has_come
+        reached
     }
 }
 
@@ -79,13 +79,13 @@ impl Subject for InMemory {
         true
     }
 
-    /// All events of the contract. The further rounds are for the figures, which say nothing in a build that is not optimised.
+    /// Always the full number of events. Extra rounds only refine the measurements, which are meaningless in a debug build.
     fn effort(&self) -> Effort {
         if cfg!(debug_assertions) { Effort { rounds: 2, ..Effort::default() } } else { Effort::default() }
     }
 
     fn unstorable(&self) -> Option<Payload> {
-        Some(told::too_large())
+        Some(tck_support::too_large())
     }
 
     fn sent_bytes(&self) -> Option<u64> {
@@ -105,19 +105,19 @@ impl Subject for InMemory {
     }
 
     fn steps(&self) -> &[&'static str] {
-        &[NOT_CARRIED_OUT, CARRIED_OUT, ANSWERED]
+        &[NOT_EXECUTED, EXECUTED, ANSWERED]
     }
 
     fn stop_at<'a>(&'a self, step: &'a str, write: Hook<'a>) -> Hook<'a> {
         if step == ANSWERED {
             return write;
         }
-        let has_come = self.next_command_meets(if step == CARRIED_OUT { Fault::LoseAnswer } else { Fault::Silence });
+        let reached = self.inject_into_next_command(if step == EXECUTED { Fault::LoseAnswer } else { Fault::Silence });
         Box::pin(async move {
             tokio::select! {
                 biased;
-                _ = has_come => {}
-                () = write => panic!("it is answered, and was only to be {step}"),
+                _ = reached => {}
+                () = write => panic!("the write completed instead of stopping at: {step}"),
             }
         })
     }
@@ -148,7 +148,7 @@ mod in_memory {
     cairn_actor::store_tests!(InMemory::new());
 }
 
-/// Notes its hooks, and whether anything has been written then.
+/// Records each hook call, and whether any journal existed at that time.
 struct Hooked(Cairn, Mutex<Vec<(String, bool)>>);
 
 impl Hooked {
@@ -181,19 +181,19 @@ async fn hooks_run_before_a_case_has_written_and_after_it() {
     assert_eq!(subject.1.into_inner(), [(format!("before {case}"), false), (format!("after {case}"), true)]);
 }
 
-async fn come_in_time(cases: &[Case]) {
-    told::assert_passed("in memory", &tck::run(&InMemory::new(), cases).await);
+async fn assert_within_time_limits(cases: &[Case]) {
+    tck_support::assert_passed("in memory", &tck::run(&InMemory::new(), cases).await);
 }
 
-/// Each half keeps a processor busy.
+/// Split in two because each half saturates one core.
 #[tokio::test]
-async fn the_first_half_of_the_performance_cases_comes_in_time() {
+async fn first_half_of_the_performance_cases_meets_the_time_limits() {
     let cases = tck::performance_cases();
-    come_in_time(&cases[..cases.len() / 2]).await;
+    assert_within_time_limits(&cases[..cases.len() / 2]).await;
 }
 
 #[tokio::test]
-async fn the_second_half_of_the_performance_cases_comes_in_time() {
+async fn second_half_of_the_performance_cases_meets_the_time_limits() {
     let cases = tck::performance_cases();
-    come_in_time(&cases[cases.len() / 2..]).await;
+    assert_within_time_limits(&cases[cases.len() / 2..]).await;
 }

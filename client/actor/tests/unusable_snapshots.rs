@@ -1,5 +1,6 @@
-//! What an actor does about a snapshot that cannot be used: one that becomes no state, one that is damaged, one whose store is away, one that
-//! is gone; and what it logs of failures. Alone in its process, as it needs the one subscriber of logs that a process can have.
+//! Recovery with a snapshot that is undecodable, corrupt, unreachable or missing, and the warnings that failures log.
+//!
+//! These tests have their own binary because they install the global log subscriber.
 
 #[expect(dead_code, reason = "the other tests use the rest")]
 mod common;
@@ -19,17 +20,17 @@ use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_actor::view::{AutoUpdate, View, ViewContext, ViewKind};
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{Cairn, Deletion, Error, NewEvent, NewSnapshot, Payload, PersistenceId, SequenceNumber, WriterId};
-use common::meddled::{Meddled, damaged, unavailable};
+use common::intercept::{InterceptingStore, damaged, unavailable};
 use common::{Notes, Scripted, Tell, make, persist, scripted, state, system};
 use tokio::time::Instant;
 
 thread_local! {
-    /// What was logged on this thread.
+    /// Log output of this thread.
     static LOGGED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// What is logged on this thread from the level of warnings on. One subscriber serves all threads: with one of its own for each, a place
-/// that logs is taken for one that nobody listens to if a thread without any comes there first.
+/// Captures this thread's log output at `WARN` and above. All threads share one subscriber: with per-thread subscribers, a
+/// callsite is cached as disabled if a thread without a subscriber reaches it first.
 struct Warnings;
 
 struct Sink;
@@ -65,14 +66,14 @@ impl Warnings {
     }
 }
 
-/// A journal of four events, and an actor's store of it that goes wrong on request.
-struct World {
+/// A journal with four events, and a `FaultyStore` for it.
+struct Fixture {
     notes: Notes,
     cairn: Cairn,
     store: FaultyStore<Cairn>,
 }
 
-impl World {
+impl Fixture {
     async fn new() -> Self {
         let cairn = MemoryCairn::new().client();
         let mut writer = cairn.journal("actor").unwrap().claim().await.unwrap();
@@ -82,7 +83,7 @@ impl World {
         Self { notes: Notes::default(), store: FaultyStore::new(cairn.clone()), cairn }
     }
 
-    /// A snapshot of these events as one, which is read if its manifest is `text`.
+    /// Saves a snapshot whose state is the single event `to-{number}`. It decodes only if the manifest is `text`.
     async fn save(&self, number: u64, manifest: &str) {
         let payload = Payload { serializer_id: 7, manifest: manifest.to_owned(), bytes: format!("to-{number}").into() };
         let snapshot = NewSnapshot { sequence_number: SequenceNumber(number), payload, ..NewSnapshot::default() };
@@ -107,11 +108,11 @@ fn id() -> PersistenceId {
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_that_does_not_read_is_warned_of_once_and_all_events_are_replayed() {
+async fn undecodable_snapshot_logs_one_warning_and_replays_all_events() {
     let warnings = Warnings::capture();
-    let world = World::new().await;
-    world.save(2, "another").await;
-    assert_eq!(state(&world.spawn(&world.kind())).await.unwrap(), ["a", "b", "c", "d"]);
+    let fixture = Fixture::new().await;
+    fixture.save(2, "another").await;
+    assert_eq!(state(&fixture.spawn(&fixture.kind())).await.unwrap(), ["a", "b", "c", "d"]);
     let lines = warnings.lines();
     assert!(
         matches!(&lines[..], [line] if line.contains("WARN") && line.contains("a snapshot cannot be used: more events are replayed")
@@ -121,51 +122,51 @@ async fn snapshot_that_does_not_read_is_warned_of_once_and_all_events_are_replay
 }
 
 #[tokio::test(start_paused = true)]
-async fn kind_without_snapshots_does_not_come_back_where_events_were_deleted_behind_one() {
-    let world = World::new().await;
-    let notes = world.notes.clone();
+async fn kind_without_snapshots_fails_recovery_if_a_snapshot_covers_deleted_events() {
+    let fixture = Fixture::new().await;
+    let notes = fixture.notes.clone();
     let kind = ActorKind::new(move |_| Scripted { notes: notes.clone() }, common::Text).supervision(Supervision::STOP);
-    world.save(2, "text").await;
-    assert_eq!(state(&world.spawn(&kind)).await.unwrap(), ["a", "b", "c", "d"]);
-    world.delete_to(2).await;
-    let actor = system(world.store.clone(), 2).spawn(&kind, "actor").unwrap();
+    fixture.save(2, "text").await;
+    assert_eq!(state(&fixture.spawn(&kind)).await.unwrap(), ["a", "b", "c", "d"]);
+    fixture.delete_to(2).await;
+    let actor = system(fixture.store.clone(), 2).spawn(&kind, "actor").unwrap();
     let failed = actor.recovered().await;
     assert!(matches!(&failed, Err(StopReason::Failed(why)) if why.starts_with("the snapshot at 2 cannot be used")), "{failed:?}");
-    world.store.delete(&id(), SequenceNumber(2), None, None).await.unwrap();
-    assert_eq!(state(&system(world.store.clone(), 3).spawn(&kind, "actor").unwrap()).await.unwrap(), ["c", "d"]);
+    fixture.store.delete(&id(), SequenceNumber(2), None, None).await.unwrap();
+    assert_eq!(state(&system(fixture.store.clone(), 3).spawn(&kind, "actor").unwrap()).await.unwrap(), ["c", "d"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_that_reads_is_not_warned_of() {
+async fn usable_snapshot_logs_no_warning() {
     let warnings = Warnings::capture();
-    let world = World::new().await;
-    world.save(2, "text").await;
-    assert_eq!(state(&world.spawn(&world.kind())).await.unwrap(), ["to-2", "c", "d"]);
+    let fixture = Fixture::new().await;
+    fixture.save(2, "text").await;
+    assert_eq!(state(&fixture.spawn(&fixture.kind())).await.unwrap(), ["to-2", "c", "d"]);
     assert_eq!(warnings.lines(), [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn events_that_are_deleted_are_warned_of_unless_a_snapshot_stands_for_them() {
+async fn deleted_events_log_a_warning_unless_a_snapshot_covers_them() {
     for (deleted, left) in [(2, vec!["c", "d"]), (4, vec![])] {
         let warnings = Warnings::capture();
-        let world = World::new().await;
-        world.delete_to(deleted).await;
-        assert_eq!(state(&world.spawn(&world.kind())).await.unwrap(), left);
+        let fixture = Fixture::new().await;
+        fixture.delete_to(deleted).await;
+        assert_eq!(state(&fixture.spawn(&fixture.kind())).await.unwrap(), left);
         let (lines, missing) = (warnings.lines(), format!("from=1 to={deleted}"));
         assert!(matches!(&lines[..], [line] if line.contains("the state lacks them") && line.contains(&missing)), "{lines:?}");
-        let world = World::new().await;
-        world.save(deleted, "text").await;
-        world.delete_to(deleted).await;
-        state(&world.spawn(&world.kind())).await.unwrap();
+        let fixture = Fixture::new().await;
+        fixture.save(deleted, "text").await;
+        fixture.delete_to(deleted).await;
+        state(&fixture.spawn(&fixture.kind())).await.unwrap();
         assert_eq!(warnings.lines(), lines, "nothing is missing here");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn numbers_without_events_are_warned_of_also_between_events_but_only_of_some() {
+async fn sequence_number_gaps_log_a_limited_number_of_warnings() {
     let warnings = Warnings::capture();
-    let world = World::new().await;
-    // As an import leaves them, if a deletion overtook the export.
+    let fixture = Fixture::new().await;
+    // An import leaves such gaps if a deletion overtook the export.
     let event = |number| vec![NewEvent::from("late").numbered(SequenceNumber(number))];
     let atomic_writes = (0..20).map(|gap| event(501 + 2 * gap)).collect();
     let write = cairn_client::Write {
@@ -175,34 +176,34 @@ async fn numbers_without_events_are_warned_of_also_between_events_but_only_of_so
         after: Some(SequenceNumber(4)),
         atomic_writes,
     };
-    world.store.write(&write).await.unwrap().all_stored().unwrap();
-    assert_eq!(state(&world.spawn(&world.kind())).await.unwrap().len(), 4 + 20);
+    fixture.store.write(&write).await.unwrap().all_stored().unwrap();
+    assert_eq!(state(&fixture.spawn(&fixture.kind())).await.unwrap().len(), 4 + 20);
     let lines = warnings.lines();
     assert!(lines[0].contains("from=5 to=500") && lines[1].contains("from=502 to=502"), "{lines:?}");
     assert_eq!(lines.len(), 8, "{lines:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_up_to_a_number_that_is_deleted_is_warned_of() {
+async fn recovery_up_to_a_deleted_sequence_number_logs_a_warning() {
     let warnings = Warnings::capture();
-    let world = World::new().await;
-    world.delete_to(3).await;
-    let kind = world.kind().recovery(Recovery { to: SequenceNumber(2), ..Recovery::default() });
-    assert!(state(&world.spawn(&kind)).await.unwrap().is_empty());
+    let fixture = Fixture::new().await;
+    fixture.delete_to(3).await;
+    let kind = fixture.kind().recovery(Recovery { to: SequenceNumber(2), ..Recovery::default() });
+    assert!(state(&fixture.spawn(&kind)).await.unwrap().is_empty());
     let lines = warnings.lines();
     assert!(lines.len() == 1 && lines[0].contains("from=1 to=2"), "{lines:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_that_is_damaged_is_warned_of_and_all_events_are_replayed() {
+async fn corrupt_snapshot_logs_a_warning_and_replays_all_events() {
     let warnings = Warnings::capture();
-    let world = World::new().await;
-    world.save(2, "text").await;
-    world.store.next(Call::Recover, Fault::Fail(damaged()));
-    let actor = world.spawn(&world.kind().supervision(Supervision::STOP));
+    let fixture = Fixture::new().await;
+    fixture.save(2, "text").await;
+    fixture.store.next(Call::Recover, Fault::Fail(damaged()));
+    let actor = fixture.spawn(&fixture.kind().supervision(Supervision::STOP));
     assert_eq!(state(&actor).await.unwrap(), ["a", "b", "c", "d"]);
     persist(&actor, "e").await.unwrap();
-    assert_eq!(world.notes.all(), ["recovered a b c d at 4"]);
+    assert_eq!(fixture.notes.all(), ["recovered a b c d at 4"]);
     let lines = warnings.lines();
     assert!(
         matches!(&lines[..], [line] if line.contains("a snapshot is damaged: more events are replayed")
@@ -212,39 +213,39 @@ async fn snapshot_that_is_damaged_is_warned_of_and_all_events_are_replayed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn older_snapshot_that_is_damaged_gives_way_to_all_events() {
-    let world = World::new().await;
-    world.save(2, "text").await;
-    world.save(3, "another").await;
-    world.store.next(Call::Load, Fault::Fail(damaged()));
-    let actor = world.spawn(&world.kind().supervision(Supervision::STOP));
+async fn corrupt_older_snapshot_falls_back_to_a_full_replay() {
+    let fixture = Fixture::new().await;
+    fixture.save(2, "text").await;
+    fixture.save(3, "another").await;
+    fixture.store.next(Call::Load, Fault::Fail(damaged()));
+    let actor = fixture.spawn(&fixture.kind().supervision(Supervision::STOP));
     assert_eq!(state(&actor).await.unwrap(), ["a", "b", "c", "d"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn damaged_snapshot_whose_events_are_gone_fails_the_recovery_until_it_reads() {
+async fn corrupt_snapshot_with_deleted_events_fails_recovery_until_it_is_readable() {
     for deleted in [1, 4] {
-        let world = World::new().await;
-        world.save(4, "text").await;
-        world.delete_to(deleted).await;
-        world.store.next(Call::Recover, Fault::Fail(damaged()));
-        let actor = world.spawn(&world.kind());
+        let fixture = Fixture::new().await;
+        fixture.save(4, "text").await;
+        fixture.delete_to(deleted).await;
+        fixture.store.next(Call::Recover, Fault::Fail(damaged()));
+        let actor = fixture.spawn(&fixture.kind());
         assert_eq!(state(&actor).await.unwrap(), ["to-4"]);
-        assert_eq!(world.notes.all(), [format!("recovery failed: {}", damaged()), "recovered to-4 at 4".to_owned()]);
+        assert_eq!(fixture.notes.all(), [format!("recovery failed: {}", damaged()), "recovered to-4 at 4".to_owned()]);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn damaged_snapshots_give_way_to_the_newest_one_that_reads_unless_events_after_that_are_gone() {
+async fn corrupt_snapshots_fall_back_to_the_newest_readable_one_unless_later_events_are_deleted() {
     let check = async |damaged_numbers: &[u64], deleted, expected: Option<&[&str]>| {
-        let world = World::new().await;
+        let fixture = Fixture::new().await;
         for number in (1..=damaged_numbers[0]).filter(|number| *number < 4 || damaged_numbers.contains(number)) {
-            world.save(number, "text").await;
+            fixture.save(number, "text").await;
         }
-        world.delete_to(deleted).await;
-        let store = Meddled::new(world.cairn.clone());
+        fixture.delete_to(deleted).await;
+        let store = InterceptingStore::new(fixture.cairn.clone());
         store.damage_snapshots(damaged_numbers);
-        let actor = system(store, 1).spawn(&world.kind().supervision(Supervision::STOP), "actor").unwrap();
+        let actor = system(store, 1).spawn(&fixture.kind().supervision(Supervision::STOP), "actor").unwrap();
         match expected {
             Some(expected) => assert_eq!(state(&actor).await.unwrap(), expected),
             None => assert_eq!(actor.recovered().await, Err(StopReason::Failed(damaged().to_string()))),
@@ -261,82 +262,82 @@ async fn damaged_snapshots_give_way_to_the_newest_one_that_reads_unless_events_a
 }
 
 #[tokio::test(start_paused = true)]
-async fn journal_that_is_damaged_fails_the_recovery_with_and_without_a_snapshot() {
-    let world = World::new().await;
-    world.store.inject(|call, _| if call == Call::Recover { Fault::Fail(damaged()) } else { Fault::None });
-    let actor = world.spawn(&world.kind().supervision(Supervision::STOP));
+async fn corrupt_journal_fails_recovery_with_and_without_a_snapshot() {
+    let fixture = Fixture::new().await;
+    fixture.store.inject(|call, _| if call == Call::Recover { Fault::Fail(damaged()) } else { Fault::None });
+    let actor = fixture.spawn(&fixture.kind().supervision(Supervision::STOP));
     assert_eq!(actor.stopped().await, StopReason::Failed(damaged().to_string()));
-    assert_eq!(world.store.calls(Call::Recover), 2);
+    assert_eq!(fixture.store.calls(Call::Recover), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn store_that_is_away_or_silent_is_worth_another_try_for_its_snapshot() {
+async fn snapshot_load_is_retried_if_the_store_is_unavailable_or_unresponsive() {
     let silent = "nothing came for 7s".to_owned();
-    for (fault, told) in [(Fault::Fail(unavailable()), unavailable().to_string()), (Fault::Silence, silent)] {
-        let world = World::new().await;
-        world.save(2, "text").await;
-        world.save(3, "another").await;
-        world.store.next(Call::Load, fault);
-        let actor = world.spawn(&world.kind().recovery_idle(Duration::from_secs(7)));
+    for (fault, failure) in [(Fault::Fail(unavailable()), unavailable().to_string()), (Fault::Silence, silent)] {
+        let fixture = Fixture::new().await;
+        fixture.save(2, "text").await;
+        fixture.save(3, "another").await;
+        fixture.store.next(Call::Load, fault);
+        let actor = fixture.spawn(&fixture.kind().recovery_idle(Duration::from_secs(7)));
         assert_eq!(state(&actor).await.unwrap(), ["to-2", "c", "d"]);
-        assert_eq!(world.notes.all(), [format!("recovery failed: {told}"), "recovered to-2 c d at 4".to_owned()]);
+        assert_eq!(fixture.notes.all(), [format!("recovery failed: {failure}"), "recovered to-2 c d at 4".to_owned()]);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn claim_and_search_for_a_snapshot_have_one_time_limit_together() {
-    let world = World::new().await;
-    world.save(1, "text").await;
+async fn claim_and_snapshot_search_share_one_timeout() {
+    let fixture = Fixture::new().await;
+    fixture.save(1, "text").await;
     for number in 2..=3 {
-        world.save(number, "another").await;
+        fixture.save(number, "another").await;
     }
-    world.store.inject(|call, _| match call {
+    fixture.store.inject(|call, _| match call {
         Call::Recover | Call::Load => Fault::Delay(Duration::from_secs(3)),
         _ => Fault::None,
     });
-    let begun = Instant::now();
-    let kind = world.kind().recovery_idle(Duration::from_secs(7)).supervision(Supervision::STOP);
-    assert_eq!(world.spawn(&kind).stopped().await, StopReason::Failed("nothing came for 7s".to_owned()));
-    assert_eq!(begun.elapsed().as_secs(), 7);
+    let started_at = Instant::now();
+    let kind = fixture.kind().recovery_idle(Duration::from_secs(7)).supervision(Supervision::STOP);
+    assert_eq!(fixture.spawn(&kind).stopped().await, StopReason::Failed("nothing came for 7s".to_owned()));
+    assert_eq!(started_at.elapsed().as_secs(), 7);
 }
 
 #[tokio::test(start_paused = true)]
-async fn replay_in_the_place_of_a_snapshot_that_is_silent_fails_the_recovery() {
-    let world = World::new().await;
-    world.save(2, "another").await;
-    world.store.next(Call::Replay, Fault::Silence);
-    let actor = world.spawn(&world.kind().recovery_idle(Duration::from_secs(7)));
+async fn fallback_replay_that_times_out_fails_recovery() {
+    let fixture = Fixture::new().await;
+    fixture.save(2, "another").await;
+    fixture.store.next(Call::Replay, Fault::Silence);
+    let actor = fixture.spawn(&fixture.kind().recovery_idle(Duration::from_secs(7)));
     assert_eq!(state(&actor).await.unwrap(), ["a", "b", "c", "d"]);
-    assert_eq!(world.notes.all(), ["recovery failed: nothing came for 7s", "recovered a b c d at 4"]);
+    assert_eq!(fixture.notes.all(), ["recovery failed: nothing came for 7s", "recovered a b c d at 4"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_actor_warns_when_an_outage_begins_and_when_it_costs_commands_and_of_each_failure_of_its_own() {
+async fn actor_warns_at_the_start_of_an_outage_when_dropping_commands_and_on_each_own_failure() {
     let nonsense = || Error::Protocol { message: "nonsense".to_owned() };
-    for (error, tries, expected) in [(unavailable as fn() -> Error, 16, 1), (unavailable, 20, 2), (nonsense, 5, 2 * 5)] {
-        let (world, warnings) = (World::new().await, Warnings::capture());
-        for _ in 0..tries {
-            world.store.next(Call::Recover, Fault::Fail(error()));
-            // As the hook does that these actors override.
+    for (error, attempts, expected) in [(unavailable as fn() -> Error, 16, 1), (unavailable, 20, 2), (nonsense, 5, 2 * 5)] {
+        let (fixture, warnings) = (Fixture::new().await, Warnings::capture());
+        for _ in 0..attempts {
+            fixture.store.next(Call::Recover, Fault::Fail(error()));
+            // Log as the default hook would; these actors override it.
             RecoveryFailure::Store(error()).log(&id());
         }
-        let actor = system(world.store.clone(), 1).spawn(&scripted(&world.notes), "actor").unwrap();
+        let actor = system(fixture.store.clone(), 1).spawn(&scripted(&fixture.notes), "actor").unwrap();
         actor.recovered().await.unwrap();
         assert_eq!(warnings.lines().len(), expected, "{:?}", warnings.lines());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rejection_that_stands_behind_a_write_that_fails_is_logged() {
-    let (world, warnings) = (World::new().await, Warnings::capture());
-    let actor = world.spawn(&world.kind().supervision(Supervision::STOP));
-    world.store.next(Call::Write, Fault::Fail(Error::Forgotten));
+async fn rejection_queued_after_a_failed_write_is_logged() {
+    let (fixture, warnings) = (Fixture::new().await, Warnings::capture());
+    let actor = fixture.spawn(&fixture.kind().supervision(Supervision::STOP));
+    fixture.store.next(Call::Write, Fault::Fail(Error::Forgotten));
     make(&actor, |_, _| Effect::persist_async("e".to_owned()).and(Effect::persist_async("!".to_owned()))).await;
     actor.stopped().await;
     assert!(warnings.lines().iter().any(|line| line.contains("not for the journal")), "{:?}", warnings.lines());
 }
 
-/// A view whose hooks are as by default.
+/// A view with the default hooks.
 struct Idle;
 
 impl View for Idle {
@@ -352,17 +353,17 @@ impl View for Idle {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_view_warns_once_of_each_outage_and_logs_each_other_failure() {
+async fn view_warns_once_per_outage_and_logs_every_other_failure() {
     let nonsense = || Error::Protocol { message: "nonsense".to_owned() };
     let every = AutoUpdate::every(Duration::from_secs(5));
-    // One that does not update itself meets the first outage alone.
+    // A view without automatic updates sees only the first outage.
     let cases = [(every, unavailable as fn() -> Error, 2), (AutoUpdate::Off, unavailable, 1), (every, nonsense, 2 * 5)];
     for (auto_update, error, expected) in cases {
-        let (world, warnings) = (World::new().await, Warnings::capture());
+        let (fixture, warnings) = (Fixture::new().await, Warnings::capture());
         let kind = ViewKind::new(|_| Idle, Format::cbor()).auto_update(auto_update);
-        let _view = system(world.store.clone(), 1).spawn_view(&kind, "empty", "view").unwrap();
+        let _view = system(fixture.store.clone(), 1).spawn_view(&kind, "empty", "view").unwrap();
         for _ in 0..2 {
-            (0..5).for_each(|_| world.store.next(Call::Replay, Fault::Fail(error())));
+            (0..5).for_each(|_| fixture.store.next(Call::Replay, Fault::Fail(error())));
             tokio::time::sleep(Duration::from_secs(600)).await;
         }
         assert_eq!(warnings.lines().len(), expected, "{:?}", warnings.lines());

@@ -1,8 +1,8 @@
-//! An account as an actor of kameo: it is stopped and spawned again, and has its balance still.
+//! Runs an account as a kameo actor. The balance survives a stop and a new spawn.
 //!
 //!     cargo run -p cairn-kameo --example kameo_account [-- HOST:PORT,HOST:PORT,..]
 //!
-//! Without addresses it runs on a cluster in memory.
+//! Without addresses, the example uses an in-memory cluster.
 
 #[path = "../../actor/examples/shared/account.rs"]
 mod account;
@@ -32,16 +32,16 @@ async fn main() -> anyhow::Result<()> {
         first.tell(Tell(Command::Deposit { cents: 100 })).await?;
     }
     first.stop_gracefully().await?;
-    first.wait_for_shutdown_result().await.map_err(|error| anyhow::anyhow!("the account did not stop well: {error:?}"))?;
+    first.wait_for_shutdown_result().await.map_err(|error| anyhow::anyhow!("the account did not stop cleanly: {error:?}"))?;
 
     let second = Persistent::spawn(setup);
     let after = balance(&second).await?;
     println!("the balance was {before} cents, and is {after} after ten deposits and a restart");
-    anyhow::ensure!(after == before + 1_000, "a deposit is missing, or there twice");
+    anyhow::ensure!(after == before + 1_000, "a deposit was lost or duplicated");
     Ok(())
 }
 
 async fn balance(account: &ActorRef<Persistent<Account>>) -> anyhow::Result<u64> {
     let asked = account.ask(Ask::new(|reply_to| Command::Balance { reply_to })).await;
-    asked.map_err(|error| anyhow::anyhow!("the account does not answer: {error}"))
+    asked.map_err(|error| anyhow::anyhow!("the account did not reply: {error}"))
 }

@@ -1,29 +1,36 @@
-//! Persistent actors of Cairn as actors of kameo: they are spawned, linked, supervised and stopped like any other.
+//! Adapter that runs Cairn's persistent actors as kameo actors. You can spawn, link, supervise and stop them like any other kameo
+//! actor.
 //!
-//! [`Persistent`] stands for one incarnation of a [`Behavior`]. What it is sent it hands to the behaviour in order; how that is
-//! persisted and recovered is `cairn-actor`'s. `examples/kameo_account.rs` is a whole program.
+//! A [`Persistent`] is one incarnation of a [`Behavior`]. It forwards messages to the behavior in order, and `cairn-actor`
+//! handles persistence and recovery. See `examples/kameo_account.rs` for a complete program.
 //!
-//! Invariants
-//! - Both end together. A behaviour that fails ends its kameo actor as a panic does, so that kameo's supervision decides what comes next;
-//!   one that is done, or whose journal another incarnation has taken, ends it normally, whatever it is told after that. What a stopping
-//!   actor was sent is persisted before `wait_for_shutdown_result` returns, unless its journal is taken meanwhile; `wait_for_shutdown` returns earlier, when the mailbox is closed.
-//!   kameo gives a reference the result of the first incarnation alone: of one that may have been restarted, [`Ask`] before the stop.
-//! - An actor that is stopped, also by a supervisor that starts it again, by the death of one that it is linked to or by a panic, lets its
-//!   behaviour end first: the next incarnation would take the journal from it, and what it was still to persist would be lost. One that is
-//!   killed has no time for that; if it has not had its journal yet, it drops what it was handed and gives up a claim that takes more than a second.
-//! - A behaviour that fails, in its recovery too, drops the commands that it was handed and has not handled, and whoever asked is told so: they
-//!   have left kameo's mailbox, which outlives a restart. Some that waited there just then may be dropped too. What must not be lost is
-//!   sent as an [`Ask`]: the answer to a [`Tell`] only says that
-//!   it was handed on. They are handed on during a recovery too: a stop that stayed behind them would end the next incarnation.
-//! - Nothing is restarted twice: the behaviour's own supervision is off.
+//! # Lifecycle
+//!
+//! - The behavior and its kameo actor end together. If the behavior fails, the kameo actor ends as if it had panicked, and
+//!   kameo's supervision decides what happens next. If the behavior stops itself or is superseded by another incarnation, the
+//!   actor ends normally, regardless of any later messages.
+//! - Commands sent before a stop are persisted before `wait_for_shutdown_result` returns, unless another incarnation claims the
+//!   journal in the meantime. `wait_for_shutdown` returns earlier, when the mailbox closes. A kameo reference reports only the
+//!   result of the first incarnation, so if the actor may have been restarted, send an [`Ask`] before stopping it.
+//! - A stopping actor waits for its behavior to finish. This includes stops caused by a supervisor restart, the death of a linked
+//!   actor, or a panic. Otherwise the next incarnation would claim the journal, and pending writes would be lost.
+//! - A killed actor cannot wait. If it has not claimed its journal yet, it drops the forwarded commands, and cancels a claim that
+//!   takes more than 1 s.
+//! - If the behavior fails, including during recovery, it drops the commands that were forwarded but not yet handled, and their
+//!   callers get an error. These commands have already left kameo's mailbox, which survives a restart. Some commands that are in
+//!   kameo's mailbox at that moment may be dropped too. Use an [`Ask`] for commands that must not be lost: the reply to a
+//!   [`Tell`] only means that the command was forwarded.
+//! - Commands are also forwarded during recovery. Otherwise a stop that is queued behind them would end the next incarnation.
+//! - The behavior's own supervision is disabled, so only kameo restarts it.
 //!
 //! # Supervise with `RestartPolicy::Transient`
 //!
-//! It restarts who failed, and leaves who is done. kameo's default, `Permanent`, restarts both: also one that has lost its journal to
-//! another incarnation, and only finds that out again each time.
+//! `Transient` restarts an actor that failed, but not one that ended normally. kameo's default, `Permanent`, restarts both. It
+//! would keep restarting a superseded actor, which only finds that it is still superseded.
 //!
-//! Actors that may be done belong under `OneForOne`: a supervisor of kameo that starts several anew together waits for ever for one that has ended before.
-//! Whom its supervisor stops, also as that ends itself, ends with the reason `SupervisorRestart`.
+//! Use `OneForOne` for actors that may end normally. A kameo supervisor that restarts several children together waits forever for
+//! a child that has already ended. An actor that is stopped by its supervisor ends with the reason `SupervisorRestart`, even if
+//! the supervisor itself is shutting down.
 
 #![warn(missing_debug_implementations)]
 
@@ -38,24 +45,26 @@ use kameo::mailbox::{MailboxReceiver, Signal};
 use kameo::message::{BoxMessage, Context, Message};
 use kameo::reply::{BoxReplySender, DelegatedReply, Reply, ReplyError};
 
-/// A persistent actor as one of kameo's.
+/// A kameo actor that runs a persistent [`Behavior`].
 ///
-/// It takes [`Tell`] and [`Ask`]. It is started at once and recovers meanwhile; what it is sent waits.
+/// It accepts [`Tell`] and [`Ask`] messages. It starts immediately and recovers in the background. Commands wait until recovery
+/// completes.
 #[derive(derive_more::Debug)]
 #[debug("Persistent {{ actor: {actor:?}, .. }}")]
 pub struct Persistent<B: Behavior> {
     actor: ActorRef<B::Command>,
-    /// Whether kameo hands on what it was sent: until it has started, kameo keeps that back.
+    /// Whether kameo is delivering messages. kameo buffers them until startup has finished.
     has_started: bool,
-    /// What may end it, while kameo hands on first what it has kept back; or what does, for `on_panic` to say so.
+    /// A signal that may end the actor. It is held while kameo delivers its buffered messages, or so that `on_panic` can report
+    /// it as the stop reason.
     held: Option<Signal<Self>>,
 }
 
-/// A command, handed to the behaviour.
+/// A message that forwards a command to the behavior.
 #[derive(Debug)]
 pub struct Tell<C>(pub C);
 
-/// A question: a command that carries where to answer. Others are served while the behaviour looks for the answer.
+/// A message that forwards a command and returns the behavior's reply. Other messages are processed while the reply is pending.
 #[derive(derive_more::Debug)]
 #[debug("Ask {{ .. }}")]
 pub struct Ask<C, R> {
@@ -63,20 +72,21 @@ pub struct Ask<C, R> {
 }
 
 impl<C, R> Ask<C, R> {
-    /// A question, from how its command is made.
+    /// Creates a request from a function that builds the command around a [`ReplyTo`].
     pub fn new(command: impl FnOnce(ReplyTo<R>) -> C + Send + 'static) -> Self {
         Self { command: Box::new(command) }
     }
 }
 
-/// Why a persistent actor does not start, or take a command.
+/// Why a persistent actor failed to start or did not accept a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PersistentError {
-    /// It has no lawful persistence id.
+    /// The persistence id is invalid.
     NotStarted(String),
-    /// The behaviour's mailbox has no room, and its kind refuses then. Whoever tells, and does not ask, hears nothing of it.
+    /// The behavior's mailbox is full, and its kind is configured to refuse commands. A sender that uses kameo's `tell` instead
+    /// of `ask` does not see this error.
     Full,
-    /// The behaviour has ended.
+    /// The behavior has ended.
     Ended(StopReason),
 }
 
@@ -89,11 +99,11 @@ impl<B: Behavior> Actor for Persistent<B> {
         Ok(Self { actor, has_started: false, held: None })
     }
 
-    /// A message, or that the behaviour has ended. Not told by a message: nothing that outlives a restart by a supervisor could send one,
-    /// as the next incarnation is known by another reference.
+    /// Waits for the next signal, or for the behavior to end. The end cannot be reported with a message, because each incarnation
+    /// has a different reference, so no sender would survive a supervisor restart.
     ///
-    /// The behaviour ends before kameo hears that the actor is to stop, and not only in `on_stop`: that is called when the supervisor has
-    /// been told, and may have started the next incarnation.
+    /// The behavior is stopped here, before kameo sees the stop signal. `on_stop` would be too late: by then the supervisor has
+    /// been notified and may have started the next incarnation.
     async fn next(
         &mut self,
         _: WeakActorRef<Self>,
@@ -105,14 +115,14 @@ impl<B: Behavior> Actor for Persistent<B> {
                 biased;
                 signal = mailbox.recv() => signal,
                 reason = self.actor.stopped() => return match reason {
-                    // Who was superseded and started again would take the journal back from who has it now.
+                    // Do not restart a superseded actor: it would take the journal back from the current owner.
                     StopReason::Done | StopReason::Superseded => Ok(None),
-                    // To kameo an error here is a panic.
+                    // kameo treats an error here as a panic.
                     StopReason::Failed(_) => Err(PersistentError::Ended(reason)),
                 },
             };
             match &signal {
-                // It was told so already.
+                // kameo has already received this signal.
                 Some(Signal::StartupFinished) if self.has_started => signal = None,
                 Some(Signal::StartupFinished) => self.has_started = true,
                 Some(Signal::Stop | Signal::SupervisorRestart | Signal::LinkDied { .. }) if !self.has_started => {
@@ -125,8 +135,9 @@ impl<B: Behavior> Actor for Persistent<B> {
             }
         }
         match signal {
-            // kameo would call that end a normal one. With `Transient` it drops what waits in the mailbox then, and does not start again who finds
-            // the signal that was meant for the incarnation before. Only an error leads to where another reason can be given.
+            // kameo would report this as a normal stop. With `Transient`, it would then drop the mailbox, and would not restart
+            // an incarnation that receives a signal meant for its predecessor. Returning an error is the only way to reach
+            // `on_panic`, which can set a different reason.
             Some(Signal::SupervisorRestart) => {
                 self.held = signal;
                 return Err(PersistentError::Ended(self.end().await));
@@ -137,8 +148,8 @@ impl<B: Behavior> Actor for Persistent<B> {
         Ok(signal)
     }
 
-    /// That a command was not taken is an error, which to kameo is a panic where nobody asked. It need not be a failure: of a full
-    /// mailbox the actor recovers, and a behaviour that is done or superseded ends normally.
+    /// kameo treats a handler error as a panic if the message was sent with `tell`. A refused command is not always a failure: a
+    /// full mailbox is temporary, and a behavior that has finished or was superseded ends normally.
     async fn on_message(
         &mut self,
         message: BoxMessage<Self>,
@@ -149,7 +160,7 @@ impl<B: Behavior> Actor for Persistent<B> {
         let Err(error) = message.handle_dyn(self, myself, reply, stop).await else { return Ok(()) };
         match error.downcast_ref() {
             Some(PersistentError::Full) => {
-                tracing::warn!(persistence_id = ?self.actor.persistence_id(), "no room for a command");
+                tracing::warn!(persistence_id = ?self.actor.persistence_id(), "dropped a command: the mailbox is full");
                 Ok(())
             }
             Some(PersistentError::Ended(StopReason::Done | StopReason::Superseded)) => {
@@ -160,7 +171,8 @@ impl<B: Behavior> Actor for Persistent<B> {
         }
     }
 
-    /// A question that panics while its command is made, say. Who was to stop is not started again: its mailbox would stay closed.
+    /// Called, for example, if building an [`Ask`] command panics. An actor that was asked to stop is not restarted, because its
+    /// mailbox would stay closed.
     async fn on_panic(
         &mut self,
         _: WeakActorRef<Self>,
@@ -174,7 +186,7 @@ impl<B: Behavior> Actor for Persistent<B> {
         }))
     }
 
-    /// Who was linked to one that failed ends too, as kameo has it by default.
+    /// Stops when a linked actor fails, as kameo does by default.
     async fn on_link_died(
         &mut self,
         _: WeakActorRef<Self>,
@@ -185,15 +197,15 @@ impl<B: Behavior> Actor for Persistent<B> {
         let ending = match reason {
             Normal | SupervisorRestart => return Ok(ControlFlow::Continue(())),
             Killed | Panicked(_) | LinkDied { .. } => LinkDied { id, reason: Box::new(reason) },
-            // With kameo's feature `remote` there is one more.
-            #[allow(unreachable_patterns, reason = "without that feature there is none")]
+            // kameo's `remote` feature adds another variant.
+            #[allow(unreachable_patterns, reason = "reachable only with kameo's remote feature")]
             gone => gone,
         };
         self.end().await;
         Ok(ControlFlow::Break(ending))
     }
 
-    /// Also for who was killed. A stop is not called normal where the behaviour failed over what it was sent before.
+    /// Also runs for a killed actor. Turns a normal stop into an error if the behavior failed on a command sent before the stop.
     async fn on_stop(&mut self, _: WeakActorRef<Self>, known: ActorStopReason) -> Result<(), PersistentError> {
         if matches!(known, ActorStopReason::Killed) {
             self.actor.abandon();
@@ -208,7 +220,7 @@ impl<B: Behavior> Actor for Persistent<B> {
 }
 
 impl<B: Behavior> Persistent<B> {
-    /// The behaviour handles what it was sent before, then it stops too.
+    /// Lets the behavior handle its queued commands, then waits for it to stop.
     async fn end(&mut self) -> StopReason {
         self.actor.stop();
         self.actor.stopped().await
@@ -216,7 +228,7 @@ impl<B: Behavior> Persistent<B> {
 }
 
 impl<B: Behavior> Drop for Persistent<B> {
-    /// An actor whose task is aborted comes to no `on_stop`.
+    /// `on_stop` does not run if the actor's task is aborted.
     fn drop(&mut self) {
         self.actor.abandon();
     }

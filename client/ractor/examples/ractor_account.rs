@@ -1,8 +1,8 @@
-//! An account as an actor of ractor: it is stopped and spawned again, and has its balance still.
+//! Runs an account as a ractor actor. The balance survives a stop and a new spawn.
 //!
 //!     cargo run -p cairn-ractor --example ractor_account [-- HOST:PORT,HOST:PORT,..]
 //!
-//! Without addresses it runs on a cluster in memory.
+//! Without addresses, the example uses an in-memory cluster.
 
 #[path = "../../actor/examples/shared/account.rs"]
 mod account;
@@ -38,12 +38,12 @@ async fn main() -> anyhow::Result<()> {
     let (second, _) = Actor::spawn(None, Persistent::<Account>::new(), setup).await?;
     let after = balance(&second).await?;
     println!("the balance was {before} cents, and is {after} after ten deposits and a restart");
-    anyhow::ensure!(after == before + 1_000, "a deposit is missing, or there twice");
+    anyhow::ensure!(after == before + 1_000, "a deposit was lost or duplicated");
     Ok(())
 }
 
 async fn balance(account: &ActorRef<Command>) -> anyhow::Result<u64> {
     let (reply_to, answer) = ReplyTo::new();
     account.cast(Command::Balance { reply_to })?;
-    answer.await.context("the account does not answer")
+    answer.await.context("the account did not reply")
 }

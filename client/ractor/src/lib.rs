@@ -1,27 +1,36 @@
-//! Persistent actors of Cairn as actors of ractor: they are spawned, linked, supervised and stopped like any other.
+//! Adapter that runs Cairn's persistent actors as ractor actors. You can spawn, link, supervise and stop them like any other
+//! ractor actor.
 //!
-//! [`Persistent`] stands for one incarnation of a [`Behavior`]; its messages are the behaviour's commands. How they are persisted and
-//! recovered is `cairn-actor`'s. `examples/ractor_account.rs` is a whole program.
+//! A [`Persistent`] is one incarnation of a [`Behavior`], and its messages are the behavior's commands. `cairn-actor` handles
+//! persistence and recovery. See `examples/ractor_account.rs` for a complete program.
 //!
-//! Invariants
-//! - It recovers in `post_start`, when it is linked: a recovery that fails is supervised, and a spawn that fails has claimed no journal.
-//!   What fails in `pre_start` ractor does not supervise, and only a name that is none does. Its supervisor hears `ActorStarted` when the recovery
-//!   is over, and never of one that has failed, but for one that finds the journal taken: that is started, and ends as `Superseded`.
-//! - Both end together. A behaviour that fails ends its ractor actor as a failure, so that its supervisor decides what comes next; one
-//!   that is done ends it normally, and so does one whose journal another incarnation has taken, with the reason `Superseded`. One whose
-//!   actor is killed handles what it was handed and stops, once the supervisor has dropped ractor's last state of it. Nobody waits for that,
-//!   and the next incarnation cuts it off.
-//! - Only `drain` persists all that was sent, and only if the journal is not taken meanwhile, which its reason does not tell. `stop`, `kill`
-//!   and the end of the supervisor drop what waits in ractor's mailbox, as all does during a recovery. What must not be lost is asked.
-//! - Nothing is restarted twice: the behaviour's own supervision is off.
+//! # Lifecycle
 //!
-//! # Restart who failed, and nobody else
+//! - Recovery runs in `post_start`, after the actor is linked. A failed recovery is therefore supervised, and a failed spawn
+//!   never claims the journal. ractor does not supervise `pre_start`, which fails only for an invalid persistence id.
+//! - The supervisor receives `ActorStarted` when recovery completes, and not if recovery fails. The exception is an actor that
+//!   finds its journal claimed by another incarnation: it starts, and then ends as `Superseded`.
+//! - The behavior and its ractor actor end together. If the behavior fails, the actor fails, and its supervisor decides what
+//!   happens next. If the behavior stops itself, the actor ends normally. A superseded actor also ends normally, with the reason
+//!   `Superseded`.
+//! - If the actor is killed, the behavior handles the commands already forwarded to it and stops, once the supervisor has dropped
+//!   the actor's last state. Nothing waits for this, and the next incarnation fences it.
+//! - Only `drain` persists every command that was sent, and only if no other incarnation claims the journal in the meantime. The
+//!   stop reason does not show whether that happened. `stop`, `kill` and the supervisor's exit drop the commands in ractor's
+//!   mailbox, which is where all commands wait during recovery. Wait for a reply to any command that must not be lost.
+//! - The behavior's own supervision is disabled, so only your supervisor restarts it.
 //!
-//! A supervisor spawns the next incarnation where it hears of `ActorFailed`, with a clone of the same [`Setup`], and not where it hears of
-//! `ActorTerminated`. With a new setup who was superseded would take the journal back from who has it now, and two processes would do so in
-//! turn for ever. Behind an outage it [pauses](Setup) before it recovers. ractor tells of a `stop` only after the recovery, and so after its claim: `kill`
-//! one that is not to take the journal any more. One that is stopped or drained, and whose recovery or last write then fails, is told as
-//! `ActorFailed` too: remember whom you have stopped. Count the failures, and give up at last: an event that does not decode fails every recovery.
+//! # Restart only failed actors
+//!
+//! - Spawn the next incarnation on `ActorFailed`, and not on `ActorTerminated`.
+//! - Use a clone of the same [`Setup`]. With a new `Setup`, a superseded actor would take the journal back from its current
+//!   owner, and two processes could keep taking it from each other forever.
+//! - After an outage, the new incarnation [pauses](Setup) before it recovers.
+//! - ractor delivers `stop` only after recovery, and therefore after the claim. Use `kill` if the actor must not claim the
+//!   journal.
+//! - An actor that is stopped or drained still reports `ActorFailed` if its recovery or last write then fails. Keep track of the
+//!   actors that you have stopped.
+//! - Limit the number of restarts. An event that does not decode fails every recovery.
 
 #![warn(missing_debug_implementations)]
 
@@ -31,13 +40,13 @@ pub use cairn_actor::Setup;
 use cairn_actor::{Behavior, StopReason, TellError};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 
-/// A persistent actor as one of ractor's.
+/// A ractor actor that runs a persistent [`Behavior`].
 #[derive(derive_more::Debug)]
 #[debug("Persistent {{ .. }}")]
 pub struct Persistent<B>(PhantomData<fn() -> B>);
 
 impl<B> Persistent<B> {
-    /// What ractor calls the handler.
+    /// Creates the handler to pass to ractor's `spawn`.
     #[must_use]
     pub fn new() -> Self {
         Self(PhantomData)
@@ -50,23 +59,23 @@ impl<B> Default for Persistent<B> {
     }
 }
 
-/// What ractor keeps of a persistent actor.
+/// The ractor state of a persistent actor.
 #[derive(derive_more::Debug)]
 #[debug("Running {{ setup: {setup:?}, .. }}")]
 pub struct Running<B: Behavior> {
     setup: Setup<B>,
-    /// From `post_start` on.
+    /// Set in `post_start`.
     actor: Option<cairn_actor::ActorRef<B::Command>>,
 }
 
 impl<B: Behavior> Running<B> {
     fn actor(&self) -> &cairn_actor::ActorRef<B::Command> {
-        self.actor.as_ref().expect("ractor handles and stops nothing before `post_start`")
+        self.actor.as_ref().expect("ractor calls `post_start` before `handle` and `post_stop`")
     }
 }
 
 impl<B: Behavior> Drop for Running<B> {
-    /// An actor that is killed, or has panicked, comes to no `post_stop`.
+    /// `post_stop` does not run if the actor is killed or panics.
     fn drop(&mut self) {
         if let Some(actor) = &self.actor {
             actor.stop();
@@ -87,7 +96,7 @@ where
         Ok(Running { setup, actor: None })
     }
 
-    /// Recovers. What is sent meanwhile waits in ractor's mailbox.
+    /// Runs recovery. Commands wait in ractor's mailbox in the meantime.
     async fn post_start(&self, myself: ActorRef<B::Command>, running: &mut Running<B>) -> Result<(), ActorProcessingErr> {
         let watched = running.actor.insert(running.setup.start()?).clone();
         watched.recovered().await.or_else(failure)?;
@@ -108,27 +117,27 @@ where
     ) -> Result<(), ActorProcessingErr> {
         match running.actor().tell(command).await {
             Ok(()) => {}
-            // Whoever asked is told so, as the command is dropped.
+            // Dropping the command drops its `ReplyTo`, which notifies the caller.
             Err(TellError::Full(_)) => {
-                tracing::warn!(persistence_id = ?running.actor().persistence_id(), "no room for a command")
+                tracing::warn!(persistence_id = ?running.actor().persistence_id(), "dropped a command: the mailbox is full")
             }
-            // The actor is being stopped, with the reason.
+            // The task spawned in `post_start` stops the actor with the reason.
             Err(TellError::Stopped(_)) => {}
         }
         Ok(())
     }
 
-    /// The behaviour handles what it was handed, then it stops too.
+    /// Lets the behavior handle its queued commands, then waits for it to stop.
     async fn post_stop(&self, _: ActorRef<B::Command>, running: &mut Running<B>) -> Result<(), ActorProcessingErr> {
         running.actor().stop();
         failure(running.actor().stopped().await)
     }
 }
 
-/// What a supervisor is to hear as a failure.
+/// Converts a stop reason to an error if the supervisor should see it as a failure.
 fn failure(reason: StopReason) -> Result<(), ActorProcessingErr> {
     match reason {
         StopReason::Done | StopReason::Superseded => Ok(()),
-        StopReason::Failed(reason) => Err(format!("the behaviour has failed: {reason}").into()),
+        StopReason::Failed(reason) => Err(format!("the behavior failed: {reason}").into()),
     }
 }

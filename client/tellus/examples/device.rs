@@ -1,6 +1,6 @@
-//! A tellus actor on an embedded node: what it persisted is there for the next actor system.
+//! A tellus actor on an embedded node. A second actor system recovers the events that the first persisted.
 //!
-//! `cargo run --example device -p cairn-tellus [folder]`; with a folder it is there for the next run too.
+//! Run it with `cargo run --example device -p cairn-tellus [folder]`. With a folder, the events also survive across runs.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -16,8 +16,8 @@ use tellus::{
     Untimed, Versioned,
 };
 
-/// How long a device may take to answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+/// Timeout for a request to the device.
+const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A device that remembers its readings.
 struct Device;
@@ -71,10 +71,10 @@ impl EventSourced for Device {
     }
 }
 
-/// A tellus actor on an embedded node, in two lives.
+/// Runs a tellus actor twice on an embedded node.
 #[derive(Parser)]
 struct Arguments {
-    /// Where the node keeps its files; without one all is in memory.
+    /// Data directory of the node. Without one, all data is kept in memory.
     folder: Option<PathBuf>,
 }
 
@@ -83,11 +83,11 @@ async fn main() -> anyhow::Result<()> {
     let node = Node::embedded(Arguments::parse().folder).await?;
     let cairn = Cairn::builder().endpoints([node.addresses().client.clone()]).connector(node.connector());
     let store = CairnStore::new(cairn.build()?);
-    for (life, degrees) in [("first", 21.5), ("second", 22.0)] {
+    for (incarnation, degrees) in [("first", 21.5), ("second", 22.0)] {
         let system = ActorSystem::event_sourced(Device, Persistence::new(store.clone()));
         system.root().tell(Command::Record(degrees));
-        let readings = system.root().ask(ANSWER_TIME_MAX, Command::Read).await?;
-        println!("the readings in its {life} life: {readings:?}");
+        let readings = system.root().ask(ASK_TIMEOUT, Command::Read).await?;
+        println!("readings in the {incarnation} incarnation: {readings:?}");
         system.stop();
         system.terminated().await?;
     }

@@ -10,20 +10,23 @@
 //! # drop(persistence);
 //! ```
 //!
-//! `examples/device.rs` is an actor whose state outlives its actor system.
+//! See `examples/device.rs` for an actor whose state outlives its actor system.
 //!
-//! The store sees bytes alone, and tellus does not read back what it has encoded. An event that its codec writes and cannot read, as a number that is
-//! none in JSON, is stored, and fails every later recovery: a `Codec` of your own can decode each value before it gives its bytes.
+//! The store sees only bytes, and tellus does not verify that it can decode what it encodes. An event that the codec can write
+//! but not read, such as a NaN in JSON, is stored and then fails every later recovery. To prevent this, use a custom `Codec` that
+//! decodes each value before returning its bytes.
 //!
-//! Invariants
-//! - An append takes the place that it names or none: every write expects the journal's highest number to be the one before it, so
-//!   that of two incarnations of an actor one is told of the conflict.
-//! - tellus takes an append that fails for one that is not stored, where its outcome may be unknown. So a read waits for every write that
-//!   the leader has taken in (decision 57). One that is still on the network may come later: then the next append is a conflict.
-//! - Events that somebody has deleted are an error to who reads them, and not the end of the journal.
-//! - tellus counts from 0 and Cairn from 1: the sequence number of an append is the number of events before it, which is Cairn's
-//!   highest number; a snapshot stands at the number of events that it covers.
-//! - What is stored says by itself what it is: serializer id, and the manifest `name#version`.
+//! # Invariants
+//!
+//! - Appends use optimistic concurrency. Each write requires the journal's highest sequence number to be the one just before it.
+//!   If two incarnations of an actor append at the same position, one gets a conflict.
+//! - tellus assumes that a failed append was not stored, although its outcome may be unknown. A read therefore waits for every
+//!   write that the leader has accepted. A write that is still in the network may arrive later, and the next append then gets a
+//!   conflict.
+//! - Reading deleted events is an error. They are never mistaken for the end of the journal.
+//! - tellus numbers events from 0 and Cairn from 1. The tellus sequence number of an append is the number of earlier events,
+//!   which equals Cairn's highest sequence number. A snapshot is stored under the number of events that it covers.
+//! - Stored data is self-describing: it has a serializer id and the manifest `name#version`.
 
 #![warn(missing_debug_implementations)]
 
@@ -44,44 +47,44 @@ use tellus::{
 pub use stored::SERIALIZER_ID;
 use stored::{read_event, read_snapshot, to_payload};
 
-/// Why the store failed.
+/// An error from the store.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// The cluster did not serve the call, or its outcome is not known.
+    /// The cluster did not serve the request, or the outcome is unknown.
     #[error(transparent)]
     Cairn(#[from] Error),
-    /// What is stored was not written by a tellus actor, or not by this version.
-    #[error("{persistence_id:?}: no event or snapshot of tellus: serializer {serializer_id}, manifest {manifest:?}")]
+    /// The stored data was not written by a tellus actor, or not by this version of the adapter.
+    #[error("{persistence_id:?}: not a tellus event or snapshot: serializer {serializer_id}, manifest {manifest:?}")]
     Foreign {
-        /// Whose.
+        /// The journal that contains the data.
         persistence_id: PersistenceId,
-        /// The serializer that it names.
+        /// The stored serializer id.
         serializer_id: i32,
-        /// The manifest that it names.
+        /// The stored manifest.
         manifest: String,
     },
 }
 
-/// Cairn as an event store and a snapshot store; cheap to clone.
+/// A tellus event store and snapshot store backed by Cairn. Cheap to clone.
 ///
-/// The journal of an actor is called as tellus displays its id: `entity type/entity id`.
+/// An actor's journal is named after the display form of its tellus id: `entity type/entity id`.
 #[derive(Clone)]
 pub struct CairnStore {
     cairn: Cairn,
-    /// Names of writers: each append is of a writer of its own, so that the same events of two incarnations are told apart.
+    /// Generates a new writer id for each append, so that identical events from two incarnations are not deduplicated.
     random: Arc<Mutex<StdRng>>,
 }
 
 impl CairnStore {
-    /// A store on a cluster.
+    /// Creates a store that uses the given client.
     #[must_use]
     pub fn new(cairn: Cairn) -> Self {
-        // The default of the part, for production: anything that needs the same choices again hands in a seed.
+        // The production default. Use `with_seed` for reproducible runs.
         Self::of(cairn, StdRng::from_os_rng())
     }
 
-    /// A store whose random choices are those of a seed, which must be another one for each store on the same cluster.
+    /// Creates a store with deterministic writer ids. Each store on the same cluster needs a different seed.
     #[must_use]
     pub fn with_seed(cairn: Cairn, seed: u64) -> Self {
         Self::of(cairn, StdRng::seed_from_u64(seed))
@@ -108,7 +111,7 @@ impl std::fmt::Debug for CairnStore {
     }
 }
 
-/// Why an append failed. Somebody else has written if the place is taken, and if a newer writer has the journal.
+/// Converts an append error. A sequence number conflict and a fence both mean that another writer got there first.
 fn failed(error: Error) -> AppendError<StoreError> {
     match error {
         Error::Conflict { .. } | Error::Fenced { .. } => AppendError::Conflict,
@@ -122,13 +125,13 @@ impl EventStore for CairnStore {
     async fn append(&self, id: &TellusId, next_seq_no: SeqNo, events: Vec<EncodedEvent>) -> Result<(), AppendError<StoreError>> {
         let persistence_id = self.journal(id).map_err(StoreError::from)?.persistence_id().clone();
         let after = SequenceNumber(next_seq_no.as_u64());
-        let numbered = (1..).zip(events).map(|(place, event)| Event {
-            sequence_number: SequenceNumber(after.0.saturating_add(place)),
+        let numbered = (1..).zip(events).map(|(offset, event)| Event {
+            sequence_number: SequenceNumber(after.0.saturating_add(offset)),
             payload: to_payload(&event.manifest, event.schema_version, event.payload),
             ..Event::default()
         });
         let numbered: Vec<_> = numbered.collect();
-        // No atomic write at all makes it a check of the expected number.
+        // A write without events only checks the expected sequence number.
         let atomic_writes = if numbered.is_empty() { Vec::new() } else { vec![numbered] };
         let write = Write { persistence_id, writer: self.writer(), epoch: None, after: Some(after), atomic_writes };
         let reply = self.cairn.write(&write).await.map_err(failed)?;
@@ -162,11 +165,11 @@ impl SnapshotStore for CairnStore {
         let sequence_number = SequenceNumber(next_seq_no.as_u64());
         let payload = to_payload(&snapshot.manifest, snapshot.schema_version, snapshot.payload);
         journal.save_snapshot(NewSnapshot { sequence_number, payload, ..NewSnapshot::default() }).await?;
-        // Only the newest one is ever asked for. It is saved, whatever becomes of the ones before it.
+        // tellus loads only the newest snapshot. The save has succeeded even if deleting the older ones fails.
         let Some(before) = sequence_number.0.checked_sub(1) else { return Ok(()) };
         let superseded = Criteria { sequence_number_max: SequenceNumber(before), ..Criteria::LATEST };
         if let Err(error) = journal.delete_snapshots(superseded).await {
-            tracing::warn!(id = id.to_string(), %error, "superseded snapshots are kept until the next save");
+            tracing::warn!(id = id.to_string(), %error, "failed to delete older snapshots; retrying on the next save");
         }
         Ok(())
     }
@@ -177,12 +180,12 @@ impl SnapshotStore for CairnStore {
     }
 }
 
-/// tellus fails a recovery at any error, and so would never save the next snapshot. Told of none it replays all events, which fails by itself
-/// where some are deleted.
+/// Treats a corrupt snapshot as missing. tellus fails recovery on any error, so it would never save a replacement. Without a
+/// snapshot it replays all events, and that fails if any have been deleted.
 fn unless_damaged<T>(id: &impl Display, loaded: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
     match loaded {
         Err(error @ Error::Damaged { .. }) => {
-            tracing::error!(id = id.to_string(), %error, "a snapshot is damaged: all events are replayed");
+            tracing::error!(id = id.to_string(), %error, "snapshot is corrupt; replaying all events");
             Ok(None)
         }
         loaded => loaded,
@@ -194,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_damaged_snapshot_is_none_and_one_that_is_out_of_reach_is_not() {
+    fn corrupt_snapshot_is_treated_as_missing_but_an_unavailable_one_is_an_error() {
         let loaded = |error| unless_damaged::<()>(&"counter/1", Err(error));
         assert_eq!(loaded(Error::Damaged { message: "a checksum".to_owned() }), Ok(None));
         assert!(loaded(Error::Unavailable { message: "no leader".to_owned() }).is_err());

@@ -1,4 +1,4 @@
-//! What tellus encodes as Cairn stores it.
+//! Conversion between tellus's encoded values and Cairn's payloads.
 
 use bytes::Bytes;
 use cairn_client::{Event, Payload, PersistenceId, Snapshot};
@@ -6,9 +6,9 @@ use tellus::{EncodedEvent, EncodedSnapshot, SchemaVersion, SeqNo, StoredEvent, S
 
 use crate::StoreError;
 
-/// The serializer id of everything that this crate stores. Persisted: never changes.
+/// The serializer id of all data that this crate stores. It is persisted and must never change.
 pub const SERIALIZER_ID: i32 = 4210;
-/// Stands between name and version in a manifest. Persisted.
+/// Separates the name and the version in a manifest. Persisted.
 const VERSION_SEPARATOR: char = '#';
 
 pub(crate) fn to_payload(manifest: &str, version: SchemaVersion, bytes: Vec<u8>) -> Payload {
@@ -16,12 +16,12 @@ pub(crate) fn to_payload(manifest: &str, version: SchemaVersion, bytes: Vec<u8>)
     Payload { serializer_id: SERIALIZER_ID, manifest, bytes: Bytes::from(bytes) }
 }
 
-/// Name and version of a manifest; none if it is not one of ours.
+/// Splits a manifest into name and version. Returns `None` if this crate did not write it.
 fn parse(serializer_id: i32, manifest: &str) -> Option<(String, SchemaVersion)> {
     if serializer_id != SERIALIZER_ID {
         return None;
     }
-    // A name may hold the separator, a version never does.
+    // The name may contain the separator, but the version cannot.
     let (name, version) = manifest.rsplit_once(VERSION_SEPARATOR)?;
     Some((name.to_owned(), SchemaVersion::new(version.parse().ok()?)))
 }

@@ -1,4 +1,4 @@
-//! The contract of tellus for its stores, unchanged: in memory, in an embedded node, and on three nodes whose leader is killed.
+//! Runs tellus's own store contract tests in memory, on an embedded node, and on three nodes whose leader is killed.
 
 #[path = "../../../node/tests/common/mod.rs"]
 mod common;
@@ -22,12 +22,12 @@ async fn whole_contract(store: CairnStore) {
 }
 
 #[tokio::test]
-async fn the_store_in_memory_keeps_the_contract() {
+async fn in_memory_store_passes_the_contract() {
     whole_contract(CairnStore::new(MemoryCairn::with_nodes(3).client())).await;
 }
 
 #[tokio::test]
-async fn an_embedded_node_keeps_the_contract() {
+async fn embedded_node_passes_the_contract() {
     let folder = tempfile::tempdir().expect("a folder");
     let node = Node::embedded(Some(folder.path().join("data"))).await.expect("starts");
     whole_contract(CairnStore::new(client_of(&node).await)).await;
@@ -40,7 +40,7 @@ fn client_of_cluster(cluster: &Cluster) -> Cairn {
 }
 
 #[tokio::test]
-async fn three_nodes_keep_the_contract_though_their_leaders_are_killed_in_between() {
+async fn three_nodes_pass_the_contract_across_leader_failures() {
     let mut cluster = Cluster::of_founders(3, 2).await;
     let store = CairnStore::new(client_of_cluster(&cluster));
     whole_contract(store.clone()).await;
@@ -63,7 +63,7 @@ fn event(text: &str) -> EncodedEvent {
 }
 
 #[tokio::test]
-async fn the_same_events_of_two_incarnations_are_not_taken_for_one_append() {
+async fn identical_appends_from_two_incarnations_conflict() {
     let store = CairnStore::with_seed(MemoryCairn::new().client(), 1);
     store.append(&id(), SeqNo::ZERO, vec![event("on")]).await.expect("is stored");
     let again = store.append(&id(), SeqNo::ZERO, vec![event("on")]).await;
@@ -71,7 +71,7 @@ async fn the_same_events_of_two_incarnations_are_not_taken_for_one_append() {
 }
 
 #[tokio::test]
-async fn an_append_whose_answers_are_lost_is_stored_once_and_succeeds() {
+async fn append_with_lost_responses_succeeds_and_is_stored_once() {
     let cluster = MemoryCairn::new();
     let mut lost = 0;
     cluster.inject(move |command| {
@@ -90,18 +90,18 @@ fn snapshot(covered: u8) -> EncodedSnapshot {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_whose_streams_break_is_an_error_and_not_a_shorter_journal() {
+async fn broken_read_stream_is_an_error_and_not_a_truncated_journal() {
     let cluster = MemoryCairn::new();
     let store = CairnStore::with_seed(cluster.client(), 1);
     store.append(&id(), SeqNo::ZERO, vec![event("on")]).await.expect("is stored");
     cluster.break_streams_after(Some(0));
-    store.read(&id(), SeqNo::ZERO, NonZeroUsize::MAX).await.expect_err("no event has come");
+    store.read(&id(), SeqNo::ZERO, NonZeroUsize::MAX).await.expect_err("the stream breaks before the first event");
     cluster.break_streams_after(None);
     assert_eq!(store.read(&id(), SeqNo::ZERO, NonZeroUsize::MAX).await.expect("is read").len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_append_or_a_save_whose_outcome_stays_unknown_is_an_error_and_costs_no_snapshot() {
+async fn unknown_append_or_save_outcome_is_an_error_and_keeps_the_old_snapshot() {
     let cluster = MemoryCairn::new();
     let store = CairnStore::with_seed(cluster.client(), 1);
     store.append(&id(), SeqNo::ZERO, vec![event("on")]).await.expect("is stored");
@@ -109,18 +109,18 @@ async fn an_append_or_a_save_whose_outcome_stays_unknown_is_an_error_and_costs_n
     cluster.inject(|command| if matches!(command, Command::DeleteSnapshots(_)) { Fault::None } else { Fault::LoseRequest });
     let appended = store.append(&id(), SeqNo::new(1), vec![event("off")]).await;
     assert!(matches!(appended, Err(AppendError::Store(StoreError::Cairn(Error::Unknown { .. })))), "{appended:?}");
-    store.save(&id(), SeqNo::new(2), snapshot(2)).await.expect_err("it has never arrived");
+    store.save(&id(), SeqNo::new(2), snapshot(2)).await.expect_err("the request is lost");
     cluster.inject(|_| Fault::None);
     assert_eq!(store.load(&id()).await.expect("is loaded").expect("the first is there").snapshot.payload, [1]);
 }
 
 #[tokio::test]
-async fn a_read_behind_an_append_that_was_given_up_in_the_log_has_its_event() {
+async fn read_includes_a_canceled_append_that_reached_the_log() {
     let mut cluster = Cluster::of_calm_founders(3, 1).await;
     let leader = cluster.leader(0).await;
     let store = CairnStore::new(client_of(cluster.node(leader)).await);
     store.append(&id(), SeqNo::ZERO, vec![event("on")]).await.expect("is stored");
-    // The other two confirm reads, and commit nothing while the leader's disk hangs.
+    // The two remaining nodes can confirm reads, but cannot commit while the leader's disk is stalled.
     cluster.kill((1..=3).find(|id| *id != leader).expect("three nodes"));
     let Disk::Memory { fs, .. } = &cluster.members[&leader].disk else { unreachable!("they are in memory") };
     let (id, last) = (id(), || cluster.node(leader).status()[0].last);
@@ -139,11 +139,11 @@ async fn a_read_behind_an_append_that_was_given_up_in_the_log_has_its_event() {
 }
 
 #[tokio::test]
-async fn deleted_events_are_not_taken_for_the_end_of_a_journal() {
+async fn deleted_events_are_not_mistaken_for_the_end_of_the_journal() {
     let cairn = MemoryCairn::new().client();
     let store = CairnStore::with_seed(cairn.clone(), 1);
     store.append(&id(), SeqNo::ZERO, vec![event("on"), event("off")]).await.expect("is stored");
-    let journal = cairn.journal(id().to_string()).expect("a name");
+    let journal = cairn.journal(id().to_string()).expect("a valid id");
     journal.delete_to(SequenceNumber(2), Deletion::Logical).await.expect("are deleted");
     let read = store.read(&id(), SeqNo::new(1), NonZeroUsize::MIN).await;
     assert!(matches!(read, Err(StoreError::Cairn(Error::Gone { .. }))), "{read:?}");
@@ -151,7 +151,7 @@ async fn deleted_events_are_not_taken_for_the_end_of_a_journal() {
 }
 
 #[tokio::test]
-async fn an_append_behind_the_last_number_is_invalid() {
+async fn append_after_the_maximum_sequence_number_is_invalid() {
     let store = CairnStore::with_seed(MemoryCairn::new().client(), 1);
     let appended = store.append(&id(), SeqNo::new(u64::MAX), vec![event("on")]).await;
     assert!(matches!(appended, Err(AppendError::Store(StoreError::Cairn(Error::Invalid { .. })))), "{appended:?}");
@@ -163,15 +163,23 @@ async fn only_the_newest_snapshot_is_kept() {
     let store = CairnStore::with_seed(cairn.clone(), 1);
     for covered in [0, 3, 6] {
         store.save(&id(), SeqNo::new(covered.into()), snapshot(covered)).await.expect("is saved");
-        let left = cairn.journal("device/left").expect("a name").snapshots(Criteria::LATEST).await.expect("is listed");
+        let left = cairn.journal("device/left").expect("a valid id").snapshots(Criteria::LATEST).await.expect("is listed");
         assert_eq!(left.iter().map(|info| info.sequence_number.0).collect::<Vec<_>>(), [u64::from(covered)]);
     }
 }
 
 #[tokio::test]
-async fn events_that_others_wrote_are_an_error_and_not_read_as_something_else() {
+async fn foreign_events_are_an_error() {
     let cairn = MemoryCairn::new().client();
-    cairn.journal("device/left").expect("a name").claim().await.expect("is claimed").append("foreign").await.expect("is stored");
+    cairn
+        .journal("device/left")
+        .expect("a valid id")
+        .claim()
+        .await
+        .expect("is claimed")
+        .append("foreign")
+        .await
+        .expect("is stored");
     let store = CairnStore::with_seed(cairn, 1);
     let read = store.read(&id(), SeqNo::ZERO, NonZeroUsize::MIN).await;
     assert!(matches!(read, Err(StoreError::Foreign { .. })), "{read:?}");

@@ -280,7 +280,7 @@ fn modules() -> Vec<(Vec<String>, String)> {
     files(&root, &mut paths);
     let mut modules = Vec::new();
     for path in paths {
-        let module = path.strip_prefix(&root).expect("it is within").with_extension("");
+        let module = path.strip_prefix(&root).expect("the file is under the source root").with_extension("");
         let module: Vec<_> = module.iter().map(|part| part.to_string_lossy().into_owned()).filter(|part| part != "lib").collect();
         let module = reachable(&root, &module);
         modules.push((module, std::fs::read_to_string(&path).expect("the file is readable")));

@@ -1,4 +1,4 @@
-//! What an actor holds, sends at once and lets wait is bounded, however fast its commands come.
+//! Back-pressure: an actor's mailbox, stash, pending events and write size stay bounded at any command rate.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub fn on_a_slow_store() -> ActorRef<Tell> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn commands_wait_once_thousands_of_events_wait_for_the_store() {
+async fn commands_wait_when_4096_events_are_pending() {
     let (actor, handled) = (on_a_slow_store(), Notes::default());
     for _ in 0..5_000 {
         let handled = handled.clone();
@@ -58,7 +58,7 @@ async fn by_default_a_stash_takes_4096_commands_and_drops_the_next() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn events_that_are_together_more_than_a_write_may_be_go_in_several() {
+async fn pending_events_above_the_write_limit_are_split_across_writes() {
     let actor = on_a_slow_store();
     for _ in 0..10 {
         make(&actor, |_, _| Effect::persist_async("x".repeat(900_000))).await;
@@ -66,23 +66,23 @@ async fn events_that_are_together_more_than_a_write_may_be_go_in_several() {
     assert_eq!(state(&actor).await.unwrap().len(), 10);
 }
 
-/// Takes a write, and has put the next one of its kind into the mailbox by then.
+/// A command that enqueues a copy of itself and then persists an event.
 fn endless() -> Tell {
     run(|_, context| {
-        context.myself().try_tell(endless()).unwrap_or_else(|_| panic!("there is room"));
+        context.myself().try_tell(endless()).unwrap_or_else(|_| panic!("the mailbox is full"));
         Effect::persist("busy".to_owned())
     })
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timer_comes_although_the_mailbox_is_never_empty() {
+async fn timer_fires_even_if_the_mailbox_is_never_empty() {
     let actor = on_a_slow_store();
     make(&actor, |_, context| {
         context.start_timer("key", SECOND * 3, run(|_, _| Effect::persist("timer".to_owned())));
         Effect::none()
     })
     .await;
-    actor.tell(endless()).await.unwrap_or_else(|_| panic!("it runs"));
+    actor.tell(endless()).await.unwrap_or_else(|_| panic!("the actor has stopped"));
     tokio::time::sleep(SECOND * 10).await;
     assert!(state(&actor).await.unwrap().contains(&"timer".to_owned()));
 }

@@ -1,5 +1,7 @@
-//! Actors on a cluster in memory that loses requests and answers, changes its leader and breaks its connections, while the actors crash,
-//! rest and are taken over by another process: what was acknowledged is there, once and in order.
+//! Randomized fault test: acknowledged events are stored exactly once and in order.
+//!
+//! The in-memory cluster drops requests and responses, changes its leader and breaks connections. Meanwhile the actors crash, are
+//! passivated and are taken over by another process.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,7 +21,7 @@ const ACTORS: usize = 3;
 const SENDERS: usize = 4;
 const COMMANDS: usize = 30;
 
-/// Events that were acknowledged, by one sender to one actor, in order; with those whose outcome the sender does not know.
+/// The events that one sender sent to one actor, in order. `all` includes those with an unknown outcome.
 #[derive(Default)]
 struct Sent {
     acknowledged: Vec<String>,
@@ -35,9 +37,9 @@ fn fault(random: &mut StdRng) -> Fault {
     }
 }
 
-/// A process: the actors in it, and how they are told of.
+/// The entities of one simulated process.
 fn process(cluster: &MemoryCairn, seed: u64) -> Entities<Scripted> {
-    // So short that many outcomes are unknown to the client.
+    // Short timeouts, so that many outcomes are unknown to the client.
     let (deadline, attempt_timeout) = (Duration::from_millis(600), Duration::from_millis(300));
     let client = cluster.builder().seed(seed).deadline(deadline).attempt_timeout(attempt_timeout).build().unwrap();
     let kind = scripted(&Notes::default())
@@ -51,7 +53,7 @@ async fn wait(random: &mut StdRng, milliseconds: u64) {
     tokio::time::sleep(Duration::from_millis(random.random_range(0..milliseconds))).await;
 }
 
-/// Persists an event, or several at once, and says whether it was acknowledged.
+/// Persists the events atomically. Returns whether they were acknowledged.
 async fn send(actor: &ActorRef<Tell>, events: Vec<String>, is_async: bool) -> bool {
     let asked = actor.ask(Duration::from_secs(200), |reply_to| {
         run(move |_, _| {
@@ -68,7 +70,7 @@ async fn sender(name: usize, processes: [Entities<Scripted>; 2], seed: u64) -> V
     for number in 0..COMMANDS {
         wait(&mut random, 700).await;
         let target = random.random_range(0..ACTORS);
-        // Mostly where the actor was before.
+        // Usually send to the same process.
         let process = &processes[usize::from(random.random_bool(0.1))];
         let actor = process.get(format!("actor-{target}")).unwrap();
         match random.random_range(0..20) {
@@ -87,7 +89,7 @@ async fn sender(name: usize, processes: [Entities<Scripted>; 2], seed: u64) -> V
     sent
 }
 
-async fn trouble(cluster: MemoryCairn, seed: u64) {
+async fn inject_faults(cluster: MemoryCairn, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     loop {
         wait(&mut random, 8_000).await;
@@ -109,8 +111,8 @@ async fn trouble(cluster: MemoryCairn, seed: u64) {
     }
 }
 
-/// One world. Gives how many events were acknowledged, and how many requests or answers it lost.
-async fn world(seed: u64) -> (usize, usize) {
+/// Runs one seed. Returns the number of acknowledged events and the number of dropped requests and responses.
+async fn run_seed(seed: u64) -> (usize, usize) {
     let cluster = MemoryCairn::with_nodes(3);
     let processes = [process(&cluster, 10 * seed + 1), process(&cluster, 10 * seed + 2)];
     let (mut random, lost) = (StdRng::seed_from_u64(seed), Arc::new(AtomicUsize::new(0)));
@@ -122,14 +124,14 @@ async fn world(seed: u64) -> (usize, usize) {
             fault
         }
     });
-    let troubled = tokio::spawn(trouble(cluster.clone(), seed));
+    let injector = tokio::spawn(inject_faults(cluster.clone(), seed));
     let senders: Vec<_> =
         (0..SENDERS).map(|name| tokio::spawn(sender(name, processes.clone(), 100 * seed + name as u64))).collect();
     let mut sent = Vec::new();
     for sender in senders {
         sent.push(sender.await.unwrap());
     }
-    troubled.abort();
+    injector.abort();
     cluster.inject(|_| Fault::None);
     (0..3).for_each(|node| cluster.start(node));
     cluster.lead(0);
@@ -148,14 +150,14 @@ async fn world(seed: u64) -> (usize, usize) {
             let of_sender: Vec<_> = events.iter().filter(|event| sent.all.contains(event)).collect();
             let expected: Vec<_> = sent.all.iter().filter(|event| events.contains(event)).collect();
             assert_eq!(of_sender, expected, "seed {seed}: out of order");
-            check_whole(seed, &events, &sent.all);
+            check_atomic(seed, &events, &sent.all);
         }
     }
     (acknowledged, lost.load(Ordering::Relaxed))
 }
 
-/// Of each atomic write there is everything or nothing, in a row.
-fn check_whole(seed: u64, events: &[String], sent: &[String]) {
+/// Checks that each atomic write is either stored contiguously in full, or absent.
+fn check_atomic(seed: u64, events: &[String], sent: &[String]) {
     let write = |event: &str| event.rsplit_once('.').map(|(write, _)| write.to_owned());
     for part in sent.chunk_by(|one, other| write(one) == write(other)) {
         let at = events.windows(part.len()).position(|window| window == part);
@@ -165,14 +167,14 @@ fn check_whole(seed: u64, events: &[String], sent: &[String]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn acknowledged_events_are_there_once_and_in_order_through_everything() {
+async fn acknowledged_events_are_stored_once_and_in_order_under_faults() {
     let (mut acknowledged, mut lost) = (0, 0);
     for seed in 0..40 {
-        let (of_world, lost_there) = world(seed).await;
-        acknowledged += of_world;
-        lost += lost_there;
+        let (acknowledged_in_run, lost_in_run) = run_seed(seed).await;
+        acknowledged += acknowledged_in_run;
+        lost += lost_in_run;
     }
-    println!("{acknowledged} events acknowledged, {lost} requests or answers lost");
-    assert!(acknowledged > 5_000, "the worlds did something: {acknowledged}");
-    assert!(lost > 500, "the worlds were in trouble: {lost}");
+    println!("{acknowledged} events acknowledged, {lost} requests or responses lost");
+    assert!(acknowledged > 5_000, "too few events were acknowledged: {acknowledged}");
+    assert!(lost > 500, "too few faults were injected: {lost}");
 }

@@ -1,8 +1,8 @@
-//! At-least-once delivery from actor to actor (contract 3.3), through crashes and losses.
+//! At-least-once delivery between actors, under crashes and message loss.
 
-mod deploying;
-mod giving_up;
-mod owing;
+mod redelivery_limit;
+mod rolling_deploy;
+mod unconfirmed;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -28,14 +28,14 @@ use futures::FutureExt;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::common::{Notes, PATIENCE, system};
+use crate::common::{ASK_TIMEOUT, Notes, system};
 
-/// Sends texts to a place that may be deaf.
+/// Delivers strings to a receiver that may drop them.
 struct Sender {
     outbox: Outbox<Command, (), String>,
     notes: Notes,
-    /// Whether it leaves its deliveries out of its snapshots.
-    is_forgetful: bool,
+    /// Whether it omits its deliveries from its snapshots.
+    omits_deliveries: bool,
     stops_when_warned: bool,
 }
 
@@ -48,7 +48,7 @@ enum Command {
     GivenUp(Vec<u64>),
     Save,
     Forget,
-    /// Is put aside for ever, and makes it stop when it is warned.
+    /// Stashes itself every time, and makes the actor stop on an unconfirmed-delivery warning.
     Wait,
     Crash,
     Rest,
@@ -105,7 +105,7 @@ impl Behavior for Sender {
                 Effect::save_snapshot().and(Effect::delete_events(context.last_sequence_number(), Deletion::Permanent))
             }
             Command::Forget => {
-                self.is_forgetful = true;
+                self.omits_deliveries = true;
                 drop(self.outbox.snapshot());
                 Effect::save_snapshot()
             }
@@ -138,7 +138,7 @@ impl Behavior for Sender {
     }
 
     fn before_snapshot(&self, state: &mut State) {
-        state.deliveries = (!self.is_forgetful).then(|| self.outbox.snapshot());
+        state.deliveries = (!self.omits_deliveries).then(|| self.outbox.snapshot());
     }
 
     fn after_snapshot(&mut self, state: &mut State) {
@@ -148,12 +148,12 @@ impl Behavior for Sender {
     }
 }
 
-struct World {
+struct Fixture {
     notes: Notes,
     cluster: MemoryCairn,
-    /// Whether what is sent arrives, and is confirmed.
-    is_deaf: Arc<AtomicBool>,
-    /// Whom the receiver knows as the sender: who started last.
+    /// Whether the receiver drops messages instead of confirming them.
+    drops_messages: Arc<AtomicBool>,
+    /// The actor that receives confirmations: the one started last.
     confirm_to: Arc<Mutex<Option<ActorRef<Command>>>>,
     started: Instant,
     /// How long it takes to send a message.
@@ -162,11 +162,11 @@ struct World {
     is_broken: Arc<AtomicBool>,
 }
 
-/// No message has this id, and its confirmation makes a snapshot due.
+/// An id that no message has. Confirming it triggers a snapshot.
 const WITH_A_SNAPSHOT: u64 = u64::MAX;
 
-/// Nothing is noted but what is sent.
-const UNWARNED: DeliverySettings = DeliverySettings {
+/// Disables warnings, so that the notes contain only sent messages.
+const NO_WARNINGS: DeliverySettings = DeliverySettings {
     redeliver_interval: Duration::from_secs(5),
     redelivery_burst_max: 10,
     burst_order: BurstOrder::LeastId,
@@ -175,14 +175,14 @@ const UNWARNED: DeliverySettings = DeliverySettings {
     redeliveries_max: None,
 };
 
-impl World {
+impl Fixture {
     fn new() -> Self {
-        let is_deaf = Arc::new(AtomicBool::new(false));
+        let drops_messages = Arc::new(AtomicBool::new(false));
         let (notes, cluster, confirm_to) = (Notes::default(), MemoryCairn::new(), Arc::default());
         Self {
             notes,
             cluster,
-            is_deaf,
+            drops_messages,
             confirm_to,
             started: Instant::now(),
             send_time: Duration::ZERO,
@@ -194,12 +194,12 @@ impl World {
         self.spawn_on(self.cluster.client(), seed, settings)
     }
 
-    /// An entity on this store, which is restarted twice.
+    /// Returns an entity on this store that allows two restarts.
     fn spawn_on(&self, store: impl Store, seed: u64, settings: DeliverySettings) -> ActorRef<Command> {
         self.sender_of(&self.process(store, seed, settings))
     }
 
-    /// The entity of a process, which gets the confirmations from now on.
+    /// Returns the process's entity and routes future confirmations to it.
     fn sender_of(&self, process: &Entities<Sender>) -> ActorRef<Command> {
         let actor = process.get("sender").unwrap();
         *self.confirm_to.lock().unwrap() = Some(actor.clone());
@@ -207,29 +207,29 @@ impl World {
     }
 
     fn process(&self, store: impl Store, seed: u64, settings: DeliverySettings) -> Entities<Sender> {
-        let (notes, is_deaf, started) = (self.notes.clone(), self.is_deaf.clone(), self.started);
+        let (notes, drops_messages, started) = (self.notes.clone(), self.drops_messages.clone(), self.started);
         let (confirm_to, send_time, is_broken) = (self.confirm_to.clone(), self.send_time, self.is_broken.clone());
         let kind = ActorKind::new(
             move |persistence_id| {
-                let (is_deaf, confirm_to, sent) = (is_deaf.clone(), confirm_to.clone(), notes.clone());
+                let (drops_messages, confirm_to, sent) = (drops_messages.clone(), confirm_to.clone(), notes.clone());
                 let is_broken = is_broken.clone();
                 let send = move |delivery: UnconfirmedDelivery<(), String>| {
                     assert!(!is_broken.load(Ordering::Relaxed), "on purpose");
                     sent.add(format!("{} after {} s", delivery.message, started.elapsed().as_secs_f32()));
                     if !send_time.is_zero() {
-                        // The clock has moved after the first poll.
+                        // The first poll advances the clock.
                         tokio::time::advance(send_time).now_or_never();
                     }
                     let known = confirm_to.lock().unwrap().clone();
-                    if let Some(sender) = known.filter(|_| !is_deaf.load(Ordering::Relaxed)) {
-                        // One that has no room is told again.
+                    if let Some(sender) = known.filter(|_| !drops_messages.load(Ordering::Relaxed)) {
+                        // If the mailbox is full, the next redelivery is confirmed instead.
                         drop(sender.try_tell(Command::Confirm(delivery.id.0)));
                     }
                 };
                 let outbox = Outbox::new(persistence_id.clone(), settings, send)
                     .on_warning(|late| Command::Warned(late.len()))
                     .on_given_up(|lost| Command::GivenUp(lost.iter().map(|delivery| delivery.id.0).collect()));
-                Sender { outbox, notes: notes.clone(), is_forgetful: false, stops_when_warned: false }
+                Sender { outbox, notes: notes.clone(), omits_deliveries: false, stops_when_warned: false }
             },
             cairn_actor::adapter::Format::new(Cbor),
         );
@@ -239,14 +239,14 @@ impl World {
         system(store, seed).entities(kind)
     }
 
-    /// The highest number: how many events there are.
+    /// The highest sequence number, which equals the number of events.
     async fn stored(&self) -> u64 {
         self.cluster.client().journal("sender").unwrap().highest().await.unwrap().highest.0
     }
 }
 
-/// Makes a store fail all that is asked of it, and do this to writes.
-fn take_away(store: &FaultyStore<Cairn>, write: Fault) {
+/// Simulates an outage: writes get the given fault, and all other calls fail.
+fn start_outage(store: &FaultyStore<Cairn>, write: Fault) {
     let away = Fault::Fail(Error::Unavailable { message: "away".to_owned() });
     store.inject(move |call, _| match call {
         Call::Write => write.clone(),
@@ -256,21 +256,21 @@ fn take_away(store: &FaultyStore<Cairn>, write: Fault) {
 
 async fn send(actor: &ActorRef<Command>, text: &str) {
     let text = text.to_owned();
-    actor.ask(PATIENCE, |reply_to| Command::Send(text, reply_to)).await.unwrap();
+    actor.ask(ASK_TIMEOUT, |reply_to| Command::Send(text, reply_to)).await.unwrap();
 }
 
-/// An entity that has sent "a" to a deaf receiver, on a store that fails on request.
-async fn owing(settings: DeliverySettings) -> (World, FaultyStore<Cairn>, ActorRef<Command>) {
-    let world = World::new();
-    let store = FaultyStore::new(world.cluster.client());
-    let actor = world.spawn_on(store.clone(), 1, settings);
-    world.is_deaf.store(true, Ordering::Relaxed);
+/// Returns an entity on a `FaultyStore` whose message "a" is unconfirmed.
+async fn with_unconfirmed_message(settings: DeliverySettings) -> (Fixture, FaultyStore<Cairn>, ActorRef<Command>) {
+    let fixture = Fixture::new();
+    let store = FaultyStore::new(fixture.cluster.client());
+    let actor = fixture.spawn_on(store.clone(), 1, settings);
+    fixture.drops_messages.store(true, Ordering::Relaxed);
     send(&actor, "a").await;
-    (world, store, actor)
+    (fixture, store, actor)
 }
 
 async fn unconfirmed(actor: &ActorRef<Command>) -> usize {
-    actor.ask(PATIENCE, Command::Unconfirmed).await.unwrap()
+    actor.ask(ASK_TIMEOUT, Command::Unconfirmed).await.unwrap()
 }
 
 async fn seconds(seconds: f32) {
@@ -278,198 +278,199 @@ async fn seconds(seconds: f32) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn message_that_is_confirmed_is_sent_once() {
-    let world = World::new();
-    let actor = world.spawn(1, DeliverySettings::default());
+async fn confirmed_message_is_sent_once() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(1, DeliverySettings::default());
     send(&actor, "a").await;
     send(&actor, "b").await;
     seconds(60.0).await;
     assert_eq!(unconfirmed(&actor).await, 0);
-    assert_eq!(world.notes.all().len(), 2, "{:?}", world.notes.all());
+    assert_eq!(fixture.notes.all().len(), 2, "{:?}", fixture.notes.all());
 }
 
 #[tokio::test(start_paused = true)]
-async fn message_is_sent_again_each_interval_until_it_is_confirmed() {
-    let world = World::new();
-    let actor = world.spawn(1, DeliverySettings::default());
-    world.is_deaf.store(true, Ordering::Relaxed);
+async fn message_is_resent_every_interval_until_confirmed() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(1, DeliverySettings::default());
+    fixture.drops_messages.store(true, Ordering::Relaxed);
     send(&actor, "a").await;
     seconds(12.0).await;
-    world.is_deaf.store(false, Ordering::Relaxed);
+    fixture.drops_messages.store(false, Ordering::Relaxed);
     seconds(60.0).await;
     assert_eq!(unconfirmed(&actor).await, 0);
-    assert_eq!(world.notes.all(), ["a 1 after 0 s", "a 1 after 5 s", "a 1 after 10 s", "a 1 after 15 s"]);
+    assert_eq!(fixture.notes.all(), ["a 1 after 0 s", "a 1 after 5 s", "a 1 after 10 s", "a 1 after 15 s"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tick_that_takes_long_leaves_half_an_interval_to_commands_before_the_next() {
-    let world = World { send_time: Duration::from_secs(6), ..World::new() };
-    let actor = world.spawn(1, UNWARNED);
-    world.is_deaf.store(true, Ordering::Relaxed);
+async fn slow_redelivery_pass_leaves_half_an_interval_for_commands() {
+    let fixture = Fixture { send_time: Duration::from_secs(6), ..Fixture::new() };
+    let actor = fixture.spawn(1, NO_WARNINGS);
+    fixture.drops_messages.store(true, Ordering::Relaxed);
     drop(actor.try_tell(Command::SendAsync));
     seconds(25.0).await;
-    assert_eq!(world.notes.all(), ["a 1 after 0 s", "a 1 after 6 s", "a 1 after 14.5 s", "a 1 after 23 s"]);
+    assert_eq!(fixture.notes.all(), ["a 1 after 0 s", "a 1 after 6 s", "a 1 after 14.5 s", "a 1 after 23 s"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn replayed_messages_go_out_when_recovery_is_over_and_before_new_ones() {
-    let world = World::new();
-    let actor = world.spawn(1, DeliverySettings::default());
+async fn replayed_messages_are_sent_after_recovery_and_before_new_ones() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(1, DeliverySettings::default());
     send(&actor, "confirmed").await;
     seconds(1.0).await;
-    world.is_deaf.store(true, Ordering::Relaxed);
+    fixture.drops_messages.store(true, Ordering::Relaxed);
     send(&actor, "a").await;
     send(&actor, "b").await;
-    actor.tell(Command::Crash).await.unwrap_or_else(|_| panic!("it runs"));
-    world.is_deaf.store(false, Ordering::Relaxed);
+    actor.tell(Command::Crash).await.unwrap_or_else(|_| panic!("the actor has stopped"));
+    fixture.drops_messages.store(false, Ordering::Relaxed);
     send(&actor, "c").await;
-    let messages: Vec<_> = world.notes.all().iter().map(|note| note.split(" after").next().unwrap().to_owned()).collect();
+    let messages: Vec<_> = fixture.notes.all().iter().map(|note| note.split(" after").next().unwrap().to_owned()).collect();
     assert_eq!(messages, ["confirmed 1", "a 2", "b 3", "a 2", "b 3", "c 4"]);
     seconds(1.0).await;
     assert_eq!(unconfirmed(&actor).await, 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn deliveries_outlive_the_events_in_a_snapshot() {
-    let world = World::new();
-    let actor = world.spawn(1, DeliverySettings::default());
-    world.is_deaf.store(true, Ordering::Relaxed);
+async fn snapshot_preserves_deliveries_after_their_events_are_deleted() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(1, DeliverySettings::default());
+    fixture.drops_messages.store(true, Ordering::Relaxed);
     send(&actor, "a").await;
     send(&actor, "b").await;
-    actor.tell(Command::Confirm(1)).await.unwrap_or_else(|_| panic!("it runs"));
-    actor.tell(Command::Save).await.unwrap_or_else(|_| panic!("it runs"));
+    actor.tell(Command::Confirm(1)).await.unwrap_or_else(|_| panic!("the actor has stopped"));
+    actor.tell(Command::Save).await.unwrap_or_else(|_| panic!("the actor has stopped"));
     seconds(1.0).await;
-    assert_eq!(world.cluster.client().journal("sender").unwrap().highest().await.unwrap().removed_to.0, 3, "no event is left");
-    actor.tell(Command::Crash).await.unwrap_or_else(|_| panic!("it runs"));
+    assert_eq!(fixture.cluster.client().journal("sender").unwrap().highest().await.unwrap().removed_to.0, 3, "no event is left");
+    actor.tell(Command::Crash).await.unwrap_or_else(|_| panic!("the actor has stopped"));
     assert_eq!(unconfirmed(&actor).await, 1);
     send(&actor, "c").await;
-    let messages: Vec<_> = world.notes.all().iter().map(|note| note.split(" after").next().unwrap().to_owned()).collect();
+    let messages: Vec<_> = fixture.notes.all().iter().map(|note| note.split(" after").next().unwrap().to_owned()).collect();
     assert_eq!(messages, ["a 1", "b 2", "b 2", "c 3"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn actor_is_warned_once_of_messages_that_are_not_confirmed() {
-    let world = World::new();
-    let actor = world.spawn(1, DeliverySettings { warn_after_attempts: 3, ..DeliverySettings::default() });
-    world.is_deaf.store(true, Ordering::Relaxed);
+async fn actor_is_warned_once_about_unconfirmed_messages() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(1, DeliverySettings { warn_after_attempts: 3, ..DeliverySettings::default() });
+    fixture.drops_messages.store(true, Ordering::Relaxed);
     send(&actor, "a").await;
     send(&actor, "b").await;
     seconds(300.0).await;
-    let warned: Vec<_> = world.notes.all().into_iter().filter(|note| note.ends_with("not confirmed")).collect();
+    let warned: Vec<_> = fixture.notes.all().into_iter().filter(|note| note.ends_with("not confirmed")).collect();
     assert_eq!(warned, ["2 not confirmed"]);
     assert!(actor.try_tell(Command::Save).is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_deliveries_than_may_wait_fail_the_recovery() {
-    let world = World::new();
-    world.is_deaf.store(true, Ordering::Relaxed);
-    let actor = world.spawn(1, DeliverySettings::default());
+async fn exceeding_unconfirmed_max_fails_recovery() {
+    let fixture = Fixture::new();
+    fixture.drops_messages.store(true, Ordering::Relaxed);
+    let actor = fixture.spawn(1, DeliverySettings::default());
     for text in ["a", "b", "c"] {
         send(&actor, text).await;
     }
-    let failed = world.spawn(2, DeliverySettings { unconfirmed_max: 2, ..DeliverySettings::default() });
+    let failed = fixture.spawn(2, DeliverySettings { unconfirmed_max: 2, ..DeliverySettings::default() });
     assert!(failed.ask(Duration::from_secs(600), Command::Unconfirmed).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
-async fn entity_with_messages_that_are_not_confirmed_goes_on_sending() {
-    let world = World::new();
+async fn entity_with_unconfirmed_messages_is_not_passivated() {
+    let fixture = Fixture::new();
     let sent = Arc::new(AtomicUsize::new(0));
     let counted = sent.clone();
-    let notes = world.notes.clone();
+    let notes = fixture.notes.clone();
     let kind = ActorKind::new(
         move |persistence_id| {
             let counted = counted.clone();
             let outbox = Outbox::new(persistence_id.clone(), DeliverySettings::default(), move |_| {
                 counted.fetch_add(1, Ordering::Relaxed);
             });
-            Sender { outbox, notes: notes.clone(), is_forgetful: false, stops_when_warned: false }
+            Sender { outbox, notes: notes.clone(), omits_deliveries: false, stops_when_warned: false }
         },
         cairn_actor::adapter::Format::new(Cbor),
     );
-    let entities = system(world.cluster.client(), 1).entities(kind.passivate_after(Duration::from_secs(3)));
+    let entities = system(fixture.cluster.client(), 1).entities(kind.passivate_after(Duration::from_secs(3)));
     let actor = entities.get("sender").unwrap();
     send(&actor, "a").await;
     seconds(60.0).await;
     assert!(sent.load(Ordering::Relaxed) > 8);
-    actor.tell(Command::Rest).await.unwrap_or_else(|_| panic!("it runs"));
+    actor.tell(Command::Rest).await.unwrap_or_else(|_| panic!("the actor has stopped"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn events_that_no_snapshot_stands_for_are_not_deleted_so_that_no_id_is_given_twice() {
-    let (world, _, actor) = owing(DeliverySettings::default()).await;
+async fn events_not_covered_by_a_snapshot_are_not_deleted_so_ids_are_not_reused() {
+    let (fixture, _, actor) = with_unconfirmed_message(DeliverySettings::default()).await;
     let delete_all = || Effect::delete_events(SequenceNumber::MAX, Deletion::Permanent);
     for command in [Command::Confirm(1), Command::Do(delete_all), Command::Crash] {
-        actor.tell(command).await.unwrap_or_else(|_| panic!("it runs"));
+        actor.tell(command).await.unwrap_or_else(|_| panic!("the actor has stopped"));
         seconds(1.0).await;
     }
     send(&actor, "b").await;
-    let notes = world.notes.all();
+    let notes = fixture.notes.all();
     assert!(notes[1] == "not deleted" && notes[2].starts_with("b 2"), "{notes:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn incarnation_that_only_sends_again_is_told_and_ends_when_another_has_the_journal() {
-    let world = World::new();
-    world.is_deaf.store(true, Ordering::Relaxed);
-    let old = world.spawn(1, DeliverySettings::default());
+async fn incarnation_that_only_redelivers_detects_that_it_is_superseded() {
+    let fixture = Fixture::new();
+    fixture.drops_messages.store(true, Ordering::Relaxed);
+    let old = fixture.spawn(1, DeliverySettings::default());
     send(&old, "a").await;
-    let new = world.spawn(2, DeliverySettings::default());
+    let new = fixture.spawn(2, DeliverySettings::default());
     assert_eq!(unconfirmed(&new).await, 1);
     seconds(12.0).await;
-    world.is_deaf.store(false, Ordering::Relaxed);
+    fixture.drops_messages.store(false, Ordering::Relaxed);
     seconds(60.0).await;
-    // Both sent it after 15 s, and the newer one was told of both. The older one sends once more, and then finds out.
-    let late: Vec<_> = world.notes.all().into_iter().filter(|note| !note.ends_with(" 0 s")).collect();
+    // Both incarnations resent at 15 s, and the newer one got both confirmations. The older one resends once more and then
+    // detects that it is superseded.
+    let late: Vec<_> = fixture.notes.all().into_iter().filter(|note| !note.ends_with(" 0 s")).collect();
     assert_eq!(late[2 * 3..], ["a 1 after 20 s", "superseded"], "{late:?}");
-    assert_eq!(world.stored().await, 2, "a confirmation that comes again is no event");
+    assert_eq!(fixture.stored().await, 2, "a duplicate confirmation is not persisted");
 }
 
 #[tokio::test(start_paused = true)]
-async fn store_that_does_not_say_whose_the_journal_is_holds_no_message_back() {
-    let (world, store, _actor) = owing(UNWARNED).await;
-    take_away(&store, Fault::None);
+async fn failing_ownership_check_does_not_delay_redelivery() {
+    let (fixture, store, _actor) = with_unconfirmed_message(NO_WARNINGS).await;
+    start_outage(&store, Fault::None);
     seconds(22.0).await;
     store.inject(|_, _| Fault::Silence);
     seconds(30.0).await;
     let times: Vec<_> = (0..=10).map(|number| format!("a 1 after {} s", 5 * number)).collect();
-    assert_eq!(world.notes.all(), times);
-    assert_eq!(store.calls(Call::Highest), 2, "the store is asked now and then, and not with each message");
+    assert_eq!(fixture.notes.all(), times);
+    assert_eq!(store.calls(Call::Highest), 2, "ownership is checked periodically, not for every message");
 }
 
 #[tokio::test(start_paused = true)]
-async fn event_of_its_own_is_never_taken_for_one_of_another_incarnation() {
-    let (world, store, actor) = owing(UNWARNED).await;
-    // It is asked after 20 s, and answers for the time after the next event.
+async fn own_event_is_not_mistaken_for_another_incarnations() {
+    let (fixture, store, actor) = with_unconfirmed_message(NO_WARNINGS).await;
+    // The ownership check starts at 20 s, and its delayed result includes the next event.
     store.next(Call::Highest, Fault::Delay(Duration::from_secs(2)));
     seconds(20.5).await;
     send(&actor, "b").await;
     seconds(18.0).await;
     assert_eq!(store.calls(Call::Highest), 1);
     assert_eq!(unconfirmed(&actor).await, 2);
-    assert_eq!(world.notes.all().len(), 8 + 4, "each is sent every 5 s: {:?}", world.notes.all());
+    assert_eq!(fixture.notes.all().len(), 8 + 4, "each is sent every 5 s: {:?}", fixture.notes.all());
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_counts_its_pending_events_persists_as_many_messages_as_have_room() {
-    let world = World::new();
-    let actor = world.spawn(1, UNWARNED);
-    world.is_deaf.store(true, Ordering::Relaxed);
-    for waiting in [7, UNWARNED.unconfirmed_max] {
+async fn counting_pending_events_keeps_async_deliveries_within_the_limit() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(1, NO_WARNINGS);
+    fixture.drops_messages.store(true, Ordering::Relaxed);
+    for waiting in [7, NO_WARNINGS.unconfirmed_max] {
         assert!((0..7).all(|_| actor.try_tell(Command::SendAsync).is_ok()));
         seconds(1.0).await;
-        assert_eq!((unconfirmed(&actor).await, world.stored().await), (waiting, waiting as u64));
+        assert_eq!((unconfirmed(&actor).await, fixture.stored().await), (waiting, waiting as u64));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_lacks_the_deliveries_is_not_saved_so_that_no_id_is_given_twice() {
-    let world = World::new();
-    let actor = world.spawn(1, UNWARNED);
+async fn snapshot_without_deliveries_is_not_saved_so_ids_are_not_reused() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(1, NO_WARNINGS);
     send(&actor, "a").await;
     actor.tell(Command::Forget).await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
-    send(&world.spawn(2, UNWARNED), "b").await;
-    assert_eq!(world.notes.all(), ["a 1 after 0 s", "not saved", "b 2 after 1 s"]);
+    send(&fixture.spawn(2, NO_WARNINGS), "b").await;
+    assert_eq!(fixture.notes.all(), ["a 1 after 0 s", "not saved", "b 2 after 1 s"]);
 }

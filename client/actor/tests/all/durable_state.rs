@@ -1,4 +1,4 @@
-//! Durable states beyond the cases of the test kit: their actors, races, failures, and the read side.
+//! Durable state beyond the TCK cases: actors, races, failures and the read side.
 
 use std::time::Duration;
 
@@ -17,12 +17,12 @@ use cairn_client::{Cairn, Deletion, Error, NewEvent, PersistenceId, SequenceNumb
 use futures::TryStreamExt;
 use tokio::time::{Instant, sleep};
 
-use crate::common::meddled::unavailable;
-use crate::common::{Notes, PATIENCE, system};
+use crate::common::intercept::unavailable;
+use crate::common::{ASK_TIMEOUT, Notes, system};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Makes the change that it is told, and answers with its state.
+/// Applies the requested change and replies with its state.
 struct Text(Notes);
 
 type Command = (Change<String>, ReplyTo<String>);
@@ -68,11 +68,11 @@ fn updated(text: &str) -> Change<String> {
 }
 
 async fn change(actor: &ActorRef<Command>, change: Change<String>) -> Result<String, AskError> {
-    actor.ask(PATIENCE, |reply_to| (change, reply_to)).await
+    actor.ask(ASK_TIMEOUT, |reply_to| (change, reply_to)).await
 }
 
-/// One state, in a store that fails on request.
-struct World {
+/// One durable state in a `FaultyStore`.
+struct Fixture {
     cairn: Cairn,
     store: FaultyStore<Cairn>,
     system: ActorSystem,
@@ -81,7 +81,7 @@ struct World {
     notes: Notes,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let cairn = MemoryCairn::new().client();
         let store = FaultyStore::new(cairn.clone());
@@ -95,7 +95,7 @@ impl World {
         ActorKind::durable(move |_| Text(notes.clone()), format()).supervision(Supervision::STOP)
     }
 
-    /// An actor that has had the time to recover.
+    /// Spawns an actor and waits for it to recover.
     async fn spawn(&self, kind: &ActorKind<Durable<Text>>) -> ActorRef<Command> {
         let actor = self.system.spawn(kind, self.id.as_str()).unwrap();
         sleep(SECOND).await;
@@ -110,7 +110,7 @@ impl World {
         assert_eq!(self.states.get(&self.id).await, Ok(Revised { value: text.map(str::to_owned), revision: Revision(revision) }));
     }
 
-    /// The numbers that are not removed for good.
+    /// The sequence numbers that are not permanently deleted.
     async fn kept(&self) -> Vec<u64> {
         let known = self.cairn.journal_of(self.id.clone()).highest().await.unwrap();
         (known.removed_to.0 + 1..=known.highest.0).collect()
@@ -125,208 +125,208 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_actor_comes_back_with_its_last_state_or_after_a_deletion_with_the_default() {
-    let world = World::new();
+async fn actor_recovers_its_last_state_or_the_default_after_a_deletion() {
+    let fixture = Fixture::new();
     for (made, state) in [(updated("a"), "a"), (updated("b"), "b"), (Change::Deleted, ""), (updated("c"), "c")] {
-        assert_eq!(change(&world.spawn(&world.kind()).await, made).await.unwrap(), state);
+        assert_eq!(change(&fixture.spawn(&fixture.kind()).await, made).await.unwrap(), state);
     }
-    world.spawn(&world.kind().recovery(Recovery::none())).await;
-    assert_eq!(world.notes.all(), ["'' at 0", "'a' at 1", "'b' at 2", "'' at 3", "'c' at 4"]);
-    world.assert_is(Some("c"), 4).await;
+    fixture.spawn(&fixture.kind().recovery(Recovery::none())).await;
+    assert_eq!(fixture.notes.all(), ["'' at 0", "'a' at 1", "'b' at 2", "'' at 3", "'c' at 4"]);
+    fixture.assert_is(Some("c"), 4).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_command_waits_for_old_revisions_to_go_and_they_go_together_before_the_actor_stops() {
-    let world = World::new();
-    let (actor, begun) = (world.spawn(&world.kind()).await, Instant::now());
-    world.store.next(Call::DeleteTo, Fault::Delay(60 * SECOND));
+async fn old_revision_cleanup_does_not_block_commands_and_is_batched_before_a_stop() {
+    let fixture = Fixture::new();
+    let (actor, started_at) = (fixture.spawn(&fixture.kind()).await, Instant::now());
+    fixture.store.next(Call::DeleteTo, Fault::Delay(60 * SECOND));
     for _ in 0..300 {
         change(&actor, updated("a")).await.unwrap();
     }
-    assert!(begun.elapsed() < 60 * SECOND);
+    assert!(started_at.elapsed() < 60 * SECOND);
     actor.stop();
     actor.stopped().await;
-    assert_eq!((world.kept().await, world.store.calls(Call::DeleteTo)), (vec![300], 2));
+    assert_eq!((fixture.kept().await, fixture.store.calls(Call::DeleteTo)), (vec![300], 2));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_revision_that_a_failure_has_left_is_not_read_and_goes_at_the_next_recovery() {
-    let world = World::new();
-    DurableStates::new(world.system.clone(), StateFormat::new(Json)).upsert(&world.id, Revision(1), &7).await.unwrap();
-    assert!(matches!(world.states.get(&world.id).await, Err(StateError::Format(_))));
-    world.store.next(Call::DeleteTo, Fault::Fail(unavailable()));
-    world.upsert(2, "b").await.unwrap();
-    assert_eq!(world.kept().await, [1, 2]);
-    world.assert_is(Some("b"), 2).await;
-    world.spawn(&world.kind()).await;
-    assert_eq!(world.notes.all(), ["'b' at 2"]);
-    assert_eq!(world.kept().await, [2]);
+async fn revision_left_by_a_failed_cleanup_is_ignored_and_deleted_at_the_next_recovery() {
+    let fixture = Fixture::new();
+    DurableStates::new(fixture.system.clone(), StateFormat::new(Json)).upsert(&fixture.id, Revision(1), &7).await.unwrap();
+    assert!(matches!(fixture.states.get(&fixture.id).await, Err(StateError::Format(_))));
+    fixture.store.next(Call::DeleteTo, Fault::Fail(unavailable()));
+    fixture.upsert(2, "b").await.unwrap();
+    assert_eq!(fixture.kept().await, [1, 2]);
+    fixture.assert_is(Some("b"), 2).await;
+    fixture.spawn(&fixture.kind()).await;
+    assert_eq!(fixture.notes.all(), ["'b' at 2"]);
+    assert_eq!(fixture.kept().await, [2]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn deleting_a_deleted_state_takes_no_revision_and_removes_what_was_left_or_says_that_it_could_not() {
-    let world = World::new();
-    assert_eq!(world.states.delete_regardless(&world.id).await, Ok(Revision(0)));
-    world.upsert(1, "a").await.unwrap();
-    for told in [Ok(Revision(2)), Err(StateError::Store(unavailable()))] {
-        world.store.next(Call::DeleteTo, Fault::Fail(unavailable()));
-        assert_eq!(world.states.delete_regardless(&world.id).await, told);
+async fn deleting_a_deleted_state_uses_no_revision_and_retries_the_cleanup() {
+    let fixture = Fixture::new();
+    assert_eq!(fixture.states.delete_regardless(&fixture.id).await, Ok(Revision(0)));
+    fixture.upsert(1, "a").await.unwrap();
+    for result in [Ok(Revision(2)), Err(StateError::Store(unavailable()))] {
+        fixture.store.next(Call::DeleteTo, Fault::Fail(unavailable()));
+        assert_eq!(fixture.states.delete_regardless(&fixture.id).await, result);
     }
-    assert_eq!(world.states.delete_regardless(&world.id).await, Ok(Revision(2)));
-    assert_eq!(world.kept().await, [2]);
+    assert_eq!(fixture.states.delete_regardless(&fixture.id).await, Ok(Revision(2)));
+    assert_eq!(fixture.kept().await, [2]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn deleting_a_deleted_state_takes_a_change_along_that_its_replay_has_not_shown() {
-    let world = World::new();
-    world.upsert(1, "a").await.unwrap();
-    world.states.delete(&world.id, Revision(2)).await.unwrap();
-    // As in a cluster, where it waits for what is not committed yet.
-    world.store.next(Call::Highest, Fault::Delay(2 * SECOND));
+async fn deleting_a_deleted_state_also_deletes_a_change_that_its_replay_missed() {
+    let fixture = Fixture::new();
+    fixture.upsert(1, "a").await.unwrap();
+    fixture.states.delete(&fixture.id, Revision(2)).await.unwrap();
+    // In a cluster, this call waits for uncommitted writes.
+    fixture.store.next(Call::Highest, Fault::Delay(2 * SECOND));
     let changing = async {
         sleep(SECOND).await;
-        world.upsert(3, "b").await.unwrap();
+        fixture.upsert(3, "b").await.unwrap();
     };
-    assert_eq!(tokio::join!(world.states.delete_regardless(&world.id), changing).0, Ok(Revision(4)));
-    world.assert_is(None, 4).await;
+    assert_eq!(tokio::join!(fixture.states.delete_regardless(&fixture.id), changing).0, Ok(Revision(4)));
+    fixture.assert_is(None, 4).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_state_that_is_too_large_takes_no_revision() {
-    let (world, large) = (World::new(), "x".repeat(5 << 20));
-    assert!(matches!(world.upsert(1, &large).await, Err(StateError::Store(Error::Invalid { .. }))));
-    let actor = world.spawn(&world.kind()).await;
+async fn oversized_state_uses_no_revision() {
+    let (fixture, large) = (Fixture::new(), "x".repeat(5 << 20));
+    assert!(matches!(fixture.upsert(1, &large).await, Err(StateError::Store(Error::Invalid { .. }))));
+    let actor = fixture.spawn(&fixture.kind()).await;
     assert_eq!(change(&actor, updated(&large)).await, Err(AskError::NoAnswer));
     change(&actor, updated("a")).await.unwrap();
-    assert_eq!(world.notes.all(), ["'' at 0", "'' stays"]);
-    world.assert_is(Some("a"), 1).await;
+    assert_eq!(fixture.notes.all(), ["'' at 0", "'' stays"]);
+    fixture.assert_is(Some("a"), 1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_that_the_store_does_not_admit_is_refused_without_an_actor_too() {
-    let world = World::new();
-    world.store.reject_next("not this one");
-    assert_eq!(world.upsert(1, "a").await, Err(StateError::Store(Error::Invalid { message: "not this one".to_owned() })));
-    world.assert_is(None, 0).await;
+async fn direct_change_is_refused_if_the_store_does_not_admit_it() {
+    let fixture = Fixture::new();
+    fixture.store.reject_next("not this one");
+    assert_eq!(fixture.upsert(1, "a").await, Err(StateError::Store(Error::Invalid { message: "not this one".to_owned() })));
+    fixture.assert_is(None, 0).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_from_outside_supersedes_the_actor_and_a_read_or_a_conflict_does_not() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind()).await;
-    world.assert_is(None, 0).await;
-    world.upsert(2, "early").await.unwrap_err();
+async fn direct_change_supersedes_the_actor_but_a_read_or_a_conflict_does_not() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind()).await;
+    fixture.assert_is(None, 0).await;
+    fixture.upsert(2, "early").await.unwrap_err();
     change(&actor, updated("a")).await.unwrap();
-    world.upsert(2, "outside").await.unwrap();
+    fixture.upsert(2, "outside").await.unwrap();
     assert_eq!(change(&actor, updated("stale")).await, Err(AskError::NoAnswer));
     assert_eq!(actor.stopped().await, StopReason::Superseded);
-    assert_eq!(world.notes.all(), ["'' at 0", "Superseded"]);
-    world.assert_is(Some("outside"), 2).await;
+    assert_eq!(fixture.notes.all(), ["'' at 0", "Superseded"]);
+    fixture.assert_is(Some("outside"), 2).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_actor_whose_next_revision_is_removed_already_does_not_take_the_state_back() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind().supervision(Supervision::default())).await;
-    world.upsert(1, "a").await.unwrap();
-    world.upsert(2, "b").await.unwrap();
+async fn actor_whose_next_revision_is_already_deleted_is_superseded() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind().supervision(Supervision::default())).await;
+    fixture.upsert(1, "a").await.unwrap();
+    fixture.upsert(2, "b").await.unwrap();
     assert_eq!(change(&actor, updated("stale")).await, Err(AskError::NoAnswer));
     assert_eq!(actor.stopped().await, StopReason::Superseded);
-    world.assert_is(Some("b"), 2).await;
+    fixture.assert_is(Some("b"), 2).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_journal_of_events_is_neither_read_as_a_state_nor_changed() {
-    let world = World::new();
-    world.append_events(world.id.as_str()).await;
-    assert_two_events_are_refused(&world, "holds events, and no durable state").await;
+async fn event_sourced_journal_is_neither_read_as_a_state_nor_changed() {
+    let fixture = Fixture::new();
+    fixture.append_events(fixture.id.as_str()).await;
+    assert_two_events_are_refused(&fixture, "holds events, and no durable state").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_event_is_not_removed_as_an_old_revision_although_a_revision_follows_it() {
-    let world = World::new();
-    let mut writer = world.cairn.journal_of(world.id.clone()).claim().await.unwrap();
+async fn event_followed_by_a_revision_is_not_deleted_as_an_old_revision() {
+    let fixture = Fixture::new();
+    let mut writer = fixture.cairn.journal_of(fixture.id.clone()).claim().await.unwrap();
     writer.append(NewEvent::from("a")).await.unwrap();
     writer.append(format().to_journal(&updated("b")).unwrap().remove(0)).await.unwrap();
-    assert_two_events_are_refused(&world, "holds events, and no durable state").await;
+    assert_two_events_are_refused(&fixture, "holds events, and no durable state").await;
 }
 
-async fn assert_two_events_are_refused(world: &World, reason: &str) {
-    world.spawn(&world.kind().recovery(Recovery::none())).await;
-    let told = [
-        world.notes.all().remove(0),
-        world.states.get(&world.id).await.unwrap_err().to_string(),
-        world.upsert(3, "c").await.unwrap_err().to_string(),
-        world.states.delete_regardless(&world.id).await.unwrap_err().to_string(),
+async fn assert_two_events_are_refused(fixture: &Fixture, reason: &str) {
+    fixture.spawn(&fixture.kind().recovery(Recovery::none())).await;
+    let result = [
+        fixture.notes.all().remove(0),
+        fixture.states.get(&fixture.id).await.unwrap_err().to_string(),
+        fixture.upsert(3, "c").await.unwrap_err().to_string(),
+        fixture.states.delete_regardless(&fixture.id).await.unwrap_err().to_string(),
     ];
-    assert!(told.iter().all(|told| told.contains(reason)), "{told:?}");
-    assert_eq!(world.kept().await, [1, 2]);
+    assert!(result.iter().all(|result| result.contains(reason)), "{result:?}");
+    assert_eq!(fixture.kept().await, [1, 2]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_that_offer_the_same_value_as_one_revision_one_is_refused() {
-    let world = World::new();
-    world.store.next(Call::Write, Fault::Delay(SECOND));
-    let mut outcomes = <[_; 2]>::from(tokio::join!(world.upsert(1, "same"), world.upsert(1, "same")));
+async fn concurrent_upserts_of_the_same_value_and_revision_conflict() {
+    let fixture = Fixture::new();
+    fixture.store.next(Call::Write, Fault::Delay(SECOND));
+    let mut outcomes = <[_; 2]>::from(tokio::join!(fixture.upsert(1, "same"), fixture.upsert(1, "same")));
     outcomes.sort_by_key(Result::is_err);
     assert_eq!(outcomes, [Ok(()), Err(StateError::Conflict { offered: Revision(1), present: Revision(1) })]);
-    assert_eq!(world.store.calls(Call::Write), 2, "both had read before either wrote");
+    assert_eq!(fixture.store.calls(Call::Write), 2, "both had read before either wrote");
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_offers_a_revision_that_is_removed_is_told_of_a_conflict() {
-    let world = World::new();
-    world.upsert(1, "a").await.unwrap();
-    world.upsert(2, "b").await.unwrap();
-    assert_eq!(world.kept().await, [2]);
-    assert_eq!(world.upsert(1, "late").await, Err(StateError::Conflict { offered: Revision(1), present: Revision(2) }));
+async fn upsert_of_a_deleted_revision_conflicts() {
+    let fixture = Fixture::new();
+    fixture.upsert(1, "a").await.unwrap();
+    fixture.upsert(2, "b").await.unwrap();
+    assert_eq!(fixture.kept().await, [2]);
+    assert_eq!(fixture.upsert(1, "late").await, Err(StateError::Conflict { offered: Revision(1), present: Revision(2) }));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_whose_answer_is_lost_succeeds_and_is_unknown_only_if_none_ever_comes() {
-    let world = World::new();
-    world.store.next(Call::Write, Fault::LoseAnswer);
-    world.upsert(1, "a").await.unwrap();
-    world.store.next(Call::Write, Fault::Silence);
-    assert!(matches!(world.upsert(2, "b").await, Err(StateError::Unknown(_))));
-    world.store.inject(|call, _| if call == Call::Write { Fault::Fail(unavailable()) } else { Fault::None });
-    assert_eq!(world.upsert(2, "b").await, Err(StateError::Store(unavailable())));
-    world.store.next(Call::Write, Fault::LoseAnswer);
-    assert_eq!(world.upsert(2, "b").await, Err(StateError::Unknown(unavailable())));
-    world.assert_is(Some("b"), 2).await;
+async fn change_with_a_lost_response_succeeds_and_is_unknown_only_if_no_response_arrives() {
+    let fixture = Fixture::new();
+    fixture.store.next(Call::Write, Fault::LoseAnswer);
+    fixture.upsert(1, "a").await.unwrap();
+    fixture.store.next(Call::Write, Fault::Silence);
+    assert!(matches!(fixture.upsert(2, "b").await, Err(StateError::Unknown(_))));
+    fixture.store.inject(|call, _| if call == Call::Write { Fault::Fail(unavailable()) } else { Fault::None });
+    assert_eq!(fixture.upsert(2, "b").await, Err(StateError::Store(unavailable())));
+    fixture.store.next(Call::Write, Fault::LoseAnswer);
+    assert_eq!(fixture.upsert(2, "b").await, Err(StateError::Unknown(unavailable())));
+    fixture.assert_is(Some("b"), 2).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deletion_regardless_that_is_overtaken_takes_the_revision_after() {
-    let world = World::new();
-    world.upsert(1, "a").await.unwrap();
-    world.store.next(Call::Write, Fault::Delay(2 * SECOND));
+async fn delete_regardless_uses_the_next_revision_after_a_concurrent_change() {
+    let fixture = Fixture::new();
+    fixture.upsert(1, "a").await.unwrap();
+    fixture.store.next(Call::Write, Fault::Delay(2 * SECOND));
     let overtake = async {
         sleep(SECOND).await;
-        world.upsert(2, "b").await
+        fixture.upsert(2, "b").await
     };
-    assert_eq!(tokio::join!(world.states.delete_regardless(&world.id), overtake), (Ok(Revision(3)), Ok(())));
-    world.assert_is(None, 3).await;
+    assert_eq!(tokio::join!(fixture.states.delete_regardless(&fixture.id), overtake), (Ok(Revision(3)), Ok(())));
+    fixture.assert_is(None, 3).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_that_a_change_overtakes_gives_the_new_value() {
-    let world = World::new();
-    world.store.next(Call::Highest, Fault::Delay(2 * SECOND));
+async fn read_overtaken_by_a_change_returns_the_new_value() {
+    let fixture = Fixture::new();
+    fixture.store.next(Call::Highest, Fault::Delay(2 * SECOND));
     let overtake = async {
         sleep(SECOND).await;
-        world.upsert(1, "a").await.unwrap();
-        world.store.next(Call::Replay, Fault::BreakEvents(0, Error::Gone { message: "removed".to_owned() }));
+        fixture.upsert(1, "a").await.unwrap();
+        fixture.store.next(Call::Replay, Fault::BreakEvents(0, Error::Gone { message: "removed".to_owned() }));
     };
-    tokio::join!(world.assert_is(Some("a"), 1), overtake);
+    tokio::join!(fixture.assert_is(Some("a"), 1), overtake);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_journal_whose_events_are_all_hidden_is_no_deleted_state_and_keeps_them() {
-    let world = World::new();
-    world.append_events(world.id.as_str()).await;
-    world.cairn.journal_of(world.id.clone()).delete_to(SequenceNumber::MAX, Deletion::Logical).await.unwrap();
-    assert_two_events_are_refused(&world, "all events of the journal are deleted").await;
+async fn logically_deleted_journal_is_not_a_deleted_state_and_keeps_its_events() {
+    let fixture = Fixture::new();
+    fixture.append_events(fixture.id.as_str()).await;
+    fixture.cairn.journal_of(fixture.id.clone()).delete_to(SequenceNumber::MAX, Deletion::Logical).await.unwrap();
+    assert_two_events_are_refused(&fixture, "all events of the journal are deleted").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -340,34 +340,34 @@ async fn an_actor_that_deletes_all_events_keeps_its_state() {
             Effect::delete_events(SequenceNumber::MAX, Deletion::Permanent).then_stop()
         }
     }
-    let world = World::new();
-    world.upsert(1, "a").await.unwrap();
-    let actor = world.system.spawn(&ActorKind::durable(|_| Tidy, format()), world.id.as_str()).unwrap();
+    let fixture = Fixture::new();
+    fixture.upsert(1, "a").await.unwrap();
+    let actor = fixture.system.spawn(&ActorKind::durable(|_| Tidy, format()), fixture.id.as_str()).unwrap();
     actor.tell(()).await.unwrap();
     assert_eq!(actor.stopped().await, StopReason::Done);
-    world.assert_is(Some("a"), 1).await;
+    fixture.assert_is(Some("a"), 1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn queries_by_tag_and_by_slices_give_the_newest_change_and_no_events_and_go_on_after_its_offset() {
+async fn tag_and_slice_queries_return_only_the_newest_change_and_resume_from_its_offset() {
     for is_by_tag in [true, false] {
-        let world = World::new();
-        let read = ReadJournal::new(world.cairn.clone());
-        world.upsert(1, "a").await.unwrap();
-        world.append_events("text|events").await;
-        world.upsert(2, "b").await.unwrap();
+        let fixture = Fixture::new();
+        let read = ReadJournal::new(fixture.cairn.clone());
+        fixture.upsert(1, "a").await.unwrap();
+        fixture.append_events("text|events").await;
+        fixture.upsert(2, "b").await.unwrap();
         let changes = |envelopes: Result<Envelopes, Error>| changes(envelopes.unwrap(), format());
         let current = changes(match is_by_tag {
             true => read.current_events_by_tag("text", &Offset::START).await,
             false => read.current_events_by_slices(Some("text"), 0..=1023, &Offset::START).await,
         });
         let [newest] = &current.try_collect::<Vec<_>>().await.unwrap()[..] else { panic!("one state has one change") };
-        assert_eq!((&newest.persistence_id, newest.sequence_number.0, &newest.event), (&world.id, 2, &updated("b")));
+        assert_eq!((&newest.persistence_id, newest.sequence_number.0, &newest.event), (&fixture.id, 2, &updated("b")));
         let mut live = changes(match is_by_tag {
             true => read.events_by_tag("text", &newest.offset).await,
             false => read.events_by_slices(Some("text"), 0..=1023, &newest.offset).await,
         });
-        let (next, deleted) = tokio::join!(live.try_next(), world.states.delete(&world.id, Revision(3)));
+        let (next, deleted) = tokio::join!(live.try_next(), fixture.states.delete(&fixture.id, Revision(3)));
         let next = next.unwrap().unwrap();
         assert_eq!((deleted, next.sequence_number.0, next.event), (Ok(()), 3, Change::Deleted));
     }
@@ -375,13 +375,13 @@ async fn queries_by_tag_and_by_slices_give_the_newest_change_and_no_events_and_g
 
 #[tokio::test(start_paused = true)]
 async fn revisions_are_stored_as_in_version_1() {
-    let world = World::new();
+    let fixture = Fixture::new();
     let stored = async || {
-        let event = world.cairn.journal_of(world.id.clone()).replay(..).start().next().await.unwrap().unwrap().event;
+        let event = fixture.cairn.journal_of(fixture.id.clone()).replay(..).start().next().await.unwrap().unwrap().event;
         format!("{} {} {:?}", event.adapter_manifest, event.payload.manifest, event.payload.bytes)
     };
-    world.upsert(1, "z").await.unwrap();
+    fixture.upsert(1, "z").await.unwrap();
     assert_eq!(stored().await, r#"cairn.state state#1 b"az""#);
-    world.states.delete(&world.id, Revision(2)).await.unwrap();
+    fixture.states.delete(&fixture.id, Revision(2)).await.unwrap();
     assert_eq!(stored().await, r#"cairn.state.deleted  b"""#);
 }

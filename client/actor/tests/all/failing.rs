@@ -1,4 +1,4 @@
-//! Writes that are rejected, fail, or whose outcome is unknown, and actors that fail (contract 3.6).
+//! Rejected writes, failed writes, unknown outcomes and actor failures.
 
 mod restarting;
 
@@ -20,27 +20,27 @@ use cairn_client::memory::MemoryCairn;
 use cairn_client::{Criteria, Deletion, Error, NewEvent, PersistenceId, SequenceNumber, Write, WriterEpoch, WriterId};
 use tokio::time::Instant;
 
-use crate::common::meddled::{Fate, Meddled, unavailable, unknown};
-use crate::common::{Notes, PATIENCE, Scripted, Tell, Text, known, make, persist, run, scripted, state, system};
+use crate::common::intercept::{Action, InterceptingStore, unavailable, unknown};
+use crate::common::{ASK_TIMEOUT, Notes, Scripted, Tell, Text, inspect, make, persist, run, scripted, state, system};
 
 const RETRY: WriteRetry = WriteRetry {
     backoff: Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(4), jitter: 0.0 },
     time: Duration::from_secs(60),
 };
 
-struct World {
+struct Fixture {
     notes: Notes,
-    store: Meddled,
+    store: InterceptingStore,
     cluster: MemoryCairn,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let cluster = MemoryCairn::new();
-        Self { notes: Notes::default(), store: Meddled::new(cluster.client()), cluster }
+        Self { notes: Notes::default(), store: InterceptingStore::new(cluster.client()), cluster }
     }
 
-    /// Actors that stay stopped.
+    /// A kind that is never restarted.
     fn kind(&self) -> ActorKind<Scripted> {
         scripted(&self.notes).supervision(Supervision::STOP).write_retry(RETRY)
     }
@@ -60,22 +60,22 @@ fn failed(reason: &str) -> StopReason {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rejected_event_leaves_no_gap_and_the_actor_goes_on() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind());
+async fn rejected_event_leaves_no_gap_and_the_actor_continues() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind());
     persist(&actor, "a").await.unwrap();
     assert_eq!(persist(&actor, "!").await, Err(AskError::NoAnswer));
     persist(&actor, "b").await.unwrap();
-    assert_eq!(known(&actor, Context::last_sequence_number).await.unwrap(), SequenceNumber(2));
-    assert_eq!(world.notes.all()[1..], ["rejected !"]);
-    assert_eq!(world.store.writes().concat().concat(), [1, 2]);
+    assert_eq!(inspect(&actor, Context::last_sequence_number).await.unwrap(), SequenceNumber(2));
+    assert_eq!(fixture.notes.all()[1..], ["rejected !"]);
+    assert_eq!(fixture.store.writes().concat().concat(), [1, 2]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn atomic_write_with_one_bad_event_is_rejected_whole_and_in_its_place() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind());
-    let (first, last) = (world.notes.clone(), world.notes.clone());
+async fn atomic_write_with_one_bad_event_is_rejected_entirely_and_in_order() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind());
+    let (first, last) = (fixture.notes.clone(), fixture.notes.clone());
     make(&actor, |_, _| {
         Effect::persist_async("a".to_owned())
             .then_run(move |_| first.add("first"))
@@ -84,87 +84,87 @@ async fn atomic_write_with_one_bad_event_is_rejected_whole_and_in_its_place() {
     })
     .await;
     assert_eq!(state(&actor).await.unwrap(), ["a", "c"]);
-    assert_eq!(world.notes.all()[1..], ["first", "rejected b !", "last"]);
+    assert_eq!(fixture.notes.all()[1..], ["first", "rejected b !", "last"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn event_that_no_journal_takes_is_rejected_before_it_has_a_number() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind());
+async fn oversized_event_is_rejected_before_it_gets_a_sequence_number() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind());
     assert_eq!(persist(&actor, &"x".repeat(4 * 1024 * 1024)).await, Err(AskError::NoAnswer));
     persist(&actor, "a").await.unwrap();
     persist(&actor, &"x".repeat(4 * 1024 * 1024 - 200)).await.unwrap();
-    assert_eq!(world.store.writes().concat().concat(), [1, 2]);
+    assert_eq!(fixture.store.writes().concat().concat(), [1, 2]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn event_that_its_store_does_not_admit_is_rejected_however_the_store_is_wrapped() {
-    let world = World::new();
-    world.store.refuse("foreign");
-    let wrapped = GuardedStore::new(FaultyStore::new(Arc::new(world.store.clone())), 1);
-    let actor = system(wrapped, 1).spawn(&world.kind(), "actor").unwrap();
+    let fixture = Fixture::new();
+    fixture.store.refuse("foreign");
+    let wrapped = GuardedStore::new(FaultyStore::new(Arc::new(fixture.store.clone())), 1);
+    let actor = system(wrapped, 1).spawn(&fixture.kind(), "actor").unwrap();
     persist(&actor, "a").await.unwrap();
     make(&actor, |_, _| Effect::persist_all(["b".to_owned(), "foreign".to_owned()])).await;
     persist(&actor, "c").await.unwrap();
-    assert_eq!(world.notes.all()[1..], ["rejected b foreign"]);
-    assert_eq!(world.store.writes().concat().concat(), [1, 2]);
-    assert_eq!(world.stored().await, ["a", "c"]);
+    assert_eq!(fixture.notes.all()[1..], ["rejected b foreign"]);
+    assert_eq!(fixture.store.writes().concat().concat(), [1, 2]);
+    assert_eq!(fixture.stored().await, ["a", "c"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn event_that_is_rejected_on_request_lets_the_actor_go_on() {
-    let world = World::new();
-    let store = FaultyStore::new(world.store.clone());
+async fn actor_continues_after_an_injected_rejection() {
+    let fixture = Fixture::new();
+    let store = FaultyStore::new(fixture.store.clone());
     store.reject_next("on purpose");
-    let actor = system(store, 1).spawn(&world.kind(), "actor").unwrap();
+    let actor = system(store, 1).spawn(&fixture.kind(), "actor").unwrap();
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     persist(&actor, "b").await.unwrap();
-    assert_eq!(world.notes.all()[1..], ["rejected a"]);
-    assert_eq!(world.store.writes().concat().concat(), [1]);
+    assert_eq!(fixture.notes.all()[1..], ["rejected a"]);
+    assert_eq!(fixture.store.writes().concat().concat(), [1]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_whose_store_never_answers_does_not_hold_up_a_stop_for_ever() {
-    let world = World::new();
-    let silent = FaultyStore::new(world.store.clone());
+async fn unresponsive_snapshot_save_does_not_block_a_stop_forever() {
+    let fixture = Fixture::new();
+    let silent = FaultyStore::new(fixture.store.clone());
     silent.next(Call::Save, Fault::Silence);
-    let actor = system(silent, 1).spawn(&world.kind(), "actor").unwrap();
+    let actor = system(silent, 1).spawn(&fixture.kind(), "actor").unwrap();
     make(&actor, |_, _| Effect::save_snapshot()).await;
     actor.stop();
     let stopped = tokio::time::timeout(Duration::from_secs(3600), actor.stopped()).await;
     assert_eq!(stopped, Ok(StopReason::Done));
-    assert!(world.notes.all()[1].starts_with("SnapshotNotSaved"), "{:?}", world.notes.all());
+    assert!(fixture.notes.all()[1].starts_with("SnapshotNotSaved"), "{:?}", fixture.notes.all());
 }
 
 #[tokio::test(start_paused = true)]
-async fn stop_waits_no_longer_for_many_saves_without_an_answer_than_for_one() {
-    let world = World::new();
-    let silent = FaultyStore::new(world.store.clone());
+async fn stop_waits_no_longer_for_many_unresponsive_saves_than_for_one() {
+    let fixture = Fixture::new();
+    let silent = FaultyStore::new(fixture.store.clone());
     silent.inject(|call, _| if call == Call::Save { Fault::Silence } else { Fault::None });
-    let actor = system(silent, 1).spawn(&world.kind(), "actor").unwrap();
+    let actor = system(silent, 1).spawn(&fixture.kind(), "actor").unwrap();
     let save = Effect::save_snapshot;
     make(&actor, move |_, _| save().and(save()).and(save())).await;
     actor.stop();
     let stopped = tokio::time::timeout(Duration::from_secs(900), actor.stopped()).await;
     assert_eq!(stopped, Ok(StopReason::Done));
-    assert_eq!(not_saved(&world), 3, "each is told");
+    assert_eq!(not_saved(&fixture), 3, "every failed save is signaled");
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_that_are_too_many_are_refused_at_once() {
-    let world = World::new();
-    let silent = FaultyStore::new(world.store.clone());
+async fn excess_store_requests_are_refused_immediately() {
+    let fixture = Fixture::new();
+    let silent = FaultyStore::new(fixture.store.clone());
     silent.next(Call::Save, Fault::Silence);
-    let actor = system(silent, 1).spawn(&world.kind(), "actor").unwrap();
-    let begun = Instant::now();
+    let actor = system(silent, 1).spawn(&fixture.kind(), "actor").unwrap();
+    let started_at = Instant::now();
     make(&actor, |_, _| (0..300).fold(Effect::none(), |effect, _| effect.and(Effect::save_snapshot()))).await;
     assert_eq!(state(&actor).await.unwrap(), [""; 0]);
     tokio::time::sleep(Duration::from_millis(1)).await;
-    assert_eq!(not_saved(&world), 300 - 256);
-    assert!(begun.elapsed() < Duration::from_secs(1), "the first is still without an answer");
+    assert_eq!(not_saved(&fixture), 300 - 256);
+    assert!(started_at.elapsed() < Duration::from_secs(1), "the first save is still pending");
 }
 
-/// Asks for more snapshots than may wait, and again for each that is refused, up to a bound. Answers how many were refused.
+/// Requests more snapshots than can be queued and retries each refused one, up to a limit. Replies with the number of refusals.
 struct Insisting(u32);
 
 const REFUSALS_MAX: u32 = 10_000;
@@ -195,153 +195,153 @@ impl Behavior for Insisting {
 }
 
 #[tokio::test(start_paused = true)]
-async fn commands_and_refusals_take_turns_also_where_one_asks_again_for_whatever_is_refused() {
-    // Without a format each save fails at once.
+async fn commands_and_signals_alternate_even_if_every_refused_save_is_retried() {
+    // Without a snapshot codec, every save fails immediately.
     let without_format = ActorKind::new(|_| Insisting(0), Text);
     for kind in [without_format.clone().snapshots(Text), without_format] {
         let silent = FaultyStore::new(MemoryCairn::new().client());
         silent.next(Call::Save, Fault::Silence);
         let actor = system(silent, 1).spawn(&kind, "actor").unwrap();
-        let ask = || actor.ask(PATIENCE, |reply_to| reply_to);
+        let ask = || actor.ask(ASK_TIMEOUT, |reply_to| reply_to);
         let (first, second) = tokio::join!(ask(), ask());
         let (first, second) = (first.unwrap(), second.unwrap());
-        assert!(first < second, "no refusal is told while commands wait");
-        assert!(second < REFUSALS_MAX, "it was heard last");
+        assert!(first < second, "queued commands starve the signals");
+        assert!(second < REFUSALS_MAX, "the signals starve the command");
     }
 }
 
-/// Of how many saves the actor was told that they failed.
-fn not_saved(world: &World) -> usize {
-    world.notes.all().iter().filter(|note| note.starts_with("SnapshotNotSaved")).count()
+/// The number of failed saves that were signaled to the actor.
+fn not_saved(fixture: &Fixture) -> usize {
+    fixture.notes.all().iter().filter(|note| note.starts_with("SnapshotNotSaved")).count()
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_with_an_unknown_outcome_is_handed_in_again_until_it_is_known() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind());
-    world.store.fail_writes([Fate::FailAfter(unknown()), Fate::Fail(unavailable()), Fate::Fail(unknown())]);
+async fn write_with_an_unknown_outcome_is_retried_until_it_is_resolved() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind());
+    fixture.store.fail_writes([Action::FailAfter(unknown()), Action::Fail(unavailable()), Action::Fail(unknown())]);
     let started = Instant::now();
     persist(&actor, "a").await.unwrap();
     assert_eq!(started.elapsed().as_secs(), 1 + 2 + 4);
-    let writes = world.store.raw_writes();
+    let writes = fixture.store.raw_writes();
     assert_eq!(writes.len(), 4);
     assert!(writes.iter().all(|write| *write == writes[0]));
     persist(&actor, "b").await.unwrap();
-    assert_eq!(world.stored().await, ["a", "b"]);
+    assert_eq!(fixture.stored().await, ["a", "b"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn times_that_are_set_to_the_longest_never_end() {
-    let world = World::new();
-    let for_ever = WriteRetry { time: Duration::MAX, ..RETRY };
-    let kind = scripted(&world.notes).write_retry(for_ever).passivate_after(Duration::MAX);
-    let actor = system(world.store.clone(), 1).entities(kind).get("actor").unwrap();
+async fn maximum_durations_never_expire() {
+    let fixture = Fixture::new();
+    let unlimited = WriteRetry { time: Duration::MAX, ..RETRY };
+    let kind = scripted(&fixture.notes).write_retry(unlimited).passivate_after(Duration::MAX);
+    let actor = system(fixture.store.clone(), 1).entities(kind).get("actor").unwrap();
     persist(&actor, "a").await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
-    world.store.fail_writes([Fate::Fail(unavailable())]);
+    fixture.store.fail_writes([Action::Fail(unavailable())]);
     persist(&actor, "b").await.unwrap();
-    assert_eq!(world.notes.all(), ["recovered  at 0"], "it is the same incarnation");
+    assert_eq!(fixture.notes.all(), ["recovered  at 0"], "it is the same incarnation");
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_whose_next_try_would_never_come_has_failed() {
-    let world = World::new();
+async fn write_fails_if_its_backoff_is_infinite() {
+    let fixture = Fixture::new();
     let backoff = Backoff { first: Duration::MAX, longest: Duration::MAX, jitter: 0.2 };
-    let actor = world.spawn(&world.kind().write_retry(WriteRetry { backoff, time: Duration::MAX }));
-    world.store.fail_writes([Fate::Fail(unavailable())]);
+    let actor = fixture.spawn(&fixture.kind().write_retry(WriteRetry { backoff, time: Duration::MAX }));
+    fixture.store.fail_writes([Action::Fail(unavailable())]);
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     actor.stopped().await;
-    assert_eq!(world.notes.all()[1..], ["NotStored a at 1..=1"]);
+    assert_eq!(fixture.notes.all()[1..], ["NotStored a at 1..=1"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn time_for_trying_ends_on_a_paused_clock_also_without_a_back_off() {
-    let world = World::new();
+async fn retry_time_expires_on_a_paused_clock_even_without_backoff() {
+    let fixture = Fixture::new();
     let retry = WriteRetry { backoff: Supervision::STOP.backoff, time: Duration::from_secs(1) };
-    let (actor, tries) = (world.spawn(&world.kind().write_retry(retry)), AtomicU32::new(0));
-    // It passes at last, so that a clock that stands still does not hang the test.
-    let is_away = move || tries.fetch_add(1, Ordering::Relaxed) < 10_000;
-    world.store.on_write(move |_| if is_away() { Fate::Fail(unavailable()) } else { Fate::Pass });
+    let (actor, attempts) = (fixture.spawn(&fixture.kind().write_retry(retry)), AtomicU32::new(0));
+    // Succeed eventually, so that the test cannot hang if the clock does not advance.
+    let is_unavailable = move || attempts.fetch_add(1, Ordering::Relaxed) < 10_000;
+    fixture.store.on_write(move |_| if is_unavailable() { Action::Fail(unavailable()) } else { Action::Pass });
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
 }
 
 #[tokio::test(start_paused = true)]
-async fn outcome_is_called_unknown_only_when_the_time_is_over_and_the_actor_stops() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind());
-    world.store.on_write(|_| Fate::FailAfter(unknown()));
+async fn outcome_is_unknown_only_after_the_retry_time_and_the_actor_stops() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind());
+    fixture.store.on_write(|_| Action::FailAfter(unknown()));
     let started = Instant::now();
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     assert!(started.elapsed() > RETRY.time - RETRY.backoff.longest && started.elapsed() <= RETRY.time);
     assert_eq!(actor.stopped().await, failed("outcome unknown: lost"));
-    assert_eq!(world.notes.all()[1..], ["Unknown a at 1..=1"]);
-    assert_eq!(world.stored().await, ["a"]);
+    assert_eq!(fixture.notes.all()[1..], ["Unknown a at 1..=1"]);
+    assert_eq!(fixture.stored().await, ["a"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn store_that_never_answers_is_an_unknown_outcome() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind());
-    world.store.on_write(|_| Fate::Hang);
+async fn unresponsive_store_gives_an_unknown_outcome() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind());
+    fixture.store.on_write(|_| Action::Hang);
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     actor.stopped().await;
-    assert_eq!(world.notes.all()[1..], ["Unknown a at 1..=1"]);
+    assert_eq!(fixture.notes.all()[1..], ["Unknown a at 1..=1"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_that_was_never_carried_out_is_called_not_stored() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind());
-    world.store.on_write(|_| Fate::Fail(unavailable()));
+async fn write_that_never_executed_is_reported_as_not_stored() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind());
+    fixture.store.on_write(|_| Action::Fail(unavailable()));
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     actor.stopped().await;
-    assert_eq!(world.notes.all()[1..], ["NotStored a at 1..=1"]);
-    assert_eq!(world.stored().await, [""; 0]);
+    assert_eq!(fixture.notes.all()[1..], ["NotStored a at 1..=1"]);
+    assert_eq!(fixture.stored().await, [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn later_refusal_makes_an_unknown_outcome_no_more_certain() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind());
+async fn later_refusal_does_not_resolve_an_unknown_outcome() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind());
     let invalid = Error::Invalid { message: "no".to_owned() };
-    world.store.fail_writes([Fate::FailAfter(unknown()), Fate::Fail(invalid)]);
+    fixture.store.fail_writes([Action::FailAfter(unknown()), Action::Fail(invalid)]);
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     actor.stopped().await;
-    assert_eq!(world.notes.all()[1..], ["Unknown a at 1..=1"]);
+    assert_eq!(fixture.notes.all()[1..], ["Unknown a at 1..=1"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn forgotten_outcome_is_unknown_at_once() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind());
-    world.store.fail_writes([Fate::Fail(Error::Forgotten)]);
+async fn forgotten_outcome_is_reported_as_unknown_immediately() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind());
+    fixture.store.fail_writes([Action::Fail(Error::Forgotten)]);
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     actor.stopped().await;
-    assert_eq!(world.notes.all()[1..], ["Unknown a at 1..=1"]);
-    assert_eq!(world.store.writes().len(), 1);
+    assert_eq!(fixture.notes.all()[1..], ["Unknown a at 1..=1"]);
+    assert_eq!(fixture.store.writes().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_handler_runs_behind_a_write_that_failed() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind());
-    world.store.on_write(|_| Fate::Fail(Error::Forgotten));
-    world.store.hold();
+async fn no_handler_runs_after_a_failed_write() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind());
+    fixture.store.on_write(|_| Action::Fail(Error::Forgotten));
+    fixture.store.hold();
     make(&actor, |_, _| Effect::persist_async("a".to_owned())).await;
     make(&actor, |_, _| Effect::persist_async("b".to_owned()).then_run(|_| panic!("it is not stored"))).await;
-    make(&actor, |_, _| Effect::defer_async(|_, _| panic!("what was before it failed"))).await;
+    make(&actor, |_, _| Effect::defer_async(|_, _| panic!("an earlier write failed"))).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    world.store.let_go(9);
+    fixture.store.release(9);
     assert_eq!(actor.stopped().await, failed(&Error::Forgotten.to_string()));
-    assert_eq!(world.notes.all()[1..], ["Unknown a at 1..=1", "NotStored b at 2..=2"]);
+    assert_eq!(fixture.notes.all()[1..], ["Unknown a at 1..=1", "NotStored b at 2..=2"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn actor_is_told_of_each_atomic_write_that_failed_with_its_events_and_numbers_and_what_is_known_of_it() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind());
-    world.store.on_write(|_| Fate::Fail(Error::Forgotten));
-    world.store.hold();
+async fn persist_failure_reports_events_sequence_numbers_and_outcome_of_each_atomic_write() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind());
+    fixture.store.on_write(|_| Action::Fail(Error::Forgotten));
+    fixture.store.hold();
     make(&actor, |_, _| {
         let first = Effect::persist_all_async(["a".to_owned(), "b+c".to_owned()]).and(Effect::persist_all_async([]));
         first.and(Effect::persist_async("d".to_owned()))
@@ -349,27 +349,27 @@ async fn actor_is_told_of_each_atomic_write_that_failed_with_its_events_and_numb
     .await;
     make(&actor, |_, _| Effect::persist_async("e".to_owned())).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    world.store.let_go(9);
+    fixture.store.release(9);
     actor.stopped().await;
-    assert_eq!(world.notes.all()[1..], ["Unknown a b+c at 1..=3", "Unknown d at 4..=4", "NotStored e at 5..=5"]);
+    assert_eq!(fixture.notes.all()[1..], ["Unknown a b+c at 1..=3", "Unknown d at 4..=4", "NotStored e at 5..=5"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn loser_of_two_incarnations_is_told_and_stops_and_nothing_interleaves() {
-    let world = World::new();
-    let old = world.spawn(&scripted(&world.notes));
+async fn older_incarnation_is_superseded_and_events_do_not_interleave() {
+    let fixture = Fixture::new();
+    let old = fixture.spawn(&scripted(&fixture.notes));
     persist(&old, "a").await.unwrap();
-    let newer = system(world.cluster.client(), 2).spawn(&world.kind(), "actor").unwrap();
+    let newer = system(fixture.cluster.client(), 2).spawn(&fixture.kind(), "actor").unwrap();
     persist(&newer, "b").await.unwrap();
     assert_eq!(persist(&old, "c").await, Err(AskError::NoAnswer));
     assert_eq!(old.stopped().await, StopReason::Superseded);
-    assert_eq!(world.notes.all()[2..], ["Superseded c at 2..=2"]);
+    assert_eq!(fixture.notes.all()[2..], ["Superseded c at 2..=2"]);
     persist(&newer, "d").await.unwrap();
-    assert_eq!(world.stored().await, ["a", "b", "d"]);
+    assert_eq!(fixture.stored().await, ["a", "b", "d"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn loser_whose_save_or_deletion_is_fenced_is_told_and_stops() {
+async fn older_incarnation_is_signaled_and_stops_when_a_save_or_deletion_is_fenced() {
     type Ask = fn() -> Effect<Scripted>;
     let asked: [(&str, Ask); 4] = [
         ("SnapshotNotSaved", Effect::save_snapshot),
@@ -377,25 +377,25 @@ async fn loser_whose_save_or_deletion_is_fenced_is_told_and_stops() {
         ("SnapshotNotDeleted", || Effect::delete_snapshot(SequenceNumber(1))),
         ("SnapshotsNotDeleted", || Effect::delete_snapshots(Criteria::LATEST)),
     ];
-    for (told, effect) in asked {
-        let world = World::new();
-        let old = world.spawn(&scripted(&world.notes));
+    for (signal_name, effect) in asked {
+        let fixture = Fixture::new();
+        let old = fixture.spawn(&scripted(&fixture.notes));
         persist(&old, "a").await.unwrap();
         make(&old, |_, _| Effect::save_snapshot()).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let newer = system(world.cluster.client(), 2).spawn(&world.kind(), "actor").unwrap();
+        let newer = system(fixture.cluster.client(), 2).spawn(&fixture.kind(), "actor").unwrap();
         persist(&newer, "b").await.unwrap();
         make(&old, move |_, _| effect()).await;
         let stopped = tokio::time::timeout(Duration::from_secs(600), old.stopped()).await;
-        assert_eq!(stopped, Ok(StopReason::Superseded), "{:?}", world.notes.all());
-        let noted = &world.notes.all()[3..];
-        assert!(matches!(noted, [note] if note.starts_with(told) && note.contains("Fenced")), "{noted:?}");
+        assert_eq!(stopped, Ok(StopReason::Superseded), "{:?}", fixture.notes.all());
+        let noted = &fixture.notes.all()[3..];
+        assert!(matches!(noted, [note] if note.starts_with(signal_name) && note.contains("Fenced")), "{noted:?}");
         persist(&newer, "c").await.unwrap();
-        assert_eq!(world.stored().await, ["a", "b", "c"]);
+        assert_eq!(fixture.stored().await, ["a", "b", "c"]);
     }
 }
 
-/// Panics whenever it is told that something went wrong.
+/// Panics in every failure hook.
 struct Fragile;
 
 impl Behavior for Fragile {
@@ -428,82 +428,82 @@ impl Behavior for Fragile {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loser_that_panics_when_it_is_told_does_not_take_the_journal_back() {
+async fn superseded_actor_that_panics_in_its_hook_does_not_take_the_journal_back() {
     for command in ["c", "delete"] {
-        let world = World::new();
-        let old = system(world.store.clone(), 1).spawn(&ActorKind::new(|_| Fragile, Text), "actor").unwrap();
+        let fixture = Fixture::new();
+        let old = system(fixture.store.clone(), 1).spawn(&ActorKind::new(|_| Fragile, Text), "actor").unwrap();
         old.tell("a").await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let newer = system(world.cluster.client(), 2).spawn(&world.kind(), "actor").unwrap();
+        let newer = system(fixture.cluster.client(), 2).spawn(&fixture.kind(), "actor").unwrap();
         persist(&newer, "b").await.unwrap();
         old.tell(command).await.unwrap();
         let stopped = tokio::time::timeout(Duration::from_secs(600), old.stopped()).await;
         assert_eq!(stopped, Ok(StopReason::Superseded), "{command}");
-        assert_eq!(world.store.recovering().order.len(), 1, "it has not tried");
+        assert_eq!(fixture.store.recovering().order.len(), 1, "no second recovery was attempted");
         persist(&newer, "d").await.unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn recovery_that_has_lost_to_another_and_panics_when_it_is_told_is_not_tried_again() {
-    let world = World::new();
+async fn superseded_recovery_that_panics_in_its_hook_is_not_retried() {
+    let fixture = Fixture::new();
     let lost = Error::EpochMoved { epoch: WriterEpoch(3), writer: WriterId::new("newer").unwrap() };
-    world.store.on_recover(move |_| Fate::FailAfter(lost.clone()));
-    let actor = system(world.store.clone(), 1).spawn(&ActorKind::new(|_| Fragile, Text), "actor").unwrap();
+    fixture.store.on_recover(move |_| Action::FailAfter(lost.clone()));
+    let actor = system(fixture.store.clone(), 1).spawn(&ActorKind::new(|_| Fragile, Text), "actor").unwrap();
     assert_eq!(actor.stopped().await, StopReason::Superseded);
 }
 
 #[tokio::test(start_paused = true)]
-async fn loser_whose_save_is_fenced_still_hears_what_became_of_its_writes() {
-    let world = World::new();
-    let old = world.spawn(&scripted(&world.notes).write_retry(RETRY));
+async fn actor_whose_save_is_fenced_still_gets_the_outcomes_of_its_writes() {
+    let fixture = Fixture::new();
+    let old = fixture.spawn(&scripted(&fixture.notes).write_retry(RETRY));
     state(&old).await.unwrap();
-    // The first is stored, and known to be only a second later; the other one waits for it.
-    world.store.fail_writes([Fate::FailAfter(unknown())]);
+    // The first write is stored, which the actor learns one second later. The second write waits for it.
+    fixture.store.fail_writes([Action::FailAfter(unknown())]);
     let (reply_to, answer) = ReplyTo::new();
     make(&old, |_, _| Effect::persist_async("a".to_owned()).then_reply(reply_to, |_| ())).await;
     make(&old, |_, _| Effect::persist_async("b".to_owned()).then_run(|_| panic!("it is not stored"))).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let newer = system(world.cluster.client(), 2).spawn(&world.kind(), "actor").unwrap();
+    let newer = system(fixture.cluster.client(), 2).spawn(&fixture.kind(), "actor").unwrap();
     assert_eq!(state(&newer).await.unwrap(), ["a"]);
     make(&old, |_, _| Effect::save_snapshot()).await;
     assert_eq!(old.stopped().await, StopReason::Superseded);
     assert_eq!(answer.await, Ok(()));
-    let noted = world.notes.all();
+    let noted = fixture.notes.all();
     assert!(noted[2].starts_with("SnapshotNotSaved") && noted[2].contains("Fenced"), "{noted:?}");
     assert_eq!(noted[3..], ["Superseded b at 2..=2"]);
-    assert_eq!(world.stored().await, ["a"]);
+    assert_eq!(fixture.stored().await, ["a"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn actor_whose_number_another_writer_took_is_told_and_stops() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind());
+async fn actor_stops_as_superseded_if_another_writer_took_its_sequence_number() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind());
     persist(&actor, "a").await.unwrap();
-    // In its own name: under any other one it would be fenced, and meet no conflict.
+    // Use the actor's own writer id. Any other writer would be fenced instead of causing a conflict.
     let atomic_writes = vec![vec![NewEvent::from("x").numbered(SequenceNumber(2))]];
-    world
+    fixture
         .cluster
         .client()
-        .write(&Write { after: None, atomic_writes, ..world.store.raw_writes().remove(0) })
+        .write(&Write { after: None, atomic_writes, ..fixture.store.raw_writes().remove(0) })
         .await
         .unwrap()
         .all_stored()
         .unwrap();
     assert_eq!(persist(&actor, "b").await, Err(AskError::NoAnswer));
     assert_eq!(actor.stopped().await, StopReason::Superseded);
-    assert_eq!(world.notes.all()[1..], ["Superseded b at 2..=2"]);
+    assert_eq!(fixture.notes.all()[1..], ["Superseded b at 2..=2"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn snapshots_and_deletions_that_fail_do_not_stop_the_actor() {
-    let world = World::new();
-    let actor = world.spawn(&world.kind());
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(&fixture.kind());
     persist(&actor, "?").await.unwrap();
     make(&actor, |_, _| Effect::save_snapshot()).await;
     make(&actor, |_, _| Effect::delete_events(SequenceNumber(2), Deletion::Permanent)).await;
     persist(&actor, "a").await.unwrap();
-    let noted = world.notes.all();
+    let noted = fixture.notes.all();
     assert!(noted.iter().any(|note| note.starts_with("SnapshotNotSaved")), "{noted:?}");
     assert!(noted.iter().any(|note| note.starts_with("EventsNotDeleted") && note.contains("Beyond")), "{noted:?}");
     assert_eq!(state(&actor).await.unwrap(), ["?", "a"]);

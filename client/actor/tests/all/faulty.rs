@@ -1,4 +1,4 @@
-//! The store that goes wrong on request.
+//! Tests of `FaultyStore`.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ fn store() -> FaultyStore<Cairn> {
 }
 
 fn account() -> PersistenceId {
-    PersistenceId::new("account-1").expect("a name")
+    PersistenceId::new("account-1").expect("a valid id")
 }
 
 fn write(number: u64) -> Write {
     let payload = Payload { bytes: "deposited".into(), ..Payload::default() };
     let event = Event { sequence_number: SequenceNumber(number), payload, ..Event::default() };
-    let writer = WriterId::new("writer").expect("a name");
+    let writer = WriterId::new("writer").expect("a valid id");
     Write { persistence_id: account(), writer, epoch: None, after: None, atomic_writes: vec![vec![event]] }
 }
 
@@ -45,7 +45,7 @@ async fn a_write_that_fails_is_not_stored() {
 }
 
 #[tokio::test]
-async fn a_write_whose_answer_is_lost_is_stored_and_stored_once_when_it_is_tried_again() {
+async fn write_with_a_lost_response_is_stored_once_when_retried() {
     let store = store();
     store.next(Call::Write, Fault::LoseAnswer);
     assert!(matches!(store.write(&write(1)).await, Err(Error::Unknown { .. })));
@@ -54,7 +54,7 @@ async fn a_write_whose_answer_is_lost_is_stored_and_stored_once_when_it_is_tried
 }
 
 #[tokio::test]
-async fn a_fault_that_no_call_has_met_is_told() {
+async fn untriggered_faults_are_reported() {
     let store = store();
     store.next(Call::Replay, Fault::Silence);
     store.next(Call::Highest, Fault::None);
@@ -63,7 +63,7 @@ async fn a_fault_that_no_call_has_met_is_told() {
 }
 
 #[tokio::test]
-async fn a_rule_may_ask_its_own_store() {
+async fn rule_can_call_its_own_store() {
     let store = store();
     let asked = store.clone();
     store.inject(move |_, _| if asked.calls(Call::Write) == 2 { Fault::Fail(unavailable()) } else { Fault::None });
@@ -72,7 +72,7 @@ async fn a_rule_may_ask_its_own_store() {
 }
 
 #[tokio::test]
-async fn faults_that_were_asked_for_come_in_order_before_the_rule_and_end_when_it_is_healed() {
+async fn queued_faults_apply_in_order_before_the_rule_until_healed() {
     let store = store();
     store.inject(|call, _| if call == Call::Write { Fault::Fail(unavailable()) } else { Fault::None });
     store.next(Call::Write, Fault::None);
@@ -86,56 +86,56 @@ async fn faults_that_were_asked_for_come_in_order_before_the_rule_and_end_when_i
 }
 
 #[tokio::test]
-async fn a_refused_write_answers_each_atomic_write_and_stores_none() {
+async fn refused_write_returns_an_outcome_per_atomic_write_and_stores_nothing() {
     let store = store();
     let refusal = Refusal::Forgotten;
     store.next(Call::Write, Fault::Refuse(refusal.clone()));
-    let reply = store.write(&write(1)).await.expect("is answered");
+    let reply = store.write(&write(1)).await.expect("a response arrives");
     assert_eq!((reply.highest.0, reply.outcomes), (0, vec![WriteOutcome::Refused(refusal)]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_is_late_by_as_much_as_was_asked_for_and_silence_never_ends() {
+async fn delays_last_as_configured_and_silence_never_responds() {
     let store = store();
     for fault in [Fault::Delay(Duration::from_secs(7)), Fault::DelayAnswer(Duration::from_secs(7))] {
         store.next(Call::Highest, fault);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         highest(&store).await;
-        assert!(begun.elapsed() >= Duration::from_secs(7), "{:?}", begun.elapsed());
+        assert!(started_at.elapsed() >= Duration::from_secs(7), "{:?}", started_at.elapsed());
     }
     store.next(Call::Highest, Fault::Silence);
     assert!(tokio::time::timeout(Duration::from_secs(3600), store.highest(&account())).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_that_is_late_sees_what_came_meanwhile_and_one_whose_answer_is_late_does_not() {
+async fn delayed_replay_sees_new_events_but_a_delayed_response_does_not() {
     let second = Duration::from_secs(1);
     for (fault, expected) in [(Fault::Delay(2 * second), 2), (Fault::DelayAnswer(2 * second), 1)] {
         let store = store();
-        store.write(&write(1)).await.expect("is answered").all_stored().expect("is stored");
+        store.write(&write(1)).await.expect("a response arrives").all_stored().expect("is stored");
         store.next(Call::Replay, fault);
         let meanwhile = async {
             tokio::time::sleep(second).await;
-            store.write(&write(2)).await.expect("is answered").all_stored().expect("is stored");
+            store.write(&write(2)).await.expect("a response arrives").all_stored().expect("is stored");
         };
         assert_eq!(tokio::join!(store.replay(&account(), 1..=2, 2).count(), meanwhile).0, expected);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follow_whose_answer_is_late_brings_a_later_event_at_once() {
-    let (store, second, begun) = (store(), Duration::from_secs(1), Instant::now());
+async fn follow_with_a_delayed_response_delivers_later_events_immediately() {
+    let (store, second, started_at) = (store(), Duration::from_secs(1), Instant::now());
     store.next(Call::Follow, Fault::DelayAnswer(2 * second));
     let later = async {
         tokio::time::sleep(10 * second).await;
-        store.write(&write(1)).await.expect("is answered").all_stored().expect("is stored");
+        store.write(&write(1)).await.expect("a response arrives").all_stored().expect("is stored");
     };
     tokio::join!(store.follow(&account(), SequenceNumber(1)).take(1).count(), later);
-    assert_eq!(begun.elapsed().as_secs(), 10);
+    assert_eq!(started_at.elapsed().as_secs(), 10);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_write_is_stored_though_its_caller_has_given_up() {
+async fn delayed_write_is_stored_after_its_caller_times_out() {
     let (store, second) = (store(), Duration::from_secs(1));
     store.next(Call::Write, Fault::Delay(5 * second));
     assert!(tokio::time::timeout(second, store.write(&write(1))).await.is_err());
@@ -145,10 +145,10 @@ async fn a_late_write_is_stored_though_its_caller_has_given_up() {
 }
 
 #[tokio::test]
-async fn events_break_off_where_it_was_asked_for() {
+async fn event_streams_break_at_the_configured_position() {
     let store = store();
     for number in 1..=5 {
-        store.write(&write(number)).await.expect("is answered").all_stored().expect("is stored");
+        store.write(&write(number)).await.expect("a response arrives").all_stored().expect("is stored");
     }
     store.next(Call::Replay, Fault::BreakEvents(2, unavailable()));
     store.next(Call::Follow, Fault::BreakEvents(2, unavailable()));
@@ -161,7 +161,7 @@ async fn events_break_off_where_it_was_asked_for() {
         to: SequenceNumber::MAX,
         max: u64::MAX,
     };
-    let recovered = store.recover(request).await.expect("begins");
+    let recovered = store.recover(request).await.expect("recovery starts");
     for events in [store.replay(&account(), 1..=5, 5), store.follow(&account(), SequenceNumber(1)), recovered.events] {
         let events: Vec<_> = events.collect().await;
         let numbers: Vec<_> = events.into_iter().map(|stored| stored.map(|stored| stored.event.sequence_number.0)).collect();
@@ -176,7 +176,7 @@ async fn events_break_off_where_it_was_asked_for() {
 }
 
 #[tokio::test]
-async fn snapshots_go_wrong_too() {
+async fn faults_apply_to_snapshots() {
     let store = store();
     let snapshot = NewSnapshot { sequence_number: SequenceNumber(1), ..NewSnapshot::default() };
     store.next(Call::Save, Fault::LoseAnswer);
@@ -187,7 +187,7 @@ async fn snapshots_go_wrong_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_is_an_error_is_lost_too() {
+async fn error_response_can_be_lost_too() {
     let store = store();
     let beyond = NewSnapshot { sequence_number: SequenceNumber(u64::MAX), ..NewSnapshot::default() };
     assert!(matches!(store.save(&account(), beyond.clone(), None).await, Err(Error::Invalid { .. })));
@@ -195,7 +195,7 @@ async fn an_answer_that_is_an_error_is_lost_too() {
     assert!(matches!(store.save(&account(), beyond, None).await, Err(Error::Unknown { .. })));
 }
 
-/// A store whose every fifth answer is lost, and every seventh call is not served.
+/// A store that loses every fifth response and fails every seventh call.
 struct Unreliable(FaultyStore<Cairn>);
 
 impl Subject for Unreliable {
@@ -203,7 +203,7 @@ impl Subject for Unreliable {
         &self.0
     }
 
-    /// Saves are not in order where one is tried again.
+    /// Retries can reorder saves.
     fn can(&self, capability: Capability) -> bool {
         use Capability::{Disturbance, OrderedSaves, Outage, Restart};
         !matches!(capability, OrderedSaves | Restart | Disturbance | Outage)
@@ -211,7 +211,7 @@ impl Subject for Unreliable {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_loses_answers_and_fails_keeps_the_contract() {
+async fn store_with_lost_responses_and_failures_passes_the_tck() {
     let store = store();
     let mut calls = 0;
     store.inject(move |call, _| {

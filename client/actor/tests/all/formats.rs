@@ -1,4 +1,4 @@
-//! Codecs, versions, adapters and tags, as an actor and its journal see them.
+//! Codecs, versions, adapters and tags, tested through an actor and its journal.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use cairn_client::memory::MemoryCairn;
 use cairn_client::{Criteria, NewSnapshot, Payload, SequenceNumber, StoredEvent};
 use futures::TryStreamExt;
 
-use crate::common::{Notes, Scripted, known, make, persist, state, system};
+use crate::common::{Notes, Scripted, inspect, make, persist, state, system};
 
 const ID: &str = "account-1";
 
@@ -37,19 +37,19 @@ fn numbers(events: &[StoredEvent]) -> Vec<u64> {
     events.iter().map(|stored| stored.event.sequence_number.0).collect()
 }
 
-/// An amount once, and a text today.
-fn today() -> Versioned<String, Json> {
+/// Version 1 is an amount, and the current version is a string.
+fn current_codec() -> Versioned<String, Json> {
     Versioned::new("paid", Cbor).then_in(Json, |amount: u64| Ok(format!("{amount} EUR")))
 }
 
 #[tokio::test(start_paused = true)]
-async fn events_of_every_version_become_one_state_and_new_ones_have_the_newest() {
+async fn all_event_versions_replay_and_new_events_use_the_latest() {
     let memory = MemoryCairn::new();
     let once = Versioned::<u64, _>::new("paid", Cbor);
     store(&memory, [once.encode(&5).unwrap(), once.encode(&7).unwrap()]).await;
 
     let notes = Notes::default();
-    let kind = kind(&notes, Format::new(today()));
+    let kind = kind(&notes, Format::new(current_codec()));
     let actor = system(memory.client(), 1).spawn(&kind, ID).unwrap();
     persist(&actor, "9 CHF").await.unwrap();
     assert_eq!(state(&actor).await.unwrap(), ["5 EUR", "7 EUR", "9 CHF"]);
@@ -63,33 +63,34 @@ async fn events_of_every_version_become_one_state_and_new_ones_have_the_newest()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_program_that_does_not_know_a_version_does_not_start_its_actor() {
+async fn unknown_event_version_fails_recovery() {
     let memory = MemoryCairn::new();
-    let newer = today().then(|text: String| Ok(text.len() as u64));
+    let newer = current_codec().then(|text: String| Ok(text.len() as u64));
     store(&memory, [newer.encode(&5).unwrap()]).await;
     let notes = Notes::default();
-    let kind = kind(&notes, Format::new(today())).supervision(cairn_actor::Supervision::STOP);
+    let kind = kind(&notes, Format::new(current_codec())).supervision(cairn_actor::Supervision::STOP);
     system(memory.client(), 1).spawn(&kind, ID).unwrap().stopped().await;
     let noted = notes.all().concat();
     assert!(noted.contains("recovery failed: event 1: version 3 of paid is newer than 2"), "{noted}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_of_an_older_version_is_the_state() {
+async fn snapshot_of_an_older_version_is_upcast() {
     let memory = MemoryCairn::new();
     let states = || Versioned::new("amounts", Cbor).then(|old: u64| Ok(vec![format!("{old} in all")]));
-    store(&memory, [today().encode(&"1 EUR".to_owned()).unwrap(), today().encode(&"2 EUR".to_owned()).unwrap()]).await;
+    store(&memory, [current_codec().encode(&"1 EUR".to_owned()).unwrap(), current_codec().encode(&"2 EUR".to_owned()).unwrap()])
+        .await;
     let payload = Versioned::<u64, _>::new("amounts", Cbor).encode(&1).unwrap();
     let snapshot = NewSnapshot { sequence_number: SequenceNumber(1), payload, ..NewSnapshot::default() };
     memory.client().journal(ID).unwrap().save_snapshot(snapshot).await.unwrap();
 
     let notes = Notes::default();
-    let kind = kind(&notes, Format::new(today())).snapshots(states());
+    let kind = kind(&notes, Format::new(current_codec())).snapshots(states());
     let actor = system(memory.client(), 1).spawn(&kind, ID).unwrap();
     assert_eq!(state(&actor).await.unwrap(), ["1 in all", "2 EUR"]);
 }
 
-/// The first letter of an event.
+/// An event whose kind is its first letter.
 struct Letter(String);
 
 impl Kind for Letter {
@@ -98,8 +99,7 @@ impl Kind for Letter {
     }
 }
 
-/// Stores `s..` as one event for each letter, nothing of `n..`, and everything else as it is; reads everything with a mark of
-/// where it came from.
+/// Stores `s..` as one marked event per letter, drops `n..`, tags `t..`, and stores everything else unchanged.
 fn adapters() -> EventAdapters<Letter> {
     let several = |event: &Letter| Ok(event.0.chars().map(|letter| Letter(format!("{letter}!")).into()).collect());
     let nothing = |_: &Letter| Ok(Vec::new());
@@ -110,10 +110,10 @@ fn adapters() -> EventAdapters<Letter> {
         .bind("t", Adapter::write(tagged))
 }
 
-/// The actor of these tests has texts for events.
+/// Adapts the format to the test actor's string events.
 struct Texts(Format<Letter, Letter, Letters>);
 
-/// Letters as JSON texts.
+/// Encodes a `Letter` as a JSON string.
 struct Letters;
 
 impl Codec<Letter> for Letters {
@@ -137,7 +137,7 @@ impl EventFormat<String> for Texts {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_adapter_that_stores_nothing_takes_no_number_and_one_that_stores_many_takes_them_in_a_row() {
+async fn dropped_event_uses_no_sequence_number_and_split_event_uses_consecutive_ones() {
     let memory = MemoryCairn::new();
     let notes = Notes::default();
     let format = Format::with_adapters(Letters, adapters()).tagged_by(|event: &Letter| vec![event.0.clone()]);
@@ -151,7 +151,7 @@ async fn an_adapter_that_stores_nothing_takes_no_number_and_one_that_stores_many
     let events = stored(&memory).await;
     assert_eq!(numbers(&events), [1, 2, 3, 4, 5]);
     let firsts: Vec<_> = events.iter().map(|stored| stored.write_first.0).collect();
-    assert_eq!(firsts, [1, 2, 2, 2, 5], "many are one atomic write");
+    assert_eq!(firsts, [1, 2, 2, 2, 5], "a split event is one atomic write");
     let tags: Vec<_> = events.iter().map(|stored| stored.event.tags.join(" ")).collect();
     assert_eq!(tags, ["a", "s12", "s12", "s12", "adapted t"]);
 
@@ -162,7 +162,7 @@ async fn an_adapter_that_stores_nothing_takes_no_number_and_one_that_stores_many
     assert_eq!(notes.all(), ["recovered  at 0", "recovered a s! 1! 2! t at 5"]);
 }
 
-/// Takes nothing from the journal, and counts what it was shown.
+/// Drops every stored event and counts them.
 struct Dropping {
     shown: Arc<AtomicU64>,
 }
@@ -181,7 +181,7 @@ impl ReadEventAdapter<String> for Dropping {
 }
 
 #[tokio::test(start_paused = true)]
-async fn at_most_so_many_events_are_recovered_also_where_an_adapter_drops_them_all() {
+async fn recovery_maximum_applies_even_if_an_adapter_drops_all_events() {
     let memory = MemoryCairn::new();
     let codec = || Versioned::<String, _>::new("paid", Json);
     store(&memory, (1..=5).map(|number| codec().encode(&number.to_string()).unwrap())).await;
@@ -191,12 +191,8 @@ async fn at_most_so_many_events_are_recovered_also_where_an_adapter_drops_them_a
         let kind = kind(&notes, Format::with_adapters(codec(), adapters)).recovery(Recovery { max, ..Recovery::default() });
         let actor = system(memory.client(), max).spawn(&kind, ID).unwrap();
         assert_eq!(state(&actor).await.unwrap(), [""; 0]);
-        assert_eq!(
-            shown.load(Ordering::Relaxed),
-            counted,
-            "stored events count for a maximum of {max}, not what becomes of them"
-        );
-        assert_eq!(known(&actor, Context::last_sequence_number).await.unwrap(), SequenceNumber(5));
+        assert_eq!(shown.load(Ordering::Relaxed), counted, "the maximum of {max} counts stored events, not adapted events");
+        assert_eq!(inspect(&actor, Context::last_sequence_number).await.unwrap(), SequenceNumber(5));
     }
 }
 
@@ -207,7 +203,7 @@ async fn snapshot_manifest(memory: &MemoryCairn) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn values_are_cbor_with_a_name_and_a_version_unless_something_else_is_said() {
+async fn default_format_is_versioned_cbor() {
     let memory = MemoryCairn::new();
     let notes = Notes::default();
     let made = notes.clone();
@@ -221,7 +217,7 @@ async fn values_are_cbor_with_a_name_and_a_version_unless_something_else_is_said
     assert_eq!(payloads, [expected]);
     assert_eq!(snapshot_manifest(&memory).await, "state#1");
 
-    // The next version takes over what there is, the snapshot and the events.
+    // The next version reads both the existing snapshot and the existing events.
     let events = Versioned::new("event", Cbor).then(|old: String| Ok(format!("{old} of old")));
     let states = Versioned::new("state", Cbor).then(|old: Vec<String>| Ok([old, vec!["saved of old".to_owned()]].concat()));
     let made = notes.clone();
@@ -235,9 +231,9 @@ async fn values_are_cbor_with_a_name_and_a_version_unless_something_else_is_said
 }
 
 #[tokio::test(start_paused = true)]
-async fn cbor_that_was_stored_without_a_name_is_read_for_ever() {
+async fn cbor_without_a_manifest_stays_readable() {
     let memory = MemoryCairn::new();
-    // As a bare codec writes it: these bytes stay as they are.
+    // Bytes as written by an unversioned codec. Never change them.
     let bare = |bytes: &'static [u8]| Payload { serializer_id: 4201, manifest: String::new(), bytes: bytes.into() };
     store(&memory, [bare(b"\x61a"), bare(b"\x61b")]).await;
     let snapshot = NewSnapshot { sequence_number: SequenceNumber(1), payload: bare(b"\x81\x65saved"), ..NewSnapshot::default() };
@@ -252,7 +248,7 @@ async fn cbor_that_was_stored_without_a_name_is_read_for_ever() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_actor_and_a_query_share_a_format_that_was_chosen_while_the_program_ran() {
+async fn actor_and_query_share_a_format_chosen_at_runtime() {
     let codec: Arc<dyn Codec<String>> = Arc::new(Json);
     let (memory, format): (_, Arc<dyn EventFormat<String>>) = (MemoryCairn::new(), Arc::new(Format::new(codec)));
     let actor = system(memory.client(), 1).spawn(&kind(&Notes::default(), format.clone()), ID).unwrap();

@@ -1,4 +1,4 @@
-//! A behavior without an actor does what it does in one.
+//! The `given` test kit runs a behavior in the same way as a real actor.
 
 use cairn_actor::adapter::Format;
 use cairn_actor::behavior::{Behavior, RejectedError};
@@ -14,7 +14,7 @@ use cairn_client::memory::MemoryCairn;
 use cairn_client::{Invalid, PersistenceId, SequenceNumber};
 use tokio::time::{sleep, timeout};
 
-use crate::common::{Notes, PATIENCE, Scripted, Text, make, run, scripted, state, system};
+use crate::common::{ASK_TIMEOUT, Notes, Scripted, Text, make, run, scripted, state, system};
 
 fn scenario(notes: &Notes) -> Scenario<Scripted> {
     given(Scripted { notes: notes.clone() })
@@ -32,7 +32,7 @@ fn note(notes: &Notes, text: &str) -> impl FnOnce(&Vec<String>, &mut Context<Scr
     }
 }
 
-/// An effect of all kinds of steps.
+/// An effect with every kind of step.
 fn everything(notes: &Notes) -> Effect<Scripted> {
     let n = |text| note(notes, text);
     let (nested, each) = (n("nested"), notes.clone());
@@ -51,7 +51,7 @@ fn everything(notes: &Notes) -> Effect<Scripted> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_went_in_one_write_with_an_event_whose_handler_fails_is_persisted_as_in_an_actor() {
+async fn events_batched_with_one_whose_handler_fails_are_persisted_as_in_an_actor() {
     let effect = || {
         let fails = |_: &Vec<String>, _: &mut Context<Scripted>| Effect::persist(event("c")).and(Effect::fail("on purpose"));
         Effect::persist(event("a")).then(fails).and(Effect::persist(event("b")))
@@ -64,27 +64,27 @@ async fn what_went_in_one_write_with_an_event_whose_handler_fails_is_persisted_a
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_handler_that_runs_at_once_persists_is_stored_behind_the_rest_of_the_effect_as_in_an_actor() {
+async fn persist_from_an_immediate_handler_is_ordered_after_the_effect_as_in_an_actor() {
     let effect = |notes: &Notes| {
         let effect = Effect::defer(|_, _| Effect::persist(event("a"))).and(Effect::none().then(note(notes, "next")));
         run(|_, _| effect)
     };
-    let (alone, within) = (Notes::default(), Notes::default());
-    let actor = system(MemoryCairn::new().client(), 1).spawn(&scripted(&within), "actor").unwrap();
-    actor.tell(effect(&within)).await.unwrap();
-    drop(scenario(&alone).when(effect(&alone)).then_state(&state(&actor).await.unwrap()));
-    assert_eq!(alone.all(), within.all());
+    let (in_scenario, in_actor) = (Notes::default(), Notes::default());
+    let actor = system(MemoryCairn::new().client(), 1).spawn(&scripted(&in_actor), "actor").unwrap();
+    actor.tell(effect(&in_actor)).await.unwrap();
+    drop(scenario(&in_scenario).when(effect(&in_scenario)).then_state(&state(&actor).await.unwrap()));
+    assert_eq!(in_scenario.all(), in_actor.all());
 }
 
 #[test]
-fn every_handler_for_each_event_runs() {
+fn every_for_each_handler_runs() {
     let echo = |mark| move |of: &String, _: &Vec<String>, _: &mut Context<Scripted>| Effect::persist(format!("{of}{mark}"));
     let effect = Effect::persist_all([event("a"), event("b")]).for_each(echo(1)).for_each(echo(2));
     drop(scenario(&Notes::default()).when(run(|_, _| effect)).then_events(&["a", "b", "a1", "a2", "b1", "b2"].map(event)));
 }
 
 #[test]
-fn what_a_behavior_tells_itself_is_handled() {
+fn commands_sent_to_self_are_handled() {
     let tells_itself = run(|_, context| {
         context.myself().try_tell(run(|_, _| Effect::persist(event("b")))).unwrap();
         Effect::persist(event("a"))
@@ -94,20 +94,20 @@ fn what_a_behavior_tells_itself_is_handled() {
 
 #[tokio::test(start_paused = true)]
 async fn same_order_as_in_an_actor() {
-    let (alone, within) = (Notes::default(), Notes::default());
-    let effect = everything(&alone);
-    let after = scenario(&alone).formatted_by(Text).recovered().when(run(|_, _| effect));
-    let actor = system(MemoryCairn::new().client(), 1).spawn(&scripted(&within), "actor").unwrap();
-    let effect = everything(&within);
+    let (in_scenario, in_actor) = (Notes::default(), Notes::default());
+    let effect = everything(&in_scenario);
+    let after = scenario(&in_scenario).formatted_by(Text).recovered().when(run(|_, _| effect));
+    let actor = system(MemoryCairn::new().client(), 1).spawn(&scripted(&in_actor), "actor").unwrap();
+    let effect = everything(&in_actor);
     make(&actor, |_, _| effect).await;
     assert_eq!(&state(&actor).await.unwrap(), after.state_now());
-    assert_eq!(alone.all(), within.all());
+    assert_eq!(in_scenario.all(), in_actor.all());
     assert_eq!(after.persisted().iter().map(Vec::len).collect::<Vec<_>>(), [1, 2, 1, 1]);
     assert_eq!(after.rejected().len(), 1);
 }
 
 #[test]
-fn event_that_no_journal_takes_is_rejected_as_in_an_actor() {
+fn oversized_event_is_rejected_as_in_an_actor() {
     let notes = Notes::default();
     let after = scenario(&notes).formatted_by(Text).recovered();
     let after = after.when(run(|_, _| Effect::persist("x".repeat(4 * 1024 * 1024)).and(Effect::persist(event("a")))));
@@ -141,14 +141,18 @@ impl Behavior for Last {
 }
 
 #[test]
-fn event_that_comes_back_as_another_is_applied_as_at_a_recovery() {
+fn event_changed_by_serialization_is_applied_as_in_a_recovery() {
     let after = given(Last).formatted_by(Format::new(Cbor)).when(Some(None));
     let _ = after.then_events(&[None]).then_state(&None).when(Some(Some(7))).then_state(&Some(Some(7)));
-    assert_eq!(given(Last).formatted_by(Format::new(Cbor)).events([Some(None)]).state_now(), &None, "also one that is given");
+    assert_eq!(
+        given(Last).formatted_by(Format::new(Cbor)).events([Some(None)]).state_now(),
+        &None,
+        "this also applies to given events"
+    );
 }
 
-/// An effect whose events are stored as two, as one and as none.
-fn stored_otherwise(notes: &Notes) -> Effect<Scripted> {
+/// An effect whose events map to two, one and no stored events.
+fn split_and_dropped(notes: &Notes) -> Effect<Scripted> {
     let n = |text| note(notes, text);
     let each = notes.clone();
     Effect::persist(event("-"))
@@ -162,44 +166,44 @@ fn stored_otherwise(notes: &Notes) -> Effect<Scripted> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn same_numbers_as_in_an_actor_whose_events_are_stored_as_several_or_none() {
-    let (alone, within) = (Notes::default(), Notes::default());
-    let effect = stored_otherwise(&alone);
-    let _ = scenario(&alone).formatted_by(Text).recovered().when(run(|_, _| effect));
+async fn sequence_numbers_match_an_actor_when_events_are_split_or_dropped() {
+    let (in_scenario, in_actor) = (Notes::default(), Notes::default());
+    let effect = split_and_dropped(&in_scenario);
+    let _ = scenario(&in_scenario).formatted_by(Text).recovered().when(run(|_, _| effect));
     let expected = ["none on [-] at 0", "at once on [-] at 0", "a+b at 2", "- at 2", "c at 3", "last on [- a+b - c -] at 3"];
-    assert_eq!(alone.all()[1..], expected);
-    let actor = system(MemoryCairn::new().client(), 1).spawn(&scripted(&within), "actor").unwrap();
-    let effect = stored_otherwise(&within);
+    assert_eq!(in_scenario.all()[1..], expected);
+    let actor = system(MemoryCairn::new().client(), 1).spawn(&scripted(&in_actor), "actor").unwrap();
+    let effect = split_and_dropped(&in_actor);
     make(&actor, |_, _| effect).await;
     state(&actor).await.unwrap();
-    assert_eq!(alone.all(), within.all());
+    assert_eq!(in_scenario.all(), in_actor.all());
 }
 
 #[tokio::test(start_paused = true)]
-async fn given_events_that_are_stored_as_several_or_none_are_applied_as_an_actor_recovers_them() {
-    let (alone, within, events) = (Notes::default(), Notes::default(), ["a+b", "-", "c"].map(event));
-    drop(scenario(&alone).formatted_by(Text).events(events.clone()).recovered());
-    assert_eq!(alone.all(), ["recovered a b c at 3"]);
+async fn split_and_dropped_given_events_are_applied_as_in_a_recovery() {
+    let (in_scenario, in_actor, events) = (Notes::default(), Notes::default(), ["a+b", "-", "c"].map(event));
+    drop(scenario(&in_scenario).formatted_by(Text).events(events.clone()).recovered());
+    assert_eq!(in_scenario.all(), ["recovered a b c at 3"]);
     let cluster = MemoryCairn::new();
     let before = system(cluster.client(), 1).spawn(&scripted(&Notes::default()), "actor").unwrap();
     make(&before, |_, _| Effect::persist_all(events)).await;
     state(&before).await.unwrap();
-    state(&system(cluster.client(), 2).spawn(&scripted(&within), "actor").unwrap()).await.unwrap();
-    assert_eq!(alone.all(), within.all());
+    state(&system(cluster.client(), 2).spawn(&scripted(&in_actor), "actor").unwrap()).await.unwrap();
+    assert_eq!(in_scenario.all(), in_actor.all());
 }
 
 #[test]
 #[should_panic(expected = "does not come back")]
-fn an_event_that_is_stored_and_cannot_be_read_fails_the_test() {
+fn event_that_cannot_be_decoded_fails_the_test() {
     drop(scenario(&Notes::default()).formatted_by(Text).when(run(|_, _| Effect::persist(event("garbage")))));
 }
 
-/// Sends each event as a message, but for a number: that confirms one.
+/// Delivers each event as a message, except that a numeric event confirms that delivery id.
 struct Sending {
     outbox: Outbox<&'static str, (), String>,
 }
 
-/// What it sends is noted. It is told of messages that were sent so often.
+/// Records sent messages in `notes`. The behavior is warned after `warn_after_attempts` attempts.
 fn sending(notes: &Notes, warn_after_attempts: u32) -> Scenario<Sending> {
     let notes = notes.clone();
     let send = move |sent: UnconfirmedDelivery<(), String>| notes.add(format!("{} {}", sent.message, sent.id));
@@ -235,7 +239,7 @@ impl Behavior for Sending {
 }
 
 #[test]
-fn messages_go_out_when_recovery_is_over_and_then_with_their_events() {
+fn messages_are_sent_after_recovery_and_then_with_each_event() {
     let notes = Notes::default();
     let recovering = sending(&notes, u32::MAX).events([event("a"), event("b"), event("1")]);
     assert_eq!(notes.all(), [""; 0]);
@@ -246,7 +250,7 @@ fn messages_go_out_when_recovery_is_over_and_then_with_their_events() {
 }
 
 #[test]
-fn first_command_ends_the_recovery_and_comes_after_what_the_outbox_tells() {
+fn first_command_completes_recovery_and_runs_after_the_outbox_commands() {
     let notes = Notes::default();
     let after = sending(&notes, 0).events([event("a")]).when("b");
     assert_eq!(notes.all(), ["a 1", "warned 2", "b 3"]);
@@ -254,13 +258,13 @@ fn first_command_ends_the_recovery_and_comes_after_what_the_outbox_tells() {
 }
 
 #[test]
-fn what_is_piped_comes_when_it_is_asked_for_if_it_is_there_without_waiting() {
+fn when_piped_delivers_only_results_that_are_ready() {
     let notes = Notes::default();
     let (first, second) = (run(note(&notes, "first")), run(note(&notes, "second")));
     let piping = scenario(&notes).when(run(move |_, context| {
-        context.pipe_to_self(async { timeout(PATIENCE, async { first }).await.unwrap() });
+        context.pipe_to_self(async { timeout(ASK_TIMEOUT, async { first }).await.unwrap() });
         context.pipe_to_self(async {
-            sleep(PATIENCE).await;
+            sleep(ASK_TIMEOUT).await;
             run(|_, _| panic!("no time passes"))
         });
         context.pipe_to_self(async { second });
@@ -273,11 +277,11 @@ fn what_is_piped_comes_when_it_is_asked_for_if_it_is_there_without_waiting() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_piped_comes_also_in_a_test_with_a_runtime() {
+async fn when_piped_works_inside_a_runtime() {
     let notes = Notes::default();
     let piped = run(note(&notes, "piped"));
     let piping = scenario(&notes).when(run(move |_, context| {
-        context.pipe_to_self(async { timeout(PATIENCE, async { piped }).await.unwrap() });
+        context.pipe_to_self(async { timeout(ASK_TIMEOUT, async { piped }).await.unwrap() });
         Effect::none()
     }));
     let _ = piping.when_piped();
@@ -285,7 +289,7 @@ async fn what_is_piped_comes_also_in_a_test_with_a_runtime() {
 }
 
 #[tokio::test]
-async fn what_is_piped_comes_however_often_the_test_has_used_the_locks_of_its_runtime() {
+async fn when_piped_works_after_many_uses_of_tokio_sync_primitives() {
     let mut piping = scenario(&Notes::default());
     for _ in 0..1_000 {
         let pipes = run(|_, context| {
@@ -300,11 +304,11 @@ async fn what_is_piped_comes_however_often_the_test_has_used_the_locks_of_its_ru
 }
 
 #[test]
-fn a_timer_comes_when_the_test_says_so() {
+fn when_timer_fires_a_timer() {
     let notes = Notes::default();
     let late = run(note(&notes, "late"));
     let waiting = scenario(&notes).when(run(move |_, context| {
-        context.start_timer("reminder", PATIENCE, late);
+        context.start_timer("reminder", ASK_TIMEOUT, late);
         Effect::persist(event("a"))
     }));
     let _ = waiting.then_events(&[event("a")]).when_timer("reminder");
@@ -312,7 +316,7 @@ fn a_timer_comes_when_the_test_says_so() {
 }
 
 #[test]
-fn events_and_state_come_first_and_then_the_command() {
+fn given_state_and_events_are_applied_before_the_command() {
     let notes = Notes::default();
     let seen = note(&notes, "seen");
     let scenario = scenario(&notes).state(vec![event("s")]).events([event("a")]).when(run(seen)).then_no_events();
@@ -325,7 +329,7 @@ fn events_and_state_come_first_and_then_the_command() {
 }
 
 #[test]
-fn stashed_commands_come_back_when_they_are_unstashed() {
+fn stashed_commands_are_handled_when_unstashed() {
     let notes = Notes::default();
     let (first, second) = (note(&notes, "1"), note(&notes, "2"));
     let stashed =
@@ -337,7 +341,7 @@ fn stashed_commands_come_back_when_they_are_unstashed() {
 }
 
 #[test]
-fn end_and_requests_are_seen() {
+fn end_and_store_requests_are_reported() {
     let notes = Notes::default();
     let after = scenario(&notes).when(run(|_, _| Effect::save_snapshot().and(Effect::persist(event("a")).then_stop())));
     assert_eq!(after.maintained(), [Maintain::SaveSnapshot]);
@@ -349,11 +353,11 @@ fn end_and_requests_are_seen() {
     assert_eq!(scenario(&notes).when(stops_itself).end(), Some(&End::Stopped));
     let after = scenario(&notes).when(run(|_, _| Effect::fail("enough").and(Effect::save_snapshot())));
     assert_eq!(after.end(), Some(&End::Failed(event("enough"))));
-    assert_eq!(after.maintained(), [], "nothing is done behind a failure");
+    assert_eq!(after.maintained(), [], "no step runs after a failure");
 }
 
 #[test]
-fn a_signal_comes_when_the_test_says_so() {
+fn when_signal_delivers_a_signal() {
     let notes = Notes::default();
     let saved = || Signal::SnapshotSaved { number: SequenceNumber(1), timestamp: 7 };
     let scenario = scenario(&notes).events([event("a")]).when(run(|_, _| Effect::save_snapshot())).when_signal(saved());
@@ -364,44 +368,44 @@ fn a_signal_comes_when_the_test_says_so() {
 
 #[test]
 #[should_panic(expected = "the events")]
-fn other_events_than_expected_are_told() {
+fn then_events_panics_on_different_events() {
     let _ = scenario(&Notes::default()).when(run(|_, _| Effect::persist(event("a")))).then_events(&[event("b")]);
 }
 
 #[test]
 #[should_panic(expected = "where there should be none")]
-fn events_are_told_where_none_are_expected() {
+fn then_no_events_panics_on_events() {
     let _ = scenario(&Notes::default()).when(run(|_, _| Effect::persist(event("a")))).then_no_events();
 }
 
 #[test]
 #[should_panic(expected = "the state")]
-fn another_state_than_expected_is_told() {
+fn then_state_panics_on_a_different_state() {
     let _ = scenario(&Notes::default()).when(run(|_, _| Effect::persist(event("a")))).then_state(&Vec::new());
 }
 
 #[test]
 #[should_panic(expected = "the actor has not failed")]
-fn a_stop_is_not_taken_for_the_failure_that_is_expected() {
+fn then_failed_panics_on_a_stop() {
     let _ = scenario(&Notes::default()).when(run(|_, _| Effect::stop())).then_failed();
 }
 
 #[test]
 #[should_panic(expected = "nothing was rejected")]
-fn a_command_without_events_is_not_taken_for_the_rejection_that_is_expected() {
+fn then_rejected_panics_if_nothing_was_rejected() {
     let _ = scenario(&Notes::default()).when(run(|_, _| Effect::none())).then_rejected();
 }
 
 #[test]
 #[should_panic(expected = "the actor has failed, which `then_failed` expects: broken")]
-fn the_right_events_do_not_hide_that_the_actor_has_failed() {
+fn then_events_panics_on_an_unexpected_failure() {
     let fails = run(|_, _| Effect::persist(event("a")).then(|_, _| Effect::fail("broken")));
     let _ = scenario(&Notes::default()).when(fails).then_events(&[event("a")]);
 }
 
 #[test]
 #[should_panic(expected = "events were rejected")]
-fn a_rejection_is_not_taken_for_a_command_without_events_unless_it_is_expected_in_that_step() {
+fn then_no_events_panics_on_an_unexpected_rejection_in_the_same_step() {
     let rejected = || run(|_, _| Effect::persist(event("!")));
     let scenario = scenario(&Notes::default()).formatted_by(Text);
     let _ = scenario.when(rejected()).then_rejected().when(rejected()).then_no_events();
@@ -409,24 +413,24 @@ fn a_rejection_is_not_taken_for_a_command_without_events_unless_it_is_expected_i
 
 #[test]
 #[should_panic(expected = "comes before the events")]
-fn a_state_is_not_given_behind_events() {
+fn state_cannot_be_given_after_events() {
     drop(scenario(&Notes::default()).events([event("a")]).state(Vec::new()));
 }
 
 #[test]
 #[should_panic(expected = "an actor recovers once")]
-fn events_are_not_given_behind_the_recovery() {
+fn events_cannot_be_given_after_recovery() {
     drop(scenario(&Notes::default()).recovered().events([event("a")]));
 }
 
 #[test]
 #[should_panic(expected = "an actor recovers once")]
-fn a_snapshot_is_not_given_behind_the_recovery() {
+fn snapshot_cannot_be_given_after_recovery() {
     drop(scenario(&Notes::default()).recovered().snapshot(SequenceNumber(7), Vec::new()));
 }
 
 #[test]
-fn events_go_on_from_the_number_of_a_snapshot() {
+fn given_events_continue_from_the_snapshot_sequence_number() {
     let notes = Notes::default();
     drop(scenario(&notes).snapshot(SequenceNumber(7), vec![event("a")]).events([event("b")]).recovered());
     assert_eq!(notes.all(), ["recovered a b at 8"]);
@@ -434,13 +438,13 @@ fn events_go_on_from_the_number_of_a_snapshot() {
 
 #[test]
 #[should_panic(expected = "does not accept the snapshot at 7")]
-fn a_snapshot_that_no_actor_would_take_is_not_given() {
+fn snapshot_that_the_behavior_rejects_cannot_be_given() {
     drop(scenario(&Notes::default()).snapshot(SequenceNumber(7), vec![event("odd")]));
 }
 
 #[test]
 #[should_panic(expected = "rejected as the recovery ended")]
-fn a_rejection_at_the_start_is_not_forgotten_with_the_first_command() {
+fn rejection_during_recovery_completed_is_reported_at_the_first_command() {
     struct Announcing;
 
     impl Behavior for Announcing {
@@ -465,7 +469,7 @@ fn a_rejection_at_the_start_is_not_forgotten_with_the_first_command() {
 }
 
 #[test]
-fn what_an_actor_tells_itself_as_its_recovery_ends_comes_before_its_timers_and_what_it_pipes() {
+fn command_to_self_from_recovery_completed_runs_before_timers_and_piped_results() {
     struct Resuming;
 
     impl Behavior for Resuming {
@@ -479,7 +483,7 @@ fn what_an_actor_tells_itself_as_its_recovery_ends_comes_before_its_timers_and_w
 
         fn handle(&mut self, (): &(), command: &'static str, context: &mut Context<Self>) -> Effect<Self> {
             if command == "resume" {
-                context.start_timer("timer", PATIENCE, "timed");
+                context.start_timer("timer", ASK_TIMEOUT, "timed");
                 context.pipe_to_self(async { "piped" });
             }
             Effect::persist(event(command))

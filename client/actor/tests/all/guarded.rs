@@ -1,4 +1,4 @@
-//! Actors on a store behind circuit breakers: an outage costs time, and never an event or the truth about one.
+//! Actors on a store with circuit breakers. An outage causes delays, but never loses an event or misreports an outcome.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +51,7 @@ async fn an_outage_delays_events_and_each_is_stored_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_may_be_stored_stays_unknown_behind_an_open_breaker() {
+async fn possibly_stored_write_stays_unknown_while_the_breaker_is_open() {
     let memory = MemoryCairn::new();
     let notes = Notes::default();
     let retry = WriteRetry { time: Duration::from_secs(30), ..WriteRetry::default() };
@@ -60,11 +60,11 @@ async fn a_write_that_may_be_stored_stays_unknown_behind_an_open_breaker() {
     let actor = system(store.clone(), 1).spawn(&kind, ID).unwrap();
     persist(&actor, "before").await.unwrap();
 
-    // The first try is carried out, and nobody hears of it; then the cluster is away.
-    let mut tries = 0;
+    // The first attempt executes but its response is lost. Then the cluster is unreachable.
+    let mut attempts = 0;
     memory.inject(move |_| {
-        tries += 1;
-        if tries == 1 { Fault::LoseAnswer } else { Fault::LoseRequest }
+        attempts += 1;
+        if attempts == 1 { Fault::LoseAnswer } else { Fault::LoseRequest }
     });
     assert!(persist(&actor, "lost").await.is_err());
     assert!(matches!(actor.stopped().await, StopReason::Failed(_)));
@@ -74,7 +74,7 @@ async fn a_write_that_may_be_stored_stays_unknown_behind_an_open_breaker() {
     assert!(matches!(refused, Err(Error::Unavailable { .. })), "the breaker is open: {refused:?}");
 
     memory.inject(|_| Fault::None);
-    assert_eq!(highest(&memory).await, 2, "and it was stored indeed");
+    assert_eq!(highest(&memory).await, 2, "the write was stored");
 }
 
 const SHARDS: u16 = 2;
@@ -84,7 +84,7 @@ fn shard_of(persistence_id: &PersistenceId) -> u16 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_out_of_reach_does_not_hold_up_the_actors_of_another() {
+async fn unreachable_shard_does_not_block_actors_of_another_shard() {
     let ids = || (0..).map(|number| PersistenceId::new(format!("account-{number}")).unwrap());
     let id_in = |shard| ids().find(|id| shard_of(id) == shard).unwrap();
     let memory = MemoryCairn::new();
@@ -108,7 +108,7 @@ async fn a_shard_out_of_reach_does_not_hold_up_the_actors_of_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_open_breaker_does_not_make_another_frameworks_supervisor_restart_in_a_rush() {
+async fn restarts_by_an_external_supervisor_are_paced_while_the_breaker_is_open() {
     let memory = MemoryCairn::new();
     let store = guarded(&memory);
     let setup = Setup::new(system(store.clone(), 1), scripted(&Notes::default()), ID);
@@ -124,28 +124,29 @@ async fn an_open_breaker_does_not_make_another_frameworks_supervisor_restart_in_
 }
 
 #[tokio::test(start_paused = true)]
-async fn nor_does_a_recovery_that_fails_each_time_and_kameo_still_gives_it_up() {
+async fn restarts_after_failed_recoveries_are_paced_but_still_reach_kameos_limit() {
     let store = FaultyStore::new(MemoryCairn::new().client());
-    let (setup, begun) = (Setup::new(system(store.clone(), 1), scripted(&Notes::default()), ID), tokio::time::Instant::now());
+    let (setup, started_at) =
+        (Setup::new(system(store.clone(), 1), scripted(&Notes::default()), ID), tokio::time::Instant::now());
     for _ in 0..6 {
         store.next(Call::Recover, faulty::Fault::Fail(Error::Invalid { message: "on purpose".to_owned() }));
         assert!(matches!(setup.start().unwrap().stopped().await, StopReason::Failed(_)));
     }
-    assert!((2..5).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
+    assert!((2..5).contains(&started_at.elapsed().as_secs()), "{:?}", started_at.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn nor_does_an_actor_that_fails_as_soon_as_its_recovery_is_complete() {
+async fn restarts_after_a_failure_in_recovery_completed_are_paced() {
     let kind = Starting::kind(|| Effect::fail("on purpose"));
-    let (setup, begun) = (Setup::new(system(MemoryCairn::new().client(), 1), kind, ID), tokio::time::Instant::now());
+    let (setup, started_at) = (Setup::new(system(MemoryCairn::new().client(), 1), kind, ID), tokio::time::Instant::now());
     for _ in 0..6 {
         assert_eq!(setup.start().unwrap().recovered().await, Err(StopReason::Failed("on purpose".to_owned())));
     }
-    assert!((2..5).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
+    assert!((2..5).contains(&started_at.elapsed().as_secs()), "{:?}", started_at.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_an_incarnation_is_sent_while_it_pauses_is_handled() {
+async fn commands_sent_during_the_restart_pause_are_handled() {
     let memory = MemoryCairn::new();
     let setup = Setup::new(system(guarded(&memory), 1), scripted(&Notes::default()), ID);
     memory.stop(0);
@@ -159,7 +160,7 @@ async fn what_an_incarnation_is_sent_while_it_pauses_is_handled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_incarnation_that_is_replaced_while_it_pauses_claims_nothing() {
+async fn incarnation_replaced_during_the_restart_pause_does_not_claim() {
     let (memory, kind) = (MemoryCairn::new(), scripted(&Notes::default()));
     let setup = Setup::new(system(guarded(&memory), 1), kind.clone(), ID);
     memory.stop(0);

@@ -1,5 +1,5 @@
-//! The tests of persistent actors, in one program: each further one would compile and link whole nodes anew. Those beside this folder
-//! need a process to themselves.
+//! The actor integration tests, in one binary because each additional binary compiles and links the whole node again. The tests
+//! outside this directory need their own process.
 
 #[path = "../common/mod.rs"]
 mod common;
@@ -7,8 +7,8 @@ mod common;
 mod metered;
 #[path = "../../../../node/tests/common/mod.rs"]
 mod nodes;
-#[path = "../common/told.rs"]
-mod told;
+#[path = "../common/tck_support.rs"]
+mod tck_support;
 #[path = "../common/valves.rs"]
 mod valves;
 
@@ -23,7 +23,7 @@ mod faulty;
 mod formats;
 mod given;
 mod guarded;
-mod not_coming_back;
+mod no_restart;
 mod persisting;
 mod query;
 mod query_cluster;
@@ -33,7 +33,7 @@ mod recovering;
 mod saving;
 mod signals;
 mod stopping;
-mod tck_catches;
-mod tck_catches_queries;
 mod tck_cluster;
+mod tck_mutations;
+mod tck_query_mutations;
 mod timers;

@@ -1,4 +1,4 @@
-//! The read side on one node and on three, with several shards whose leaders are killed while it reads.
+//! The read side on one and on three nodes, with several shards whose leaders are killed during the queries.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,12 @@ use cairn_machine::Slice;
 use futures::{StreamExt, TryStreamExt};
 use tokio::task::JoinHandle;
 
-use crate::common::{PATIENCE, Text};
+use crate::common::{ASK_TIMEOUT, Text};
 use crate::nodes::{Cluster, client_address, eventually};
 
-/// Shards of the cluster: each with a leader of its own.
+/// Each shard has its own leader.
 const SHARDS: u16 = 4;
-/// Journals, which lie in all of the shards.
+/// Enough journals to cover all shards.
 const JOURNALS: usize = 12;
 /// How often a leader is killed.
 const KILLS: u16 = 4;
@@ -26,7 +26,7 @@ fn client_of_cluster(cluster: &Cluster) -> Cairn {
 }
 
 fn name(index: usize) -> PersistenceId {
-    PersistenceId::new(format!("account-{index}")).expect("a name")
+    PersistenceId::new(format!("account-{index}")).expect("a valid id")
 }
 
 async fn writers(cairn: &Cairn) -> Vec<JournalWriter> {
@@ -37,7 +37,7 @@ async fn writers(cairn: &Cairn) -> Vec<JournalWriter> {
     writers
 }
 
-/// Two events for each journal: the first one has the tag.
+/// Appends two events to each journal. The first has the tag.
 async fn write_round(writers: &mut [JournalWriter]) {
     for writer in writers {
         writer.append(NewEvent::from("a green apple").tagged("green")).await.expect("is stored");
@@ -55,21 +55,21 @@ fn set(keys: &[Key]) -> BTreeSet<Key> {
     keys.iter().cloned().collect()
 }
 
-/// The rounds of writing around all kills.
+/// One round of writes before and one after each kill.
 const ROUNDS: usize = KILLS as usize * 2;
 
-/// Takes so many events on a task of its own, whatever happens meanwhile.
+/// Reads `count` events in a background task.
 fn reading(mut events: Envelopes, count: usize) -> JoinHandle<Vec<Envelope<StoredEvent>>> {
     tokio::spawn(async move { events.by_ref().take(count).try_collect().await.expect("is read") })
 }
 
 /// The events of all rounds, in the order in which they were acknowledged.
 fn written() -> Vec<Key> {
-    let turns = (0..ROUNDS as u64).flat_map(|round| (0..JOURNALS).map(move |index| (name(index), round * 2)));
-    turns.flat_map(|(name, before)| [1, 2].map(|more| (name.clone(), SequenceNumber(before + more)))).collect()
+    let appends = (0..ROUNDS as u64).flat_map(|round| (0..JOURNALS).map(move |index| (name(index), round * 2)));
+    appends.flat_map(|(name, before)| [1, 2].map(|more| (name.clone(), SequenceNumber(before + more)))).collect()
 }
 
-/// These events came, each once, and those that have something in common in this order.
+/// Asserts that each expected event arrived once, and in order among those with the same `common` key.
 fn assert_in_order<Common: Ord>(seen: &[Envelope<StoredEvent>], mut expected: Vec<Key>, common: impl Fn(&Key) -> Common) {
     let mut seen: Vec<_> = seen.iter().map(key).collect();
     seen.sort_by_key(&common);
@@ -77,7 +77,7 @@ fn assert_in_order<Common: Ord>(seen: &[Envelope<StoredEvent>], mut expected: Ve
     assert_eq!(seen, expected);
 }
 
-/// Asked after the offset of an event, a question gives just the events behind that one.
+/// Asserts that a query from an event's offset returns exactly the events after it.
 async fn assert_resumes(seen: &[Envelope<StoredEvent>], step: usize, after: impl AsyncFn(&Offset) -> Envelopes) {
     let keys: Vec<_> = seen.iter().map(key).collect();
     for (index, envelope) in seen.iter().enumerate().step_by(step) {
@@ -86,7 +86,7 @@ async fn assert_resumes(seen: &[Envelope<StoredEvent>], step: usize, after: impl
     }
 }
 
-/// Keeps the numbers of the events that it is shown.
+/// A view that records the sequence numbers of its events.
 struct Numbers;
 
 impl View for Numbers {
@@ -108,12 +108,12 @@ impl View for Numbers {
 }
 
 #[tokio::test]
-async fn views_and_live_streams_of_a_tag_of_slices_and_of_a_journal_outlive_killed_leaders_and_resume() {
+async fn views_and_live_queries_survive_killed_leaders_and_resume() {
     live_streams_outlive_kills_and_resume(3).await;
 }
 
 #[tokio::test]
-async fn views_and_live_streams_outlive_an_only_node_that_is_killed_and_comes_back() {
+async fn views_and_live_queries_survive_the_restart_of_a_single_node() {
     live_streams_outlive_kills_and_resume(1).await;
 }
 
@@ -122,15 +122,15 @@ async fn live_streams_outlive_kills_and_resume(nodes: u64) {
     let cairn = client_of_cluster(&cluster);
     let read = ReadJournal::new(cairn.clone());
     let mut writers = writers(&cairn).await;
-    let green = read.events_by_tag("green", &Offset::START).await.expect("begins");
+    let green = read.events_by_tag("green", &Offset::START).await.expect("the query starts");
     let green = reading(green, ROUNDS * JOURNALS);
-    let sliced = read.events_by_slices(None, 0..=1023, &Offset::START).await.expect("begins");
+    let sliced = read.events_by_slices(None, 0..=1023, &Offset::START).await.expect("the query starts");
     let sliced = reading(sliced, ROUNDS * JOURNALS * 2);
-    // Each ends by itself with its last number.
+    // Each stream ends at its upper bound.
     let journal = |index| reading(read.events_by_persistence_id(&name(index), 1..=ROUNDS as u64 * 2), usize::MAX);
     let journals: Vec<_> = (0..JOURNALS).map(journal).collect();
     let (system, kind) = (ActorSystem::new(cairn.clone()), ViewKind::new(|_| Numbers, Text));
-    let view = |index| system.spawn_view(&kind, name(index).as_str(), format!("view-{index}")).expect("good names");
+    let view = |index| system.spawn_view(&kind, name(index).as_str(), format!("view-{index}")).expect("valid ids");
     let views: Vec<_> = (0..JOURNALS).map(view).collect();
     for kill in 0..KILLS {
         write_round(&mut writers).await;
@@ -154,25 +154,26 @@ async fn live_streams_outlive_kills_and_resume(nodes: u64) {
     assert_in_order(&sliced, written(), shard);
     assert_in_order(&of_journals, written(), |(name, _)| name.clone());
     for view in views {
-        // Nobody tells it to update.
-        let all_seen =
-            async || Some(view.ask(PATIENCE, |to| to).await.expect("it answers")).filter(|seen| seen.len() >= ROUNDS * 2);
-        assert_eq!(eventually("it is pushed everything", all_seen).await, Vec::from_iter(1..=ROUNDS as u64 * 2));
+        // The view is updated by pushes alone.
+        let all_seen = async || {
+            Some(view.ask(ASK_TIMEOUT, |to| to).await.expect("the view replies")).filter(|seen| seen.len() >= ROUNDS * 2)
+        };
+        assert_eq!(eventually("the view has received all events", all_seen).await, Vec::from_iter(1..=ROUNDS as u64 * 2));
     }
-    assert_resumes(&green, 1, async |offset| read.current_events_by_tag("green", offset).await.expect("begins")).await;
-    let slices = async |offset: &Offset| read.current_events_by_slices(None, 0..=1023, offset).await.expect("begins");
+    assert_resumes(&green, 1, async |offset| read.current_events_by_tag("green", offset).await.expect("the query starts")).await;
+    let slices = async |offset: &Offset| read.current_events_by_slices(None, 0..=1023, offset).await.expect("the query starts");
     assert_resumes(&sliced, 5, slices).await;
 }
 
 #[tokio::test]
-async fn live_names_outlive_killed_leaders_and_come_once() {
+async fn live_persistence_ids_survive_killed_leaders_without_duplicates() {
     let mut cluster = Cluster::of_founders(3, SHARDS).await;
     let cairn = client_of_cluster(&cluster);
     let mut writers = writers(&cairn).await;
     write_round(&mut writers).await;
-    let mut names = ReadJournal::new(cairn.clone()).persistence_ids().await.expect("begins");
+    let mut names = ReadJournal::new(cairn.clone()).persistence_ids().await.expect("the query starts");
     let open = async |name: String| {
-        let mut writer = cairn.journal(name).expect("a name").claim().await.expect("is claimed");
+        let mut writer = cairn.journal(name).expect("a valid id").claim().await.expect("is claimed");
         writer.append("opened").await.expect("is stored");
     };
     let expected: Vec<String> = (0..KILLS).flat_map(|kill| [format!("before-{kill}"), format!("during-{kill}")]).collect();
@@ -195,27 +196,31 @@ async fn live_names_outlive_killed_leaders_and_come_once() {
     assert_eq!(named.len(), count, "each once");
     assert!(expected.iter().all(|name| named.contains(name)), "{named:?}");
     open("last".to_owned()).await;
-    assert_eq!(names.try_next().await.expect("is read").expect("goes on").as_str(), "last", "none was named again");
+    assert_eq!(
+        names.try_next().await.expect("is read").expect("a live query does not end").as_str(),
+        "last",
+        "no id was repeated"
+    );
 }
 
 #[tokio::test]
-async fn current_questions_end_at_the_state_of_their_start_and_names_come_once() {
+async fn current_queries_end_at_their_start_state_and_ids_are_not_repeated() {
     let cluster = Cluster::of_founders(3, SHARDS).await;
     let cairn = client_of_cluster(&cluster);
     let read = ReadJournal::new(cairn.clone());
     let mut writers = writers(&cairn).await;
     write_round(&mut writers).await;
-    let all = read.current_all_events(&Offset::START).await.expect("begins");
-    let green = read.current_events_by_tag("green", &Offset::START).await.expect("begins");
-    let slices = read.current_events_by_slices(None, 0..=1023, &Offset::START).await.expect("begins");
-    let mut names = read.persistence_ids().await.expect("begins");
+    let all = read.current_all_events(&Offset::START).await.expect("the query starts");
+    let green = read.current_events_by_tag("green", &Offset::START).await.expect("the query starts");
+    let slices = read.current_events_by_slices(None, 0..=1023, &Offset::START).await.expect("the query starts");
+    let mut names = read.persistence_ids().await.expect("the query starts");
     let known: BTreeSet<_> = names.by_ref().take(JOURNALS).try_collect().await.expect("is read");
     assert_eq!(known.len(), JOURNALS);
     write_round(&mut writers).await;
     let count = async |envelopes: Envelopes| envelopes.try_collect::<Vec<_>>().await.expect("is read").len();
     assert_eq!((count(all).await, count(green).await, count(slices).await), (2 * JOURNALS, JOURNALS, 2 * JOURNALS));
-    let mut new = cairn.journal("account-new").expect("a name").claim().await.expect("is claimed");
+    let mut new = cairn.journal("account-new").expect("a valid id").claim().await.expect("is claimed");
     new.append("opened").await.expect("is stored");
-    let name = names.try_next().await.expect("is read").expect("goes on");
-    assert_eq!(name.as_str(), "account-new", "those that were named are not named again");
+    let name = names.try_next().await.expect("is read").expect("a live query does not end");
+    assert_eq!(name.as_str(), "account-new", "no id was repeated");
 }

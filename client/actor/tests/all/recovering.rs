@@ -1,6 +1,6 @@
-//! How an actor comes back (contract 3.4), its snapshots (3.7) and its retention.
+//! Recovery, snapshots and retention.
 
-mod by_hand;
+mod manual_snapshots;
 mod overlapping;
 
 use std::time::Duration;
@@ -22,16 +22,16 @@ use cairn_client::{
 use futures::{StreamExt, stream};
 use tokio::time::Instant;
 
-use crate::common::meddled::{Fate, Meddled, unavailable};
-use crate::common::{Notes, PATIENCE, Scripted, Starting, Tell, Text, known, make, persist, scripted, state, system};
+use crate::common::intercept::{Action, InterceptingStore, unavailable};
+use crate::common::{ASK_TIMEOUT, Notes, Scripted, Starting, Tell, Text, inspect, make, persist, scripted, state, system};
 
-struct World {
+struct Fixture {
     notes: Notes,
-    store: Meddled,
+    store: InterceptingStore,
     seed: std::cell::Cell<u64>,
 }
 
-impl World {
+impl Fixture {
     /// A journal with these events.
     async fn with(events: &[&'static str]) -> Self {
         let cluster = MemoryCairn::new();
@@ -40,7 +40,7 @@ impl World {
         for event in events {
             writer.append(NewEvent::from(*event)).await.unwrap();
         }
-        Self { notes: Notes::default(), store: Meddled::new(client), seed: std::cell::Cell::new(1) }
+        Self { notes: Notes::default(), store: InterceptingStore::new(client), seed: std::cell::Cell::new(1) }
     }
 
     async fn snapshot(&self, number: u64, state: &'static str, manifest: &str) {
@@ -64,7 +64,7 @@ impl World {
 
     async fn failure(&self, kind: &ActorKind<Scripted>) -> String {
         let actor = self.spawn(kind);
-        match tokio::time::timeout(Duration::from_secs(3600), actor.stopped()).await.expect("it is given up") {
+        match tokio::time::timeout(Duration::from_secs(3600), actor.stopped()).await.expect("the actor stops") {
             StopReason::Failed(reason) => {
                 assert_eq!(self.notes.all(), [format!("recovery failed: {reason}")]);
                 reason
@@ -100,85 +100,85 @@ fn numbers(context: &Context<Scripted>) -> (u64, u64, bool) {
 
 #[tokio::test(start_paused = true)]
 async fn newest_snapshot_is_the_state_and_only_later_events_are_replayed() {
-    let world = World::with(&["garbage", "garbage", "c"]).await;
-    world.snapshot(1, "old", "text").await;
-    world.snapshot(2, "saved", "text").await;
-    let actor = world.spawn(&world.kind());
+    let fixture = Fixture::with(&["garbage", "garbage", "c"]).await;
+    fixture.snapshot(1, "old", "text").await;
+    fixture.snapshot(2, "saved", "text").await;
+    let actor = fixture.spawn(&fixture.kind());
     assert_eq!(state(&actor).await.unwrap(), ["saved", "c"]);
-    assert_eq!(known(&actor, numbers).await.unwrap(), (3, 2, false));
+    assert_eq!(inspect(&actor, numbers).await.unwrap(), (3, 2, false));
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_that_does_not_read_or_is_not_accepted_is_replaced_by_all_events() {
+async fn unusable_snapshot_falls_back_to_a_full_replay() {
     for (saved, manifest) in [("saved", "another"), ("odd", "text")] {
-        let world = World::with(&["a", "b", "c"]).await;
-        world.snapshot(2, saved, manifest).await;
-        let actor = world.spawn(&world.kind());
+        let fixture = Fixture::with(&["a", "b", "c"]).await;
+        fixture.snapshot(2, saved, manifest).await;
+        let actor = fixture.spawn(&fixture.kind());
         assert_eq!(state(&actor).await.unwrap(), ["a", "b", "c"]);
-        assert_eq!(known(&actor, numbers).await.unwrap(), (3, 0, false));
+        assert_eq!(inspect(&actor, numbers).await.unwrap(), (3, 0, false));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_that_does_not_read_fails_the_recovery_if_its_events_are_gone() {
+async fn undecodable_snapshot_fails_recovery_if_its_events_are_deleted() {
     for deleted in [1, 3] {
-        let world = World::with(&["a", "b", "c"]).await;
-        world.snapshot(2, "saved", "another").await;
-        world.delete_to(deleted).await;
-        assert!(world.failure(&world.kind()).await.starts_with("the snapshot at 2 cannot be used"));
+        let fixture = Fixture::with(&["a", "b", "c"]).await;
+        fixture.snapshot(2, "saved", "another").await;
+        fixture.delete_to(deleted).await;
+        assert!(fixture.failure(&fixture.kind()).await.starts_with("the snapshot at 2 cannot be used"));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_that_does_not_read_gives_way_to_an_older_one_and_the_events_after_that() {
-    let world = World::with(&["a", "b", "c", "d"]).await;
-    world.snapshot(1, "saved", "text").await;
-    world.snapshot(2, "odd", "text").await;
-    world.snapshot(3, "saved", "another").await;
-    world.delete_to(1).await;
-    let actor = world.spawn(&world.kind());
+async fn undecodable_snapshot_falls_back_to_an_older_one_and_later_events() {
+    let fixture = Fixture::with(&["a", "b", "c", "d"]).await;
+    fixture.snapshot(1, "saved", "text").await;
+    fixture.snapshot(2, "odd", "text").await;
+    fixture.snapshot(3, "saved", "another").await;
+    fixture.delete_to(1).await;
+    let actor = fixture.spawn(&fixture.kind());
     assert_eq!(state(&actor).await.unwrap(), ["saved", "b", "c", "d"]);
-    assert_eq!(known(&actor, numbers).await.unwrap(), (4, 1, false));
+    assert_eq!(inspect(&actor, numbers).await.unwrap(), (4, 1, false));
 }
 
 #[tokio::test(start_paused = true)]
 async fn three_snapshots_are_tried_and_then_all_events_are_replayed() {
-    let world = World::with(&["a", "b", "c", "d"]).await;
-    world.snapshot(1, "saved", "text").await;
+    let fixture = Fixture::with(&["a", "b", "c", "d"]).await;
+    fixture.snapshot(1, "saved", "text").await;
     for number in 2..=4 {
-        world.snapshot(number, "saved", "another").await;
+        fixture.snapshot(number, "saved", "another").await;
     }
-    let actor = world.spawn(&world.kind());
+    let actor = fixture.spawn(&fixture.kind());
     assert_eq!(state(&actor).await.unwrap(), ["a", "b", "c", "d"]);
-    assert_eq!(known(&actor, numbers).await.unwrap(), (4, 0, false));
+    assert_eq!(inspect(&actor, numbers).await.unwrap(), (4, 0, false));
 }
 
 #[tokio::test(start_paused = true)]
 async fn older_snapshots_are_tried_past_the_third_where_the_first_event_is_deleted() {
-    let world = World::with(&["a", "b", "c", "d", "e"]).await;
-    world.snapshot(1, "saved", "text").await;
+    let fixture = Fixture::with(&["a", "b", "c", "d", "e"]).await;
+    fixture.snapshot(1, "saved", "text").await;
     for number in 2..=5 {
-        world.snapshot(number, "saved", "another").await;
+        fixture.snapshot(number, "saved", "another").await;
     }
-    world.delete_to(1).await;
-    let actor = world.spawn(&world.kind());
+    fixture.delete_to(1).await;
+    let actor = fixture.spawn(&fixture.kind());
     assert_eq!(state(&actor).await.unwrap(), ["saved", "b", "c", "d", "e"]);
-    assert_eq!(known(&actor, numbers).await.unwrap(), (5, 1, false));
+    assert_eq!(inspect(&actor, numbers).await.unwrap(), (5, 1, false));
 }
 
 #[tokio::test(start_paused = true)]
-async fn older_snapshot_does_not_make_up_for_events_that_are_gone() {
+async fn older_snapshot_cannot_replace_deleted_events() {
     for deleted in [2, 4] {
-        let world = World::with(&["a", "b", "c", "d"]).await;
-        world.snapshot(1, "saved", "text").await;
-        world.snapshot(3, "saved", "another").await;
-        world.delete_to(deleted).await;
-        assert!(world.failure(&world.kind()).await.starts_with("the snapshot at 3 cannot be used"));
+        let fixture = Fixture::with(&["a", "b", "c", "d"]).await;
+        fixture.snapshot(1, "saved", "text").await;
+        fixture.snapshot(3, "saved", "another").await;
+        fixture.delete_to(deleted).await;
+        assert!(fixture.failure(&fixture.kind()).await.starts_with("the snapshot at 3 cannot be used"));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn bounds_give_an_old_state_and_new_events_the_numbers_after_the_highest() {
+async fn bounded_recovery_gives_an_old_state_and_appends_after_the_highest_sequence_number() {
     let to = |to| Recovery { to: SequenceNumber(to), ..Recovery::default() };
     let cases = [
         (to(2), "saved b"),
@@ -190,13 +190,13 @@ async fn bounds_give_an_old_state_and_new_events_the_numbers_after_the_highest()
         (Recovery::none(), ""),
     ];
     for (recovery, expected) in cases {
-        let world = World::with(&["a", "b", "c", "d"]).await;
-        world.snapshot(1, "saved", "text").await;
-        let actor = world.spawn(&world.kind().recovery(recovery));
+        let fixture = Fixture::with(&["a", "b", "c", "d"]).await;
+        fixture.snapshot(1, "saved", "text").await;
+        let actor = fixture.spawn(&fixture.kind().recovery(recovery));
         assert_eq!(state(&actor).await.unwrap().join(" "), expected, "{recovery:?}");
-        assert_eq!(known(&actor, numbers).await.unwrap().0, 4, "{recovery:?}");
+        assert_eq!(inspect(&actor, numbers).await.unwrap().0, 4, "{recovery:?}");
         persist(&actor, "e").await.unwrap();
-        assert_eq!(world.store.writes(), [vec![vec![5]]]);
+        assert_eq!(fixture.store.writes(), [vec![vec![5]]]);
     }
 }
 
@@ -205,244 +205,244 @@ async fn state_that_lacks_events_is_never_saved_as_a_snapshot() {
     let to = Recovery { to: SequenceNumber(2), ..Recovery::default() };
     let (max, no_snapshot) = (Recovery { max: 1, ..Recovery::default() }, Recovery::without_snapshot());
     for recovery in [to, max, Recovery::none(), no_snapshot] {
-        let world = World::with(&["a", "b", "c", "d"]).await;
-        world.snapshot(1, "a", "text").await;
-        world.delete_to(1).await;
-        let kind = world.kind().retention(Retention::snapshot_every(2, 1));
-        let old = world.spawn(&kind.clone().recovery(recovery));
+        let fixture = Fixture::with(&["a", "b", "c", "d"]).await;
+        fixture.snapshot(1, "a", "text").await;
+        fixture.delete_to(1).await;
+        let kind = fixture.kind().retention(Retention::snapshot_every(2, 1));
+        let old = fixture.spawn(&kind.clone().recovery(recovery));
         persist(&old, "e").await.unwrap();
-        // The sixth makes another one due.
+        // The sixth event triggers another snapshot.
         persist(&old, "f").await.unwrap();
         make(&old, |_, _| Effect::save_snapshot()).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(world.snapshots().await, [1], "{recovery:?}");
-        let noted = world.notes.all();
+        assert_eq!(fixture.snapshots().await, [1], "{recovery:?}");
+        let noted = fixture.notes.all();
         assert!(noted.last().unwrap().starts_with("SnapshotNotSaved") && noted.last().unwrap().contains("Partial"), "{noted:?}");
-        assert_eq!(state(&world.spawn(&kind)).await.unwrap(), ["a", "b", "c", "d", "e", "f"], "{recovery:?}");
+        assert_eq!(state(&fixture.spawn(&kind)).await.unwrap(), ["a", "b", "c", "d", "e", "f"], "{recovery:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn bounds_that_leave_nothing_out_take_no_snapshot_away() {
+async fn bounds_that_skip_no_events_do_not_prevent_snapshots() {
     for recovery in [
         Recovery { to: SequenceNumber(4), ..Recovery::default() },
         Recovery { max: 4, ..Recovery::default() },
         Recovery::default(),
     ] {
-        let world = World::with(&["a", "b", "c", "d"]).await;
-        let actor = world.spawn(&world.kind().retention(Retention::snapshot_every(2, 1)).recovery(recovery));
+        let fixture = Fixture::with(&["a", "b", "c", "d"]).await;
+        let actor = fixture.spawn(&fixture.kind().retention(Retention::snapshot_every(2, 1)).recovery(recovery));
         state(&actor).await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(world.snapshots().await, [4], "{recovery:?}");
+        assert_eq!(fixture.snapshots().await, [4], "{recovery:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upper_bound_above_the_journal_may_have_hidden_the_snapshot_of_deleted_events() {
-    let world = World::with(&["a", "b"]).await;
-    world.snapshot(9, "a", "text").await;
-    world.delete_to(1).await;
-    let actor = world.spawn(&world.kind().recovery(Recovery { to: SequenceNumber(5), ..Recovery::default() }));
+async fn state_is_partial_if_the_upper_bound_may_hide_a_snapshot_of_deleted_events() {
+    let fixture = Fixture::with(&["a", "b"]).await;
+    fixture.snapshot(9, "a", "text").await;
+    fixture.delete_to(1).await;
+    let actor = fixture.spawn(&fixture.kind().recovery(Recovery { to: SequenceNumber(5), ..Recovery::default() }));
     make(&actor, |_, _| Effect::save_snapshot()).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(world.snapshots().await, [9], "a state without the first event is not saved");
+    assert_eq!(fixture.snapshots().await, [9], "a state without the first event is not saved");
 }
 
 #[tokio::test(start_paused = true)]
 async fn criteria_choose_the_snapshot() {
-    let world = World::with(&["a", "b", "c"]).await;
-    world.snapshot(1, "first", "text").await;
-    world.snapshot(3, "third", "text").await;
+    let fixture = Fixture::with(&["a", "b", "c"]).await;
+    fixture.snapshot(1, "first", "text").await;
+    fixture.snapshot(3, "third", "text").await;
     let criteria = Criteria { sequence_number_max: SequenceNumber(2), ..Criteria::LATEST };
-    let actor = world.spawn(&world.kind().recovery(Recovery { criteria: Some(criteria), ..Recovery::default() }));
+    let actor = fixture.spawn(&fixture.kind().recovery(Recovery { criteria: Some(criteria), ..Recovery::default() }));
     assert_eq!(state(&actor).await.unwrap(), ["first", "b", "c"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_above_the_journal_that_does_not_read_is_not_replaced_by_the_events_around_it() {
+async fn undecodable_snapshot_above_the_journal_is_not_replaced_by_a_replay() {
     for has_later_events in [false, true] {
-        let world = World::with(&["a"]).await;
-        world.snapshot(7, "saved", "text").await;
+        let fixture = Fixture::with(&["a"]).await;
+        fixture.snapshot(7, "saved", "text").await;
         if has_later_events {
-            let actor = system(world.store.clone(), 99).spawn(&scripted(&Notes::default()), "actor").unwrap();
+            let actor = system(fixture.store.clone(), 99).spawn(&scripted(&Notes::default()), "actor").unwrap();
             persist(&actor, "b").await.unwrap();
-            world.snapshot(8, "saved", "another").await;
+            fixture.snapshot(8, "saved", "another").await;
         }
-        world.snapshot(7, "saved", "another").await;
-        let reason = world.failure(&world.kind()).await;
+        fixture.snapshot(7, "saved", "another").await;
+        let reason = fixture.failure(&fixture.kind()).await;
         assert!(reason.starts_with("the snapshot at 7 cannot be used"), "{reason}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_above_the_journal_is_where_numbers_go_on() {
-    let world = World::with(&["a"]).await;
-    world.snapshot(7, "saved", "text").await;
-    let actor = world.spawn(&world.kind());
-    assert_eq!(known(&actor, numbers).await.unwrap(), (7, 7, false));
+async fn sequence_numbers_continue_from_a_snapshot_above_the_journal() {
+    let fixture = Fixture::with(&["a"]).await;
+    fixture.snapshot(7, "saved", "text").await;
+    let actor = fixture.spawn(&fixture.kind());
+    assert_eq!(inspect(&actor, numbers).await.unwrap(), (7, 7, false));
     persist(&actor, "b").await.unwrap();
     persist(&actor, "c").await.unwrap();
-    assert_eq!(world.store.writes(), [vec![vec![8]], vec![vec![9]]]);
+    assert_eq!(fixture.store.writes(), [vec![vec![8]], vec![vec![9]]]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn highest_number_survives_the_deletion_of_all_events() {
-    let world = World::with(&["a", "b"]).await;
-    world.delete_to(2).await;
-    let actor = world.spawn(&world.kind());
+    let fixture = Fixture::with(&["a", "b"]).await;
+    fixture.delete_to(2).await;
+    let actor = fixture.spawn(&fixture.kind());
     assert_eq!(state(&actor).await.unwrap(), [""; 0]);
     persist(&actor, "c").await.unwrap();
-    assert_eq!(world.store.writes(), [vec![vec![3]]]);
+    assert_eq!(fixture.store.writes(), [vec![vec![3]]]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn event_that_does_not_read_or_that_the_state_cannot_take_fails_the_recovery() {
-    let world = World::with(&["a", "garbage"]).await;
-    assert_eq!(world.failure(&world.kind()).await, "event 2: not from the journal (serializer 0, manifest \"\")");
-    let world = World::with(&["poison"]).await;
-    assert!(world.failure(&world.kind()).await.starts_with("panicked: "));
+async fn decode_error_or_panic_in_apply_fails_recovery() {
+    let fixture = Fixture::with(&["a", "garbage"]).await;
+    assert_eq!(fixture.failure(&fixture.kind()).await, "event 2: not from the journal (serializer 0, manifest \"\")");
+    let fixture = Fixture::with(&["poison"]).await;
+    assert!(fixture.failure(&fixture.kind()).await.starts_with("panicked: "));
 }
 
-/// Recovers with a supervision that restarts whoever failed, and expects one recovery, which was told this.
-async fn recovers_as_superseded(world: &World, told: &str) {
-    let actor = world.spawn(&scripted(&world.notes));
+/// Asserts that, with restarts enabled, the actor attempts one recovery, which fails with this message.
+async fn recovers_as_superseded(fixture: &Fixture, failure_text: &str) {
+    let actor = fixture.spawn(&scripted(&fixture.notes));
     assert_eq!(actor.stopped().await, StopReason::Superseded);
-    assert_eq!(world.notes.all(), [format!("recovery failed: {told}")]);
+    assert_eq!(fixture.notes.all(), [format!("recovery failed: {failure_text}")]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn recovery_whose_claim_has_lost_to_another_does_not_take_the_journal_back() {
+async fn recovery_whose_claim_was_superseded_does_not_take_the_journal_back() {
     let (epoch, writer, highest) = (WriterEpoch(3), WriterId::new("newer").unwrap(), SequenceNumber(2));
     for lost in [Error::Fenced { epoch, writer: writer.clone(), highest }, Error::EpochMoved { epoch, writer }] {
-        let (world, told) = (World::with(&["a", "b"]).await, lost.to_string());
-        world.store.on_recover(move |_| Fate::FailAfter(lost.clone()));
-        recovers_as_superseded(&world, &told).await;
+        let (fixture, failure_text) = (Fixture::with(&["a", "b"]).await, lost.to_string());
+        fixture.store.on_recover(move |_| Action::FailAfter(lost.clone()));
+        recovers_as_superseded(&fixture, &failure_text).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn recovery_that_meets_an_event_from_after_its_claim_does_not_take_the_journal_back() {
-    let world = World::with(&["a", "b"]).await;
-    world.store.pretend_highest(1);
-    recovers_as_superseded(&world, "event 2 after 1, where the highest is 1").await;
+async fn recovery_that_replays_an_event_stored_after_its_claim_does_not_take_the_journal_back() {
+    let fixture = Fixture::with(&["a", "b"]).await;
+    fixture.store.pretend_highest(1);
+    recovers_as_superseded(&fixture, "event 2 after 1, where the highest is 1").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn recovery_that_is_silent_for_too_long_fails() {
-    let world = World::with(&["a"]).await;
-    world.store.on_recover(|_| Fate::Hang);
+async fn unresponsive_recovery_times_out() {
+    let fixture = Fixture::with(&["a"]).await;
+    fixture.store.on_recover(|_| Action::Hang);
     let started = Instant::now();
-    assert_eq!(world.failure(&world.kind().recovery_idle(Duration::from_secs(7))).await, "nothing came for 7s");
+    assert_eq!(fixture.failure(&fixture.kind().recovery_idle(Duration::from_secs(7))).await, "nothing came for 7s");
     assert!(started.elapsed() < Duration::from_secs(8));
-    let world = World { notes: Notes::default(), ..world };
-    assert_eq!(world.failure(&world.kind()).await, "nothing came for 30s", "by default");
+    let fixture = Fixture { notes: Notes::default(), ..fixture };
+    assert_eq!(fixture.failure(&fixture.kind()).await, "nothing came for 30s", "by default");
 }
 
 #[tokio::test(start_paused = true)]
-async fn replay_that_falls_silent_for_too_long_fails_the_recovery() {
-    let world = World::with(&["a", "b", "c"]).await;
-    world.store.on_events(|events| events.take(2).chain(stream::pending()).boxed());
+async fn stalled_replay_times_out() {
+    let fixture = Fixture::with(&["a", "b", "c"]).await;
+    fixture.store.on_events(|events| events.take(2).chain(stream::pending()).boxed());
     let started = Instant::now();
-    assert_eq!(world.failure(&world.kind().recovery_idle(Duration::from_secs(7))).await, "nothing came for 7s");
+    assert_eq!(fixture.failure(&fixture.kind().recovery_idle(Duration::from_secs(7))).await, "nothing came for 7s");
     assert!(started.elapsed() < Duration::from_secs(8));
 }
 
 #[tokio::test(start_paused = true)]
-async fn replay_may_take_long_as_long_as_something_comes() {
-    let world = World::with(&["a", "b", "c"]).await;
-    world.store.on_events(|events| events.then(pause).boxed());
+async fn slow_replay_does_not_time_out_while_events_arrive() {
+    let fixture = Fixture::with(&["a", "b", "c"]).await;
+    fixture.store.on_events(|events| events.then(pause).boxed());
     let started = Instant::now();
-    let actor = world.spawn(&world.kind().recovery_idle(Duration::from_secs(7)));
+    let actor = fixture.spawn(&fixture.kind().recovery_idle(Duration::from_secs(7)));
     assert_eq!(state(&actor).await.unwrap(), ["a", "b", "c"]);
     assert!(started.elapsed() > Duration::from_secs(15));
 }
 
-/// What comes after 5 s.
+/// Returns the value after 5 s.
 async fn pause<T>(what: T) -> T {
     tokio::time::sleep(Duration::from_secs(5)).await;
     what
 }
 
 #[tokio::test(start_paused = true)]
-async fn recovery_completed_is_told_once_and_before_all_commands_in_their_order() {
-    let world = World::with(&[]).await;
-    let actor = world.spawn(&world.kind());
+async fn recovery_completed_runs_once_before_all_commands() {
+    let fixture = Fixture::with(&[]).await;
+    let actor = fixture.spawn(&fixture.kind());
     for text in ["1", "2", "3"] {
-        let notes = world.notes.clone();
+        let notes = fixture.notes.clone();
         make(&actor, move |_, _| Effect::none().then_run(move |_| notes.add(text))).await;
     }
     state(&actor).await.unwrap();
-    assert_eq!(world.notes.all(), ["recovered  at 0", "1", "2", "3"]);
+    assert_eq!(fixture.notes.all(), ["recovered  at 0", "1", "2", "3"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn so_many_recover_at_once_and_the_others_in_the_order_in_which_they_came() {
-    let world = World::with(&[]).await;
-    let system = ActorSystem::builder(world.store.clone()).seed(1).recoveries_max(3).build();
-    // One of them fails, and gives its permit back.
-    world.store.on_recover(|request| match request.persistence_id.as_str() {
-        "actor-1" => Fate::Fail(unavailable()),
-        _ => Fate::Pass,
+async fn concurrent_recoveries_are_limited_and_admitted_in_fifo_order() {
+    let fixture = Fixture::with(&[]).await;
+    let system = ActorSystem::builder(fixture.store.clone()).seed(1).recoveries_max(3).build();
+    // One recovery fails and releases its permit.
+    fixture.store.on_recover(|request| match request.persistence_id.as_str() {
+        "actor-1" => Action::Fail(unavailable()),
+        _ => Action::Pass,
     });
     let names: Vec<_> = (0..10).map(|number| format!("actor-{number}")).collect();
-    let actors: Vec<_> = names.iter().map(|name| system.spawn(&world.kind(), name.as_str()).unwrap()).collect();
+    let actors: Vec<_> = names.iter().map(|name| system.spawn(&fixture.kind(), name.as_str()).unwrap()).collect();
     for (number, actor) in actors.iter().enumerate() {
         assert_eq!(state(actor).await.is_ok(), number != 1);
     }
-    assert_eq!(world.store.recovering().most, 3);
-    assert_eq!(world.store.recovering().order, names);
+    assert_eq!(fixture.store.recovering().most, 3);
+    assert_eq!(fixture.store.recovering().order, names);
 }
 
 #[tokio::test(start_paused = true)]
-async fn by_default_fifty_recover_at_once() {
-    let world = World::with(&[]).await;
-    let system = system(world.store.clone(), 1);
-    let actors: Vec<_> = (0..120).map(|number| system.spawn(&world.kind(), format!("actor-{number}")).unwrap()).collect();
+async fn default_limit_is_50_concurrent_recoveries() {
+    let fixture = Fixture::with(&[]).await;
+    let system = system(fixture.store.clone(), 1);
+    let actors: Vec<_> = (0..120).map(|number| system.spawn(&fixture.kind(), format!("actor-{number}")).unwrap()).collect();
     for actor in &actors {
         state(actor).await.unwrap();
     }
-    assert_eq!(world.store.recovering().most, 50);
+    assert_eq!(fixture.store.recovering().most, 50);
 }
 
 #[tokio::test(start_paused = true)]
-async fn manual_recovery_begins_when_its_owner_says_so() {
-    let world = World::with(&["a", "b"]).await;
-    let system = system(world.store.clone(), 1);
-    let (actor, recovery) = system.spawn_waiting(&world.kind(), "actor").unwrap();
+async fn manual_recovery_starts_on_request() {
+    let fixture = Fixture::with(&["a", "b"]).await;
+    let system = system(fixture.store.clone(), 1);
+    let (actor, recovery) = system.spawn_waiting(&fixture.kind(), "actor").unwrap();
     let asked = actor.clone();
     let answer = tokio::spawn(async move { state(&asked).await });
     tokio::time::sleep(Duration::from_secs(300)).await;
-    assert!(world.notes.all().is_empty() && !answer.is_finished());
+    assert!(fixture.notes.all().is_empty() && !answer.is_finished());
     recovery.start(Recovery { to: SequenceNumber(1), ..Recovery::default() });
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(world.notes.all(), ["recovered a at 2"]);
+    assert_eq!(fixture.notes.all(), ["recovered a at 2"]);
     assert_eq!(answer.await.unwrap().unwrap(), ["a"]);
-    let (actor, recovery) = system.spawn_waiting(&world.kind(), "another").unwrap();
+    let (actor, recovery) = system.spawn_waiting(&fixture.kind(), "another").unwrap();
     drop(recovery);
     assert_eq!(actor.stopped().await, StopReason::Done);
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_of_an_old_incarnation_that_is_late_is_refused() {
-    let world = World::with(&["a"]).await;
-    let old = world.spawn(&world.kind());
+async fn late_write_of_an_old_incarnation_is_refused() {
+    let fixture = Fixture::with(&["a"]).await;
+    let old = fixture.spawn(&fixture.kind());
     state(&old).await.unwrap();
-    world.store.hold();
+    fixture.store.hold();
     make(&old, |_, _| Effect::persist("late".to_owned())).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let new = world.spawn(&world.kind());
+    let new = fixture.spawn(&fixture.kind());
     assert_eq!(state(&new).await.unwrap(), ["a"]);
-    world.store.let_go(9);
+    fixture.store.release(9);
     assert_eq!(old.stopped().await, StopReason::Superseded);
     persist(&new, "b").await.unwrap();
-    assert_eq!(world.events().await, [1, 2]);
+    assert_eq!(fixture.events().await, [1, 2]);
     assert_eq!(state(&new).await.unwrap(), ["a", "b"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn effects_save_load_and_delete_snapshots_and_events() {
-    let world = World::with(&["a", "b"]).await;
-    let actor = world.spawn(&world.kind());
+    let fixture = Fixture::with(&["a", "b"]).await;
+    let actor = fixture.spawn(&fixture.kind());
     make(&actor, |_, _| Effect::save_snapshot().and(Effect::load_snapshot(Criteria::LATEST))).await;
     make(&actor, |_, _| {
         Effect::delete_events(SequenceNumber(1), Deletion::Permanent).and(Effect::delete_snapshot(SequenceNumber(2)))
@@ -451,7 +451,7 @@ async fn effects_save_load_and_delete_snapshots_and_events() {
     make(&actor, |_, _| Effect::delete_snapshots(Criteria::LATEST).and(Effect::load_snapshot(Criteria::LATEST))).await;
     make(&actor, |_, _| Effect::stop()).await;
     actor.stopped().await;
-    let noted = world.notes.all();
+    let noted = fixture.notes.all();
     let starts: Vec<_> = noted[1..].iter().map(|note| note.split(['{', ' ']).next().unwrap_or_default()).collect();
     assert_eq!(
         starts,
@@ -459,39 +459,39 @@ async fn effects_save_load_and_delete_snapshots_and_events() {
     );
     assert!(noted[2].contains(r#"Some((SequenceNumber(2), ["a", "b"]))"#), "{}", noted[2]);
     assert!(noted[6].contains("None"), "{}", noted[6]);
-    assert_eq!(world.events().await, [2]);
+    assert_eq!(fixture.events().await, [2]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn retention_keeps_so_many_snapshots_and_the_events_after_them() {
-    let world = World::with(&[]).await;
-    let kind = world.kind().retention(Retention::snapshot_every(2, 2).deleting_events());
-    let actor = world.spawn(&kind);
+async fn retention_keeps_the_configured_snapshots_and_the_events_after_them() {
+    let fixture = Fixture::with(&[]).await;
+    let kind = fixture.kind().retention(Retention::snapshot_every(2, 2).deleting_events());
+    let actor = fixture.spawn(&kind);
     for number in 1..=9 {
         persist(&actor, &number.to_string()).await.unwrap();
         // Each cycle ends before the next begins.
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    assert_eq!(known(&actor, numbers).await.unwrap(), (9, 8, false));
-    assert_eq!(world.snapshots().await, [8, 6, 4]);
-    assert_eq!(world.events().await, [5, 6, 7, 8, 9]);
+    assert_eq!(inspect(&actor, numbers).await.unwrap(), (9, 8, false));
+    assert_eq!(fixture.snapshots().await, [8, 6, 4]);
+    assert_eq!(fixture.events().await, [5, 6, 7, 8, 9]);
     actor.stop();
     actor.stopped().await;
-    let again = world.spawn(&kind);
+    let again = fixture.spawn(&kind);
     assert_eq!(state(&again).await.unwrap().len(), 9);
 }
 
 #[tokio::test(start_paused = true)]
-async fn as_many_snapshots_are_kept_as_were_promised_where_atomic_writes_are_large() {
-    let world = World::with(&[]).await;
-    let kind = world.kind().retention(Retention::snapshot_every(2, 2).deleting_events());
+async fn retention_keeps_enough_snapshots_despite_large_atomic_writes() {
+    let fixture = Fixture::with(&[]).await;
+    let kind = fixture.kind().retention(Retention::snapshot_every(2, 2).deleting_events());
     for (events, snapshots) in [(0..10, vec![10]), (10..20, vec![20, 10]), (20..30, vec![30, 20])] {
-        // Each in an incarnation of its own: it knows of those before it by the one that it came back from.
-        let actor = world.spawn(&kind);
+        // Use a new incarnation each time. It knows only the snapshot that it recovered from.
+        let actor = fixture.spawn(&kind);
         make(&actor, |_, _| Effect::persist_all(events.map(|number| number.to_string()))).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(world.snapshots().await, snapshots);
-        assert_eq!(world.events().await.len(), 10, "those after the oldest snapshot that is kept");
+        assert_eq!(fixture.snapshots().await, snapshots);
+        assert_eq!(fixture.events().await.len(), 10, "the events after the oldest kept snapshot remain");
         actor.stop();
         actor.stopped().await;
     }
@@ -499,47 +499,47 @@ async fn as_many_snapshots_are_kept_as_were_promised_where_atomic_writes_are_lar
 
 #[tokio::test(start_paused = true)]
 async fn one_snapshot_for_all_events_of_an_atomic_write() {
-    let world = World::with(&[]).await;
-    let actor = world.spawn(&world.kind().retention(Retention::snapshot_every(2, 9)));
+    let fixture = Fixture::with(&[]).await;
+    let actor = fixture.spawn(&fixture.kind().retention(Retention::snapshot_every(2, 9)));
     make(&actor, |_, _| Effect::persist_all((0..5).map(|number| number.to_string()))).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(world.snapshots().await, [5]);
+    assert_eq!(fixture.snapshots().await, [5]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_is_saved_where_a_predicate_holds_and_nothing_is_deleted_after_it() {
-    let world = World::with(&[]).await;
+async fn predicate_triggers_a_snapshot_but_no_deletion() {
+    let fixture = Fixture::with(&[]).await;
     let retention = Retention::<Vec<String>, String>::disabled()
         .snapshot_when(|state, event, number| event == "closed" && state.len() as u64 == number.0);
-    let actor = world.spawn(&world.kind().retention(retention));
+    let actor = fixture.spawn(&fixture.kind().retention(retention));
     for event in ["a", "closed", "b", "closed", "c"] {
         persist(&actor, event).await.unwrap();
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(known(&actor, numbers).await.unwrap(), (5, 4, false));
-    assert_eq!(world.snapshots().await, [4, 2]);
-    assert_eq!(world.events().await, [1, 2, 3, 4, 5]);
+    assert_eq!(inspect(&actor, numbers).await.unwrap(), (5, 4, false));
+    assert_eq!(fixture.snapshots().await, [4, 2]);
+    assert_eq!(fixture.events().await, [1, 2, 3, 4, 5]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn recovery_of_many_events_leaves_a_snapshot() {
-    let world = World::with(&["a", "b", "c"]).await;
-    let actor = world.spawn(&world.kind().retention(Retention::snapshot_every(3, 1)));
+async fn long_replay_triggers_a_snapshot() {
+    let fixture = Fixture::with(&["a", "b", "c"]).await;
+    let actor = fixture.spawn(&fixture.kind().retention(Retention::snapshot_every(3, 1)));
     state(&actor).await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(world.snapshots().await, [3]);
+    assert_eq!(fixture.snapshots().await, [3]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn persisting_is_allowed_when_recovery_is_completed() {
-    let world = World::with(&["a"]).await;
+    let fixture = Fixture::with(&["a"]).await;
     let kind = Starting::kind(|| Effect::persist("b".to_owned()).then(|_, _| Effect::persist("c".to_owned())));
-    let actor = system(world.store.clone(), 1).spawn(&kind, "actor").unwrap();
-    let answer = actor.ask(PATIENCE, |reply_to| reply_to).await;
+    let actor = system(fixture.store.clone(), 1).spawn(&kind, "actor").unwrap();
+    let answer = actor.ask(ASK_TIMEOUT, |reply_to| reply_to).await;
     assert_eq!(answer.unwrap(), ["a", "b", "c"]);
 }
 
-/// Notes each event with what the actor knows of itself then.
+/// Records each event, its sequence number, and whether it was replayed.
 struct Watching(Notes);
 
 impl Behavior for Watching {
@@ -574,25 +574,25 @@ impl Behavior for Watching {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_event_is_told_of_after_it_was_applied_and_whether_it_is_replayed() {
-    let world = World::with(&["a", "b"]).await;
-    let notes = world.notes.clone();
+async fn applied_runs_for_replayed_and_new_events() {
+    let fixture = Fixture::with(&["a", "b"]).await;
+    let notes = fixture.notes.clone();
     let kind = ActorKind::new(move |_| Watching(notes.clone()), Text).supervision(Supervision::STOP);
-    let actor = system(world.store.clone(), 1).spawn(&kind, "actor").unwrap();
+    let actor = system(fixture.store.clone(), 1).spawn(&kind, "actor").unwrap();
     actor.tell("c").await.unwrap();
     actor.tell("later").await.unwrap();
     tokio::time::sleep(Duration::from_secs(6)).await;
-    assert_eq!(world.notes.all(), ["replayed a at 1", "replayed b at 2", "fresh c at 3", "fresh piped at 4"]);
+    assert_eq!(fixture.notes.all(), ["replayed a at 1", "replayed b at 2", "fresh c at 3", "fresh piped at 4"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn event_that_the_actor_refuses_fails_it_live_and_at_recovery() {
-    let world = World::with(&[]).await;
-    let notes = world.notes.clone();
+async fn error_from_applied_fails_the_actor_and_its_recovery() {
+    let fixture = Fixture::with(&[]).await;
+    let notes = fixture.notes.clone();
     let kind = ActorKind::new(move |_| Watching(notes.clone()), Text).supervision(Supervision::STOP);
-    let actor = system(world.store.clone(), 1).spawn(&kind, "actor").unwrap();
+    let actor = system(fixture.store.clone(), 1).spawn(&kind, "actor").unwrap();
     actor.tell("refused").await.unwrap();
     assert_eq!(actor.stopped().await, StopReason::Failed("not this one".to_owned()));
-    let again = system(world.store.clone(), 2).spawn(&kind, "actor").unwrap();
+    let again = system(fixture.store.clone(), 2).spawn(&kind, "actor").unwrap();
     assert_eq!(again.stopped().await, StopReason::Failed("event 1: not this one".to_owned()));
 }

@@ -1,4 +1,4 @@
-//! A snapshot of the retention is waited for (contract 3.7), and what is deleted behind one.
+//! The actor waits for snapshots triggered by retention, and retention deletes only after a save.
 
 use std::time::Duration;
 
@@ -13,24 +13,24 @@ use cairn_client::memory::MemoryCairn;
 use cairn_client::{Cairn, Criteria, Deletion, Error, SequenceNumber};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{Notes, PATIENCE, Scripted, Tell, Text, make, persist, run, scripted, state, system};
+use crate::common::{ASK_TIMEOUT, Notes, Scripted, Tell, Text, make, persist, run, scripted, state, system};
 
 const SAVE_TIME: Duration = Duration::from_secs(10);
 
-/// A store whose saves take long.
-struct World {
+/// A store with slow saves.
+struct Fixture {
     cairn: Cairn,
     store: FaultyStore<Cairn>,
     notes: Notes,
-    begun: Instant,
+    started_at: Instant,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let cairn = MemoryCairn::new().client();
         let store = FaultyStore::new(cairn.clone());
         store.inject(|call, _| if call == Call::Save { Fault::Delay(SAVE_TIME) } else { Fault::None });
-        Self { cairn, store, notes: Notes::default(), begun: Instant::now() }
+        Self { cairn, store, notes: Notes::default(), started_at: Instant::now() }
     }
 
     fn spawn(&self, retention: Retention<Vec<String>, String>) -> ActorRef<Tell> {
@@ -38,12 +38,12 @@ impl World {
         system(self.store.clone(), 1).spawn(&kind, "actor").unwrap()
     }
 
-    /// Makes an actor persist these events, each by itself and all in one write. Their handlers note state and second.
+    /// Persists each event separately, batched into one write. The handlers record the state and the elapsed seconds.
     async fn persist_in_one_write(&self, actor: &ActorRef<Tell>, events: &[&str]) {
         let one = |event: &&str| {
-            let (notes, begun) = (self.notes.clone(), self.begun);
+            let (notes, started_at) = (self.notes.clone(), self.started_at);
             Effect::<Scripted>::persist_async((*event).to_owned()).then(move |state, _| {
-                notes.add(format!("{} at {}", state.concat(), begun.elapsed().as_secs()));
+                notes.add(format!("{} at {}", state.concat(), started_at.elapsed().as_secs()));
                 Effect::none()
             })
         };
@@ -51,95 +51,95 @@ impl World {
         make(actor, |_, _| effect).await;
     }
 
-    /// The numbers of the actor's snapshots.
+    /// The sequence numbers of the actor's snapshots.
     async fn snapshots(&self) -> Vec<u64> {
         let listed = self.cairn.journal("actor").unwrap().snapshots(Criteria::LATEST).await.unwrap();
         listed.iter().map(|snapshot| snapshot.sequence_number.0).collect()
     }
 
-    /// All notes but those of the recovery and of signals.
+    /// All notes except those from recovery and signals.
     fn noted(&self) -> Vec<String> {
         self.notes.all().into_iter().skip(1).filter(|note| !note.starts_with("Snapshot")).collect()
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_answer_and_the_next_command_wait_for_the_snapshot_unless_it_is_saved_in_the_background() {
+async fn reply_and_next_command_wait_for_the_snapshot_unless_it_is_saved_in_the_background() {
     let every_second = Retention::snapshot_every(2, 9);
     let after_b = Retention::disabled().snapshot_when(|_, event, _| event == "b");
     for (retention, seconds) in [(every_second.clone(), 10), (after_b, 10), (every_second.saving_in_background(), 0)] {
-        let world = World::new();
-        let actor = world.spawn(retention);
+        let fixture = Fixture::new();
+        let actor = fixture.spawn(retention);
         persist(&actor, "a").await.unwrap();
-        let second_of = async |event| persist(&actor, event).await.map(|()| world.begun.elapsed().as_secs());
+        let second_of = async |event| persist(&actor, event).await.map(|()| fixture.started_at.elapsed().as_secs());
         assert_eq!(tokio::join!(biased; second_of("b"), second_of("c")), (Ok(seconds), Ok(seconds)));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_came_in_the_same_write_is_applied_behind_the_snapshot_and_in_order() {
-    let world = World::new();
-    let actor = world.spawn(Retention::disabled().snapshot_when(|_, _, number| number.0.is_multiple_of(2)));
-    world.persist_in_one_write(&actor, &["a", "b", "c", "d", "e"]).await;
+async fn later_events_of_the_same_write_are_applied_in_order_after_the_snapshot() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(Retention::disabled().snapshot_when(|_, _, number| number.0.is_multiple_of(2)));
+    fixture.persist_in_one_write(&actor, &["a", "b", "c", "d", "e"]).await;
     persist(&actor, "f").await.unwrap();
-    assert_eq!(world.noted(), ["a at 0", "ab at 10", "abc at 10", "abcd at 20", "abcde at 20"]);
-    assert_eq!(world.store.calls(Call::Write), 2);
+    assert_eq!(fixture.noted(), ["a at 0", "ab at 10", "abc at 10", "abcd at 20", "abcde at 20"]);
+    assert_eq!(fixture.store.calls(Call::Write), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_fails_ends_the_wait_and_one_that_a_handler_asked_for_does_not() {
-    let world = World::new();
-    let actor = world.spawn(Retention::snapshot_every(1, 9));
+async fn failed_retention_snapshot_ends_the_wait_but_a_manual_save_does_not() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(Retention::snapshot_every(1, 9));
     make(&actor, |_, _| Effect::save_snapshot()).await;
-    // No state with this event becomes bytes. That is told when its turn comes.
-    world.persist_in_one_write(&actor, &["?"]).await;
+    // A state with this event fails to serialize. The failure is reported in queue order.
+    fixture.persist_in_one_write(&actor, &["?"]).await;
     state(&actor).await.unwrap();
-    assert_eq!(world.noted(), ["? at 10"]);
+    assert_eq!(fixture.noted(), ["? at 10"]);
 
-    let world = World::new();
-    let actor = world.spawn(Retention::snapshot_every(2, 9));
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(Retention::snapshot_every(2, 9));
     persist(&actor, "a").await.unwrap();
     make(&actor, |_, _| Effect::save_snapshot()).await;
-    world.persist_in_one_write(&actor, &["b"]).await;
+    fixture.persist_in_one_write(&actor, &["b"]).await;
     state(&actor).await.unwrap();
-    assert_eq!(world.noted(), ["ab at 20"]);
+    assert_eq!(fixture.noted(), ["ab at 20"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_superseded_while_it_waits_handles_all_that_is_stored_and_calls_none_of_it_refused() {
-    let world = World::new();
-    let actor = world.spawn(Retention::disabled().snapshot_when(|_, _, _| true));
-    world.persist_in_one_write(&actor, &["a", "b", "c"]).await;
+async fn actor_superseded_during_a_save_still_handles_all_stored_events() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(Retention::disabled().snapshot_when(|_, _, _| true));
+    fixture.persist_in_one_write(&actor, &["a", "b", "c"]).await;
     sleep(SAVE_TIME / 2).await;
-    world.cairn.journal("actor").unwrap().claim().await.unwrap();
+    fixture.cairn.journal("actor").unwrap().claim().await.unwrap();
     assert_eq!(actor.stopped().await, StopReason::Superseded);
-    assert_eq!(world.noted(), ["a at 10", "ab at 10", "abc at 10"]);
+    assert_eq!(fixture.noted(), ["a at 10", "ab at 10", "abc at 10"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_superseded_while_it_waits_does_nothing_that_stands_behind_a_failure() {
-    let world = World::new();
-    let actor = world.spawn(Retention::disabled().snapshot_when(|_, _, _| true));
+async fn actor_superseded_during_a_save_runs_no_step_after_a_failure() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(Retention::disabled().snapshot_when(|_, _, _| true));
     let failing =
         |reply_to| run(|_, _| Effect::persist("a".to_owned()).then(|_, _| Effect::fail("broken")).then_reply(reply_to, |_| ()));
     let superseding = async {
         sleep(SAVE_TIME / 2).await;
-        world.cairn.journal("actor").unwrap().claim().await.unwrap();
+        fixture.cairn.journal("actor").unwrap().claim().await.unwrap();
     };
-    assert_eq!(tokio::join!(actor.ask(PATIENCE, failing), superseding).0, Err(AskError::NoAnswer));
+    assert_eq!(tokio::join!(actor.ask(ASK_TIMEOUT, failing), superseding).0, Err(AskError::NoAnswer));
     assert_eq!(actor.stopped().await, StopReason::Superseded);
 }
 
 #[tokio::test(start_paused = true)]
 async fn commands_wait_for_the_snapshot_after_a_long_recovery() {
-    let world = World::new();
-    world.cairn.journal("actor").unwrap().claim().await.unwrap().append("a").await.unwrap();
-    let actor = world.spawn(Retention::snapshot_every(1, 9));
+    let fixture = Fixture::new();
+    fixture.cairn.journal("actor").unwrap().claim().await.unwrap().append("a").await.unwrap();
+    let actor = fixture.spawn(Retention::snapshot_every(1, 9));
     assert_eq!(state(&actor).await.unwrap(), ["a"]);
-    assert_eq!(world.begun.elapsed().as_secs(), 10);
+    assert_eq!(fixture.started_at.elapsed().as_secs(), 10);
 }
 
-/// Has nothing to deliver, and fails when it has recovered.
+/// Has an empty outbox and fails when recovery completes.
 struct Doomed(Outbox<(), (), ()>);
 
 impl Behavior for Doomed {
@@ -167,23 +167,23 @@ impl Behavior for Doomed {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_entity_that_fails_while_it_waits_for_the_snapshot_of_its_recovery_owes_nothing_and_is_given_up() {
-    let world = World::new();
-    world.cairn.journal("actor").unwrap().claim().await.unwrap().append("a").await.unwrap();
+async fn entity_with_an_empty_outbox_that_fails_during_its_recovery_snapshot_is_passivated() {
+    let fixture = Fixture::new();
+    fixture.cairn.journal("actor").unwrap().claim().await.unwrap().append("a").await.unwrap();
     let kind = ActorKind::new(|id| Doomed(Outbox::new(id.clone(), DeliverySettings::default(), drop)), Text).snapshots(Text);
     let kind =
         kind.retention(Retention::snapshot_every(1, 9)).supervision(Supervision { restarts_max: 2, ..Supervision::default() });
-    system(world.store.clone(), 1).entities(kind).get("actor").unwrap().tell(()).await.unwrap();
+    system(fixture.store.clone(), 1).entities(kind).get("actor").unwrap().tell(()).await.unwrap();
     sleep(Duration::from_secs(600)).await;
-    assert_eq!(world.store.calls(Call::Recover), 1 + 2, "it is restarted twice, and then rests");
+    assert_eq!(fixture.store.calls(Call::Recover), 1 + 2, "two restarts, then passivation");
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshots_stay_where_the_deletion_of_events_before_theirs_fails() {
-    let world = World::new();
+async fn failed_event_deletion_cancels_the_following_snapshot_deletions() {
+    let fixture = Fixture::new();
     let away = Fault::Fail(Error::Unavailable { message: "away".to_owned() });
-    world.store.inject(move |call, _| if call == Call::DeleteTo { away.clone() } else { Fault::None });
-    let actor = world.spawn(Retention::disabled());
+    fixture.store.inject(move |call, _| if call == Call::DeleteTo { away.clone() } else { Fault::None });
+    let actor = fixture.spawn(Retention::disabled());
     persist(&actor, "a").await.unwrap();
     let delete_snapshots = || Effect::delete_snapshots(Criteria::LATEST);
     let leave_nothing = Effect::save_snapshot()
@@ -193,17 +193,17 @@ async fn snapshots_stay_where_the_deletion_of_events_before_theirs_fails() {
     for (effect, left) in [(leave_nothing, vec![1]), (delete_snapshots(), vec![])] {
         make(&actor, |_, _| effect).await;
         sleep(SAVE_TIME).await;
-        assert_eq!(world.snapshots().await, left, "{:?}", world.notes.all());
+        assert_eq!(fixture.snapshots().await, left, "{:?}", fixture.notes.all());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cycle_deletes_snapshots_from_where_the_last_one_that_went_well_has_ended() {
-    let world = World::new();
-    let actor = world.spawn(Retention::snapshot_every(1, 1));
+async fn cycle_deletes_snapshots_from_the_end_of_the_last_successful_cycle() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(Retention::snapshot_every(1, 1));
     for number in 1..=5 {
         if number == 4 {
-            world.store.next(Call::DeleteMatching, Fault::Fail(Error::Unavailable { message: "away".to_owned() }));
+            fixture.store.next(Call::DeleteMatching, Fault::Fail(Error::Unavailable { message: "away".to_owned() }));
         }
         persist(&actor, "a").await.unwrap();
         sleep(SAVE_TIME).await;
@@ -213,18 +213,18 @@ async fn a_cycle_deletes_snapshots_from_where_the_last_one_that_went_well_has_en
             Criteria { sequence_number_min: SequenceNumber(from), sequence_number_max: SequenceNumber(to), ..Criteria::LATEST };
         format!("{:?}", Signal::<()>::SnapshotsDeleted { criteria })
     };
-    let told: Vec<_> = world.notes.all().into_iter().filter(|note| note.starts_with("SnapshotsDeleted")).collect();
-    assert_eq!(told, [deleted(0, 1), deleted(2, 2), deleted(3, 4)]);
-    assert_eq!(world.snapshots().await, [5]);
+    let signals: Vec<_> = fixture.notes.all().into_iter().filter(|note| note.starts_with("SnapshotsDeleted")).collect();
+    assert_eq!(signals, [deleted(0, 1), deleted(2, 2), deleted(3, 4)]);
+    assert_eq!(fixture.snapshots().await, [5]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_save_by_hand_does_not_make_retention_forget_the_snapshot_that_the_actor_came_back_from() {
-    let (world, retention) = (World::new(), Retention::snapshot_every(2, 3));
+async fn manual_save_does_not_make_retention_forget_the_recovery_snapshot() {
+    let (fixture, retention) = (Fixture::new(), Retention::snapshot_every(2, 3));
     let persist_all = |count| Effect::persist_all(vec!["a".to_owned(); count]);
-    let by_hand = persist_all(1).then(|_, _| Effect::save_snapshot());
-    for effects in [vec![persist_all(2)], vec![by_hand, persist_all(17)]] {
-        let actor = world.spawn(retention.clone());
+    let manual_save = persist_all(1).then(|_, _| Effect::save_snapshot());
+    for effects in [vec![persist_all(2)], vec![manual_save, persist_all(17)]] {
+        let actor = fixture.spawn(retention.clone());
         for effect in effects {
             make(&actor, |_, _| effect).await;
             sleep(2 * SAVE_TIME).await;
@@ -232,7 +232,7 @@ async fn a_save_by_hand_does_not_make_retention_forget_the_snapshot_that_the_act
         actor.stop();
         actor.stopped().await;
     }
-    assert_eq!(world.snapshots().await, [2, 3, 20]);
+    assert_eq!(fixture.snapshots().await, [2, 3, 20]);
 }
 
 fn after_each_closing(keep: u64) -> Retention<Vec<String>, String> {
@@ -240,13 +240,13 @@ fn after_each_closing(keep: u64) -> Retention<Vec<String>, String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_newest_snapshots_of_a_predicate_are_kept_however_short_the_incarnations_are() {
+async fn keeping_retains_the_newest_predicate_snapshots_across_short_incarnations() {
     for (keep, deletes_events) in [1, 2, 3, 5].into_iter().flat_map(|keep| [(keep, false), (keep, true)]) {
-        let (world, retention) = (World::new(), after_each_closing(keep as u64));
+        let (fixture, retention) = (Fixture::new(), after_each_closing(keep as u64));
         let retention = if deletes_events { retention.deleting_events() } else { retention };
         let (mut saved, mut highest) = (Vec::new(), 0);
         for closings in [1, 1, 1, 1, 1, 1, 7, 1, 2] {
-            let actor = world.spawn(retention.clone());
+            let actor = fixture.spawn(retention.clone());
             assert_eq!(state(&actor).await.unwrap().len() as u64, highest);
             for event in (0..closings).flat_map(|day| std::iter::repeat_n("paid", day).chain(["closed"])) {
                 persist(&actor, event).await.unwrap();
@@ -256,46 +256,46 @@ async fn the_newest_snapshots_of_a_predicate_are_kept_however_short_the_incarnat
             actor.stop();
             actor.stopped().await;
             let kept = &saved[saved.len().saturating_sub(keep)..];
-            assert_eq!(world.snapshots().await, kept, "{retention:?}");
+            assert_eq!(fixture.snapshots().await, kept, "{retention:?}");
             let deleted = if deletes_events && kept.len() == keep { kept[0] } else { 0 };
-            let events = world.cairn.journal("actor").unwrap().replay(..).start().collect_all().await.unwrap();
+            let events = fixture.cairn.journal("actor").unwrap().replay(..).start().collect_all().await.unwrap();
             assert_eq!(events.len() as u64, highest - deleted, "{retention:?}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_counted_snapshot_is_left_out_and_one_deletion_takes_what_became_superfluous_during_the_last() {
-    let world = World::new();
-    let actor = world.spawn(Retention::snapshot_every(1, 9).keeping(2).saving_in_background());
-    world.persist_in_one_write(&actor, &["a"; 8]).await;
+async fn keeping_skips_no_snapshot_and_batches_deletions() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(Retention::snapshot_every(1, 9).keeping(2).saving_in_background());
+    fixture.persist_in_one_write(&actor, &["a"; 8]).await;
     sleep(9 * SAVE_TIME).await;
-    assert_eq!(world.snapshots().await, [7, 8]);
-    assert_eq!([Call::Save, Call::DeleteMatching].map(|call| world.store.calls(call)), [8, 2]);
+    assert_eq!(fixture.snapshots().await, [7, 8]);
+    assert_eq!([Call::Save, Call::DeleteMatching].map(|call| fixture.store.calls(call)), [8, 2]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_fails_of_a_retention_that_counts_leaves_more_until_the_next_save() {
+async fn failure_under_keeping_leaves_extra_snapshots_until_the_next_save() {
     for (call, left) in [(Call::Load, vec![2, 3, 4, 5]), (Call::Save, vec![2, 3, 4]), (Call::DeleteMatching, vec![2, 3, 4, 5])] {
-        let world = World::new();
+        let fixture = Fixture::new();
         for number in 1..=6 {
             if number == 5 {
-                world.store.next(call, Fault::Fail(Error::Unavailable { message: "away".to_owned() }));
+                fixture.store.next(call, Fault::Fail(Error::Unavailable { message: "away".to_owned() }));
             }
-            let actor = world.spawn(after_each_closing(3));
+            let actor = fixture.spawn(after_each_closing(3));
             persist(&actor, "closed").await.unwrap();
             actor.stop();
             actor.stopped().await;
-            assert!(number != 5 || world.snapshots().await == left, "{call:?}: {:?}", world.notes.all());
+            assert!(number != 5 || fixture.snapshots().await == left, "{call:?}: {:?}", fixture.notes.all());
         }
-        assert_eq!(world.snapshots().await.len(), 3, "{call:?}");
+        assert_eq!(fixture.snapshots().await.len(), 3, "{call:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshots_by_hand_count_once_a_number_and_no_more_when_they_are_deleted() {
-    let world = World::new();
-    let actor = world.spawn(Retention::disabled().keeping(2));
+async fn manual_snapshots_count_once_per_sequence_number_until_deleted() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(Retention::disabled().keeping(2));
     let save = || Effect::persist("a".to_owned()).then(|_, _| Effect::save_snapshot());
     for (effect, left) in [
         (save(), &[1][..]),
@@ -307,14 +307,14 @@ async fn snapshots_by_hand_count_once_a_number_and_no_more_when_they_are_deleted
     ] {
         make(&actor, |_, _| effect).await;
         sleep(2 * SAVE_TIME).await;
-        assert_eq!(world.snapshots().await, left);
+        assert_eq!(fixture.snapshots().await, left);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_deleted_behind_a_counted_snapshot_that_the_actor_is_about_to_delete() {
-    let world = World::new();
-    let actor = world.spawn(after_each_closing(1).deleting_events().saving_in_background());
+async fn retention_does_not_rely_on_a_snapshot_that_the_actor_is_about_to_delete() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(after_each_closing(1).deleting_events().saving_in_background());
     for _ in 0..2 {
         sleep(2 * SAVE_TIME).await;
         persist(&actor, "closed").await.unwrap();
@@ -322,18 +322,18 @@ async fn nothing_is_deleted_behind_a_counted_snapshot_that_the_actor_is_about_to
     make(&actor, |_, _| Effect::delete_snapshot(SequenceNumber(2))).await;
     sleep(2 * SAVE_TIME).await;
     actor.stop();
-    let again = system(world.cairn.clone(), 2).spawn(&scripted(&world.notes), "actor").unwrap();
+    let again = system(fixture.cairn.clone(), 2).spawn(&scripted(&fixture.notes), "actor").unwrap();
     assert_eq!(state(&again).await.unwrap(), ["closed"; 2]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn deletions_by_age_do_not_keep_a_retention_from_counting() {
-    let world = World::new();
-    let actor = world.spawn(after_each_closing(2));
+async fn deletions_by_timestamp_do_not_disturb_keeping() {
+    let fixture = Fixture::new();
+    let actor = fixture.spawn(after_each_closing(2));
     for _ in 0..5 {
         persist(&actor, "closed").await.unwrap();
         make(&actor, |_, _| Effect::delete_snapshots(Criteria { timestamp_max: 1, ..Criteria::LATEST })).await;
         sleep(SAVE_TIME).await;
     }
-    assert_eq!(world.snapshots().await, [4, 5]);
+    assert_eq!(fixture.snapshots().await, [4, 5]);
 }

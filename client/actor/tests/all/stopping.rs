@@ -1,4 +1,4 @@
-//! Actors of a process that ends, while the store fails or another process begins.
+//! Stopping actors while the store is failing or another process is starting.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use cairn_client::memory::MemoryCairn;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::common::meddled::{Fate, Meddled, unavailable};
-use crate::common::{Notes, PATIENCE, Scripted, Starting, Tell, make, persist, run, scripted, state, system};
+use crate::common::intercept::{Action, InterceptingStore, unavailable};
+use crate::common::{ASK_TIMEOUT, Notes, Scripted, Starting, Tell, make, persist, run, scripted, state, system};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -22,29 +22,29 @@ async fn fails_within(time: Duration, actor: &ActorRef<impl Send>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn actor_that_is_stopped_between_two_tries_takes_the_journal_from_nobody() {
+async fn actor_stopped_between_recovery_attempts_does_not_take_the_journal() {
     let (cluster, notes) = (MemoryCairn::new(), Notes::default());
-    let store = Meddled::new(cluster.client());
-    store.on_recover(|_| Fate::Fail(unavailable()));
+    let store = InterceptingStore::new(cluster.client());
+    store.on_recover(|_| Action::Fail(unavailable()));
     let old = system(store.clone(), 1).spawn(&scripted(&notes), "actor").unwrap();
     sleep(Duration::from_secs(5)).await;
     old.stop();
-    store.on_recover(|_| Fate::Pass);
+    store.on_recover(|_| Action::Pass);
     let new = system(cluster.client(), 2).spawn(&scripted(&notes), "actor").unwrap();
     persist(&new, "a").await.unwrap();
     fails_within(Duration::ZERO, &old).await;
-    sleep(PATIENCE).await;
+    sleep(ASK_TIMEOUT).await;
     persist(&new, "b").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn actor_that_is_stopped_while_its_claim_is_tried_takes_the_journal_from_nobody() {
-    claim_is_given_up_by(async |old| old.stop()).await;
+async fn actor_stopped_during_its_claim_does_not_take_the_journal() {
+    assert_claim_is_canceled_by(async |old| old.stop()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn nor_does_one_with_a_command_that_is_abandoned_when_its_stop_takes_too_long() {
-    claim_is_given_up_by(async |old| {
+async fn actor_abandoned_with_a_queued_command_does_not_take_the_journal() {
+    assert_claim_is_canceled_by(async |old| {
         make(old, |_, _| Effect::none()).await;
         old.stop();
         sleep(Duration::from_secs(5)).await;
@@ -53,9 +53,9 @@ async fn nor_does_one_with_a_command_that_is_abandoned_when_its_stop_takes_too_l
     .await;
 }
 
-async fn claim_is_given_up_by(ending: impl AsyncFnOnce(&ActorRef<Tell>)) {
+async fn assert_claim_is_canceled_by(ending: impl AsyncFnOnce(&ActorRef<Tell>)) {
     let (cluster, notes, is_back) = (MemoryCairn::new(), Notes::default(), Arc::new(Notify::new()));
-    let (store, held) = (Meddled::new(cluster.client()), Fate::Held(is_back.clone()));
+    let (store, held) = (InterceptingStore::new(cluster.client()), Action::Held(is_back.clone()));
     store.on_recover(move |_| held.clone());
     let old = system(store, 1).spawn(&scripted(&notes), "actor").unwrap();
     sleep(Duration::from_secs(5)).await;
@@ -68,19 +68,19 @@ async fn claim_is_given_up_by(ending: impl AsyncFnOnce(&ActorRef<Tell>)) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn actor_that_is_stopped_while_it_waits_for_its_turn_to_recover_claims_nothing() {
-    let (store, notes) = (Meddled::new(MemoryCairn::new().client()), Notes::default());
-    store.on_recover(|request| if request.persistence_id.as_str() == "first" { Fate::Hang } else { Fate::Pass });
+async fn actor_stopped_while_waiting_for_a_recovery_permit_does_not_claim() {
+    let (store, notes) = (InterceptingStore::new(MemoryCairn::new().client()), Notes::default());
+    store.on_recover(|request| if request.persistence_id.as_str() == "first" { Action::Hang } else { Action::Pass });
     let system = ActorSystem::builder(store).seed(1).recoveries_max(1).build();
     let [_first, second] = ["first", "second"].map(|name| system.spawn(&scripted(&notes), name).unwrap());
     sleep(Duration::from_secs(1)).await;
     second.stop();
     assert_eq!(timeout(HOUR, second.stopped()).await, Ok(StopReason::Done));
-    assert_eq!(notes.all(), [] as [&str; 0], "nobody has recovered");
+    assert_eq!(notes.all(), [] as [&str; 0], "no actor has recovered");
 }
 
 #[tokio::test(start_paused = true)]
-async fn failures_of_long_ago_do_not_count_against_an_actor_that_is_to_stop() {
+async fn old_failures_do_not_count_against_a_stopping_actor() {
     let notes = Notes::default();
     let kind = scripted(&notes).supervision(Supervision { restarts_max: 1, ..Supervision::default() });
     let actor = system(MemoryCairn::new().client(), 1).spawn(&kind, "actor").unwrap();
@@ -94,9 +94,9 @@ async fn failures_of_long_ago_do_not_count_against_an_actor_that_is_to_stop() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stop_comes_to_an_end_where_the_store_grants_claims_and_takes_no_write() {
-    let store = Meddled::new(MemoryCairn::new().client());
-    store.on_write(|_| Fate::Fail(unavailable()));
+async fn stop_completes_if_the_store_grants_claims_but_refuses_writes() {
+    let store = InterceptingStore::new(MemoryCairn::new().client());
+    store.on_write(|_| Action::Fail(unavailable()));
     let system = system(store, 1);
     let persists_at_its_start = system.spawn(&Starting::kind(|| Effect::persist("a".to_owned())), "one").unwrap();
     let kind = scripted(&Notes::default()).supervision(Supervision { restarts_max: 2, ..Supervision::default() });
@@ -111,19 +111,19 @@ async fn stop_comes_to_an_end_where_the_store_grants_claims_and_takes_no_write()
 }
 
 #[tokio::test]
-async fn handlers_that_persist_on_and_on_can_tell_that_they_are_to_end() {
+async fn handlers_that_persist_in_a_loop_can_detect_a_stop() {
     fn again() -> Effect<Scripted> {
         Effect::persist_async("a".to_owned()).then(|_, context| if context.is_stopping() { Effect::none() } else { again() })
     }
     let actor = system(MemoryCairn::new().client(), 1).spawn(&scripted(&Notes::default()), "actor").unwrap();
     actor.tell(run(|_, _| again())).await.unwrap();
-    timeout(PATIENCE, async { while state(&actor).await.unwrap().len() < 3 {} }).await.expect("they go on");
+    timeout(ASK_TIMEOUT, async { while state(&actor).await.unwrap().len() < 3 {} }).await.expect("the handlers keep persisting");
     actor.stop();
-    assert_eq!(timeout(PATIENCE, actor.stopped()).await, Ok(StopReason::Done));
+    assert_eq!(timeout(ASK_TIMEOUT, actor.stopped()).await, Ok(StopReason::Done));
 }
 
 #[test]
-fn a_piped_future_that_panics_does_not_end_a_runtime_like_those_of_a_simulation() {
+fn panic_in_a_piped_future_does_not_shut_down_a_runtime_that_stops_on_panics() {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().start_paused(true).unhandled_panic(tokio::runtime::UnhandledPanic::ShutdownRuntime);
     runtime.build().unwrap().block_on(async {
@@ -133,13 +133,13 @@ fn a_piped_future_that_panics_does_not_end_a_runtime_like_those_of_a_simulation(
             Effect::none()
         });
         actor.tell(pipes).await.unwrap();
-        sleep(PATIENCE).await;
+        sleep(ASK_TIMEOUT).await;
         persist(&actor, "a").await.unwrap();
     });
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_a_stop_hears_of_it_although_a_command_panics_as_it_is_dropped() {
+async fn stopped_resolves_even_if_a_dropped_command_panics() {
     struct MustBeHandled;
     impl Drop for MustBeHandled {
         fn drop(&mut self) {
@@ -149,10 +149,10 @@ async fn who_waits_for_a_stop_hears_of_it_although_a_command_panics_as_it_is_dro
     let actor = system(MemoryCairn::new().client(), 1).spawn(&scripted(&Notes::default()), "actor").unwrap();
     actor.recovered().await.unwrap();
     let (guard, waits) = (MustBeHandled, actor.clone());
-    // Apart from its deadline, whose timer would have it looked at once more.
+    // Wait in a separate task, so that the timeout's timer cannot hide a missed wakeup by polling again.
     let waiting = tokio::spawn(async move { waits.stopped().await });
     tokio::task::yield_now().await;
     make(&actor, |_, _| Effect::stop()).await;
-    make(&actor, move |_, _| unreachable!("it comes behind the stop: {:p}", &guard)).await;
+    make(&actor, move |_, _| unreachable!("this command is queued after the stop: {:p}", &guard)).await;
     assert_eq!(timeout(Duration::from_secs(60), waiting).await.unwrap().unwrap(), StopReason::Done);
 }

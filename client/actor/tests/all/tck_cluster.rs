@@ -1,4 +1,4 @@
-//! The test kit against three nodes, whose leader is killed in the middle of every case.
+//! Runs the TCK against three nodes and kills the leader in the middle of every case.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -19,23 +19,24 @@ use tokio::sync::Mutex;
 
 use crate::metered::Metered;
 use crate::nodes::{Cluster, Disk, calm, client_address, eventually, founder_settings, peer_address};
-use crate::told;
-use crate::valves::{ANSWERED, APPLIED, CLIENT, SENT, Valves, Way};
+use crate::tck_support;
+use crate::valves::{ANSWERED, APPLIED, CLIENT, Direction, SENT, Valves};
 
-/// No case takes longer, beside its timed rounds, however many leaders are killed in it; but those that wait for files, or for calm timers.
+/// The time limit of a case, excluding its timed rounds, regardless of how many leaders are killed. It does not apply to cases on
+/// disk or with long election timeouts.
 const CASE_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Behind a command that is [`ON_ONE_DISK`].
+/// Queued behind a command that is at [`ON_ONE_DISK`].
 const QUEUED: &str = "waiting for its turn at the leader";
 const IN_ONE_LOG: &str = "in the leader's log alone";
 const UNSYNCED: &str = "in every log, and synced in none";
-/// Here a leader confirms reads, and commits nothing.
+/// At this step, the leader can confirm reads but cannot commit.
 const ON_ONE_DISK: &str = "synced by one follower and not by the leader, and on its way to the other";
 const IN_TWO_LOGS: &str = "in one follower's log too, whose answer is on its way";
 const IN_ALL_LOGS: &str = "in every log, the followers' answers on their way";
 const STEPS: [&str; 9] = [SENT, QUEUED, IN_ONE_LOG, UNSYNCED, ON_ONE_DISK, IN_TWO_LOGS, IN_ALL_LOGS, APPLIED, ANSWERED];
 
-/// The network as one caller has it.
+/// The network as seen by one caller.
 #[derive(Clone)]
 struct Valved {
     network: DuplexNetwork,
@@ -61,13 +62,13 @@ struct ThreeNodes {
     second: Cairn,
     meter: Metered,
     valves: Valves,
-    /// The steps at which a write was stopped: a leader that hands over just then lets it through.
+    /// The steps at which a write was stopped. A leadership transfer at that moment lets the write through.
     stopped_at: RefCell<BTreeSet<String>>,
     is_leader_killed_in_between: bool,
-    /// The cases in which it was.
+    /// The cases in which the leader was killed.
     killed_in: RefCell<BTreeSet<String>>,
     effort: Cell<Effort>,
-    /// None: the nodes keep everything in memory.
+    /// `None` for in-memory nodes.
     folder: Option<TempDir>,
 }
 
@@ -81,7 +82,8 @@ impl ThreeNodes {
             let mut settings = founder_settings(id, 3, 1);
             change(&mut settings);
             cluster.enlist(settings, disk);
-            cluster.members.get_mut(&id).expect("is enlisted").network = Arc::new(Valved { caller: id, ..of_clients.clone() });
+            cluster.members.get_mut(&id).expect("the node was added").network =
+                Arc::new(Valved { caller: id, ..of_clients.clone() });
         }
         cluster.start_all().await;
         let meter = Metered::new(move |address: String| {
@@ -108,10 +110,10 @@ impl ThreeNodes {
         }
     }
 
-    /// Lets a write come as far as a step; false if it goes further.
-    async fn let_come_to(&self, cluster: &Cluster, step: &str, write: Hook<'_>) -> bool {
-        // So that what is stopped is the write, and not the client's search for the leader.
-        self.first.journal("any").expect("a name").highest().await.expect("is read");
+    /// Drives a write up to `step`. Returns false if it gets further.
+    async fn run_to_step(&self, cluster: &Cluster, step: &str, write: Hook<'_>) -> bool {
+        // Find the leader first, so that the valve blocks the write and not leader discovery.
+        self.first.journal("any").expect("a valid id").highest().await.expect("is read");
         let (leader, before) = eventually("every node has the whole log", async || {
             let statuses = (1..=3).map(|id| (id, cluster.node(id).status().remove(0)));
             let mut leading =
@@ -121,11 +123,11 @@ impl ThreeNodes {
         .await;
         let [one, other] = [leader % 3 + 1, (leader + 1) % 3 + 1];
         let (closed, unsynced, holders) = match step {
-            IN_ONE_LOG => (vec![(one, Way::There), (other, Way::There)], vec![], vec![leader]),
+            IN_ONE_LOG => (vec![(one, Direction::Outbound), (other, Direction::Outbound)], vec![], vec![leader]),
             UNSYNCED => (vec![], vec![leader, one, other], vec![leader, one, other]),
-            QUEUED | ON_ONE_DISK => (vec![(other, Way::There)], vec![leader], vec![leader, one]),
-            IN_TWO_LOGS => (vec![(one, Way::Back), (other, Way::There)], vec![], vec![leader, one]),
-            IN_ALL_LOGS => (vec![(one, Way::Back), (other, Way::Back)], vec![], vec![leader, one, other]),
+            QUEUED | ON_ONE_DISK => (vec![(other, Direction::Outbound)], vec![leader], vec![leader, one]),
+            IN_TWO_LOGS => (vec![(one, Direction::Inbound), (other, Direction::Outbound)], vec![], vec![leader, one]),
+            IN_ALL_LOGS => (vec![(one, Direction::Inbound), (other, Direction::Inbound)], vec![], vec![leader, one, other]),
             _ => return self.valves.stop_at(step, cluster.node(leader), write).await,
         };
         closed.into_iter().for_each(|(follower, way)| self.valves.close(leader, peer_address(follower), way));
@@ -137,11 +139,11 @@ impl ThreeNodes {
             || unsynced != [leader] || status(leader).replication.get(&NodeId(one)).is_some_and(|of| of.matched > before);
         let (leader, release) = (cluster.node(leader), || cluster.hold_syncs(&[]));
         if step != QUEUED {
-            return self.valves.comes_to(leader, || is_there() && is_known(), write, release).await;
+            return self.valves.run_until(leader, || is_there() && is_known(), write, release).await;
         }
-        let ahead = Box::pin(async { drop(self.second.journal("ahead").expect("a name").claim().await) });
-        self.valves.comes_to(leader, || is_there() && is_known(), ahead, release).await
-            && self.valves.comes_to(leader, || leader.in_flight().commands > 1, write, release).await
+        let ahead = Box::pin(async { drop(self.second.journal("ahead").expect("a valid id").claim().await) });
+        self.valves.run_until(leader, || is_there() && is_known(), ahead, release).await
+            && self.valves.run_until(leader, || leader.in_flight().commands > 1, write, release).await
     }
 }
 
@@ -172,13 +174,13 @@ impl Subject for ThreeNodes {
     }
 
     fn unstorable(&self) -> Option<Payload> {
-        Some(told::too_large())
+        Some(tck_support::too_large())
     }
 
     fn before<'a>(&'a self, case: &'a str) -> Hook<'a> {
-        let effort = told::effort_of_nodes(case, self.folder.is_some());
+        let effort = tck_support::effort_of_nodes(case, self.folder.is_some());
         let is_slow = self.folder.is_some() || tck::case_named(case).needs.contains(&Capability::Steps);
-        let case_time_max = CASE_TIME_MAX + told::time_of_rounds(case, effort);
+        let case_time_max = CASE_TIME_MAX + tck_support::time_of_rounds(case, effort);
         self.effort.set(if is_slow { effort } else { Effort { case_time_max, ..effort } });
         Box::pin(std::future::ready(()))
     }
@@ -222,7 +224,7 @@ impl Subject for ThreeNodes {
         Box::pin(async move {
             let mut cluster = self.cluster.lock().await;
             cluster.start_all().await;
-            if self.let_come_to(&cluster, step, write).await {
+            if self.run_to_step(&cluster, step, write).await {
                 self.stopped_at.borrow_mut().insert(step.to_owned());
             }
         })
@@ -263,14 +265,14 @@ impl Subject for ThreeNodes {
     }
 }
 
-/// Those that stop a write at its steps, or all others.
-fn cases(are_of_steps: bool) -> Vec<Case> {
-    tck::cases().into_iter().filter(|case| case.needs.contains(&Capability::Steps) == are_of_steps).collect()
+/// The cases that stop a write at each step, or all other cases.
+fn cases(needs_steps: bool) -> Vec<Case> {
+    tck::cases().into_iter().filter(|case| case.needs.contains(&Capability::Steps) == needs_steps).collect()
 }
 
-/// Two clusters share the cases: each waits most of the time, for elections.
+/// Splits the cases between two clusters, because each spends most of its time waiting for elections.
 #[tokio::test]
-async fn three_nodes_keep_the_contract_though_the_leader_is_killed_in_every_case() {
+async fn three_nodes_pass_the_tck_with_the_leader_killed_in_every_case() {
     let (left, report) = (RefCell::new(cases(false)), RefCell::new(Report::default()));
     let take_share = async || {
         let cluster = ThreeNodes::new(None, |_| ()).await;
@@ -286,14 +288,15 @@ async fn three_nodes_keep_the_contract_though_the_leader_is_killed_in_every_case
     assert_eq!(report.skipped(), 0, "{report}");
     let spared: Vec<_> =
         cases(false).iter().map(|case| case.name).filter(|name| !some.contains(*name) && !others.contains(*name)).collect();
-    // It asks no node.
+    // This case sends no request to a node.
     assert_eq!(spared, ["what_cannot_be_stored_is_known_before_an_actor_numbers_it"]);
     println!("{report}");
 }
 
-/// With timers that let a leader stay one while its write is stopped, and where one command that is stopped holds up the next.
+/// Uses long election timeouts, so that the leader keeps its role while a write is stopped, and allows one proposal in flight, so
+/// that a stopped command blocks the next.
 #[tokio::test]
-async fn three_nodes_keep_the_contract_at_every_step_of_a_write() {
+async fn three_nodes_pass_the_tck_at_every_step_of_a_write() {
     let change = |settings: &mut Settings| {
         calm(settings);
         settings.limits.proposals_in_flight_max = 1;
@@ -301,7 +304,7 @@ async fn three_nodes_keep_the_contract_at_every_step_of_a_write() {
     for case in cases(true) {
         let nodes = ThreeNodes { is_leader_killed_in_between: false, ..ThreeNodes::new(None, change).await };
         let cluster = nodes.cluster.lock().await;
-        eventually("the one leads who hands over to nobody", async || (cluster.leader(0).await == 1).then_some(())).await;
+        eventually("the preferred leader is elected", async || (cluster.leader(0).await == 1).then_some(())).await;
         drop(cluster);
         let report = tck::examine(&nodes, &case).await;
         assert_eq!(report.outcome, Outcome::Passed, "{report}");
@@ -310,17 +313,18 @@ async fn three_nodes_keep_the_contract_at_every_step_of_a_write() {
 }
 
 #[tokio::test]
-async fn three_nodes_on_files_pass_the_performance_cases_though_the_leader_is_killed_in_each() {
+async fn three_nodes_on_disk_pass_the_performance_cases_with_the_leader_killed_in_each() {
     let nodes = ThreeNodes::new(Some(tempfile::tempdir().expect("a folder")), |_| ()).await;
-    told::assert_passed("three nodes on files, the leader killed", &tck::run(&nodes, &tck::performance_cases()).await);
+    tck_support::assert_passed("three nodes on files, the leader killed", &tck::run(&nodes, &tck::performance_cases()).await);
     assert_eq!(nodes.killed_in.borrow().len(), tck::performance_cases().len());
 }
 
-/// Two nodes do less than three, and sync less: this is the measure, and only a build that is optimised is worth it.
+/// The reference measurement: with the leader killed, the two remaining nodes do less work and fewer syncs. Only meaningful in a
+/// release build.
 #[cfg(not(debug_assertions))]
 #[tokio::test]
-async fn three_nodes_on_files_pass_the_performance_cases_undisturbed() {
+async fn three_nodes_on_disk_pass_the_performance_cases_undisturbed() {
     let folder = Some(tempfile::tempdir().expect("a folder"));
     let nodes = ThreeNodes { is_leader_killed_in_between: false, ..ThreeNodes::new(folder, |_| ()).await };
-    told::assert_passed("three nodes on files", &tck::run(&nodes, &tck::performance_cases()).await);
+    tck_support::assert_passed("three nodes on files", &tck::run(&nodes, &tck::performance_cases()).await);
 }

@@ -1,4 +1,4 @@
-//! Commands that an incarnation sends itself later.
+//! Timers: commands that an incarnation schedules for itself.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::common::{Notes, Tell, make, run, scripted, state, system};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// It rests after a minute.
+/// An entity that is passivated after one idle minute.
 fn entity() -> ActorRef<Tell> {
     let kind = scripted(&Notes::default()).passivate_after(SECOND * 60);
     system(MemoryCairn::new().client(), 1).entities(kind).get("actor").unwrap()
@@ -22,7 +22,7 @@ fn persists(event: &'static str) -> Tell {
 }
 
 #[tokio::test(start_paused = true)]
-async fn timers_come_once_in_the_order_in_which_they_are_due_and_a_key_has_one() {
+async fn timers_fire_once_in_deadline_order_and_a_key_replaces_its_timer() {
     let actor = entity();
     make(&actor, |_, context| {
         for (key, seconds, event) in [("a", 1, "replaced"), ("b", 2, "first"), ("c", 2, "second"), ("a", 4, "third")] {
@@ -39,12 +39,12 @@ async fn timers_come_once_in_the_order_in_which_they_are_due_and_a_key_has_one()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timer_that_is_cancelled_does_not_come_although_it_was_due() {
+async fn canceled_timer_does_not_fire_even_if_it_was_due() {
     let actor = entity();
     make(&actor, |_, context| {
         let cancels = run(|_, context| {
-            let told = [context.is_timer_active("second"), context.cancel_timer("second"), context.cancel_timer("first")];
-            Effect::persist(format!("{told:?}"))
+            let results = [context.is_timer_active("second"), context.cancel_timer("second"), context.cancel_timer("first")];
+            Effect::persist(format!("{results:?}"))
         });
         context.start_timer("first", SECOND, cancels);
         context.start_timer("second", SECOND, persists("cancelled"));
@@ -56,7 +56,7 @@ async fn a_timer_that_is_cancelled_does_not_come_although_it_was_due() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timer_ends_with_its_incarnation_however_that_ends() {
+async fn timer_is_canceled_however_its_incarnation_ends() {
     for end in [Effect::stop(), Effect::fail("on purpose"), Effect::none()] {
         let actor = entity();
         make(&actor, |_, context| {
@@ -70,7 +70,7 @@ async fn a_timer_ends_with_its_incarnation_however_that_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timer_that_is_due_again_and_again_lets_other_commands_through() {
+async fn constantly_due_timer_does_not_starve_other_commands() {
     fn ticks(left: u32) -> Tell {
         run(move |_, context| {
             if left > 0 {
@@ -89,7 +89,7 @@ async fn a_timer_that_is_due_again_and_again_lets_other_commands_through() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_that_has_come_in_time_cancels_a_timer_that_ran_out_while_the_actor_was_busy() {
+async fn command_that_arrived_in_time_cancels_a_timer_that_expired_while_the_actor_was_busy() {
     let actor = on_a_slow_store();
     make(&actor, |_, context| {
         context.start_timer("patience", SECOND / 2, persists("too late"));
@@ -102,7 +102,7 @@ async fn a_command_that_has_come_in_time_cancels_a_timer_that_ran_out_while_the_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timer_that_comes_more_often_than_writes_end_keeps_no_actor_from_stopping() {
+async fn timer_that_fires_faster_than_writes_complete_does_not_block_a_stop() {
     fn tick() -> Tell {
         run(|_, context| {
             context.start_timer("tick", SECOND / 4, tick());
@@ -117,7 +117,7 @@ async fn a_timer_that_comes_more_often_than_writes_end_keeps_no_actor_from_stopp
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_repeated_timer_does_not_pile_up_behind_a_busy_actor_and_ends_with_all_others() {
+async fn repeated_timer_does_not_pile_up_while_the_actor_is_busy_and_can_be_canceled() {
     let actor = on_a_slow_store();
     make(&actor, |_, context| {
         context.start_repeated_timer("tick", SECOND / 10, || persists("tick"));
@@ -125,7 +125,7 @@ async fn a_repeated_timer_does_not_pile_up_behind_a_busy_actor_and_ends_with_all
         Effect::none()
     })
     .await;
-    // The third one is being written.
+    // The third tick is being written.
     tokio::time::sleep(SECOND * 5 / 2).await;
     make(&actor, |_, context| {
         assert!(context.is_timer_active("tick"));
@@ -137,9 +137,9 @@ async fn a_repeated_timer_does_not_pile_up_behind_a_busy_actor_and_ends_with_all
     assert_eq!(state(&actor).await.unwrap(), ["tick"; 3]);
 }
 
-/// On the real clock, whose timers run out at whole milliseconds.
+/// Uses the real clock, whose timers have millisecond resolution.
 #[tokio::test]
-async fn a_timer_that_is_due_comes_before_its_entity_is_passivated() {
+async fn due_timer_fires_before_its_entity_is_passivated() {
     let entities = system(MemoryCairn::new().client(), 1).entities(scripted(&Notes::default()));
     let actor = entities.get("actor").unwrap();
     make(&actor, |_, context| {

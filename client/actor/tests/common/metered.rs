@@ -1,4 +1,4 @@
-//! A way to a cluster on which what a client is sent is counted.
+//! A connector that counts the bytes that a client receives.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use cairn_client::{Connecting, Connector, Io};
 use tokio_util::io::InspectReader;
 
-/// Connects as another connector does; clones count together.
+/// Wraps another connector. Clones share the counter.
 #[derive(Clone)]
 pub struct Metered {
     inner: Arc<dyn Connector>,
@@ -18,7 +18,7 @@ impl Metered {
         Self { inner: Arc::new(inner), bytes: Arc::default() }
     }
 
-    /// How many bytes came so far.
+    /// Bytes received so far.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }

@@ -1,6 +1,6 @@
-//! An actor that does what a test tells it, and notes what happens to it.
+//! A scripted actor: it runs closures sent by the test, and records its lifecycle hooks.
 
-pub mod meddled;
+pub mod intercept;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,15 +16,15 @@ use cairn_actor::signal::Signal;
 use cairn_actor::system::ActorSystem;
 use cairn_client::{NewEvent, Payload, PersistenceId, SequenceNumber, StoredEvent};
 
-/// Longer than anything here takes, on a clock that runs by itself.
-pub const PATIENCE: Duration = Duration::from_secs(600);
+/// Longer than any operation in these tests. The clock is paused, so waiting costs no real time.
+pub const ASK_TIMEOUT: Duration = Duration::from_secs(600);
 
-type Told = Box<dyn FnOnce(&Vec<String>, &mut Context<Scripted>) -> Effect<Scripted> + Send>;
+type Script = Box<dyn FnOnce(&Vec<String>, &mut Context<Scripted>) -> Effect<Scripted> + Send>;
 
-/// What a test tells the actor to do.
-pub struct Tell(Told);
+/// A command that runs a closure as the handler.
+pub struct Tell(Script);
 
-/// What happened to all actors of a test, in order.
+/// An ordered log that all actors of a test share.
 #[derive(Clone, Default)]
 pub struct Notes(Arc<Mutex<Vec<String>>>);
 
@@ -53,7 +53,7 @@ impl Behavior for Scripted {
     }
 
     fn apply(state: &mut Vec<String>, event: &String) {
-        assert_ne!(event, "poison", "an event that no state can take");
+        assert_ne!(event, "poison", "this event makes apply panic");
         state.push(event.clone());
     }
 
@@ -96,7 +96,8 @@ impl Behavior for Scripted {
     }
 }
 
-/// Events as text. One that begins with `!` does not become bytes, `-` is not stored, `a+b` is stored as two.
+/// Stores events as text. An event that starts with `!` fails to serialize, one that starts with `-` maps to no stored events,
+/// and `a+b` is stored as two events.
 pub struct Text;
 
 fn error(message: &str) -> FormatError {
@@ -120,7 +121,7 @@ impl EventFormat<String> for Text {
     }
 }
 
-/// States as text; one with an event `?` does not become bytes.
+/// Stores states as text. A state that contains the event `?` fails to serialize.
 impl Codec<Vec<String>> for Text {
     fn encode(&self, state: &Vec<String>) -> Result<Payload, FormatError> {
         if state.iter().any(|event| event == "?") {
@@ -138,7 +139,7 @@ impl Codec<Vec<String>> for Text {
     }
 }
 
-/// The kind of such actors, all of which note in the same place.
+/// The kind for scripted actors that record to `notes`.
 pub fn scripted(notes: &Notes) -> ActorKind<Scripted> {
     let notes = notes.clone();
     ActorKind::new(move |_| Scripted { notes: notes.clone() }, Text).snapshots(Text)
@@ -149,42 +150,42 @@ pub fn system(store: impl cairn_actor::store::Store, seed: u64) -> ActorSystem {
     ActorSystem::builder(store).seed(seed).build()
 }
 
-/// A command that does this.
-pub fn run(told: impl FnOnce(&Vec<String>, &mut Context<Scripted>) -> Effect<Scripted> + Send + 'static) -> Tell {
-    Tell(Box::new(told))
+/// Wraps a closure in a command.
+pub fn run(script: impl FnOnce(&Vec<String>, &mut Context<Scripted>) -> Effect<Scripted> + Send + 'static) -> Tell {
+    Tell(Box::new(script))
 }
 
-/// Makes an actor do something.
+/// Sends the actor a closure to run.
 pub async fn make(
     actor: &ActorRef<Tell>,
-    told: impl FnOnce(&Vec<String>, &mut Context<Scripted>) -> Effect<Scripted> + Send + 'static,
+    script: impl FnOnce(&Vec<String>, &mut Context<Scripted>) -> Effect<Scripted> + Send + 'static,
 ) {
-    actor.tell(run(told)).await.unwrap_or_else(|_| panic!("the actor has stopped"));
+    actor.tell(run(script)).await.unwrap_or_else(|_| panic!("the actor has stopped"));
 }
 
 /// Persists an event, and waits until it is applied.
 pub async fn persist(actor: &ActorRef<Tell>, event: &str) -> Result<(), AskError> {
     let event = event.to_owned();
     let persist = |reply_to: ReplyTo<()>| run(|_, _| Effect::persist(event).then_reply(reply_to, |_| ()));
-    actor.ask(PATIENCE, persist).await
+    actor.ask(ASK_TIMEOUT, persist).await
 }
 
-/// The actor's state, when all that it was told before is done.
+/// Returns the actor's state after all earlier commands and their effects have completed.
 pub async fn state(actor: &ActorRef<Tell>) -> Result<Vec<String>, AskError> {
     let read =
         |reply_to: ReplyTo<Vec<String>>| run(|_, _| Effect::defer(|_, _| Effect::none()).then_reply(reply_to, Clone::clone));
-    actor.ask(PATIENCE, read).await
+    actor.ask(ASK_TIMEOUT, read).await
 }
 
-/// What an actor knows of itself.
-pub async fn known<R: Send + 'static>(
+/// Reads a value from the actor's context.
+pub async fn inspect<R: Send + 'static>(
     actor: &ActorRef<Tell>,
-    look: impl FnOnce(&Context<Scripted>) -> R + Send + 'static,
+    extract: impl FnOnce(&Context<Scripted>) -> R + Send + 'static,
 ) -> Result<R, AskError> {
-    actor.ask(PATIENCE, |reply_to| run(|_, context| Effect::reply(reply_to, look(context)))).await
+    actor.ask(ASK_TIMEOUT, |reply_to| run(|_, context| Effect::reply(reply_to, extract(context)))).await
 }
 
-/// An actor that does something when it has recovered, and answers with its state.
+/// An actor that runs an effect when recovery completes, and replies to every command with its state.
 pub struct Starting {
     start: Arc<dyn Fn() -> Effect<Starting> + Send + Sync>,
 }

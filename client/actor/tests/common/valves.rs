@@ -1,6 +1,6 @@
-//! Connections whose bytes can be stopped on their way, in either direction by itself.
+//! Connections whose traffic can be blocked in each direction separately.
 //!
-//! What was stopped never arrives: a connection that has met a closed valve breaks when that is opened.
+//! Blocked data never arrives: a connection that hit a closed valve is reset when the valve opens.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,52 +13,52 @@ use cairn_actor::tck::Hook;
 use cairn_node::{Io, Node};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Who calls, where it is no node.
+/// The caller id of a client, as opposed to a node.
 pub const CLIENT: u64 = 0;
 
-/// The steps of a write that its client's connection tells apart.
+/// The steps of a write that can be distinguished on the client's connection.
 pub const SENT: &str = "on its way to the leader";
 pub const APPLIED: &str = "applied by the leader, its answer on the way";
 pub const ANSWERED: &str = "answered";
 
 /// A direction of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Way {
+pub enum Direction {
     /// From the caller to the address.
-    There,
+    Outbound,
     /// From the address to the caller.
-    Back,
+    Inbound,
 }
 
-/// The valves of all connections that were fitted with them; clones share these.
+/// Controls all connections wrapped by [`Valves::fit`]. Clones share state.
 #[derive(Clone, Default)]
 pub struct Valves(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// By caller and address.
-    closed: BTreeSet<(u64, String, Way)>,
+    /// Keyed by caller, address and direction.
+    closed: BTreeSet<(u64, String, Direction)>,
     stopped: Vec<Waker>,
 }
 
 impl Valves {
-    /// Stops what goes one way on the connections of a caller to an address.
-    pub fn close(&self, caller: u64, address: String, way: Way) {
-        self.state().closed.insert((caller, address, way));
+    /// Blocks one direction of the connections from `caller` to `address`.
+    pub fn close(&self, caller: u64, address: String, direction: Direction) {
+        self.state().closed.insert((caller, address, direction));
     }
 
-    /// Lets a write come as far as [`SENT`], [`APPLIED`] or [`ANSWERED`]; false if it goes further.
+    /// Drives a write up to [`SENT`], [`APPLIED`] or [`ANSWERED`]. Returns false if it gets further.
     pub async fn stop_at(&self, step: &str, leader: &Node, write: Hook<'_>) -> bool {
         let (address, applied) = (leader.addresses().client.clone(), || leader.status()[0].applied);
         let before = applied();
         match step {
             SENT => {
-                self.close(CLIENT, address, Way::There);
-                self.comes_to(leader, || !self.state().stopped.is_empty(), write, || ()).await
+                self.close(CLIENT, address, Direction::Outbound);
+                self.run_until(leader, || !self.state().stopped.is_empty(), write, || ()).await
             }
             APPLIED => {
-                self.close(CLIENT, address, Way::Back);
-                self.comes_to(leader, || applied() > before, write, || ()).await
+                self.close(CLIENT, address, Direction::Inbound);
+                self.run_until(leader, || applied() > before, write, || ()).await
             }
             _ => {
                 write.await;
@@ -67,15 +67,15 @@ impl Valves {
         }
     }
 
-    /// Lets a call go on until it has come to some point; false if it is answered instead. If the node does not lead until then, the valves
-    /// are opened and whatever else stops the call is released.
-    pub async fn comes_to(&self, leader: &Node, is_there: impl Fn() -> bool, call: Hook<'_>, release: impl FnOnce()) -> bool {
+    /// Drives `call` until `is_there` is true. Returns false if the call completes first. If the node loses leadership before
+    /// that, opens all valves and calls `release` to unblock the call.
+    pub async fn run_until(&self, leader: &Node, is_there: impl Fn() -> bool, call: Hook<'_>, release: impl FnOnce()) -> bool {
         let there = async {
             loop {
-                let has_come = is_there();
+                let reached = is_there();
                 if leader.leads().is_empty() {
                     break;
-                } else if has_come {
+                } else if reached {
                     return;
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -96,13 +96,13 @@ impl Valves {
         stopped.into_iter().for_each(Waker::wake);
     }
 
-    /// A connection that a caller has made to an address.
+    /// Wraps a connection from `caller` to `address`.
     pub fn fit(&self, caller: u64, address: String, io: Io) -> Io {
         Box::new(Connection { io, valves: self.clone(), caller, address, was_stopped: None })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no one panics while holding it")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -111,19 +111,19 @@ struct Connection {
     valves: Valves,
     caller: u64,
     address: String,
-    was_stopped: Option<Way>,
+    was_stopped: Option<Direction>,
 }
 
 impl Connection {
-    /// The connection below, when bytes may go that way.
-    fn poll_open(&mut self, way: Way, context: &Context<'_>) -> Poll<io::Result<Pin<&mut Io>>> {
+    /// Returns the inner connection if this direction is open.
+    fn poll_open(&mut self, direction: Direction, context: &Context<'_>) -> Poll<io::Result<Pin<&mut Io>>> {
         let mut state = self.valves.state();
-        let is_closed = |way| state.closed.contains(&(self.caller, self.address.clone(), way));
-        if self.was_stopped.is_some_and(|way| !is_closed(way)) {
+        let is_closed = |direction| state.closed.contains(&(self.caller, self.address.clone(), direction));
+        if self.was_stopped.is_some_and(|direction| !is_closed(direction)) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
-        if is_closed(way) {
-            self.was_stopped = Some(way);
+        if is_closed(direction) {
+            self.was_stopped = Some(direction);
             state.stopped.push(context.waker().clone());
             return Poll::Pending;
         }
@@ -133,13 +133,13 @@ impl Connection {
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_open(Way::Back, context))?.poll_read(context, buffer)
+        ready!(self.poll_open(Direction::Inbound, context))?.poll_read(context, buffer)
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_open(Way::There, context))?.poll_write(context, bytes)
+        ready!(self.poll_open(Direction::Outbound, context))?.poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

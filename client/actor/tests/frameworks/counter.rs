@@ -1,4 +1,4 @@
-//! What both frameworks are tried with: a counter that fails, panics or ends when it is told to, on a store that fails on request.
+//! The fixture for the kameo and ractor tests: a counter that fails, panics or stops on command, on a `FaultyStore`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -46,41 +46,41 @@ impl Behavior for Counter {
             Command::Add(number) => Effect::persist(Added(number)),
             Command::Read(reply_to) => Effect::reply(reply_to, *total),
             Command::Close => Effect::stop(),
-            Command::Fail => Effect::fail("it was told to"),
-            Command::Panic => panic!("it was told to panic"),
+            Command::Fail => Effect::fail("failed on command"),
+            Command::Panic => panic!("panicked on command"),
         }
     }
 }
 
-/// A journal in memory, and how many incarnations were made.
-pub struct World {
+/// An in-memory journal and a count of the incarnations created.
+pub struct Fixture {
     pub cluster: MemoryCairn,
     pub store: FaultyStore<Cairn>,
     incarnations: Arc<AtomicUsize>,
 }
 
-impl World {
+impl Fixture {
     pub fn new() -> Self {
         let cluster = MemoryCairn::new();
         Self { store: FaultyStore::new(cluster.client()), cluster, incarnations: Arc::default() }
     }
 
-    /// One whose writes take a while.
+    /// A fixture whose writes take 20 ms.
     pub fn slow() -> Self {
-        let world = Self::new();
-        world.store.inject(|call, _| match call {
+        let fixture = Self::new();
+        fixture.store.inject(|call, _| match call {
             Call::Write => Fault::Delay(Duration::from_millis(20)),
             _ => Fault::None,
         });
-        world
+        fixture
     }
 
-    /// Of another seed each time, as of another process.
+    /// Use a different seed for each simulated process.
     pub fn system(&self, seed: u64) -> ActorSystem {
         ActorSystem::builder(self.store.clone()).seed(seed).build()
     }
 
-    /// With the supervision that a kind has by default: it restarts whoever failed.
+    /// A kind with the default supervision, which restarts failed actors.
     pub fn kind(&self) -> ActorKind<Counter> {
         let incarnations = self.incarnations.clone();
         let make = move |_: &PersistenceId| {
@@ -96,16 +96,16 @@ impl World {
 
     /// How many events are stored.
     pub async fn stored(&self) -> u64 {
-        let journal = self.cluster.client().journal(NAME).expect("a name");
+        let journal = self.cluster.client().journal(NAME).expect("a valid id");
         journal.highest().await.expect("is read").highest.0
     }
 
-    /// Takes the journal, as another process would.
+    /// Claims the journal, as another process would.
     pub async fn supersede(&self) -> JournalWriter {
-        self.cluster.client().journal(NAME).expect("a name").claim().await.expect("is claimed")
+        self.cluster.client().journal(NAME).expect("a valid id").claim().await.expect("is claimed")
     }
 
-    /// Somebody else claims the journal, and has it still when a [slow claim](SLOW_CLAIM) would have been made.
+    /// Claims the journal, and asserts that a [slow claim](SLOW_CLAIM) does not take it away later.
     pub async fn assert_no_late_claim(&self) {
         let mut successor = self.supersede().await;
         tokio::time::sleep(2 * SLOW_CLAIM).await;
@@ -113,10 +113,10 @@ impl World {
     }
 }
 
-/// Longer than an actor that is stopped waits for its claim.
+/// Longer than a stopped actor waits for its claim.
 pub const SLOW_CLAIM: Duration = Duration::from_secs(5);
 
-/// A kind, and what waits until nothing runs any more that could make an incarnation of it.
+/// Returns a kind, and a future that completes when every task that could create an incarnation of it has ended.
 pub fn watched_kind() -> (ActorKind<Counter>, impl Future<Output = ()>) {
     let (alive, mut all_gone) = tokio::sync::mpsc::channel::<()>(1);
     let kind = ActorKind::cbor(move |_| {
@@ -124,6 +124,6 @@ pub fn watched_kind() -> (ActorKind<Counter>, impl Future<Output = ()>) {
         Counter
     });
     (kind, async move {
-        assert_eq!(tokio::time::timeout(Duration::from_secs(30), all_gone.recv()).await, Ok(None), "nothing runs on")
+        assert_eq!(tokio::time::timeout(Duration::from_secs(30), all_gone.recv()).await, Ok(None), "a task is still running")
     })
 }

@@ -1,4 +1,4 @@
-//! Events as a format reads them.
+//! Decoding query results with an event format.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use cairn_actor::query::{QueryError, typed};
 
 use super::*;
 
-/// Reads texts; a stone stands for nothing, and an apple for its halves.
+/// Maps "a stone" to no events and "a green apple" to two. Anything else fails to decode.
 struct Halves;
 
 impl EventFormat<String> for Halves {
@@ -30,18 +30,18 @@ impl EventFormat<String> for Halves {
 }
 
 #[tokio::test]
-async fn typed_events_are_those_of_the_format_and_what_it_cannot_read_ends_the_stream() {
-    for world in worlds().await {
-        world.persist("account-1", ["a stone", "a green apple", "a pear", "a green apple"]).await;
-        let all = world.read.current_all_events(&Offset::START).await.expect("begins");
+async fn typed_stream_decodes_events_and_ends_at_a_decode_error() {
+    for fixture in fixtures().await {
+        fixture.persist("account-1", ["a stone", "a green apple", "a pear", "a green apple"]).await;
+        let all = fixture.read.current_all_events(&Offset::START).await.expect("the query starts");
         let mut events = typed(all, Arc::new(Halves));
-        let halves = events.try_next().await.expect("is read").expect("is there");
+        let halves = events.try_next().await.expect("is read").expect("an item exists");
         assert_eq!(
             halves.iter().map(|half| (half.sequence_number.0, half.event.as_str())).collect::<Vec<_>>(),
             [(2, "left"), (2, "right")]
         );
         assert!(matches!(events.try_next().await, Err(QueryError::Format { sequence_number: SequenceNumber(3), .. })));
         assert!(events.next().await.is_none(), "it ends after its first error");
-        assert!(events.next().await.is_none(), "and stays so, for a loop that selects");
+        assert!(events.next().await.is_none(), "the stream is fused, so it is safe in a select loop");
     }
 }

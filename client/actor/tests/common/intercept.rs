@@ -1,4 +1,4 @@
-//! A store that does to writes and recoveries what a test wants, and notes what it was handed.
+//! A store wrapper that intercepts writes and recoveries, and records them.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,24 +10,24 @@ use cairn_client::{
 use futures::StreamExt;
 use tokio::sync::{Notify, Semaphore};
 
-/// What becomes of a call.
+/// What happens to an intercepted call.
 #[derive(Clone, Debug)]
-pub enum Fate {
+pub enum Action {
     Pass,
-    /// It fails, and is not carried out.
+    /// Fails without executing.
     Fail(Error),
-    /// It is carried out, and fails.
+    /// Executes, then returns the error.
     FailAfter(Error),
-    /// Nothing comes.
+    /// Never responds.
     Hang,
-    /// It is carried out when it is let go.
+    /// Executes once notified.
     Held(Arc<Notify>),
 }
 
-type Choose<T> = Box<dyn FnMut(&T) -> Fate + Send>;
+type Choose<T> = Box<dyn FnMut(&T) -> Action + Send>;
 
 #[derive(Clone)]
-pub struct Meddled {
+pub struct InterceptingStore {
     inner: Cairn,
     shared: Arc<Shared>,
 }
@@ -36,20 +36,20 @@ struct Shared {
     write: Mutex<Choose<Write>>,
     recover: Mutex<Choose<RecoverRequest>>,
     writes: Mutex<Vec<Write>>,
-    /// A permit for each write that may begin.
+    /// One permit per write that may start.
     gate: Semaphore,
     recovering: Mutex<Recovering>,
-    /// What recoveries call the highest number.
+    /// Overrides the highest sequence number that recoveries report.
     highest: Mutex<Option<SequenceNumber>>,
-    /// Of which payload no event is admitted.
+    /// Events with this payload are not admitted.
     refused: Mutex<Option<&'static str>>,
-    /// The numbers of the snapshots that cannot be read.
+    /// Sequence numbers of the corrupt snapshots.
     damaged: Mutex<Vec<u64>>,
-    /// What becomes of the events of a recovery.
+    /// Transforms the event stream of each recovery.
     events: Mutex<Box<dyn Fn(Events) -> Events + Send>>,
 }
 
-/// How many recoveries were under way at once.
+/// The current and peak number of concurrent recoveries, and their start order.
 #[derive(Clone, Debug, Default)]
 pub struct Recovering {
     pub now: usize,
@@ -73,11 +73,11 @@ pub fn damaged() -> Error {
     Error::Damaged { message: "a chunk is missing".to_owned() }
 }
 
-impl Meddled {
+impl InterceptingStore {
     pub fn new(inner: Cairn) -> Self {
         let shared = Shared {
-            write: Mutex::new(Box::new(|_| Fate::Pass)),
-            recover: Mutex::new(Box::new(|_| Fate::Pass)),
+            write: Mutex::new(Box::new(|_| Action::Pass)),
+            recover: Mutex::new(Box::new(|_| Action::Pass)),
             writes: Mutex::default(),
             gate: Semaphore::new(Semaphore::MAX_PERMITS),
             recovering: Mutex::default(),
@@ -89,32 +89,32 @@ impl Meddled {
         Self { inner, shared: Arc::new(shared) }
     }
 
-    pub fn on_write(&self, choose: impl FnMut(&Write) -> Fate + Send + 'static) {
+    pub fn on_write(&self, choose: impl FnMut(&Write) -> Action + Send + 'static) {
         *lock(&self.shared.write) = Box::new(choose);
     }
 
-    pub fn on_recover(&self, choose: impl FnMut(&RecoverRequest) -> Fate + Send + 'static) {
+    pub fn on_recover(&self, choose: impl FnMut(&RecoverRequest) -> Action + Send + 'static) {
         *lock(&self.shared.recover) = Box::new(choose);
     }
 
-    /// Fails the next writes with these, and lets the others pass.
-    pub fn fail_writes(&self, fates: impl IntoIterator<Item = Fate>) {
-        let mut fates: Vec<_> = fates.into_iter().collect();
-        fates.reverse();
-        self.on_write(move |_| fates.pop().unwrap_or(Fate::Pass));
+    /// Applies these actions to the next writes. Later writes pass.
+    pub fn fail_writes(&self, actions: impl IntoIterator<Item = Action>) {
+        let mut actions: Vec<_> = actions.into_iter().collect();
+        actions.reverse();
+        self.on_write(move |_| actions.pop().unwrap_or(Action::Pass));
     }
 
-    /// Holds writes back, until they are [let go](Self::let_go).
+    /// Blocks writes until they are [released](Self::release).
     pub fn hold(&self) {
         self.shared.gate.forget_permits(Semaphore::MAX_PERMITS);
     }
 
-    /// Lets so many writes begin.
-    pub fn let_go(&self, writes: usize) {
+    /// Allows this many writes to start.
+    pub fn release(&self, writes: usize) {
         self.shared.gate.add_permits(writes);
     }
 
-    /// The numbers of the events in each atomic write of each write.
+    /// The sequence numbers in each atomic write of each write.
     pub fn writes(&self) -> Vec<Vec<Vec<u64>>> {
         let number = |write: &Vec<Event>| write.iter().map(|event| event.sequence_number.0).collect();
         lock(&self.shared.writes).iter().map(|write| write.atomic_writes.iter().map(number).collect()).collect()
@@ -129,8 +129,8 @@ impl Meddled {
         *lock(&self.shared.refused) = Some(payload);
     }
 
-    /// Fails whatever comes upon the snapshots at these numbers.
-    #[allow(dead_code, reason = "not every program has damaged snapshots")]
+    /// Makes every read of the snapshots at these sequence numbers fail as corrupt.
+    #[allow(dead_code, reason = "not every test binary uses corrupt snapshots")]
     pub fn damage_snapshots(&self, numbers: &[u64]) {
         *lock(&self.shared.damaged) = numbers.to_vec();
     }
@@ -140,17 +140,17 @@ impl Meddled {
         if snapshot.as_ref().is_some_and(is_damaged) { Err(damaged()) } else { Ok(snapshot) }
     }
 
-    /// Makes recoveries claim that this is the highest number.
+    /// Makes recoveries report this highest sequence number.
     pub fn pretend_highest(&self, highest: u64) {
         *lock(&self.shared.highest) = Some(SequenceNumber(highest));
     }
 
-    /// Makes recoveries replay these.
+    /// Makes recoveries replay these events.
     pub fn pretend_events(&self, events: Vec<StoredEvent>) {
         self.on_events(move |_| futures::stream::iter(events.clone().into_iter().map(Ok)).boxed());
     }
 
-    /// Makes something else of the events of recoveries.
+    /// Transforms the event stream of each recovery.
     pub fn on_events(&self, change: impl Fn(Events) -> Events + Send + 'static) {
         *lock(&self.shared.events) = Box::new(change);
     }
@@ -160,7 +160,7 @@ impl Meddled {
     }
 }
 
-/// Counts a recovery while its events are read.
+/// Counts a recovery as running until its event stream is dropped.
 struct Counted(Arc<Shared>);
 
 impl Drop for Counted {
@@ -169,22 +169,22 @@ impl Drop for Counted {
     }
 }
 
-async fn meet<T>(fate: Fate, carry_out: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    match fate {
-        Fate::Pass => carry_out.await,
-        Fate::Fail(error) => Err(error),
-        Fate::FailAfter(error) => carry_out.await.and(Err(error)),
-        Fate::Hang => std::future::pending().await,
-        Fate::Held(let_go) => {
-            let_go.notified().await;
-            carry_out.await
+async fn intercept<T>(action: Action, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    match action {
+        Action::Pass => call.await,
+        Action::Fail(error) => Err(error),
+        Action::FailAfter(error) => call.await.and(Err(error)),
+        Action::Hang => std::future::pending().await,
+        Action::Held(release) => {
+            release.notified().await;
+            call.await
         }
     }
 }
 
-impl JournalStore for Meddled {
+impl JournalStore for InterceptingStore {
     fn recover(&self, request: RecoverRequest) -> Answer<'_, Recovered> {
-        let fate = lock(&self.shared.recover)(&request);
+        let action = lock(&self.shared.recover)(&request);
         let counted = Counted(self.shared.clone());
         {
             let mut recovering = lock(&self.shared.recovering);
@@ -193,9 +193,9 @@ impl JournalStore for Meddled {
             recovering.order.push(request.persistence_id.as_str().to_owned());
         }
         Box::pin(async move {
-            // A recovery takes a moment.
+            // Take some time, so that recoveries overlap.
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-            let mut recovered = meet(fate, self.inner.recover(request)).await?;
+            let mut recovered = intercept(action, self.inner.recover(request)).await?;
             recovered.snapshot = self.unless_damaged(recovered.snapshot)?;
             let events = recovered.events.inspect(move |_| {
                 let _ = &counted;
@@ -217,10 +217,10 @@ impl JournalStore for Meddled {
 
     fn write<'a>(&'a self, write: &'a Write) -> Answer<'a, WriteReply> {
         lock(&self.shared.writes).push(write.clone());
-        let fate = lock(&self.shared.write)(write);
+        let action = lock(&self.shared.write)(write);
         Box::pin(async move {
             self.shared.gate.acquire().await.expect("never closed").forget();
-            meet(fate, JournalStore::write(&self.inner, write)).await
+            intercept(action, JournalStore::write(&self.inner, write)).await
         })
     }
 
@@ -247,7 +247,7 @@ impl JournalStore for Meddled {
     }
 }
 
-impl SnapshotStore for Meddled {
+impl SnapshotStore for InterceptingStore {
     fn load(&self, persistence_id: &PersistenceId, criteria: Criteria) -> Answer<'_, Option<Snapshot>> {
         let loading = self.inner.load(persistence_id, criteria);
         Box::pin(async move { self.unless_damaged(loading.await?) })

@@ -1,4 +1,4 @@
-//! The test kit finds what is wrong with a read side: some with one bug each, and the claim that each of them breaks.
+//! Mutation tests for the TCK's query cases: read sides with one injected bug each, and the cases that must detect it.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -15,17 +15,17 @@ use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
     None,
-    /// A slice is that of a name's bytes in UTF-8.
+    /// The slice is computed from the id's UTF-8 bytes.
     HashesBytes,
-    /// An event has the offset of the one before it.
+    /// Each event has the offset of the previous event.
     InclusiveOffsets,
-    /// A live query begins at the start, whatever its offset.
+    /// A live query ignores its offset.
     LiveIgnoresOffsets,
-    /// A live query from an offset ends when it has caught up.
+    /// A resumed live query ends once it has caught up.
     ResumedEnds,
-    /// The first event behind a break comes so many times.
-    BehindABreak(usize),
-    /// This current query begins when it is first read.
+    /// The first event after a disruption is delivered this many times.
+    RepeatsAfterDisruption(usize),
+    /// The named current query does not start until it is first polled.
     BeginsLate(&'static str),
 }
 
@@ -81,7 +81,7 @@ impl ReadSide for Buggy {
                 std::mem::swap(&mut envelope.offset, &mut before);
             }
             let times = match this.bug {
-                Bug::BehindABreak(times) if this.is_disturbed.swap(false, Ordering::Relaxed) => times,
+                Bug::RepeatsAfterDisruption(times) if this.is_disturbed.swap(false, Ordering::Relaxed) => times,
                 _ => 1,
             };
             stream::repeat(Ok(envelope)).take(times)
@@ -113,11 +113,11 @@ impl ReadSide for Buggy {
 }
 
 fn slice_of_bytes(name: &PersistenceId) -> u16 {
-    ReadJournal::slice_of(&PersistenceId::new(name.as_str().bytes().map(char::from).collect::<String>()).expect("a name"))
+    ReadJournal::slice_of(&PersistenceId::new(name.as_str().bytes().map(char::from).collect::<String>()).expect("a valid id"))
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_bug_of_a_read_side_breaks_the_claims_that_it_must_and_no_other() {
+async fn each_read_side_bug_fails_exactly_its_cases() {
     let calm = "the_events_of_a_tag_come_once_and_in_order_and_each_offset_gives_the_rest";
     let disturbed = "the_events_of_a_tag_and_their_offsets_are_the_same_whatever_is_broken_meanwhile";
     let late = ["tag", "slices", "journal", "names"]
@@ -128,8 +128,8 @@ async fn each_bug_of_a_read_side_breaks_the_claims_that_it_must_and_no_other() {
         (Bug::InclusiveOffsets, vec![calm, disturbed]),
         (Bug::LiveIgnoresOffsets, vec![calm, disturbed]),
         (Bug::ResumedEnds, vec![calm, disturbed]),
-        (Bug::BehindABreak(0), vec![disturbed]),
-        (Bug::BehindABreak(2), vec![disturbed]),
+        (Bug::RepeatsAfterDisruption(0), vec![disturbed]),
+        (Bug::RepeatsAfterDisruption(2), vec![disturbed]),
     ];
     for (bug, claims) in others.into_iter().chain(late) {
         let subject = Buggy { cairn: MemoryCairn::new().client(), bug, is_disturbed: Arc::default() };

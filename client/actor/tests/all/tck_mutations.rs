@@ -1,5 +1,5 @@
-//! The test kit finds what is wrong: stores with one bug each, and the claim that each of them breaks. What a store says that it cannot
-//! do is no bug.
+//! Mutation tests for the TCK: stores with one injected bug each, and the case that must detect it. A limitation that a store
+//! declares is not a bug.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,29 +20,29 @@ use crate::metered::Metered;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
-    /// The highest number is that of the last event that is left.
-    HighestOfWhatIsLeft,
-    /// A count counts numbers, and not events.
+    /// The highest sequence number is that of the last remaining event.
+    HighestOfRemainingEvents,
+    /// The replay limit counts sequence numbers instead of events.
     CountsNumbers,
     /// The upper bound is exclusive.
     ExclusiveBound,
-    /// The last event of a replay is missing, and nothing says so.
+    /// A replay silently omits its last event.
     EndsEarly,
-    /// The last event of a recovery is missing, and nothing says so.
+    /// A recovery silently omits its last event.
     RecoversLess,
-    /// A claim claims nothing.
+    /// A claim has no effect.
     ClaimsNothing,
-    /// A claim that is to follow another takes the journal from whoever has it.
-    FollowsAnybody,
-    /// A writer is fenced before it is seen whether its write is stored already.
+    /// A conditional claim succeeds regardless of the current owner.
+    IgnoresFormerEpoch,
+    /// The fence is checked before deduplication.
     FencesFirst,
-    /// It admits what it cannot store.
+    /// Events that cannot be stored are admitted.
     AdmitsAll,
-    /// A number that is taken is answered as stored.
+    /// A sequence number conflict is reported as stored.
     HidesConflicts,
-    /// One refused atomic write takes the others of its call with it.
+    /// One refused atomic write fails all others in the same call.
     RefusesTheWholeCall,
-    /// Replays are read to their end, whoever waits for them.
+    /// Replays are read to the end without back-pressure.
     ReadsAhead,
     /// Serializer manifests are lost.
     LosesManifests,
@@ -52,59 +52,59 @@ enum Bug {
     LosesMetadata,
     /// Tags are lost.
     LosesTags,
-    /// All events are of one writer.
+    /// All events have the same writer id.
     LosesWriters,
-    /// A write that does not reach the store is called invalid.
+    /// An unreachable store reports the write as invalid.
     RejectsInAnOutage,
-    /// The first event that is followed is missing.
+    /// A subscription omits its first event.
     FollowsLate,
-    /// Who follows a journal goes on one event too far behind a break.
+    /// A subscription skips one event after a disruption.
     SkipsWhenDisturbed,
-    /// A deletion deletes one event less.
+    /// A deletion removes one event too few.
     DeletesLess,
-    /// A deletion beyond what is there is an error.
+    /// A deletion beyond the highest sequence number is an error.
     RefusesLargeDeletions,
-    /// A save keeps what is there.
+    /// A save does not replace an existing snapshot.
     KeepsTheFirstSave,
-    /// A save deletes what it is to replace before it has stored anything.
+    /// A save deletes the old snapshot before storing the new one.
     DeletesBeforeItSaves,
-    /// Of saves that are under way together the first is applied last.
+    /// The first of several concurrent saves is applied last.
     SavesOutOfOrder,
-    /// Given timestamps are replaced.
+    /// The caller's timestamps are replaced.
     ReplacesTimestamps,
-    /// A snapshot is deleted whatever its timestamp is.
+    /// A snapshot deletion ignores the timestamp.
     DeletesAtAnyTime,
-    /// Bounds in time are ignored.
+    /// Timestamp bounds are ignored.
     IgnoresTime,
-    /// A load that has tried in vain for some seconds is answered as if there were no snapshot.
+    /// A load that fails for 3 s reports that there is no snapshot.
     HidesFailedLoads,
-    /// The second of two writes is shown before the first.
+    /// The second of two writes becomes visible before the first.
     Overtakes,
-    /// The deletion of snapshots takes all.
+    /// A snapshot deletion ignores its criteria.
     DeletesAllSnapshots,
-    /// An atomic write that is under way when something breaks loses its last event.
+    /// An atomic write in flight during a disruption loses its last event.
     TearsWhenDisturbed,
-    /// A write that was given up is stored when the next one comes.
-    StoresWhatWasGivenUp,
-    /// A replay reads the events that were deleted logically, to leave them out.
+    /// A canceled write is stored when the next write arrives.
+    StoresCanceledWrite,
+    /// A replay fetches logically deleted events and filters them out.
     ReadsWhatIsDeleted,
-    /// What a write expects is not looked at.
+    /// A write's expected sequence number is ignored.
     IgnoresAfter,
-    /// What is refused as its number was removed is answered as stored.
+    /// A write to a permanently deleted sequence number is reported as stored.
     GivesRemovedNumbers,
-    /// Anybody may delete snapshots.
+    /// Snapshot deletions are not fenced.
     DeletesSnapshotsUnfenced,
-    /// Nobody with a claim may delete events.
+    /// Event deletions are fenced even for the current claim.
     FencesEveryDeletion,
-    /// A deletion of snapshots heeds their times, and not their numbers.
+    /// A snapshot deletion applies the timestamp bounds but ignores the sequence number bound.
     DeletesAtAnyNumber,
-    /// Blanks at the end of a name do not count.
+    /// Trailing whitespace in a persistence id is ignored.
     TrimsNames,
-    /// A write takes a fifth of a second.
+    /// A write takes 200 ms.
     WritesSlowly,
-    /// It is none: it keeps no snapshots, and says so.
+    /// Not a bug: the store declares that it has no snapshots.
     KeepsNoSnapshots,
-    /// It is none: atomic writes of several events are refused, and the store says that it cannot do them.
+    /// Not a bug: the store refuses atomic writes of several events and declares that.
     TakesOneEventAtATime,
 }
 
@@ -114,9 +114,9 @@ struct Buggy {
     meter: Metered,
     bug: Bug,
     is_cut_off: Arc<AtomicBool>,
-    /// Since the last write began.
+    /// Reset at the start of each write.
     is_disturbed: Arc<AtomicBool>,
-    under_way: Arc<Mutex<Option<Write>>>,
+    in_flight: Arc<Mutex<Option<Write>>>,
 }
 
 impl Buggy {
@@ -129,14 +129,14 @@ impl Buggy {
             bug,
             is_cut_off: Arc::default(),
             is_disturbed: Arc::default(),
-            under_way: Arc::default(),
+            in_flight: Arc::default(),
         }
     }
 
-    /// Under which name a journal is kept.
+    /// The id under which a journal is stored.
     fn name(&self, given: &PersistenceId) -> PersistenceId {
         let name = if self.bug == Bug::TrimsNames { given.as_str().trim_end() } else { given.as_str() };
-        PersistenceId::new(name).expect("a name")
+        PersistenceId::new(name).expect("a valid id")
     }
 }
 
@@ -160,7 +160,7 @@ impl Subject for Buggy {
     }
 
     fn unstorable(&self) -> Option<Payload> {
-        // Within the limits that every journal has, or beyond them.
+        // A payload within or beyond the limits that apply to every journal.
         let bytes = if self.bug == Bug::AdmitsAll { 1024 } else { 5 * 1024 * 1024 };
         Some(Payload { bytes: vec![0; bytes].into(), ..Payload::default() })
     }
@@ -174,11 +174,11 @@ impl Subject for Buggy {
     }
 
     fn steps(&self) -> &[&'static str] {
-        if matches!(self.bug, Bug::TearsWhenDisturbed | Bug::StoresWhatWasGivenUp) { &["begun"] } else { &[] }
+        if matches!(self.bug, Bug::TearsWhenDisturbed | Bug::StoresCanceledWrite) { &["begun"] } else { &[] }
     }
 
     fn stop_at<'a>(&'a self, _step: &'a str, write: Hook<'a>) -> Hook<'a> {
-        assert_eq!(write.now_or_never(), None, "it has only begun");
+        assert_eq!(write.now_or_never(), None, "the write is still in flight");
         self.disturb()
     }
 
@@ -197,7 +197,7 @@ impl Subject for Buggy {
     }
 }
 
-/// Events that are read to their end before the first one is given, without the last ones.
+/// Buffers the whole stream before yielding the first event, and drops the last `lost` events.
 fn read_whole(events: Events, lost: usize) -> Events {
     let all = async move {
         let all: Vec<_> = events.collect().await;
@@ -217,7 +217,7 @@ impl JournalStore for Buggy {
                 Ok(Recovered { events: read_whole(recovered.events, 1), ..recovered })
             });
         }
-        if self.bug == Bug::FollowsAnybody {
+        if self.bug == Bug::IgnoresFormerEpoch {
             return self.inner.recover(RecoverRequest { former_epoch: None, ..request });
         }
         if self.bug != Bug::ClaimsNothing {
@@ -274,12 +274,12 @@ impl JournalStore for Buggy {
                     write.atomic_writes[0].pop();
                 }
             }
-            if self.bug == Bug::StoresWhatWasGivenUp {
-                let given_up = self.under_way.lock().expect("no panic").replace(write.clone());
+            if self.bug == Bug::StoresCanceledWrite {
+                let canceled = self.in_flight.lock().expect("no panic").replace(write.clone());
                 tokio::task::yield_now().await;
-                self.under_way.lock().expect("no panic").take();
-                if let Some(given_up) = given_up {
-                    drop(JournalStore::write(&self.inner, &given_up).await?);
+                self.in_flight.lock().expect("no panic").take();
+                if let Some(canceled) = canceled {
+                    drop(JournalStore::write(&self.inner, &canceled).await?);
                 }
             }
             if self.bug == Bug::FencesFirst {
@@ -333,7 +333,7 @@ impl JournalStore for Buggy {
     }
 
     fn highest(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber> {
-        if self.bug != Bug::HighestOfWhatIsLeft {
+        if self.bug != Bug::HighestOfRemainingEvents {
             return self.inner.highest(&self.name(persistence_id));
         }
         let mut events = self.inner.replay(persistence_id, 1..=SequenceNumber::MAX.0, u64::MAX);
@@ -435,15 +435,15 @@ impl SnapshotStore for Buggy {
 }
 
 #[tokio::test]
-async fn each_bug_breaks_the_claim_that_it_must() {
+async fn each_bug_fails_its_case() {
     let bugs = [
-        (Bug::HighestOfWhatIsLeft, "the_highest_number_outlives_the_deletion_of_all_events"),
+        (Bug::HighestOfRemainingEvents, "the_highest_number_outlives_the_deletion_of_all_events"),
         (Bug::CountsNumbers, "a_deleted_prefix_takes_nothing_from_the_count_of_a_replay"),
         (Bug::ExclusiveBound, "a_replay_ends_at_its_upper_bound"),
         (Bug::EndsEarly, "a_replay_without_bounds_gives_every_event"),
         (Bug::RecoversLess, "an_actor_recovers_in_time"),
         (Bug::ClaimsNothing, "a_superseded_writer_is_fenced_whatever_its_number_is"),
-        (Bug::FollowsAnybody, "a_claim_that_is_to_follow_another_fences_nobody_who_came_between"),
+        (Bug::IgnoresFormerEpoch, "a_claim_that_is_to_follow_another_fences_nobody_who_came_between"),
         (Bug::FencesFirst, "the_same_write_again_gets_the_first_answer_though_its_writer_is_superseded_by_now"),
         (Bug::AdmitsAll, "what_cannot_be_stored_is_known_before_an_actor_numbers_it"),
         (Bug::HidesConflicts, "a_taken_number_is_refused_to_another_writer_and_what_is_stored_stays"),
@@ -472,8 +472,8 @@ async fn each_bug_breaks_the_claim_that_it_must() {
         (Bug::Overtakes, "no_reader_sees_a_write_without_the_one_before_it"),
         (Bug::TearsWhenDisturbed, "an_atomic_write_is_whole_whatever_is_broken_meanwhile"),
         (Bug::TearsWhenDisturbed, "an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed"),
-        (Bug::StoresWhatWasGivenUp, "an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed"),
-        (Bug::StoresWhatWasGivenUp, "an_atomic_write_that_is_given_up_at_any_step_is_in_the_next_highest_number_or_never_there"),
+        (Bug::StoresCanceledWrite, "an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed"),
+        (Bug::StoresCanceledWrite, "an_atomic_write_that_is_given_up_at_any_step_is_in_the_next_highest_number_or_never_there"),
         (Bug::DeletesBeforeItSaves, "a_large_save_that_is_given_up_leaves_itself_or_the_snapshot_that_it_was_to_replace"),
         (Bug::ReadsWhatIsDeleted, "a_deleted_prefix_does_not_slow_a_replay_down"),
         (Bug::KeepsTheFirstSave, "an_actor_with_events_that_saves_back_to_back_comes_back_from_its_last_snapshot"),
@@ -490,19 +490,19 @@ async fn each_bug_breaks_the_claim_that_it_must() {
         let mut cases = tck::cases().into_iter().chain(tck::performance_cases());
         let case = cases.find(|case| case.name == claim).unwrap_or_else(|| panic!("no case {claim}"));
         let report = tck::examine(&store, &case).await;
-        assert!(matches!(report.outcome, Outcome::Failed(_)), "{bug:?} is not found: {report}");
+        assert!(matches!(report.outcome, Outcome::Failed(_)), "{bug:?} was not detected: {report}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_is_too_slow_fails_by_the_time_of_a_round() {
+async fn slow_store_exceeds_the_round_time_limit() {
     let case = tck::performance_cases().into_iter().find(|case| case.name == "events_persisted_one_after_the_other_come_in_time");
     let report = tck::examine(&Buggy::new(Bug::WritesSlowly), &case.expect("a case")).await;
     assert!(matches!(report.outcome, Outcome::Failed(_)) && report.to_string().contains("round 0 took"), "{report}");
 }
 
 #[tokio::test]
-async fn a_store_that_takes_one_event_at_a_time_and_says_so_passes_all_that_is_not_about_several() {
+async fn store_without_atomic_writes_passes_all_other_cases() {
     let report = tck::run(&Buggy::new(Bug::TakesOneEventAtATime), &tck::cases()).await;
     assert!(report.is_passed(), "{report}");
     let mut skipped = report.cases.iter().filter(|case| case.outcome == Outcome::Skipped(Capability::AtomicWrites));
@@ -510,7 +510,7 @@ async fn a_store_that_takes_one_event_at_a_time_and_says_so_passes_all_that_is_n
 }
 
 #[tokio::test]
-async fn a_journal_without_snapshots_that_says_so_passes_all_that_is_not_about_them() {
+async fn store_without_snapshots_passes_all_other_cases() {
     let report = tck::run(&Buggy::new(Bug::KeepsNoSnapshots), &tck::cases()).await;
     assert!(report.is_passed(), "{report}");
     let skipped = report.cases.iter().filter(|case| case.outcome == Outcome::Skipped(Capability::Snapshots));
