@@ -1,10 +1,10 @@
-//! The engine in production: fjall, one database for each node, one keyspace for each table.
+//! The production LSM engine: one fjall database per node, and one keyspace per [`Table`].
 //!
-//! Only ingestions are ever used: fjall's own journal and memtables stay empty, as the Raft log is the write-ahead log. Ordinary
-//! writes together with a single worker thread would also stop it for ever.
+//! All writes are SST ingestions. The Raft log is the WAL, so fjall's own journal and memtables stay empty. Ordinary writes would
+//! also deadlock fjall when it runs a single worker thread.
 //!
-//! Values of some size are separated from keys: merging then moves keys and leaves all but a few values where they are, which is
-//! what makes the tables cheap to write. What is merged when is our choice: see `levels`.
+//! Large values are stored in blob files (key-value separation). Compaction rewrites the keys and leaves nearly all values in
+//! place, which keeps write amplification low. Cairn schedules compactions itself: see `compaction::picker`.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -21,10 +21,10 @@ use fjall::{
 
 use crate::engine::{Ascending, Compaction, Engine, EngineError, Manner, Order, Row, RunRow, Scan, Scrub, Table, TableView};
 use crate::fs::parent;
-use compaction::space_check::{FREE_BYTES_MIN, Room};
-use compaction::worker::Merger;
-use integrity::open_checks::{Obstacle, is_bad_sector};
-use integrity::verify_marker::{Failure, FirstFailure, Suspicion};
+use compaction::space_check::{FREE_BYTES_MIN, FreeSpace};
+use compaction::worker::CompactionWorker;
+use integrity::open_checks::{OpenCheckError, is_bad_sector};
+use integrity::verify_marker::{Failure, FirstFailure, VerifyMarker};
 use write_back::WriteBack;
 
 mod blob_gc;
@@ -35,47 +35,50 @@ mod raw_seek;
 mod seqno_floor;
 mod write_back;
 
-/// What is said to have failed where a merge has.
-const MERGE: &str = "merge in the background";
-/// A key that no family has and that no scan sees: its removal moves the table on by one version.
-const NO_KEY: [u8; 1] = [0];
-/// Values of at least this many bytes are kept apart from their keys, in files of values.
+/// The operation name reported when a background compaction fails.
+const BACKGROUND_COMPACTION: &str = "background compaction";
+/// A key outside every key family and scan range. Ingesting a tombstone for it advances the keyspace by one version.
+const DUMMY_KEY: [u8; 1] = [0];
+/// Values of at least this size are stored in blob files.
 const SEPARATION_BYTES: u32 = 512;
-/// More than all of a file: fjall would open every stale one at once, and hold a value of each. We move them by ourselves (decision 58).
+/// A staleness threshold above 100%, which disables fjall's own blob GC. That GC opens all stale blob files concurrently and
+/// buffers a value from each. `blob_gc` replaces it.
 const NEVER_STALE: f32 = 2.0;
-/// fjall's name for the folder of a table's files of values.
-const VALUES_DIR: &str = "blobs";
-/// fjall's name for the folder of a table's sorted runs.
-const RUNS_DIR: &str = "tables";
-/// fjall's name for the folder of all tables.
-const TABLES_DIR: &str = "keyspaces";
-/// fjall's name for the folder of its list of tables, among theirs.
-const LIST_DIR: &str = "0";
-/// fjall's name for the file that says which manifest of a table is in force.
+/// fjall's directory for a keyspace's blob files.
+const BLOBS_DIR: &str = "blobs";
+/// fjall's directory for a keyspace's SSTs.
+const SSTS_DIR: &str = "tables";
+/// fjall's directory for all keyspaces.
+const KEYSPACES_DIR: &str = "keyspaces";
+/// The directory of fjall's internal keyspace, which lists the other keyspaces.
+const KEYSPACE_LIST_DIR: &str = "0";
+/// fjall's file that points to a keyspace's current manifest.
 const CURRENT_NAME: &str = "current";
-/// What the names of fjall's journals end with.
+/// The suffix of fjall's journal files.
 const JOURNAL_SUFFIX: &str = ".jnl";
-/// fjall's name for the file that it holds while it is open.
+/// The file that fjall locks while the database is open.
 const LOCK_NAME: &str = "lock";
-/// How many damaged databases are kept beside their place. Who finds as many has a disk to look at.
+/// The maximum number of corrupt databases kept in quarantine. Reaching it suggests a faulty disk.
 pub const ASIDE_MAX: usize = 4;
 
-/// How fjall behaves.
+/// Settings of a [`FjallEngine`].
 #[derive(Clone, Debug)]
 pub struct FjallSettings {
-    /// Blocks kept in memory, in bytes.
+    /// Block cache size, in bytes.
     pub cache_bytes: u64,
-    /// Files of values are rewritten when this part of them is removed.
+    /// A blob file is rewritten once this fraction of it is stale.
     pub staleness: f32,
-    /// Target size of files of values, in bytes.
+    /// Target blob file size, in bytes.
     pub value_file_bytes: u64,
-    /// A table whose sorted runs take more than so many bytes is compacted level by level, so that merges go on meanwhile.
+    /// A keyspace with more SST bytes than this gets its major compaction level by level, so that background compaction can
+    /// continue.
     pub compacted_at_once_bytes_max: u64,
-    /// One pass of a compaction or a sweep moves so many bytes of values at most, or a multiple of the sorted runs, which each pass writes anew.
+    /// The maximum blob bytes that one pass of a major compaction or blob GC relocates. Each pass rewrites all SSTs, so the limit
+    /// is raised to a multiple of their size if that is larger.
     pub moved_at_once_bytes_max: u64,
-    /// Whether the sorted runs of tables that are made from now on are compressed, by LZ4: less space, more time.
+    /// Whether new keyspaces compress their SSTs with LZ4. Compression saves space and costs CPU time.
     pub is_compressed: bool,
-    /// Files kept open.
+    /// The maximum number of cached file descriptors.
     pub open_files_max: usize,
 }
 
@@ -93,165 +96,170 @@ impl Default for FjallSettings {
     }
 }
 
-/// A damaged database was put aside, and a new one made in its place.
+/// Reports that a corrupt database was quarantined and replaced by an empty one.
 #[derive(Clone, Debug)]
 pub struct Renewed {
-    /// Why it did not open.
+    /// The corruption that prevented opening it.
     pub damage: EngineError,
-    /// Where it is now.
+    /// The quarantine directory that now holds it.
     pub aside: PathBuf,
 }
 
-/// See the module.
+/// An [`Engine`] backed by fjall. See the [module documentation](self).
 pub struct FjallEngine {
     database: Database,
     settings: FjallSettings,
     shared: Arc<Shared>,
-    merger: Arc<Merger>,
+    compactor: Arc<CompactionWorker>,
     is_renewed: bool,
 }
 
-/// What all tables of an engine have in common.
+/// State shared by all keyspaces of an engine.
 struct Shared {
-    /// Where fjall keeps a folder for each table.
-    tables_dir: PathBuf,
-    room: Arc<Room>,
-    /// Each view that is open holds it, too.
-    viewed: Arc<()>,
-    /// Held while a table is compacted.
+    keyspaces_dir: PathBuf,
+    space: Arc<FreeSpace>,
+    /// Each open view holds a clone, so the reference count tracks them.
+    view_count: Arc<()>,
+    /// Held during a major compaction or blob GC.
     compacting: Mutex<()>,
-    /// The folders of the tables that were dropped. fjall knows that too, behind a lock that it holds while it syncs.
+    /// Directories of dropped keyspaces. fjall tracks these too, but behind a lock that it holds during fsync.
     dropped: Mutex<BTreeSet<PathBuf>>,
-    suspicion: Suspicion,
+    verify_marker: VerifyMarker,
     first_failure: Arc<FirstFailure>,
 }
 
 impl Shared {
     fn has_open_view(&self) -> bool {
-        Arc::strong_count(&self.viewed) > 1
+        Arc::strong_count(&self.view_count) > 1
     }
 
     fn dropped(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
         self.dropped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Names a call that failed.
+    /// Returns an error mapper for `operation`.
     fn failed(&self, operation: &'static str) -> impl Fn(fjall::Error) -> EngineError + '_ {
-        move |error| self.judge(operation, error.into())
+        move |error| self.classify(operation, error.into())
     }
 
-    /// Damage is the reason unless the disk is full. A merge that has filled it leaves there what it wrote.
-    fn judge(&self, operation: &'static str, Failure { reason, is_full_disk }: Failure) -> EngineError {
-        if is_full_disk.unwrap_or_else(|| self.room.free_bytes(&self.tables_dir) < FREE_BYTES_MIN) {
+    /// Treats a failure as possible corruption and sets the verify marker, unless the disk is full. A compaction that filled the
+    /// disk leaves its output behind, so the disk is still full when it is checked here.
+    fn classify(&self, operation: &'static str, Failure { reason, is_full_disk }: Failure) -> EngineError {
+        if is_full_disk.unwrap_or_else(|| self.space.free_bytes(&self.keyspaces_dir) < FREE_BYTES_MIN) {
             return EngineError::Failed { operation, reason };
         }
-        self.suspicion.raise();
+        self.verify_marker.set();
         let reason = format!(
-            "{reason}; start the node again: it checks every file of its tables then, and if one is wrong gets them anew from another node, if there is one"
+            "{reason}; restart the node: it will verify every state store file and, if one is corrupt, fetch the state \
+             store from another node if there is one"
         );
         EngineError::Failed { operation, reason }
     }
 }
 
 impl FjallEngine {
-    /// Opens the database in a directory, creating it if it is not there. Blocks.
+    /// Opens the database in `dir`, creating it if it does not exist. Blocks.
     ///
     /// # Errors
-    /// [`EngineError::Unopenable`]: another process has it, it is of another version, or the disk refuses. [`EngineError::Damaged`].
+    /// - [`EngineError::Unopenable`] if another process has it open, its format version is unsupported, or I/O fails.
+    /// - [`EngineError::Damaged`] if its files are corrupt.
     pub fn open(dir: &Path, settings: FjallSettings) -> Result<Self, EngineError> {
         let place = || dir.display().to_string();
         if dir.is_symlink() && dir.try_exists().is_ok_and(|exists| !exists) {
-            let reason = "it is a link that leads nowhere: is its disk mounted?".to_owned();
+            let reason = "the path is a dangling symlink: is its disk mounted?".to_owned();
             return Err(EngineError::Unopenable { place: place(), reason });
         }
-        let suspicion = Suspicion::of(dir);
-        integrity::open_checks::find_damage(dir, suspicion.is_raised()).map_err(|obstacle| match obstacle {
-            Obstacle::Wrong { file, what } => {
+        let verify_marker = VerifyMarker::of(dir);
+        integrity::open_checks::find_corruption(dir, verify_marker.is_set()).map_err(|error| match error {
+            OpenCheckError::Corrupt { file, what } => {
                 EngineError::Damaged { place: place(), reason: format!("{}: {what}", file.display()) }
             }
-            Obstacle::Refused(error) => EngineError::Unopenable { place: place(), reason: error.to_string() },
+            OpenCheckError::Io(error) => EngineError::Unopenable { place: place(), reason: error.to_string() },
         })?;
-        crate::fs::create_private_dir(dir).map_err(|error| not_opened(dir, &error.into()))?;
+        crate::fs::create_private_dir(dir).map_err(|error| open_error(dir, &error.into()))?;
         let opened = Database::builder(dir)
             .cache_size(settings.cache_bytes)
             .max_cached_files(Some(settings.open_files_max))
-            .with_compaction_filter_factories(Arc::new(|_| Some(Arc::new(blob_gc::relocate::Filters))))
+            .with_compaction_filter_factories(Arc::new(|_| Some(Arc::new(blob_gc::relocate::FilterFactory))))
             .worker_threads(1)
             .manual_journal_persist(true)
             .open();
-        let database = opened.map_err(|error| not_opened(dir, &error))?;
-        // fjall syncs what is in its folders; that they are there is for their owner.
-        let tables_dir = dir.join(TABLES_DIR);
-        seqno_floor::go_on_above_all(&database, &tables_dir).map_err(|error| not_opened(dir, &error.into()))?;
+        let database = opened.map_err(|error| open_error(dir, &error))?;
+        // fjall syncs the contents of its directories, but leaves their own directory entries to the caller.
+        let keyspaces_dir = dir.join(KEYSPACES_DIR);
+        seqno_floor::raise_seqno(&database, &keyspaces_dir).map_err(|error| open_error(dir, &error.into()))?;
         sync_dir(dir)?;
         sync_dir(parent(dir))?;
-        suspicion.clear();
-        let room = Arc::new(Room::of_disk());
+        verify_marker.clear();
+        let space = Arc::new(FreeSpace::from_os());
         let first_failure = Arc::default();
-        let merger = Merger::start(database.clone(), Arc::clone(&room), Arc::clone(&first_failure));
+        let compactor = CompactionWorker::start(database.clone(), Arc::clone(&space), Arc::clone(&first_failure));
         let shared = Arc::new(Shared {
-            tables_dir,
-            room,
-            viewed: Arc::default(),
+            keyspaces_dir,
+            space,
+            view_count: Arc::default(),
             compacting: Mutex::new(()),
             dropped: Mutex::default(),
-            suspicion,
+            verify_marker,
             first_failure,
         });
-        let merger = Arc::new(merger.map_err(|error| EngineError::Unopenable { place: place(), reason: error.to_string() })?);
-        Ok(Self { database, settings, shared, merger, is_renewed: false })
+        let compactor =
+            Arc::new(compactor.map_err(|error| EngineError::Unopenable { place: place(), reason: error.to_string() })?);
+        Ok(Self { database, settings, shared, compactor, is_renewed: false })
     }
 
-    /// Whether somebody has the database in a directory open. Blocks.
+    /// Whether any process has the database in `dir` open. Blocks.
     #[must_use]
     pub fn is_held(dir: &Path) -> bool {
         integrity::open_checks::open_lock(dir).is_ok_and(|lock| matches!(lock.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
     }
 
-    /// Asks `free_bytes` how many bytes may still be written beside a path, instead of the operating system.
+    /// Replaces the operating system's free-space query with `free_bytes`, which returns the bytes available on a path's disk.
     #[must_use]
     pub fn with_free_bytes(self, free_bytes: impl Fn(&Path) -> std::io::Result<u64> + Send + Sync + 'static) -> Self {
-        self.shared.room.ask_instead(Box::new(free_bytes));
+        self.shared.space.set_probe(Box::new(free_bytes));
         self
     }
 
-    /// Opens the database in a directory; if its files are damaged, it goes aside and a new, empty one is made in its place: what
-    /// it held comes back from the log, or from a peer. Nothing is removed: where neither has it, what went aside is all there is.
+    /// Opens the database in `dir`. If it is corrupt, quarantines it and creates an empty one, to be refilled from the WAL or
+    /// from a peer. Nothing is deleted, because the quarantined files may be the only copy of the data.
     ///
     /// # Errors
-    /// [`EngineError::Unopenable`]: another process has it, it is of another version, or the disk refuses. [`EngineError::Damaged`] if
-    /// it cannot go aside: [`ASIDE_MAX`] are there already, or it is on a disk of its own.
+    /// - [`EngineError::Unopenable`] if another process has it open, its format version is unsupported, or I/O fails.
+    /// - [`EngineError::Damaged`] if it is corrupt and cannot be quarantined: [`ASIDE_MAX`] quarantined databases already exist,
+    ///   or `dir` is a symlink or a mount point.
     pub fn open_or_renew(dir: &Path, settings: FjallSettings) -> Result<(Self, Option<Renewed>), EngineError> {
         let (place, reason) = match Self::open(dir, settings.clone()) {
             Err(EngineError::Damaged { place, reason }) => (place, reason),
             opened => return opened.map(|engine| (engine, None)),
         };
         let damage = |reason| EngineError::Damaged { place: place.clone(), reason };
-        let aside = put_aside(dir).map_err(|error| damage(format!("{reason}; and it cannot be put aside: {error}")))?;
-        // The new name is made durable with that of the new database: both are in the same folder.
+        let aside = quarantine(dir).map_err(|error| damage(format!("{reason}; quarantining it failed: {error}")))?;
+        // Opening the new database syncs the common parent directory, which also makes the rename durable.
         let renewed = Self { is_renewed: true, ..Self::open(dir, settings)? };
         Ok((renewed, Some(Renewed { damage: damage(reason), aside })))
     }
 
     fn open_table(&self, name: &str) -> Result<FjallTable, EngineError> {
-        let keyspace = self.database.keyspace(name, || self.options()).map_err(self.shared.failed("open a table"))?;
-        // fjall syncs what is in a table's folder, but not the folder's own name; and a killed process may have left names that
-        // only the page cache holds.
-        sync_dir(&keyspace.path().join(VALUES_DIR))?;
-        sync_dir(&keyspace.path().join(RUNS_DIR))?;
+        let keyspace = self.database.keyspace(name, || self.options()).map_err(self.shared.failed("open keyspace"))?;
+        // fjall syncs the contents of a keyspace's directory, but not its entry in the parent. A killed process may also have
+        // left directory entries that exist only in the page cache.
+        sync_dir(&keyspace.path().join(BLOBS_DIR))?;
+        sync_dir(&keyspace.path().join(SSTS_DIR))?;
         sync_dir(keyspace.path())?;
-        sync_dir(&self.shared.tables_dir)?;
-        self.merger.look_at(&keyspace);
-        let (database, shared, merger) = (self.database.clone(), Arc::clone(&self.shared), Arc::clone(&self.merger));
-        let (settings, let_go_at_version, first_pass) = (self.settings.clone(), AtomicU64::new(0), Default::default());
-        Ok(FjallTable { database, keyspace, shared, merger, settings, let_go_at_version, first_pass })
+        sync_dir(&self.shared.keyspaces_dir)?;
+        self.compactor.schedule(&keyspace);
+        let (database, shared, compactor) = (self.database.clone(), Arc::clone(&self.shared), Arc::clone(&self.compactor));
+        let (settings, released_at_version, first_pass) = (self.settings.clone(), AtomicU64::new(0), Default::default());
+        Ok(FjallTable { database, keyspace, shared, compactor, settings, released_at_version, first_pass })
     }
 
-    /// How a new table is made. fjall writes that down with it: one that is there stays as it was made.
+    /// Options for a new keyspace. fjall persists them, so an existing keyspace keeps the options it was created with.
     fn options(&self) -> KeyspaceCreateOptions {
         let compression = if self.settings.is_compressed { CompressionType::Lz4 } else { CompressionType::None };
         let separation = KvSeparationOptions::default()
-            // Of a compressed value fjall checks all but its length: with a bit flipped there it would give whatever memory holds behind it.
+            // fjall's checksum of a compressed blob omits the uncompressed length. A bit flip there would return uninitialized
+            // memory.
             .compression(CompressionType::None)
             .file_target_size(self.settings.value_file_bytes)
             .separation_threshold(SEPARATION_BYTES)
@@ -260,34 +268,37 @@ impl FjallEngine {
             .manual_journal_persist(true)
             .compaction_strategy(Arc::new(compaction::worker::idle_strategy()))
             .filter_policy(FilterPolicy::all(FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0))))
-            // Single events stand beside their keys, and those of a journal beside each other.
+            // Small events are stored inline in the SST, and a journal's events are adjacent.
             .data_block_compression_policy(CompressionPolicy::all(compression))
-            // Else the file of an ingestion has one index and one filter: of a checkpoint megabytes, which are read for a look-up.
+            // Without partitioning, an ingested SST has one index block and one filter block. For a checkpoint those take
+            // megabytes, which a lookup would have to read.
             .index_block_partitioning_policy(PartitioningPolicy::all(true))
             .filter_block_partitioning_policy(PartitioningPolicy::all(true))
             .with_kv_separation(Some(separation))
     }
 }
 
-/// Where damaged databases lie that were put aside, if there are any: beside the place of the good one.
+/// The paths that quarantined databases may occupy. They are siblings of `dir`.
 pub fn places_aside(dir: &Path) -> impl Iterator<Item = PathBuf> {
     (1..=ASIDE_MAX).map(|number| dir.with_extension(format!("damaged-{number}")))
 }
 
-/// Renames the database's folder. A mount point cannot be; a link could, but the new database would lie on another disk than its owner has chosen.
-fn put_aside(dir: &Path) -> std::io::Result<PathBuf> {
-    let by_hand = || std::io::Error::other("it is a link or a mount point: move all that is in it elsewhere, and start again");
+/// Renames the database directory. A mount point cannot be renamed. A symlink could be, but the new database would then be on a
+/// different disk than the operator chose.
+fn quarantine(dir: &Path) -> std::io::Result<PathBuf> {
+    let needs_manual_move =
+        || std::io::Error::other("the directory is a symlink or a mount point: move its contents elsewhere and restart");
     if dir.is_symlink() {
-        return Err(by_hand());
+        return Err(needs_manual_move());
     }
-    let aside = free_aside(dir)?;
+    let aside = free_quarantine_path(dir)?;
     std::fs::rename(dir, &aside)
-        .map_err(|error| if error.kind() == std::io::ErrorKind::ResourceBusy { by_hand() } else { error })?;
+        .map_err(|error| if error.kind() == std::io::ErrorKind::ResourceBusy { needs_manual_move() } else { error })?;
     Ok(aside)
 }
 
-/// Where the next damaged database goes.
-fn free_aside(dir: &Path) -> std::io::Result<PathBuf> {
+/// The first unused quarantine path.
+fn free_quarantine_path(dir: &Path) -> std::io::Result<PathBuf> {
     for aside in places_aside(dir) {
         match std::fs::symlink_metadata(&aside) {
             Ok(_) => {}
@@ -295,31 +306,31 @@ fn free_aside(dir: &Path) -> std::io::Result<PathBuf> {
             Err(error) => return Err(error),
         }
     }
-    let text = format!("{ASIDE_MAX} are aside already, look at them and remove them");
+    let text = format!("{ASIDE_MAX} quarantined databases already exist: inspect and remove them");
     Err(std::io::Error::new(std::io::ErrorKind::AlreadyExists, text))
 }
 
-fn not_opened(dir: &Path, error: &fjall::Error) -> EngineError {
+fn open_error(dir: &Path, error: &fjall::Error) -> EngineError {
     let (place, reason) = (dir.display().to_string(), error.to_string());
-    if is_damage(error, tells_of_damage) {
+    if is_corruption(error, indicates_corruption) {
         EngineError::Damaged { place, reason }
     } else {
         EngineError::Unopenable { place, reason }
     }
 }
 
-/// Tells files that are not what was written from a disk, a process or a version that stands in the way. What an error of the system says
-/// depends on the call: that is for `is_system_damage`.
-fn is_damage(error: &fjall::Error, is_system_damage: fn(&std::io::Error) -> bool) -> bool {
+/// Distinguishes corrupt files from disk, locking and version errors. The meaning of an I/O error depends on the operation, so
+/// `is_io_corruption` decides those.
+fn is_corruption(error: &fjall::Error, is_io_corruption: fn(&std::io::Error) -> bool) -> bool {
     use fjall::{Error, LsmError};
     match error {
         Error::InvalidVersion(Some(_)) | Error::Storage(LsmError::InvalidVersion(_)) => false,
         Error::Locked | Error::Poisoned | Error::KeyspaceDeleted => false,
-        _ => system_error(error).is_none_or(is_system_damage),
+        _ => system_error(error).is_none_or(is_io_corruption),
     }
 }
 
-/// What the system has said, whether to fjall or to its tree.
+/// The I/O error wrapped by fjall or by lsm-tree, if any.
 fn system_error(error: &fjall::Error) -> Option<&std::io::Error> {
     match error {
         fjall::Error::Io(error) | fjall::Error::Storage(fjall::LsmError::Io(error)) => Some(error),
@@ -327,8 +338,8 @@ fn system_error(error: &fjall::Error) -> Option<&std::io::Error> {
     }
 }
 
-/// A file is missing, cut, not given back by the disk, or left over from a creation that was interrupted.
-fn tells_of_damage(error: &std::io::Error) -> bool {
+/// Whether a file is missing, truncated, unreadable, or left over from an interrupted creation.
+fn indicates_corruption(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{AlreadyExists, InvalidData, NotFound, UnexpectedEof};
     is_bad_sector(error) || matches!(error.kind(), AlreadyExists | InvalidData | NotFound | UnexpectedEof)
 }
@@ -348,9 +359,9 @@ impl Engine for FjallEngine {
         if !self.database.keyspace_exists(name) {
             return Ok(());
         }
-        let keyspace = self.database.keyspace(name, || self.options()).map_err(self.shared.failed("open a table"))?;
-        self.merger.forget(&keyspace);
-        self.database.delete_keyspace(keyspace.clone()).map_err(self.shared.failed("drop a table"))?;
+        let keyspace = self.database.keyspace(name, || self.options()).map_err(self.shared.failed("open keyspace"))?;
+        self.compactor.forget(&keyspace);
+        self.database.delete_keyspace(keyspace.clone()).map_err(self.shared.failed("drop keyspace"))?;
         self.shared.dropped().insert(keyspace.path().to_owned());
         drop_keyspace::mark(&keyspace);
         drop_keyspace::close_files(&keyspace);
@@ -362,7 +373,7 @@ impl Engine for FjallEngine {
     }
 
     fn room_bytes(&self) -> Result<u64, EngineError> {
-        Ok(self.shared.room.free_bytes(&self.shared.tables_dir))
+        Ok(self.shared.space.free_bytes(&self.shared.keyspaces_dir))
     }
 }
 
@@ -370,27 +381,27 @@ struct FjallTable {
     database: Database,
     keyspace: Keyspace,
     shared: Arc<Shared>,
-    merger: Arc<Merger>,
+    compactor: Arc<CompactionWorker>,
     settings: FjallSettings,
-    /// fjall's number of the table's version when a compaction last removed the files that were replaced.
-    let_go_at_version: AtomicU64,
+    /// The keyspace's version id when obsolete files were last deleted.
+    released_at_version: AtomicU64,
     first_pass: compaction::major::FirstPass,
 }
 
 impl FjallTable {
-    /// Fails if a background merge has failed before, one of ours or of fjall's worker: nothing is merged then, and fjall says so only to
-    /// its own writes, behind any ingestion.
+    /// Fails if a background compaction has failed, on our worker or on fjall's. Compaction stops after that, and fjall reports
+    /// it only to its ordinary writes, which wait for any running ingestion.
     fn check_with_fjall(&self) -> Result<(), EngineError> {
-        // Asking fjall waits for any ingestion.
+        // Check our own record first, because the call into fjall waits for any running ingestion.
         self.check()?;
         if let Err(error) = self.database.persist(PersistMode::Buffer) {
-            self.shared.first_failure.note(MERGE, error);
+            self.shared.first_failure.record(BACKGROUND_COMPACTION, error);
         }
         self.check()
     }
 
-    fn values_dir(&self) -> PathBuf {
-        self.keyspace.path().join(VALUES_DIR)
+    fn blobs_dir(&self) -> PathBuf {
+        self.keyspace.path().join(BLOBS_DIR)
     }
 }
 
@@ -421,10 +432,10 @@ impl Table for FjallTable {
         if run.peek().is_none() {
             return Ok(());
         }
-        compaction::run_limit::make_room(self)?;
-        let mut ingestion = self.keyspace.start_ingestion().map_err(self.shared.failed("begin an ingestion"))?;
+        compaction::run_limit::enforce(self)?;
+        let mut ingestion = self.keyspace.start_ingestion().map_err(self.shared.failed("start ingestion"))?;
         let mut ascending = Ascending::default();
-        let mut write_back = WriteBack::new(self.values_dir(), manner);
+        let mut write_back = WriteBack::new(self.blobs_dir(), manner);
         for (key, value) in run {
             ascending.check(&key)?;
             match value {
@@ -436,11 +447,11 @@ impl Table for FjallTable {
             }
             .map_err(self.shared.failed("ingest"))?;
         }
-        // fjall syncs the files of values, but not the names of them.
-        sync_dir(&self.values_dir())?;
-        ingestion.finish().map_err(self.shared.failed("finish an ingestion"))?;
-        self.first_pass.note_ingestion();
-        self.merger.look_at(&self.keyspace);
+        // fjall syncs blob files, but not their directory entries.
+        sync_dir(&self.blobs_dir())?;
+        ingestion.finish().map_err(self.shared.failed("finish ingestion"))?;
+        self.first_pass.record_ingestion();
+        self.compactor.schedule(&self.keyspace);
         Ok(())
     }
 
@@ -449,12 +460,12 @@ impl Table for FjallTable {
     }
 
     fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError> {
-        Ok(self.keyspace.size_of(key).map_err(self.shared.failed("get a size"))?.map(u64::from))
+        Ok(self.keyspace.size_of(key).map_err(self.shared.failed("get value size"))?.map(u64::from))
     }
 
     fn view(&self) -> Box<dyn TableView> {
         let (keyspace, shared) = (self.keyspace.clone(), Arc::clone(&self.shared));
-        Box::new(FjallView { _viewed: Arc::clone(&shared.viewed), keyspace, snapshot: self.database.snapshot(), shared })
+        Box::new(FjallView { _view_count: Arc::clone(&shared.view_count), keyspace, snapshot: self.database.snapshot(), shared })
     }
 
     fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
@@ -472,11 +483,11 @@ impl Table for FjallTable {
 
     fn rows_removed_estimate(&self) -> Result<u64, EngineError> {
         compaction::space_check::rows_removed(&self.keyspace, self.settings.staleness)
-            .map_err(self.shared.failed("measure a table"))
+            .map_err(self.shared.failed("estimate deleted rows"))
     }
 
     fn check(&self) -> Result<(), EngineError> {
-        self.shared.first_failure.get().map_or(Ok(()), |(operation, failure)| Err(self.shared.judge(operation, failure)))
+        self.shared.first_failure.get().map_or(Ok(()), |(operation, failure)| Err(self.shared.classify(operation, failure)))
     }
 
     fn scrub(&self, draw: usize) -> Scrub {
@@ -496,8 +507,8 @@ impl Table for FjallTable {
     }
 
     fn is_merging_held_up(&self) -> bool {
-        // The only thread that merges waits for a table that is compacted at once, whichever it was to merge next; of a large one the runs
-        // wait for its first steps.
+        // The single compaction worker blocks on a keyspace that is in a one-step major compaction, which delays all other
+        // keyspaces too. In a level-by-level major compaction, L0 waits for the first steps.
         matches!(self.shared.compacting.try_lock(), Err(TryLockError::WouldBlock))
     }
 }
@@ -506,13 +517,14 @@ struct FjallView {
     keyspace: Keyspace,
     snapshot: Snapshot,
     shared: Arc<Shared>,
-    /// Dropped after the snapshot.
-    _viewed: Arc<()>,
+    /// Declared last so that it is dropped after the snapshot.
+    _view_count: Arc<()>,
 }
 
 impl Drop for FjallView {
     fn drop(&mut self) {
-        // Not of a table that lives on: that waits for its merges, and a checkpoint ends on the thread of consensus.
+        // Only for dropped keyspaces. On a live one this call waits for compactions, and a checkpoint drops its view on the Raft
+        // thread.
         if self.shared.dropped().contains(self.keyspace.path()) {
             drop_keyspace::close_files(&self.keyspace);
         }
@@ -533,7 +545,7 @@ impl TableView for FjallView {
     }
 }
 
-/// Goes through a scan's range in its order. An empty one is not opened: fjall does not accept it.
+/// Iterates over a scan's range in the scan's order. Skips an empty range, which fjall rejects.
 fn range<'a>(scan: Scan<'a>, open: impl FnOnce(&'a [u8], &'a [u8]) -> Iter) -> impl Iterator<Item = Guard> {
     let mut iter = (scan.from < scan.to).then(|| open(scan.from, scan.to));
     std::iter::from_fn(move || match scan.order {
@@ -542,7 +554,7 @@ fn range<'a>(scan: Scan<'a>, open: impl FnOnce(&'a [u8], &'a [u8]) -> Iter) -> i
     })
 }
 
-/// A value as it may be kept for long: one that stands beside its key is a slice of their whole block.
+/// Copies an inline value, which is a slice of its data block and would otherwise keep the whole block in memory.
 fn detached(value: UserValue) -> Bytes {
     if value.len() < SEPARATION_BYTES as usize { Bytes::copy_from_slice(&value) } else { value.into() }
 }
@@ -565,7 +577,7 @@ fn collect_keys(shared: &Shared, found: impl Iterator<Item = Guard>, scan: Scan<
 
 fn sync_dir(dir: &Path) -> Result<(), EngineError> {
     let synced = File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(|error| EngineError::Failed { operation: "sync a folder of tables", reason: error.to_string() })
+    synced.map_err(|error| EngineError::Failed { operation: "sync state store directory", reason: error.to_string() })
 }
 
 #[cfg(test)]

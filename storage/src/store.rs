@@ -1,15 +1,16 @@
-//! The tables of one shard: its journals and snapshots, in a memtable over the log's entries and in an engine below it.
+//! The state store of one shard: its journals and snapshots, held in memtables on top of an LSM engine.
 //!
-//! The log is the write-ahead log: entries are applied to memory, answered at once, and flushed later as one sorted ingestion,
-//! with the entry up to which the table is complete. After a restart the log is applied again from there.
+//! The Raft log is the WAL. Entries are applied to a memtable and acknowledged immediately. A later flush writes the memtable as
+//! one sorted ingestion, together with the id of the last entry that it covers. After a restart the log is replayed from that
+//! entry.
 //!
-//! Where to start reading: [`ShardStore::apply`] is the way in, `tables/applying.rs` what the rules see, `tables/flushing.rs` the way
-//! down to the engine, [`crate::keys`] the layout there.
+//! Start reading at [`ShardStore::apply`]. `store/apply.rs` is the state machine's view of the store, `store/flush.rs` writes to
+//! the engine, `store/gc.rs` reclaims space, and [`crate::keys`] defines the key layout.
 //!
 //! Invariants
-//! - Entries are applied in order, one at a time; what was applied is never taken back, whatever happens to its caller.
-//! - Nothing is flushed that is not durable in the own log.
-//! - No call of the engine runs on the caller's runtime: each goes through the [`Blocking`] part.
+//! - Entries are applied in order, one at a time. An applied entry is never rolled back, even if the caller is cancelled.
+//! - Nothing is flushed before it is durable in the local log.
+//! - No engine call runs on the caller's runtime. They all go through [`Blocking`].
 
 mod apply;
 mod cache;
@@ -40,11 +41,11 @@ use crate::memtable::Seeded;
 use crate::read_progress::Reads;
 use apply::{Loaded, Plan, plan};
 use gc::mass_deletion::MassDeletion;
-use gc::positions::Joining;
-pub(crate) use install_lock::InstallTurn;
+use gc::positions::PositionGc;
+pub(crate) use install_lock::InstallLock;
 use read::queue::ReadQueue;
 use state::State;
-use subscribers::Observers;
+use subscribers::Subscribers;
 
 pub use apply::Applying;
 pub use apply::observer::{AppliedEntry, AppliedObserver};
@@ -68,48 +69,48 @@ pub use self::{
 pub(crate) use flush::sorted_run::chunk_rows;
 pub(crate) use generations::{drop_others, make_current, read_meta};
 
-/// A change of membership, as consensus encodes it: opaque here.
+/// A membership change as the Raft layer encodes it. The store treats it as opaque bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipChange {
     /// The membership from this entry on.
     pub membership: Bytes,
-    /// The ids of all nodes that were ever members.
+    /// The ids of all current and former members.
     pub seen_nodes: Bytes,
 }
 
-/// How far tables are.
+/// The apply and flush positions of a state store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// The last entry applied: in memory.
+    /// The last entry applied in memory.
     pub applied: Option<EntryId>,
-    /// The last entry flushed: durable. The log below it is not needed any more.
+    /// The last entry flushed to disk. The store no longer needs the log up to it.
     pub flushed: Option<EntryId>,
 }
 
-/// What tables measure of themselves.
+/// Statistics of a state store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TablesStatistics {
-    /// What counts towards flushes in all memtables, in bytes: their estimated memory, and commands that were refused.
+    /// Bytes that count toward flushing, over all memtables: their estimated memory plus rejected commands.
     pub memtable_bytes: usize,
-    /// Memtables that wait for their flush.
+    /// Immutable memtables waiting to be flushed.
     pub frozen_memtables: usize,
-    /// Heads kept after they were flushed or looked up.
+    /// Journal heads cached after a flush or a lookup.
     pub cached_heads: usize,
     /// Bytes on disk.
     pub disk_bytes: u64,
-    /// Runs that a read may have to look through.
+    /// Sorted runs that a read may have to search.
     pub runs: usize,
-    /// Flushes since the tables were opened.
+    /// Flushes since the store was opened.
     pub flushes: u64,
-    /// Journals whose removed events are still on disk.
+    /// Journals whose deleted events are still on disk.
     pub journals_to_reclaim: usize,
-    /// Damage found since the tables were opened.
+    /// Corruption errors since the store was opened.
     pub damages: u64,
-    /// Look-ups of the engine that apply did not foresee; always 0 unless there is an error in the program.
+    /// Engine lookups that apply failed to prefetch. Any value above 0 indicates a bug.
     pub unplanned_reads: u64,
 }
 
-/// The tables of one shard; a handle that is cheap to clone. The last one dropped ends the background work.
+/// A handle to one shard's state store. Cloning is cheap, and dropping the last clone stops the background tasks.
 #[derive(Clone)]
 pub struct ShardStore {
     pub(crate) inner: Arc<Inner>,
@@ -122,32 +123,32 @@ pub(crate) struct Inner {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) blocking: Arc<dyn Blocking>,
     state: RwLock<State>,
-    /// One apply, or one switch of generation, at a time.
-    apply_turn: Arc<Semaphore>,
-    /// One ingestion at a time.
-    flush_turn: Arc<Semaphore>,
-    /// What callers read of the engine.
+    /// Serializes applies and generation switches.
+    apply_lock: Arc<Semaphore>,
+    /// Serializes ingestions.
+    flush_lock: Arc<Semaphore>,
+    /// Engine reads on behalf of callers.
     reads: ReadQueue,
-    /// What applies read of it.
-    look_ups: Reads,
-    /// Somebody holds the [`InstallTurn`].
+    /// Progress of engine lookups by apply.
+    lookups: Reads,
+    /// Whether the [`InstallLock`] is held.
     is_installing: watch::Sender<bool>,
-    /// An installation has ended, and may have left its generation.
-    is_generation_left: AtomicBool,
+    /// A checkpoint install has ended and may have left an unused generation behind.
+    has_leftover_generation: AtomicBool,
     wake_flusher: Arc<Notify>,
     progress: watch::Sender<Progress>,
     failure: watch::Sender<Option<StoreError>>,
     durable: Option<watch::Receiver<Option<u64>>>,
-    observers: Observers,
+    subscribers: Subscribers,
     reclaim: Mutex<gc::events::Queue>,
     mass_deletion: Mutex<MassDeletion>,
     damages: AtomicU64,
     flushes: AtomicU64,
     unplanned_reads: AtomicU64,
     is_compacting: AtomicBool,
-    /// A sweep was due, and is not done.
-    is_sweep_owed: AtomicBool,
-    /// How often the compaction that is due was postponed.
+    /// Blob GC became due and has not finished.
+    is_blob_gc_pending: AtomicBool,
+    /// How many times the pending major compaction was postponed.
     compactions_postponed: AtomicU32,
     /// The disk is nearly full.
     is_room_short: AtomicBool,
@@ -160,13 +161,14 @@ impl Drop for Inner {
 }
 
 impl ShardStore {
-    /// Opens the tables of a shard in the engine, in the generation that is current there; creates them if they are not there.
-    /// Generations left over from an installation that was not completed are dropped.
+    /// Opens the current generation of a shard's state store, creating the store if it does not exist. Drops generations left
+    /// over from an incomplete checkpoint install.
     ///
-    /// Nothing is flushed beyond what `durable` says is durable in the own log; without it everything counts as durable.
+    /// `durable` reports the last index that is durable in the local log, and nothing beyond it is flushed. With `None`, every
+    /// entry counts as durable.
     ///
     /// # Errors
-    /// [`StoreError::Broken`] if the engine fails, [`StoreError::Damaged`] if a row cannot be read.
+    /// [`StoreError::Broken`] if the engine fails, or [`StoreError::Damaged`] if a row cannot be decoded.
     pub async fn open(
         engine: Arc<dyn Engine>,
         shard: ShardId,
@@ -183,134 +185,135 @@ impl ShardStore {
         let progress = Progress { applied: opened.meta.applied, flushed: opened.meta.applied };
         let newest = newest_position(&opened.meta.shard);
         let seed = Seeded(settings.hash_seed);
-        let joining = Joining::new(settings.hash_seed, newest);
+        let position_gc = PositionGc::new(settings.hash_seed, newest);
         let state = State::new(opened.table, opened.generation, opened.meta, &settings);
         let inner = Arc::new(Inner {
             shard,
             opened_bytes: opened_bytes.into(),
             engine,
-            look_ups: Reads::default(),
+            lookups: Reads::default(),
             reads: ReadQueue::start(Arc::clone(&blocking), Arc::clone(&settings.position_turns)),
             blocking,
             state: RwLock::new(state),
-            apply_turn: Arc::new(Semaphore::new(1)),
-            flush_turn: Arc::new(Semaphore::new(1)),
+            apply_lock: Arc::new(Semaphore::new(1)),
+            flush_lock: Arc::new(Semaphore::new(1)),
             is_installing: watch::Sender::new(false),
-            is_generation_left: AtomicBool::new(false),
+            has_leftover_generation: AtomicBool::new(false),
             wake_flusher: Arc::new(Notify::new()),
             progress: watch::Sender::new(progress),
             failure: watch::Sender::new(None),
             durable,
-            observers: Observers::new(newest, settings.subscriptions_max, seed),
-            reclaim: Mutex::new(gc::events::Queue::new(opened.removals, opened.rows_removed, joining)),
+            subscribers: Subscribers::new(newest, settings.subscriptions_max, seed),
+            reclaim: Mutex::new(gc::events::Queue::new(opened.removals, opened.rows_removed, position_gc)),
             mass_deletion: Mutex::new(MassDeletion::new(settings.mass_deletion_events_min, Instant::now())),
             damages: AtomicU64::new(0),
             flushes: AtomicU64::new(0),
             unplanned_reads: AtomicU64::new(0),
             is_compacting: AtomicBool::new(false),
-            is_sweep_owed: AtomicBool::new(false),
+            is_blob_gc_pending: AtomicBool::new(false),
             compactions_postponed: AtomicU32::new(0),
             is_room_short: AtomicBool::new(false),
             settings,
         });
-        let tables = Self { inner };
-        tables.set_room_short(tables.inner.settings.is_room_short);
-        flush::start(&tables.inner);
-        Ok(tables)
+        let store = Self { inner };
+        store.set_room_short(store.inner.settings.is_room_short);
+        flush::start(&store.inner);
+        Ok(store)
     }
 
-    /// The shard whose tables these are.
+    /// The shard that this store belongs to.
     #[must_use]
     pub fn shard(&self) -> ShardId {
         self.inner.shard
     }
 
-    /// Waits until the apply that is under way has ended, if there is one: it waits for nothing but the engine.
+    /// Waits for the running apply, if any, to finish. That apply blocks only on the engine.
     pub async fn apply_ended(&self) {
-        drop(self.inner.apply_turn.acquire().await);
+        drop(self.inner.apply_lock.acquire().await);
     }
 
-    /// Waits until no checkpoint is being installed: one that was given up has its turn for as long as the engine works on it.
+    /// Waits until no checkpoint install is running. An aborted install holds the lock until its engine call returns.
     pub async fn install_ended(&self) {
-        self.inner.is_installing.subscribe().wait_for(|is_installing| !is_installing).await.expect("the tables hold its sender");
+        self.inner.is_installing.subscribe().wait_for(|is_installing| !is_installing).await.expect("the store holds the sender");
     }
 
-    /// What they took on disk when they were opened, or a checkpoint was switched in, in bytes.
+    /// The store's size on disk, in bytes, when it was opened or last replaced by a checkpoint.
     #[must_use]
     pub fn opened_bytes(&self) -> u64 {
         self.inner.opened_bytes.load(Ordering::Relaxed)
     }
 
-    /// The last entry applied, in memory. None: the tables are empty, which with a log that was purged means that they are lost.
+    /// The last entry applied in memory. `None` means that the store is empty. If the log has been purged, an empty store has
+    /// lost its data.
     #[must_use]
     pub fn applied(&self) -> Option<EntryId> {
         self.inner.state().meta.applied
     }
 
-    /// The last entry flushed: durable.
+    /// The last entry flushed to disk.
     #[must_use]
     pub fn flushed(&self) -> Option<EntryId> {
         self.inner.state().flushed
     }
 
-    /// How far the tables are, and every change of it.
+    /// Watches the apply and flush positions.
     #[must_use]
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.inner.progress.subscribe()
     }
 
-    /// Becomes an error when the tables cannot go on: the node stops.
+    /// Watches for a fatal error, after which the node stops.
     #[must_use]
     pub fn failed(&self) -> watch::Receiver<Option<StoreError>> {
         self.inner.failure.subscribe()
     }
 
-    /// The membership in force at the last entry applied.
+    /// The membership in effect at the last applied entry.
     #[must_use]
     pub fn membership(&self) -> Option<Membership> {
         self.inner.state().membership().cloned()
     }
 
-    /// The ids of all nodes that were ever members, as consensus encoded them; empty at the beginning.
+    /// The ids of all current and former members, as the Raft layer encoded them. Initially empty.
     #[must_use]
     pub fn seen_nodes(&self) -> Bytes {
         self.inner.state().meta.seen_nodes.clone()
     }
 
-    /// The last entry applied, and the hash over every decision up to it: equal on all replicas.
+    /// The last applied entry and the hash of all decisions up to it. All replicas have the same hash at the same entry.
     #[must_use]
     pub fn state_hash(&self) -> (Option<EntryId>, u128) {
         let state = self.inner.state();
         (state.meta.applied, state.shard().chain)
     }
 
-    /// Whether the first chunk of a snapshot has a place at this moment, as far as is applied: see [`ShardState::takes_upload`].
+    /// Whether the applied state would accept the first chunk of a snapshot upload at `moment`. See [`ShardState::takes_upload`].
     #[must_use]
     pub fn takes_upload(&self, save_id: SaveId, moment: Timestamp) -> bool {
         self.inner.state().shard().takes_upload(save_id, moment)
     }
 
-    /// Says whether the disk is nearly full: then whatever was removed is given back, whether that is worth the work or not.
+    /// Sets whether the disk is nearly full. While it is, all deleted data is reclaimed regardless of the cost.
     pub fn set_room_short(&self, is_short: bool) {
         if self.inner.is_room_short.swap(is_short, Ordering::AcqRel) == is_short {
             return;
         }
         if is_short {
-            // Files that merges have replaced go with a compaction, and are in no count.
-            self.inner.reclaim().note_uncounted();
+            // A major compaction also deletes obsolete files, which no counter tracks.
+            self.inner.reclaim().record_untracked_garbage();
         }
         self.inner.wake_flusher.notify_one();
     }
 
-    /// To be called from time to time, as the engine's merges tell nobody of their end: one that has failed [breaks](Self::failed) the tables,
-    /// and what one has found stale is given back.
+    /// Polls the results of background compaction. Call it periodically, because the engine sends no notifications. A failed
+    /// compaction [fails the store](Self::failed), and stale data that a compaction found is scheduled for GC.
     pub async fn look_after_merges(&self) {
         let table = self.inner.table();
-        match self.inner.blocking.run(move || table.check().map(|()| gc::scheduler::is_much_keyless(&*table))).await {
-            Ok(is_much_keyless) => {
-                if is_much_keyless {
-                    // Values that were replaced, as heads are, are in no count.
-                    self.inner.reclaim().note_uncounted();
+        match self.inner.blocking.run(move || table.check().map(|()| gc::scheduler::has_many_stale_blobs(&*table))).await {
+            Ok(has_many_stale_blobs) => {
+                if has_many_stale_blobs {
+                    // No counter tracks overwritten values, such as old heads.
+                    self.inner.reclaim().record_untracked_garbage();
                 }
                 self.inner.wake_flusher.notify_one();
             }
@@ -318,7 +321,7 @@ impl ShardStore {
         }
     }
 
-    /// What the tables measure of themselves.
+    /// The store's current statistics.
     pub async fn statistics(&self) -> TablesStatistics {
         let table = self.inner.table();
         let (disk_bytes, runs) = self.inner.blocking.run(move || (table.disk_bytes(), table.runs())).await;
@@ -337,11 +340,11 @@ impl ShardStore {
         }
     }
 
-    /// Applies an entry: decides its batch, or takes over its membership, or just counts it (both none). Entries come in order;
-    /// waits when too much waits for its flush.
+    /// Applies one log entry: a batch of commands, a membership change, or neither. Entries must arrive in order. Applies
+    /// back-pressure by waiting while too much data is unflushed.
     ///
     /// # Errors
-    /// [`StoreError::Broken`]: the node stops.
+    /// [`StoreError::Broken`], after which the node stops.
     pub async fn apply(
         &self,
         entry: EntryId,
@@ -349,24 +352,24 @@ impl ShardStore {
         membership: Option<MembershipChange>,
     ) -> Result<Vec<Reply>, StoreError> {
         let inner = &*self.inner;
-        let _turn = inner.apply_turn.acquire().await.expect("it is never closed");
+        let _permit = inner.apply_lock.acquire().await.expect("the semaphore is never closed");
         inner.check()?;
         let outcome = async {
-            inner.make_room().await?;
+            inner.wait_for_capacity().await?;
             inner.apply(entry, batch, membership).await
         };
-        // Whatever stops an entry from being applied stops all that follow.
+        // If one entry cannot be applied, no later entry may be.
         outcome.await.map_err(|error| inner.fail(error))
     }
 }
 
 impl Inner {
     pub(crate) fn state(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().expect("nobody panics while holding it")
+        self.state.read().expect("the lock is not poisoned")
     }
 
     fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().expect("nobody panics while holding it")
+        self.state.write().expect("the lock is not poisoned")
     }
 
     pub(crate) fn table(&self) -> Arc<dyn Table> {
@@ -374,10 +377,10 @@ impl Inner {
     }
 
     fn reclaim(&self) -> std::sync::MutexGuard<'_, gc::events::Queue> {
-        self.reclaim.lock().expect("nobody panics while holding it")
+        self.reclaim.lock().expect("the lock is not poisoned")
     }
 
-    /// The failure that stopped the tables, if any.
+    /// Returns the store's fatal error, if any.
     pub(crate) fn check(&self) -> Result<(), StoreError> {
         match &*self.failure.borrow() {
             Some(error) => Err(error.clone()),
@@ -385,7 +388,7 @@ impl Inner {
         }
     }
 
-    /// Stops the tables for good.
+    /// Fails the store permanently.
     pub(crate) fn fail(&self, error: StoreError) -> StoreError {
         let broken = match error {
             StoreError::Broken { .. } => error,
@@ -399,18 +402,18 @@ impl Inner {
         broken
     }
 
-    /// Nothing is applied and nothing is flushed while these are held.
-    pub(crate) async fn both_turns(&self) -> (OwnedSemaphorePermit, OwnedSemaphorePermit) {
-        let apply_turn = Arc::clone(&self.apply_turn).acquire_owned().await.expect("it is never closed");
-        (apply_turn, self.flush_turn().await)
+    /// Blocks both apply and flush until the permits are dropped.
+    pub(crate) async fn lock_apply_and_flush(&self) -> (OwnedSemaphorePermit, OwnedSemaphorePermit) {
+        let apply_lock = Arc::clone(&self.apply_lock).acquire_owned().await.expect("the semaphore is never closed");
+        (apply_lock, self.flush_lock().await)
     }
 
-    /// Nothing is flushed, and no generation is dropped by others, while this is held.
-    pub(crate) async fn flush_turn(&self) -> OwnedSemaphorePermit {
-        Arc::clone(&self.flush_turn).acquire_owned().await.expect("it is never closed")
+    /// Blocks flushes, and other tasks from dropping a generation, until the permit is dropped.
+    pub(crate) async fn flush_lock(&self) -> OwnedSemaphorePermit {
+        Arc::clone(&self.flush_lock).acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Replaces the whole state by that of another generation. Blocks; both turns are held.
+    /// Replaces the whole state with that of another generation. Blocks. The caller holds the apply and flush locks.
     pub(crate) fn replace(&self, table: Arc<dyn Table>, generation: u64, meta: Meta) -> Result<(), StoreError> {
         let removals = generations::read_removals(&*table)?;
         self.opened_bytes.store(table.disk_bytes(), Ordering::Relaxed);
@@ -418,33 +421,33 @@ impl Inner {
         let newest = newest_position(&meta.shard);
         let new = State::new(table, generation, meta, &self.settings);
         let old = std::mem::replace(&mut *self.state_mut(), new);
-        // What was installed holds nothing that was removed.
-        *self.reclaim() = gc::events::Queue::new(removals, 0, Joining::new(self.settings.hash_seed, newest));
-        // In this order: who has waited for an entry asks for the newest position next.
-        self.observers.begin_anew(newest);
+        // A freshly installed generation contains no deleted rows.
+        *self.reclaim() = gc::events::Queue::new(removals, 0, PositionGc::new(self.settings.hash_seed, newest));
+        // Order matters: a reader that waited for an entry asks for the newest position next.
+        self.subscribers.reset(newest);
         self.progress.send_replace(progress);
         drop(old);
         self.wake_flusher.notify_one();
         Ok(())
     }
 
-    /// Takes note of what went wrong in a read: damage is counted, a failure of the engine stops the tables.
+    /// Records a read error. Corruption is counted, and an engine failure fails the store.
     pub(crate) fn note(&self, error: StoreError) -> StoreError {
         if let StoreError::Damaged { what } = &error {
             self.damages.fetch_add(1, Ordering::Relaxed);
-            tracing::error!(what, "tables are damaged");
+            tracing::error!(what, "state store is corrupt");
         }
         if matches!(error, StoreError::Broken { .. }) { self.fail(error) } else { error }
     }
 
-    /// Waits until the active memtable has room.
-    async fn make_room(&self) -> Result<(), StoreError> {
+    /// Back-pressure: waits until the active memtable has capacity.
+    async fn wait_for_capacity(&self) -> Result<(), StoreError> {
         let mut progress = self.progress.subscribe();
         loop {
             progress.mark_unchanged();
             {
                 let mut state = self.state_mut();
-                if state.has_room(self.settings.memtable_bytes_max) {
+                if state.has_capacity(self.settings.memtable_bytes_max) {
                     return Ok(());
                 }
                 if state.may_freeze() {
@@ -457,12 +460,12 @@ impl Inner {
         }
     }
 
-    /// Waits until a flush is done.
+    /// Waits until a flush completes.
     async fn progressed(&self, progress: &mut watch::Receiver<Progress>) -> Result<(), StoreError> {
         let mut failure = self.failure.subscribe();
         tokio::select! {
             biased;
-            // Let go of first: to borrow it again behind one who is about to tell another failure would be a deadlock.
+            // Drop the borrow first. Borrowing again while a sender waits to report another failure would deadlock.
             () = async { drop(failure.wait_for(Option::is_some).await) } => self.check(),
             _ = progress.changed() => Ok(()),
         }
@@ -482,7 +485,8 @@ impl Inner {
                 let mut state = self.state_mut();
                 check_order(state.meta.applied, entry)?;
                 let plan = batch.map_or_else(Plan::default, |batch| {
-                    // Anew after a wait for the engine: the processor has done other work, and the memtable may be another one.
+                    // Prefetch again after waiting for the engine: the CPU cache is cold, and the active memtable may have
+                    // changed.
                     let guesses = state.prefetch(&hashes);
                     plan(&state, &loaded, batch, guesses)
                 });
@@ -491,10 +495,10 @@ impl Inner {
                 }
                 (plan, Arc::clone(&state.table))
             };
-            let look_ups = self.look_ups.clone();
-            loaded = self.blocking.run(move || loaded.load(&*table, plan, &look_ups)).await?;
+            let lookups = self.lookups.clone();
+            loaded = self.blocking.run(move || loaded.load(&*table, plan, &lookups)).await?;
         };
-        // The state is free again: an observer may look at it.
+        // The state lock is released, so the observer may read the store.
         if let Some(observer) = &self.settings.applied {
             let Outcome { decisions, state_hash, .. } = &outcome;
             observer.applied(&AppliedEntry { shard: self.shard, entry, batch, decisions, state_hash: *state_hash });
@@ -515,7 +519,7 @@ impl Inner {
         let mut changed = Vec::new();
         if let Some(batch) = batch {
             state.active.count(batch);
-            let mut applying = Applying::new(state, loaded, plan, self.observers.has_subscriptions());
+            let mut applying = Applying::new(state, loaded, plan, self.subscribers.has_subscriptions());
             let (rules, is_observed) = (&*self.settings.rules, self.settings.applied.is_some());
             replies = applying.apply(batch, |view, command| {
                 let decision = rules.decide(view, command, batch.moment)?;
@@ -535,25 +539,25 @@ impl Inner {
         for (persistence_id, head) in loaded.heads() {
             state.cached.put(persistence_id, head);
         }
-        if state.note_removals() {
+        if state.track_removals() {
             self.wake_flusher.notify_one();
         }
-        // In this order, as in `replace`.
-        self.observers.advance(newest_position(state.shard()), &changed);
+        // Order matters, as in `replace`.
+        self.subscribers.advance(newest_position(state.shard()), &changed);
         self.progress.send_modify(|progress| progress.applied = Some(entry));
         Ok(Outcome { replies, decisions, state_hash: state.shard().chain })
     }
 }
 
-/// What an entry came to.
+/// The result of applying an entry.
 struct Outcome {
     replies: Vec<Reply>,
-    /// Kept only if somebody looks on.
+    /// Collected only if there is an observer.
     decisions: Vec<Decision>,
     state_hash: u128,
 }
 
-/// The position of the newest event; 0 before the first.
+/// The position of the newest event, or 0 if there is none.
 fn newest_position(shard: &ShardState) -> Position {
     Position(shard.next_position.0.saturating_sub(1))
 }
@@ -561,7 +565,7 @@ fn newest_position(shard: &ShardState) -> Position {
 fn check_order(applied: Option<EntryId>, entry: EntryId) -> Result<(), StoreError> {
     match applied {
         Some(applied) if entry.index <= applied.index => {
-            Err(StoreError::broken(format!("entry {entry} came after entry {applied}")))
+            Err(StoreError::broken(format!("entry {entry} is out of order: entry {applied} is already applied")))
         }
         _ => Ok(()),
     }

@@ -1,13 +1,14 @@
-//! Where the rows of a range begin, removed ones too.
+//! Raw seek: finds the first key in a range, including tombstones.
 //!
-//! A scan of fjall passes by any number of removed rows within one call. Its files show them, and as only ingestions are used all rows are in files.
+//! An fjall scan skips any number of tombstones within one call. The SSTs expose them, and all rows are in SSTs because all
+//! writes are ingestions.
 
 use std::ops::Bound;
 
 use bytes::Bytes;
 use fjall::{AbstractTree, Keyspace, UserKey};
 
-/// Looks into each run once.
+/// Seeks once in each sorted run.
 pub(super) fn lowest_key(table: &Keyspace, from: &[u8], to: &[u8]) -> fjall::Result<Option<Bytes>> {
     if from >= to {
         return Ok(None);

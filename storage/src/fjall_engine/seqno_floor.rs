@@ -1,9 +1,10 @@
-//! Keeps fjall's count of changes above all that was ever counted.
+//! Sequence number repair: keeps fjall's counter above every number that it has ever issued.
 //!
-//! fjall numbers the changes of all tables with one counter, and of two rows with one key the greater number wins. When it opens a database
-//! it goes on above the rows of the tables, but not above those of its list of tables. Who makes a table, fills it and drops it leaves a
-//! removal there that is far above all other tables. After a restart the next table gets the same place in the list, with a lower number:
-//! the list's next merge hides it behind the old removal, and the start after that takes its folder for garbage.
+//! fjall numbers the changes of all keyspaces with one counter, and the higher number wins between two rows with the same key. On
+//! open it resumes above the rows of the user keyspaces, but ignores its internal keyspace list. Creating, filling and dropping a
+//! keyspace leaves a tombstone in that list with a number far above all others. After a restart, the next keyspace reuses the
+//! same list key with a lower number. The list's next compaction then hides it behind the old tombstone, and the following start
+//! deletes its directory as garbage.
 
 use std::io;
 use std::path::Path;
@@ -11,24 +12,24 @@ use std::path::Path;
 use fjall::Database;
 
 use super::integrity::file_trailer::Fields;
-use super::{CURRENT_NAME, LIST_DIR};
+use super::{CURRENT_NAME, KEYSPACE_LIST_DIR};
 
-/// More than is counted in the life of a database: some for each flush and each merge.
-const COUNTED_MAX: u64 = 1 << 36;
+/// More sequence numbers than a database uses in its lifetime, at a few per flush and compaction.
+const SEQNOS_PER_VERSION: u64 = 1 << 36;
 
-/// Goes on above everything in the list of tables. To be called before a table is made or dropped.
+/// Raises the counter above every entry in the keyspace list. Call it before creating or dropping a keyspace.
 ///
-/// Each change of the list makes the next version of it. A row that came with version `n` was counted under the one before, and so below
-/// `n` times [`COUNTED_MAX`].
+/// Each change to the list increments its version. A row written with version `n` got its number under the previous version, so
+/// that number is below `n` times [`SEQNOS_PER_VERSION`].
 ///
 /// # Errors
-/// The file that names the list's version cannot be read.
-pub(super) fn go_on_above_all(database: &Database, tables_dir: &Path) -> io::Result<()> {
-    database.supervisor.seqno.fetch_max(version_on_disk(&tables_dir.join(LIST_DIR))? * COUNTED_MAX);
+/// The list's `current` file cannot be read.
+pub(super) fn raise_seqno(database: &Database, keyspaces_dir: &Path) -> io::Result<()> {
+    database.supervisor.seqno.fetch_max(version_on_disk(&keyspaces_dir.join(KEYSPACE_LIST_DIR))? * SEQNOS_PER_VERSION);
     Ok(())
 }
 
-/// The number of the manifest that is in force in the folder of a table.
+/// The number of the current manifest in a keyspace's directory.
 pub(super) fn version_on_disk(table: &Path) -> io::Result<u64> {
     let current = std::fs::read(table.join(CURRENT_NAME))?;
     Ok(Fields(&current).number().ok_or(io::ErrorKind::UnexpectedEof)?)

@@ -1,4 +1,4 @@
-//! The engine on real files.
+//! Tests of the fjall engine on real files.
 
 use super::*;
 use crate::conformance::{self, Reopen};
@@ -15,12 +15,12 @@ impl Reopen for OnDisk {
 }
 
 #[test]
-fn fjall_is_an_engine() {
+fn passes_conformance_suite() {
     conformance::run(&|| OnDisk { dir: tempfile::tempdir().expect("a directory"), settings: FjallSettings::default() });
 }
 
 #[test]
-fn fjall_is_an_engine_when_it_compacts_level_by_level() {
+fn passes_conformance_suite_with_level_by_level_compaction() {
     let settings = FjallSettings { compacted_at_once_bytes_max: 0, ..FjallSettings::default() };
     conformance::run(&|| OnDisk { dir: tempfile::tempdir().expect("a directory"), settings: settings.clone() });
 }
@@ -30,12 +30,12 @@ fn compressing() -> FjallSettings {
 }
 
 #[test]
-fn fjall_is_an_engine_when_it_compresses() {
+fn passes_conformance_suite_with_compression() {
     conformance::run(&|| OnDisk { dir: tempfile::tempdir().expect("a directory"), settings: compressing() });
 }
 
 #[test]
-fn what_stands_beside_its_key_is_compressed_and_a_table_stays_as_it_was_made() {
+fn only_inline_values_are_compressed_and_keyspace_keeps_its_options() {
     for (value_bytes, is_compressed) in [(400, true), (4_000, false)] {
         let row =
             |number: u32| (compaction::major::tests::key(number), Bytes::from(number.to_be_bytes().repeat(value_bytes / 4)));
@@ -56,7 +56,7 @@ fn what_stands_beside_its_key_is_compressed_and_a_table_stays_as_it_was_made() {
 }
 
 #[test]
-fn a_compaction_joins_small_files_of_values_when_they_are_many() {
+fn major_compaction_merges_many_small_blob_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let open = || FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
     let row = |number: u32| (compaction::major::tests::key(number), Bytes::from(number.to_be_bytes().repeat(256)));
@@ -75,13 +75,13 @@ fn a_compaction_joins_small_files_of_values_when_they_are_many() {
 }
 
 #[test]
-fn a_small_value_keeps_nothing_of_its_block() {
+fn inline_value_does_not_pin_its_block() {
     let dir = tempfile::tempdir().expect("a directory");
     let table = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens").open("t").expect("opens");
     let run = ["a", "b"].map(|key| (Bytes::from_static(key.as_bytes()), Some(Bytes::from_static(b"value"))));
     table.ingest(&mut run.into_iter()).expect("ingests");
     let view = table.view();
-    // Slices of one block, which is in the cache, would lie at the same place.
+    // Slices of the same cached block would have the same address.
     let got = [&*table as &dyn TableView, &*view].map(|table| {
         let scanned = table.scan(Scan::ascending(b"a", b"b", 1, usize::MAX)).expect("reads").remove(0).1;
         [table.get(b"a").expect("reads").expect("is there"), scanned]
@@ -91,7 +91,7 @@ fn a_small_value_keeps_nothing_of_its_block() {
 }
 
 #[test]
-fn a_seek_ends_at_a_removed_row_until_that_is_given_back() {
+fn seek_stops_at_tombstone_until_compacted() {
     let dir = tempfile::tempdir().expect("a directory");
     let table = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens").open("t").expect("opens");
     let [removed, kept] = ["b", "c"].map(|key| Bytes::from_static(key.as_bytes()));
@@ -103,7 +103,7 @@ fn a_seek_ends_at_a_removed_row_until_that_is_given_back() {
 }
 
 #[test]
-fn a_directory_is_opened_once() {
+fn directory_cannot_be_opened_twice() {
     let dir = tempfile::tempdir().expect("a directory");
     let _first = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
     let second = FjallEngine::open(dir.path(), FjallSettings::default());
@@ -112,21 +112,21 @@ fn a_directory_is_opened_once() {
     let _first = FjallEngine::open(&held, FjallSettings::default()).expect("opens");
     let second = FjallEngine::open_or_renew(&held, FjallSettings::default());
     assert!(matches!(second, Err(EngineError::Unopenable { .. })));
-    assert!(!dir.path().join("held.damaged-1").exists(), "what another process holds is no damage");
+    assert!(!dir.path().join("held.damaged-1").exists(), "a locked database is not quarantined");
 }
 
 #[test]
-fn files_that_do_not_open_go_aside_and_a_new_database_takes_their_place() {
+fn corrupt_database_is_quarantined_and_recreated() {
     type Damage = fn(&Path) -> std::io::Result<()>;
     let damages: [(&str, Damage); 4] = [
-        ("a version's pointer is cut", |dir| File::create(dir.join(TABLES_DIR).join("0").join("current")).map(drop)),
-        ("the marker is gone", |dir| std::fs::remove_file(dir.join("version"))),
-        ("only the folders are there", |dir| {
+        ("`current` is truncated", |dir| File::create(dir.join(KEYSPACES_DIR).join("0").join("current")).map(drop)),
+        ("`version` is missing", |dir| std::fs::remove_file(dir.join("version"))),
+        ("only the directories remain", |dir| {
             ["version", "0.jnl", LOCK_NAME].iter().try_for_each(|file| std::fs::remove_file(dir.join(file)))
         }),
         ("the creation was interrupted", |dir| {
             std::fs::remove_file(dir.join("version"))?;
-            std::fs::remove_dir_all(dir.join(TABLES_DIR))
+            std::fs::remove_dir_all(dir.join(KEYSPACES_DIR))
         }),
     ];
     for (what, damage) in damages {
@@ -142,35 +142,38 @@ fn files_that_do_not_open_go_aside_and_a_new_database_takes_their_place() {
             break_it();
             let opened = FjallEngine::open(&dir, FjallSettings::default());
             assert!(matches!(opened, Err(EngineError::Damaged { .. })), "{what}: {:?}", opened.err());
-            let (engine, renewed) = FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("is renewed");
-            let renewed = renewed.unwrap_or_else(|| panic!("{what}: says so"));
+            let (engine, renewed) = FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("recreates the database");
+            let renewed = renewed.unwrap_or_else(|| panic!("{what}: no quarantine was reported"));
             assert!(matches!(renewed.damage, EngineError::Damaged { .. }), "{what}");
             assert_eq!(renewed.aside, parent.path().join(format!("tables.damaged-{number}")), "{what}");
             assert!(engine.tables().expect("lists").is_empty() && renewed.aside.exists(), "{what}");
         }
         break_it();
         let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default());
-        assert!(matches!(refused, Err(EngineError::Damaged { reason, .. }) if reason.contains("aside already")), "{what}");
+        assert!(
+            matches!(refused, Err(EngineError::Damaged { reason, .. }) if reason.contains("quarantined databases already exist")),
+            "{what}"
+        );
         assert!(dir.exists() && parent.path().join("tables.damaged-1").exists(), "{what}: nothing is removed");
     }
 }
 
 #[test]
-fn damaged_files_behind_a_link_stay_until_they_are_moved_and_new_ones_are_made_there() {
+fn corrupt_database_behind_symlink_must_be_moved_manually() {
     let parent = tempfile::tempdir().expect("a directory");
     let (dir, elsewhere) = (parent.path().join("tables"), parent.path().join("elsewhere"));
     drop(FjallEngine::open(&elsewhere, FjallSettings::default()).expect("opens"));
     std::os::unix::fs::symlink(&elsewhere, &dir).expect("links");
     std::fs::remove_file(dir.join("version")).expect("is removed");
-    let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default()).err().expect("it is refused");
-    assert!(refused.to_string().contains("move all that is in it elsewhere"), "{refused}");
+    let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default()).err().expect("opening fails");
+    assert!(refused.to_string().contains("move its contents elsewhere"), "{refused}");
     std::fs::remove_dir_all(&elsewhere).and_then(|()| std::fs::create_dir(&elsewhere)).expect("is emptied");
     FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("opens");
     assert!(elsewhere.join("version").exists());
 }
 
 #[test]
-fn files_of_the_next_format_are_no_damage() {
+fn next_format_version_is_not_corruption() {
     let (_parent, dir) = with_a_row();
     let marker = std::fs::read(dir.join("version")).expect("reads");
     std::fs::write(dir.join("version"), b"FJL\x04").expect("writes");
@@ -181,63 +184,63 @@ fn files_of_the_next_format_are_no_damage() {
 }
 
 #[test]
-fn a_link_to_a_disk_that_is_not_mounted_is_no_damage() {
+fn dangling_symlink_is_not_corruption() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = parent.path().join("tables");
     std::os::unix::fs::symlink(parent.path().join("disk/tables"), &dir).expect("links");
-    let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default()).err().expect("it is refused");
+    let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default()).err().expect("opening fails");
     assert!(refused.to_string().ends_with("is its disk mounted?"), "{refused}");
 }
 
 #[test]
-fn a_database_of_which_the_disk_gives_something_not_back_is_damaged_and_one_that_may_not_be_read_is_not() {
+fn only_eio_among_os_errors_is_corruption() {
     for (code, expected) in [(libc::EIO, true), (libc::EACCES, false), (libc::EMFILE, false), (libc::ENOSPC, false)] {
         let error = || std::io::Error::from_raw_os_error(code);
         for error in [fjall::Error::Io(error()), fjall::Error::Storage(fjall::LsmError::Io(error()))] {
-            let found = not_opened(Path::new("tables"), &error);
+            let found = open_error(Path::new("tables"), &error);
             assert_eq!(matches!(found, EngineError::Damaged { .. }), expected, "{found}");
         }
     }
 }
 
 #[test]
-fn a_merge_that_stopped_is_taken_for_damage_unless_the_disk_is_full() {
+fn unexplained_compaction_failure_sets_verify_marker_unless_disk_is_full() {
     for (free_bytes, expected) in [(0, false), (FREE_BYTES_MIN - 1, false), (FREE_BYTES_MIN, true)] {
         let parent = tempfile::tempdir().expect("a directory");
         let dir = parent.path().join("tables");
         let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens");
         let engine = engine.with_free_bytes(move |_| Ok(free_bytes));
-        let _ = engine.shared.failed("merge in the background")(fjall::Error::Poisoned);
-        assert_eq!(Suspicion::of(&dir).is_raised(), expected, "{free_bytes} bytes are free");
+        let _ = engine.shared.failed("background compaction")(fjall::Error::Poisoned);
+        assert_eq!(VerifyMarker::of(&dir).is_set(), expected, "{free_bytes} bytes are free");
     }
 }
 
 #[test]
-fn one_that_has_met_a_quota_on_a_disk_with_room_is_not() {
+fn quota_error_does_not_set_verify_marker() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = parent.path().join("tables");
     let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens").with_free_bytes(|_| Ok(u64::MAX));
     let over_quota = fjall::Error::Storage(fjall::LsmError::Io(std::io::ErrorKind::QuotaExceeded.into()));
-    let told = engine.shared.judge(MERGE, over_quota.into());
-    assert!(told.to_string().contains("QuotaExceeded") && !Suspicion::of(&dir).is_raised(), "{told}");
+    let error = engine.shared.classify(BACKGROUND_COMPACTION, over_quota.into());
+    assert!(error.to_string().contains("QuotaExceeded") && !VerifyMarker::of(&dir).is_set(), "{error}");
 }
 
 #[test]
-fn one_that_has_met_damage_on_a_full_disk_is() {
+fn corruption_on_full_disk_sets_verify_marker() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = parent.path().join("tables");
     let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens").with_free_bytes(|_| Ok(0));
     let cut = fjall::Error::Storage(fjall::LsmError::Io(std::io::ErrorKind::UnexpectedEof.into()));
-    drop(engine.shared.judge(MERGE, cut.into()));
-    assert!(Suspicion::of(&dir).is_raised());
+    drop(engine.shared.classify(BACKGROUND_COMPACTION, cut.into()));
+    assert!(VerifyMarker::of(&dir).is_set());
 }
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_look_up_in_a_large_ingestion_reads_a_few_blocks_of_it() {
+fn lookup_in_large_sst_reads_few_blocks() {
     let read_bytes = || {
         let counts = std::fs::read_to_string("/proc/thread-self/io").expect("is there");
-        counts.split_whitespace().nth(1).and_then(|count| count.parse::<u64>().ok()).expect("it begins with what was read")
+        counts.split_whitespace().nth(1).and_then(|count| count.parse::<u64>().ok()).expect("the first field is the bytes read")
     };
     let dir = tempfile::tempdir().expect("a directory");
     let engine = FjallEngine::open(dir.path(), FjallSettings { cache_bytes: 0, ..FjallSettings::default() }).expect("opens");
@@ -249,7 +252,7 @@ fn a_look_up_in_a_large_ingestion_reads_a_few_blocks_of_it() {
     assert!(read < 32 * 1024, "{read} bytes");
 }
 
-/// A database that is closed, with one table of one row, in a folder of its own.
+/// Creates a closed database with one keyspace and one row, inside a temporary parent directory.
 pub(super) fn with_a_row() -> (tempfile::TempDir, PathBuf) {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = parent.path().join("tables");

@@ -1,11 +1,11 @@
-//! Starts writing of files to the disk before they are synced: of the newest file of values, and of the sorted runs that a merge writes.
+//! Early write-back: uses `sync_file_range` to start writing the newest blob file and a compaction's SSTs before their fsync.
 //!
-//! Without it a flush leaves megabytes to its last sync, and the log's small syncs wait behind them: measured as 14 ms instead
-//! of 2 ms for one sync in a hundred. A checkpoint is gigabytes, which come as fast as they are taken: of those the disk is given one small piece at a
-//! time (decision 52).
+//! Without it, a flush leaves megabytes for its final fsync, and the WAL's small fsyncs queue behind them. That raised their
+//! measured p99 from 2 ms to 14 ms. A checkpoint is gigabytes that arrive as fast as they are accepted, so it is written back one
+//! small piece at a time.
 //!
-//! Invariant: nothing depends on it. The sync at the end is what counts, and it is told of every write that failed, as Linux tells each open file of
-//! that by itself. Other systems have no such calls.
+//! Invariant: durability does not depend on this module. The final fsync provides it, and still sees every write error because
+//! Linux reports them per open file. On other systems this module does nothing.
 
 use std::fs::File;
 use std::io;
@@ -14,39 +14,39 @@ use std::path::PathBuf;
 use fjall::{AbstractTree, Keyspace};
 use lsm_tree::AnyTree;
 
-use super::{RUNS_DIR, SEPARATION_BYTES};
+use super::{SEPARATION_BYTES, SSTS_DIR};
 use crate::engine::Manner;
 
-/// What has reached a file ends at a multiple of this, as far as it is written back, in bytes: no page is larger. The page behind it is still
-/// being filled, and would be written twice, or dropped and read again.
+/// Write-back ends at a multiple of this size, which no page exceeds. The page after that is still being filled, and would be
+/// written twice, or evicted and read again.
 const PAGE_BYTES_MAX: u64 = 64 * 1024;
 
-/// fjall ends a file of a merge behind so many bytes at the earliest.
-const RUN_FILE_FULL_BYTES: u64 = 64_000_000;
+/// The minimum size at which fjall rotates a compaction's output SST.
+const SST_FULL_BYTES: u64 = 64_000_000;
 
-/// So much of values is started at a time, in bytes: a sync of the log waits for the piece before it, 2.6 ms were seen for a megabyte. Of a
-/// gentle writer one piece is on its way, or one value that is larger, and what has arrived leaves the page cache.
+/// Blob bytes per write-back call. A WAL fsync waits for the piece ahead of it, which measured 2.6 ms for 1 MB. With
+/// [`Manner::Gentle`], only one piece (or one larger value) is in flight, and written pages are evicted from the page cache.
 const PIECE_BYTES: usize = 256 * 1024;
 
-/// Of sorted runs so many rows are: a megabyte at most, as larger values are not in them, and mostly far less.
+/// SST rows per write-back call. That is at most 1 MiB because larger values are in blob files, and usually far less.
 const PIECE_ROWS: usize = 1024 * 1024 / SEPARATION_BYTES as usize;
 
-/// Watches the values of one ingestion or merge.
+/// Write-back for the blob files of one ingestion or compaction.
 pub(super) struct WriteBack {
     dir: PathBuf,
     manner: Manner,
     pending_bytes: usize,
-    /// The number of the file that was written to last.
+    /// The id of the file written last.
     newest: Option<u64>,
 }
 
 impl WriteBack {
-    /// Of the files of values in this folder.
+    /// `dir` is the blob directory.
     pub(super) fn new(dir: PathBuf, manner: Manner) -> Self {
         Self { dir, manner, pending_bytes: 0, newest: None }
     }
 
-    /// A value of so many bytes is written. May block.
+    /// Records that a value of `bytes` bytes was written. May block.
     pub(super) fn wrote(&mut self, bytes: usize) {
         self.pending_bytes += bytes;
         if self.pending_bytes < PIECE_BYTES {
@@ -58,8 +58,8 @@ impl WriteBack {
         }
     }
 
-    /// The file that is being written: they are numbered, and one that is full is followed by the next number. The folder is listed once,
-    /// as it has a file for each flush that there ever was.
+    /// Opens the file being written. A full file is followed by the next id. The directory is listed only once, because it can
+    /// hold a file for every past flush.
     fn newest(&mut self) -> Option<File> {
         let known = self.newest.or_else(|| self.highest_listed())?;
         let open = |number: u64| Some((number, File::open(self.dir.join(number.to_string())).ok()?));
@@ -74,24 +74,24 @@ impl WriteBack {
     }
 }
 
-/// Watches the sorted runs of one merge.
-pub(super) struct RunsWriteBack {
+/// Write-back for the SSTs of one compaction.
+pub(super) struct SstWriteBack {
     tree: AnyTree,
     dir: PathBuf,
-    /// Files are numbered; those of the merge are among those of flushes. From this one on none was looked at.
+    /// The first SST id not yet examined. The compaction's ids are interleaved with those of flushes.
     next: u64,
     watched: Vec<u64>,
     rows: usize,
 }
 
-impl RunsWriteBack {
-    /// Of a merge that is about to begin.
+impl SstWriteBack {
+    /// Call this just before the compaction starts.
     pub(super) fn new(table: &Keyspace) -> Self {
-        let (tree, dir) = (table.tree.clone(), table.path().join(RUNS_DIR));
+        let (tree, dir) = (table.tree.clone(), table.path().join(SSTS_DIR));
         Self { next: tree.next_table_id(), tree, dir, watched: Vec::new(), rows: 0 }
     }
 
-    /// A row is written. May block.
+    /// Records that a row was written. May block.
     pub(super) fn wrote(&mut self) {
         self.rows += 1;
         if self.rows.is_multiple_of(PIECE_ROWS) {
@@ -99,7 +99,7 @@ impl RunsWriteBack {
         }
     }
 
-    /// Starts what is new in the files that are being written, and forgets the others: a compaction writes thousands.
+    /// Starts write-back of the unfinished SSTs and stops watching the others, since a major compaction writes thousands.
     fn start(&mut self) {
         let next = self.tree.next_table_id();
         self.watched.extend(std::mem::replace(&mut self.next, next)..next);
@@ -107,7 +107,7 @@ impl RunsWriteBack {
         self.watched.retain(|number| {
             let Ok(file) = File::open(self.dir.join(number.to_string())) else { return false };
             start_early(&file, Manner::Eager);
-            let is_full = file.metadata().is_ok_and(|file| file.len() >= RUN_FILE_FULL_BYTES);
+            let is_full = file.metadata().is_ok_and(|file| file.len() >= SST_FULL_BYTES);
             !is_full && version.iter_tables().all(|run| run.id() != *number)
         });
     }
@@ -115,21 +115,21 @@ impl RunsWriteBack {
 
 fn start_early(file: &File, manner: Manner) {
     if let Err(error) = start_whole_pages(file, manner) {
-        tracing::debug!(%error, "writing was not started early");
+        tracing::debug!(%error, "failed to start early write-back");
     }
 }
 
 fn start_whole_pages(file: &File, manner: Manner) -> io::Result<()> {
     match file.metadata()?.len() / PAGE_BYTES_MAX * PAGE_BYTES_MAX {
-        // To the system that would mean all.
+        // To `sync_file_range`, a length of 0 means the whole file.
         0 => Ok(()),
         bytes => start(file, bytes, manner),
     }
 }
 
-/// Starts to write what is new among the first bytes of a file.
+/// Starts write-back of the dirty pages in the first `bytes` of a file.
 #[cfg(target_os = "linux")]
-#[expect(unsafe_code, reason = "no safe crate of ours offers this call; it takes an open file and numbers, no memory")]
+#[expect(unsafe_code, reason = "no dependency wraps this call safely; it takes a descriptor and integers, and no pointers")]
 fn start(file: &File, bytes: u64, manner: Manner) -> io::Result<()> {
     use std::os::fd::AsRawFd;
     let waits = if manner == Manner::Gentle { libc::SYNC_FILE_RANGE_WAIT_BEFORE } else { 0 };
@@ -138,7 +138,7 @@ fn start(file: &File, bytes: u64, manner: Manner) -> io::Result<()> {
         return Err(io::Error::last_os_error());
     }
     if manner == Manner::Gentle {
-        // Takes the pieces that were waited for, and leaves the one on its way.
+        // Evicts the completed pieces. The one in flight stays cached.
         rustix::fs::fadvise(file, 0, std::num::NonZeroU64::new(bytes), rustix::fs::Advice::DontNeed)?;
     }
     Ok(())
@@ -155,11 +155,11 @@ mod tests {
     use crate::fjall_engine::{FjallEngine, FjallSettings};
 
     #[test]
-    fn of_the_sorted_runs_those_are_watched_that_are_being_written() {
+    fn only_unfinished_ssts_are_watched() {
         let dir = tempfile::tempdir().expect("a directory");
         let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
         let table = engine.database.keyspace("t", || engine.options()).expect("opens");
-        let mut write_back = RunsWriteBack::new(&table);
+        let mut write_back = SstWriteBack::new(&table);
         let (dir, first) = (write_back.dir.clone(), write_back.next);
         let mut watched = || {
             write_back.start();
@@ -170,14 +170,14 @@ mod tests {
         assert_eq!(watched(), [first]);
         ingestion.finish().expect("ingests");
         let _next = table.start_ingestion().expect("begins");
-        assert_eq!(watched(), [first + 1], "the first is a part of the table");
+        assert_eq!(watched(), [first + 1], "the first SST is committed");
         let next = File::options().write(true).open(dir.join((first + 1).to_string())).expect("is there");
-        next.set_len(RUN_FILE_FULL_BYTES).expect("grows");
+        next.set_len(SST_FULL_BYTES).expect("grows");
         assert_eq!(watched(), [], "the second is full");
     }
 
     #[test]
-    fn the_newest_file_is_followed_without_listing_the_folder_again() {
+    fn newest_file_is_tracked_without_relisting_directory() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut write_back = WriteBack::new(dir.path().to_owned(), Manner::Eager);
         let mut newest_beside = |made: &[&str]| {

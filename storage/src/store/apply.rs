@@ -1,8 +1,8 @@
-//! How the rules see and change a shard: memory, and what was loaded from the engine before they were asked.
+//! Batch apply with prefetch: the state machine's view of a shard, made of memory plus rows loaded in advance.
 //!
-//! The rules run on the runtime that carries consensus, which must not wait for a disk. So what a batch may look up is known
-//! before it is decided: [`plan`] lists what memory cannot answer, [`Loaded::load`] reads it, and only then the batch is decided. One
-//! batch is applied at a time, hence what was loaded stays true until it is.
+//! The state machine runs on the Raft runtime, which must not wait for disk I/O. So [`plan`] first lists every lookup of a batch
+//! that memory cannot serve, [`Loaded::load`] reads them, and only then is the batch decided. Batches are applied one at a time,
+//! so the loaded rows stay valid until the batch is applied.
 
 pub(super) mod observer;
 pub(super) mod rules;
@@ -25,40 +25,42 @@ use crate::keys::{chunk, head, snapshot, snapshot_chunk};
 use crate::memtable::Guess;
 use crate::read_progress::Reads;
 
-/// Rows of one read of snapshots.
+/// Row limit of one snapshot scan.
 const SNAPSHOT_ROWS: usize = 1024;
-/// Bytes of one read of snapshots.
+/// Byte limit of one snapshot scan.
 const SNAPSHOT_BYTES: usize = 4 * 1024 * 1024;
-/// Of a journal with so many snapshots at most, all are read for a deletion that begins at 0: then their count tells which one is the oldest.
+/// If a journal has at most this many snapshots, a deletion that starts at 0 reads all of them. Their count then identifies the
+/// oldest, so the scan can stop there.
 const FEW_SNAPSHOTS_MAX: u32 = 64;
-/// So many scans of a journal's snapshots ask for no more than are missing. After that memory hides so many that each would cost a scan.
-const SHORT_SCANS_MAX: u32 = 64;
+/// This many scans request only as many snapshots as are still missing. Later scans use the full row limit, because memory
+/// shadows so many rows that each would cost its own scan.
+const EXACT_SCANS_MAX: u32 = 64;
 
-/// Something that a batch may look up and that memory cannot answer.
+/// A lookup that a batch may need and that memory cannot serve.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Wanted {
+pub(crate) enum Lookup {
     Head(PersistenceId),
-    /// The write at a number, to be compared with one whose body has so many bytes.
+    /// The write at a sequence number, to be compared with a write of the given body length.
     Write(JournalId, SequenceNumber, usize),
     Snapshot(JournalId, SequenceNumber),
-    /// All that any deletion of the batch is about.
+    /// All snapshots that any deletion in the batch covers.
     Snapshots(JournalId, SnapshotsRead),
     /// Whether a save has chunks.
     Chunks(JournalId, SaveId),
 }
 
-/// Which snapshots of a journal are read: those from one number to another, inclusive.
+/// The inclusive range of a journal's snapshots to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SnapshotsRead {
     from: SequenceNumber,
     to: SequenceNumber,
-    /// How many there can be: no more than the journal has.
+    /// An upper bound on the result: the journal's snapshot count.
     count_max: usize,
 }
 
 type Snapshots = BTreeMap<SequenceNumber, SnapshotRecord>;
 
-/// What was read from the engine for one batch.
+/// The rows prefetched from the engine for one batch.
 #[derive(Debug, Default)]
 pub(crate) struct Loaded {
     heads: BTreeMap<PersistenceId, Option<Head>>,
@@ -68,62 +70,63 @@ pub(crate) struct Loaded {
     chunks: BTreeMap<(JournalId, SaveId), bool>,
 }
 
-/// A record without what its sender put into it: payload, metadata, and the writer's name. The rules look at none of them, and one
-/// command may look at all snapshots of a journal, each with tens of thousands of bytes of metadata. It is done for records from
-/// memory too: what rules can see must not depend on when a replica flushes.
-fn bare(record: &SnapshotRecord) -> SnapshotRecord {
+/// Strips the payload, metadata and writer id. The state machine reads none of them, and one command may examine all snapshots of
+/// a journal, each with tens of kilobytes of metadata. Records from memory are stripped too, because what the state machine sees
+/// must not depend on when a replica flushes.
+fn stripped(record: &SnapshotRecord) -> SnapshotRecord {
     let SnapshotRecord { journal, sequence_number, timestamp, save_id, save_number, chunks, bytes_total, .. } = *record;
     let (payload, metadata, writer) = (Payload::default(), None, WriterId::default());
     SnapshotRecord { journal, sequence_number, timestamp, save_id, save_number, writer, payload, metadata, chunks, bytes_total }
 }
 
-/// A write as it is compared with one whose body has so many bytes. A body of another length cannot be the same, and is left out: one
-/// command may name a thousand writes of megabytes, with a few bytes to be compared with each.
+/// Keeps a write's body only if it has `body_bytes` bytes, since a body of another length cannot be equal. One command may
+/// compare a few bytes against each of a thousand writes of several megabytes.
 fn comparable(write: StoredWrite, body_bytes: usize) -> StoredWrite {
     let body = if write.body.len() == body_bytes { Bytes::copy_from_slice(&write.body) } else { Bytes::new() };
     StoredWrite { body, ..write }
 }
 
-/// What memory knows of a journal's snapshots; none: no longer visible.
+/// A journal's snapshot changes in the memtables. `None` is a deletion.
 type Overlay = Vec<(SequenceNumber, Option<SnapshotRecord>)>;
 
-/// What is known of a batch before it is decided.
+/// The prefetch plan of a batch.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     /// What must be read from the engine first.
-    missing: BTreeSet<Wanted>,
-    /// What memory knows, oldest first, of journals whose snapshots are missing: a flush may move it down while they are read.
+    missing: BTreeSet<Lookup>,
+    /// Memtable changes, oldest first, for journals whose snapshots must be read. They are copied because a flush may move them
+    /// to the engine during the read.
     overlays: BTreeMap<JournalId, Overlay>,
-    /// Journals of commands on snapshots that had none before the batch.
+    /// Journals with snapshot commands that had no snapshots before the batch.
     without_snapshots: BTreeSet<JournalId>,
-    /// Where the journals of its first commands are looked for first.
+    /// Memtable slot hints for the journals of the first commands.
     guesses: Vec<Guess>,
 }
 
 impl Loaded {
-    /// Reads what a plan misses, and counts each look-up. Blocks.
-    pub(crate) fn load(mut self, table: &dyn TableView, mut plan: Plan, look_ups: &Reads) -> Result<Self, StoreError> {
+    /// Reads the plan's missing rows and counts each lookup. Blocks.
+    pub(crate) fn load(mut self, table: &dyn TableView, mut plan: Plan, lookups: &Reads) -> Result<Self, StoreError> {
         let mut chunk = Vec::new();
         for wanted in plan.missing {
-            look_ups.note_step();
+            lookups.note_step();
             match wanted {
-                Wanted::Head(persistence_id) => {
+                Lookup::Head(persistence_id) => {
                     let head = read_head(table, &persistence_id)?;
                     self.heads.insert(persistence_id, head);
                 }
-                Wanted::Write(journal, first, body_bytes) => {
+                Lookup::Write(journal, first, body_bytes) => {
                     let write = read_write(table, journal, first, &mut chunk)?.map(|write| comparable(write, body_bytes));
                     self.writes.insert((journal, first, body_bytes), write);
                 }
-                Wanted::Snapshot(journal, number) => {
+                Lookup::Snapshot(journal, number) => {
                     self.snapshot_at.insert((journal, number), read_snapshot(table, journal, number)?);
                 }
-                Wanted::Snapshots(journal, read) => {
+                Lookup::Snapshots(journal, read) => {
                     let overlay = plan.overlays.remove(&journal).unwrap_or_default();
                     let found = read_snapshots(table, journal, read, overlay)?;
                     self.snapshots.insert(journal, (read.from..=read.to, found));
                 }
-                Wanted::Chunks(journal, save_id) => {
+                Lookup::Chunks(journal, save_id) => {
                     self.chunks.insert((journal, save_id), read_has_chunks(table, journal, save_id)?);
                 }
             }
@@ -131,7 +134,7 @@ impl Loaded {
         Ok(self)
     }
 
-    /// Heads that were read and are not in memory.
+    /// The heads that were loaded from the engine.
     pub(crate) fn heads(&self) -> impl Iterator<Item = (&PersistenceId, &Head)> {
         self.heads.iter().filter_map(|(persistence_id, head)| Some((persistence_id, head.as_ref()?)))
     }
@@ -141,24 +144,24 @@ impl Loaded {
         (numbers.contains(&from) && numbers.contains(&to)).then_some(snapshots)
     }
 
-    fn has(&self, wanted: &Wanted) -> bool {
+    fn has(&self, wanted: &Lookup) -> bool {
         match wanted {
-            Wanted::Head(persistence_id) => self.heads.contains_key(persistence_id),
-            Wanted::Write(journal, first, body_bytes) => self.writes.contains_key(&(*journal, *first, *body_bytes)),
-            Wanted::Snapshot(journal, number) => self.snapshot_at.contains_key(&(*journal, *number)),
-            Wanted::Snapshots(journal, read) => self.snapshots_covering(*journal, read.from, read.to).is_some(),
-            Wanted::Chunks(journal, save_id) => self.chunks.contains_key(&(*journal, *save_id)),
+            Lookup::Head(persistence_id) => self.heads.contains_key(persistence_id),
+            Lookup::Write(journal, first, body_bytes) => self.writes.contains_key(&(*journal, *first, *body_bytes)),
+            Lookup::Snapshot(journal, number) => self.snapshot_at.contains_key(&(*journal, *number)),
+            Lookup::Snapshots(journal, read) => self.snapshots_covering(*journal, read.from, read.to).is_some(),
+            Lookup::Chunks(journal, save_id) => self.chunks.contains_key(&(*journal, *save_id)),
         }
     }
 }
 
-/// A journal's head in the engine. Blocks.
+/// Reads a journal's head from the engine. Blocks.
 pub(crate) fn read_head(table: &dyn TableView, persistence_id: &PersistenceId) -> Result<Option<Head>, StoreError> {
     let value = table.get(&head::key(persistence_id))?;
     Ok(value.as_ref().map(head::decode).transpose()?)
 }
 
-/// The first chunk that holds a number or later ones. Blocks.
+/// Reads the first chunk that contains `from` or a later sequence number. Blocks.
 pub(crate) fn read_chunk(
     table: &dyn TableView,
     journal: JournalId,
@@ -169,7 +172,7 @@ pub(crate) fn read_chunk(
     Ok(rows.first().map(|(_, value)| chunk::decode(value)).transpose()?)
 }
 
-/// The write that begins at a number. `chunk` is what was read last: the next one is nearly always there.
+/// Reads the write that starts at `first`. `chunk` caches the last chunk read, which nearly always contains the next write too.
 fn read_write(
     table: &dyn TableView,
     journal: JournalId,
@@ -190,17 +193,17 @@ fn read_snapshot(
     sequence_number: SequenceNumber,
 ) -> Result<Option<SnapshotRecord>, StoreError> {
     let value = table.get(&snapshot::key(journal, sequence_number))?;
-    Ok(value.as_ref().map(snapshot::decode).transpose()?.as_ref().map(bare))
+    Ok(value.as_ref().map(snapshot::decode).transpose()?.as_ref().map(stripped))
 }
 
 fn read_has_chunks(table: &dyn TableView, journal: JournalId, save_id: SaveId) -> Result<bool, StoreError> {
     Ok(table.get(&snapshot_chunk::key(journal, save_id, 0))?.is_some())
 }
 
-/// A journal's snapshots within bounds, inclusive: memory's over the engine's. Blocks.
+/// Reads a journal's snapshots in an inclusive range, with `overlay` taking precedence over the engine. Blocks.
 ///
-/// From the newest down, and no further once there are `count_max`: below the oldest one a scan would pass by all that retention has deleted since
-/// the last compaction, which is the more the larger the table is.
+/// Scans from the newest down and stops at `count_max`. Below the oldest snapshot, the scan would have to skip every tombstone
+/// that retention has written since the last major compaction, and larger keyspaces have more of them.
 fn read_snapshots(
     table: &dyn TableView,
     journal: JournalId,
@@ -210,17 +213,17 @@ fn read_snapshots(
     let in_memory: BTreeSet<SequenceNumber> = overlay.iter().map(|(number, _)| *number).collect();
     let mut found = Snapshots::new();
     for (number, record) in overlay {
-        lay_over(&mut found, number, record);
+        apply_overlay(&mut found, number, record);
     }
     let (start, mut end) = (snapshot::key(journal, from), snapshot::end(journal, to));
     let mut scans = 0;
     while found.len() < count_max {
-        let rows_max = if scans < SHORT_SCANS_MAX { SNAPSHOT_ROWS.min(count_max - found.len()) } else { SNAPSHOT_ROWS };
+        let rows_max = if scans < EXACT_SCANS_MAX { SNAPSHOT_ROWS.min(count_max - found.len()) } else { SNAPSHOT_ROWS };
         let scan = Scan::descending(&start, &end, rows_max, SNAPSHOT_BYTES);
         let rows = table.scan(scan)?;
         for (key, value) in &rows {
             let (_, number) = snapshot::decode_key(key)?;
-            let record = bare(&snapshot::decode(value)?);
+            let record = stripped(&snapshot::decode(value)?);
             if !in_memory.contains(&number) {
                 found.insert(number, record);
             }
@@ -239,44 +242,45 @@ impl Plan {
     }
 }
 
-/// What the rules may look up for a batch, as far as neither memory nor `loaded` can answer. The guesses are those of its first commands.
+/// Lists the lookups that the state machine may need for `batch` and that neither memory nor `loaded` can serve. `guesses` belong
+/// to the first commands.
 pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<Guess>) -> Plan {
     let mut plan = Plan::default();
-    let mut want = |wanted: Wanted| {
+    let mut want = |wanted: Lookup| {
         if !loaded.has(&wanted) {
-            if let Wanted::Snapshots(journal, read) = wanted {
+            if let Lookup::Snapshots(journal, read) = wanted {
                 plan.overlays.insert(journal, overlay(state, journal, read.from, read.to));
             }
             plan.missing.insert(wanted);
         }
     };
     let saves = batch.commands.iter().filter(|command| matches!(command, Command::SaveSnapshot(_))).count();
-    // What is left of saves that are not remembered any more is looked for under their ids.
+    // A save that is no longer in the head's recent saves is detected by looking up its chunks.
     let may_be_forgotten = |head: &Head| head.saves.0 + saves as u64 > RECENT_SAVES_MAX as u64;
     let mut deleted = Deleted::default();
-    for (place, command) in batch.commands.iter().enumerate() {
+    for (index, command) in batch.commands.iter().enumerate() {
         let persistence_id = command.persistence_id();
-        let head = match state.head_by(persistence_id, guesses.get(place).copied().unwrap_or_default()) {
+        let head = match state.head_by(persistence_id, guesses.get(index).copied().unwrap_or_default()) {
             Some(head) => head,
             None => match loaded.heads.get(persistence_id) {
                 Some(Some(head)) => head,
                 Some(None) => continue,
                 None => {
-                    want(Wanted::Head(persistence_id.clone()));
+                    want(Lookup::Head(persistence_id.clone()));
                     continue;
                 }
             },
         };
         let save_id = match command {
             Command::SaveSnapshot(save) => Some(save.save_id),
-            // Only the first chunk can begin an upload of a save that was done long ago.
+            // Only the first chunk can restart the upload of an old save.
             Command::SnapshotChunk(chunk) if chunk.index == 0 => Some(chunk.save_id),
             _ => None,
         };
         if let Some(save_id) = save_id.filter(|_| may_be_forgotten(head))
             && state.snapshot_chunk(head.journal, save_id, 0).is_none()
         {
-            want(Wanted::Chunks(head.journal, save_id));
+            want(Lookup::Chunks(head.journal, save_id));
         }
         match command {
             Command::Write(write) => want_writes(state, head, write, &mut want),
@@ -286,7 +290,7 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<G
             }
             Command::SaveSnapshot(save) => {
                 if state.snapshot(head.journal, save.sequence_number).is_none() {
-                    want(Wanted::Snapshot(head.journal, save.sequence_number));
+                    want(Lookup::Snapshot(head.journal, save.sequence_number));
                 }
             }
             Command::DeleteSnapshot(delete) => deleted.add(head, delete.sequence_number, delete.sequence_number),
@@ -295,11 +299,11 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<G
             }
         }
     }
-    deleted.0.into_iter().for_each(|(journal, read)| want(Wanted::Snapshots(journal, read)));
+    deleted.0.into_iter().for_each(|(journal, read)| want(Lookup::Snapshots(journal, read)));
     Plan { guesses, ..plan }
 }
 
-/// For each journal what is read of its snapshots, so that all are known which a batch may delete.
+/// For each journal, the range of snapshots that covers all deletions in a batch.
 #[derive(Default)]
 struct Deleted(BTreeMap<JournalId, SnapshotsRead>);
 
@@ -314,31 +318,31 @@ impl Deleted {
     }
 }
 
-fn want_writes(state: &State, head: &Head, write: &Write, want: &mut impl FnMut(Wanted)) {
+fn want_writes(state: &State, head: &Head, write: &Write, want: &mut impl FnMut(Lookup)) {
     for atomic_write in &write.atomic_writes {
         let first = atomic_write.first();
         if first > head.highest {
-            // It can only be found among what this very batch stores.
+            // Only a write from this same batch can match.
             return;
         }
         let is_in_memory = state.previous(head.journal).is_some_and(|previous| first > previous);
         if !is_in_memory && first > head.removed_to {
-            want(Wanted::Write(head.journal, first, atomic_write.body().len()));
+            want(Lookup::Write(head.journal, first, atomic_write.body().len()));
         }
     }
 }
 
-/// A shard's state while one batch is applied to it: what [`super::StateMachine`] may look at.
+/// A shard's state while a batch is being applied. This is the view that a [`super::StateMachine`] reads.
 pub struct Applying<'a> {
     state: &'a mut State,
     loaded: &'a Loaded,
     plan: &'a Plan,
-    /// Journals from here on began in this batch.
+    /// Journals with this id or a higher one were created in this batch.
     journals_before: JournalId,
-    /// Heads that changed, with the highest number that they have now; kept only if somebody listens.
+    /// Changed journals with their new highest sequence numbers. Collected only if there are subscribers.
     highest: Option<Vec<(PersistenceId, SequenceNumber)>>,
     unplanned: Cell<u64>,
-    /// Of the command whose turn it is.
+    /// The slot hint for the current command.
     guess: Cell<Guess>,
 }
 
@@ -349,7 +353,7 @@ impl<'a> Applying<'a> {
         Self { state, loaded, plan, journals_before, highest, unplanned: Cell::new(0), guess: Cell::default() }
     }
 
-    /// Asks `decide` about each command of the batch that was planned, and makes the changes.
+    /// Calls `decide` for each command of the planned batch and applies the changes.
     pub(crate) fn apply(
         &mut self,
         batch: &Batch,
@@ -362,12 +366,12 @@ impl<'a> Applying<'a> {
         })
     }
 
-    /// How many look-ups went to the engine although the batch was looked through before; none, or [`plan`] is wrong.
+    /// The number of engine lookups that were not prefetched. It is 0 unless [`plan`] has a bug.
     pub(crate) fn unplanned(&self) -> u64 {
         self.unplanned.get()
     }
 
-    /// Journals that changed, with their highest numbers, in order.
+    /// The changed journals with their highest sequence numbers, in apply order.
     pub(crate) fn into_highest(self) -> Vec<(PersistenceId, SequenceNumber)> {
         self.highest.unwrap_or_default()
     }
@@ -428,7 +432,7 @@ impl View for Applying<'_> {
         if self.is_new(journal) || self.state.previous(journal).is_some_and(|previous| first > previous) {
             return Ok(None);
         }
-        // The one with its body, if any is compared with one as long.
+        // Prefer the copy that kept its body.
         let loaded = self.loaded.writes.range((journal, first, 0)..=(journal, first, usize::MAX)).map(|(_, write)| write);
         match loaded.max_by_key(|write| write.as_ref().map(|write| write.body.len())) {
             Some(write) => Ok(write.clone()),
@@ -438,7 +442,7 @@ impl View for Applying<'_> {
 
     fn snapshot(&self, journal: JournalId, sequence_number: SequenceNumber) -> Result<Option<SnapshotRecord>, StoreError> {
         if let Some(known) = self.state.snapshot(journal, sequence_number) {
-            return Ok(known.as_ref().map(bare));
+            return Ok(known.as_ref().map(stripped));
         }
         match self.loaded.snapshot_at.get(&(journal, sequence_number)) {
             Some(known) => Ok(known.clone()),
@@ -469,19 +473,19 @@ impl View for Applying<'_> {
             }
         };
         for (number, record) in overlay(self.state, journal, from, to) {
-            lay_over(&mut found, number, record);
+            apply_overlay(&mut found, number, record);
         }
         Ok(found.into_values().collect())
     }
 }
 
-/// What memory knows of a journal's snapshots, oldest first.
+/// A journal's snapshot changes in the memtables, oldest first.
 fn overlay(state: &State, journal: JournalId, from: SequenceNumber, to: SequenceNumber) -> Overlay {
     let changes = state.memtables().rev().flat_map(|memtable| memtable.snapshots.range((journal, from)..=(journal, to)));
-    changes.map(|((_, number), record)| (*number, record.as_ref().map(bare))).collect()
+    changes.map(|((_, number), record)| (*number, record.as_ref().map(stripped))).collect()
 }
 
-fn lay_over(found: &mut Snapshots, number: SequenceNumber, record: Option<SnapshotRecord>) {
+fn apply_overlay(found: &mut Snapshots, number: SequenceNumber, record: Option<SnapshotRecord>) {
     match record {
         Some(record) => found.insert(number, record),
         None => found.remove(&number),
@@ -499,7 +503,7 @@ impl Store for Applying<'_> {
             Change::DropSnapshot { journal, sequence_number } => active.drop_snapshot(journal, sequence_number),
             Change::PutChunk { journal, save_id, index, bytes } => active.put_chunk(journal, save_id, index, bytes),
             Change::DropChunks { journal, save_id, chunks } => active.drop_chunks(journal, save_id, chunks),
-            // They are part of the shard's state, which is written as a whole.
+            // Uploads are part of the shard state, which is written as a whole.
             Change::PutUpload { .. } | Change::DropUpload { .. } => {}
         }
         Ok(())

@@ -1,7 +1,7 @@
-//! What readers by position keep of what they have read from one generation.
+//! Read caches for reads by position, scoped to one generation.
 //!
-//! Invariants
-//! - They end with it: in the tables of a replica that had another history, the same id was another journal's.
+//! Invariant: the caches are dropped with their generation. On a replica that had diverged, the same journal id may have belonged
+//! to another journal.
 
 pub(super) mod chunk;
 pub(super) mod head;
@@ -13,12 +13,12 @@ use crate::memtable::Seeded;
 use chunk::ChunkCache;
 use journal::JournalCache;
 
-/// Journals whose names readers by position find in memory: some megabytes.
+/// The capacity of the persistence id cache, which takes a few megabytes.
 const NAMES_CACHED_MAX: u64 = 64 * 1024;
-/// Journals whose slices they find there, six bytes each. Each reader of some slices asks for those of all journals.
+/// The capacity of the slice cache, at 6 bytes per journal. Every read filtered by slice looks up the slice of every journal.
 const SLICES_CACHED_MAX: u64 = 1024 * 1024;
 
-/// See the module.
+/// The read caches of one generation.
 pub(crate) struct Caches {
     pub(crate) chunks: ChunkCache,
     pub(crate) names: JournalCache<PersistenceId, NAMES_CACHED_MAX>,

@@ -1,37 +1,37 @@
-//! Why tables could not do what they were asked: by what the caller does next.
+//! State store errors, grouped by what the caller should do next.
 
 use cairn_machine::{DecodeError, SequenceNumber};
 
 use crate::engine::EngineError;
 
-/// Why a call of the tables failed.
+/// An error from the state store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// The tables cannot go on: the node stops.
-    #[error("tables are broken: {reason}")]
+    /// The store has failed permanently, and the node stops.
+    #[error("state store failed: {reason}")]
     Broken {
-        /// What happened.
+        /// The cause.
         reason: String,
     },
-    /// Something that must be there is missing or malformed: this answer cannot be given, and the operator must know.
-    #[error("tables are damaged: {what}")]
+    /// Corruption: a required row is missing or malformed. This request fails, and the operator must be alerted.
+    #[error("state store is corrupt: {what}")]
     Damaged {
         /// What is missing or malformed.
         what: String,
     },
-    /// What a reader was reading was permanently removed since it began.
-    #[error("what was being read has been removed, up to {removed_to}")]
+    /// The data was permanently deleted while it was being read.
+    #[error("the data was deleted during the read, up to sequence number {removed_to}")]
     Gone {
-        /// Events up to this are gone; 0 for a snapshot.
+        /// Events up to this sequence number are deleted. It is 0 for a snapshot.
         removed_to: SequenceNumber,
     },
-    /// A checkpoint has brought another history since a reader began, in which what it reads ends earlier.
-    #[error("replicas differed: what was being read is of a history that a checkpoint has replaced")]
+    /// During the read, a checkpoint installed a different history in which the data being read ends earlier.
+    #[error("replicas diverged: a checkpoint replaced the history that was being read")]
     Replaced,
-    /// A bound of the tables themselves: try again later.
+    /// A limit of the store was reached. Retry later.
     #[error("too many {what}")]
     TooMany {
-        /// What there is too much of.
+        /// The resource that reached its limit.
         what: &'static str,
     },
 }
@@ -55,7 +55,7 @@ impl From<EngineError> for StoreError {
 impl From<DecodeError> for StoreError {
     fn from(error: DecodeError) -> Self {
         match error {
-            // A newer program reads it (decision 30): nobody is to be told that it is lost, or to replace a disk.
+            // A newer version can read this row. Reporting corruption would wrongly suggest data loss or a faulty disk.
             DecodeError::UnknownFormat { .. } | DecodeError::UnknownRules { .. } => Self::broken(error.to_string()),
             DecodeError::Malformed { .. } => Self::damaged(error.to_string()),
         }
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_of_a_newer_format_stops_the_node_and_is_no_damage() {
+    fn newer_row_format_is_fatal_but_not_corruption() {
         let newer = cairn_machine::Head::decode(&bytes::Bytes::from_static(&[2, 0])).expect_err("version 2");
         assert!(matches!(newer.into(), StoreError::Broken { reason } if reason.contains("version 2")));
     }

@@ -1,4 +1,4 @@
-//! The flusher: one task for each shard's tables, which carries frozen memtables to the engine and gives space back behind them.
+//! Memtable flush: one task per shard writes frozen memtables to the engine, and runs tombstone GC between flushes.
 
 pub(super) mod sorted_run;
 
@@ -11,7 +11,7 @@ use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::error::StoreError;
-use super::gc::events::{self, Occasion};
+use super::gc::events::{self, Workload};
 use super::gc::scheduler::compact_if_worth_it;
 use super::state::Frozen;
 use super::{Generation, Inner, ShardStore, drop_others};
@@ -19,30 +19,30 @@ use crate::blocking::BlockingExt;
 use crate::entry::EntryId;
 use sorted_run::Run;
 
-/// Above this many runs a flush waits for the engine to merge some, and so does the removal of events.
+/// Write stall: above this many runs, flushes and GC steps wait for background compaction.
 pub(crate) const RUNS_MAX: usize = 16;
-/// As many, while the engine may merge nothing.
-pub(crate) const RUNS_HELD_UP_MAX: usize = 100;
-/// How often it looks whether the engine has merged.
-const RUNS_PAUSE: Duration = Duration::from_millis(20);
-/// How often a flush looks at most before it goes on all the same.
-const RUNS_PAUSES_MAX: usize = 500;
-/// How long a shard waits at most while others of its node flush. Then it flushes beside them: its writers must not wait for a neighbour
-/// that comes to no end.
-pub(crate) const FLUSH_TURN_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Heads that are cached while the runtime does nothing else: each is a miss of the processor's cache.
-pub(crate) const HEADS_CACHED_AT_ONCE: usize = 512;
-/// A memtable with removals waits at most this many times as long as it would at rest: beside steady writes each flush of a little would be
-/// one run more to merge.
-const REMOVALS_RESTS_MAX: u32 = 10;
-/// Journals that one step of reclaiming takes at most.
+/// The run limit for flushes while background compaction is blocked.
+pub(crate) const RUNS_BLOCKED_MAX: usize = 100;
+/// How often a stalled flush polls the run count.
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A flush proceeds anyway after this many polls.
+const STALL_POLLS_MAX: usize = 500;
+/// How long a shard waits for the node-wide flush permit. After that it flushes concurrently, so that a stuck shard cannot block
+/// the writers of another.
+pub(crate) const FLUSH_PERMIT_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Heads cached between two yields to the runtime. Each one is a CPU cache miss.
+pub(crate) const HEAD_CACHE_BATCH: usize = 512;
+/// Under continuous writes, a memtable with deletions waits at most this multiple of the idle delay. Waiting longer avoids small
+/// flushes, each of which adds a run to compact.
+const REMOVAL_DELAYS_MAX: u32 = 10;
+/// The maximum number of journals in one GC step.
 const RECLAIM_JOURNALS_MAX: usize = 1024;
 
 impl ShardStore {
-    /// Flushes everything that is applied now, and returns the last entry that is durable then; none if nothing was ever applied.
+    /// Flushes everything applied so far. Returns the last flushed entry, or `None` if nothing was ever applied.
     ///
     /// # Errors
-    /// [`StoreError::Broken`]: the node stops.
+    /// [`StoreError::Broken`], after which the node stops.
     pub async fn flush(&self) -> Result<Option<EntryId>, StoreError> {
         let inner = &*self.inner;
         let mut progress = inner.progress.subscribe();
@@ -69,14 +69,14 @@ impl ShardStore {
             if flushed.map(|entry| entry.index) >= target.map(|entry| entry.index) {
                 return Ok(flushed);
             }
-            // What broke the tables may have come after the flush.
+            // Checked second, because the store may have failed only after the flush.
             inner.check()?;
             let _ = inner.progressed(&mut progress).await;
         }
     }
 }
 
-/// Starts the flusher; it ends with the tables.
+/// Starts the flush task, which ends when the store is dropped.
 pub(crate) fn start(inner: &Arc<Inner>) {
     let (weak, wake) = (Arc::downgrade(inner), Arc::clone(&inner.wake_flusher));
     wake.notify_one();
@@ -95,20 +95,20 @@ pub(crate) fn start(inner: &Arc<Inner>) {
     });
 }
 
-/// When the active memtable is to be flushed for what it gives back, if nothing is applied until then: permanent deletions must not
-/// wait until somebody has written enough to fill it.
+/// When to flush the active memtable for its deletions, if nothing more is applied. Reclaiming their space must not wait until
+/// the memtable fills up.
 fn removals_due(weak: &Weak<Inner>) -> Option<Instant> {
     let inner = weak.upgrade()?;
     inner.check().ok()?;
     let state = inner.state();
-    let rest = inner.settings.flush_removals_after;
-    // Whoever deletes on a disk that is nearly full waits for the space.
-    let rests_max = if inner.is_room_short.load(Ordering::Acquire) { 1 } else { REMOVALS_RESTS_MAX };
-    // While others wait for their flush it waits too; the flusher looks again after each.
-    state.removals_due(rest, rest * rests_max).filter(|_| state.may_freeze())
+    let delay = inner.settings.flush_removals_after;
+    // On a nearly full disk, the user is waiting for the space.
+    let delays_max = if inner.is_room_short.load(Ordering::Acquire) { 1 } else { REMOVAL_DELAYS_MAX };
+    // There is no deadline while the frozen queue is full. The task checks again after each flush.
+    state.removals_due(delay, delay * delays_max).filter(|_| state.may_freeze())
 }
 
-/// Freezes the active memtable if that is due.
+/// Freezes the active memtable if its deletions are due.
 fn freeze_removals(weak: &Weak<Inner>) {
     if removals_due(weak).is_none_or(|due| Instant::now() < due) {
         return;
@@ -120,7 +120,7 @@ fn freeze_removals(weak: &Weak<Inner>) {
     }
 }
 
-/// A flusher or a compaction that is gone must not be waited for.
+/// Fails the store if the flush or compaction task panics, so that callers do not wait forever.
 pub(super) struct FailOnPanic(pub(super) Weak<Inner>);
 
 impl Drop for FailOnPanic {
@@ -133,26 +133,26 @@ impl Drop for FailOnPanic {
     }
 }
 
-/// Does the next piece of work; false if there is none, or no tables any more.
+/// Does the next unit of work. Returns false if there is none, or if the store was dropped.
 async fn work(weak: &Weak<Inner>) -> bool {
     freeze_removals(weak);
     let Some(inner) = weak.upgrade() else { return false };
     if inner.check().is_err() {
         return false;
     }
-    inner.drop_generation_left().await;
+    inner.drop_leftover_generation().await;
     let frozen = inner.state().frozen.front().cloned();
     match frozen {
         Some(frozen) => {
             let index = frozen.meta.applied.map(|entry| entry.index);
             drop(frozen);
-            // Nobody but the flusher may keep the tables alive while the log takes its time.
+            // Do not keep the store alive while waiting for the log.
             let durable = inner.durable.clone();
             drop(inner);
             let is_durable = wait_durable(durable, index).await;
             let Some(inner) = weak.upgrade() else { return false };
             if !is_durable {
-                inner.fail(StoreError::broken("the log has ended without entries that are to be flushed"));
+                inner.fail(StoreError::broken("the log stopped before the entries to be flushed became durable"));
                 return false;
             }
             pause_for_merges(&inner).await;
@@ -161,15 +161,15 @@ async fn work(weak: &Weak<Inner>) -> bool {
         None => {
             if inner.reclaim().journals() == 0 {
                 compact_if_worth_it(&inner).await;
-                // Joining writes before anything is given back: not on a disk that is nearly full.
-                if inner.is_room_short.load(Ordering::Acquire) || !inner.reclaim().joining.is_due() {
+                // Merging position records uses space before it reclaims any, so skip it on a nearly full disk.
+                if inner.is_room_short.load(Ordering::Acquire) || !inner.reclaim().position_gc.is_due() {
                     return false;
                 }
             }
             if has_many_runs(&inner).await {
-                // Each step would be one more. A flush that is due meanwhile goes first.
+                // Each step would add a run. A flush that becomes due in the meantime goes first.
                 drop(inner);
-                sleep(RUNS_PAUSE).await;
+                sleep(STALL_POLL_INTERVAL).await;
                 return true;
             }
             inner.reclaim_step().await
@@ -177,7 +177,7 @@ async fn work(weak: &Weak<Inner>) -> bool {
     }
 }
 
-/// Waits until the own log has an entry on disk; false if the log has stopped.
+/// Waits until `index` is durable in the local log. Returns false if the log has stopped.
 async fn wait_durable(durable: Option<tokio::sync::watch::Receiver<Option<u64>>>, index: Option<u64>) -> bool {
     match durable {
         Some(mut durable) => durable.wait_for(|durable| *durable >= index).await.is_ok(),
@@ -185,19 +185,21 @@ async fn wait_durable(durable: Option<tokio::sync::watch::Receiver<Option<u64>>>
     }
 }
 
-/// Waits until the engine has merged, unless it may not merge: while the table of one shard is compacted all others would stand still. Long
-/// before the engine itself has to stop them they are slowed down all the same: it would do so on a thread that reads are waiting for.
+/// Stalls a flush until background compaction has reduced the run count.
+///
+/// A higher limit applies while a major compaction blocks background compaction, or one shard would stall all others. It is still
+/// well below the engine's own limit, which would block a thread that reads need.
 async fn pause_for_merges(inner: &Inner) {
-    for _ in 0..RUNS_PAUSES_MAX {
+    for _ in 0..STALL_POLLS_MAX {
         let table = inner.table();
-        let goes_on = move || match table.runs() {
+        let proceeds = move || match table.runs() {
             runs if runs <= RUNS_MAX => true,
-            runs => runs < RUNS_HELD_UP_MAX && table.is_merging_held_up(),
+            runs => runs < RUNS_BLOCKED_MAX && table.is_merging_held_up(),
         };
-        if inner.blocking.run(goes_on).await {
+        if inner.blocking.run(proceeds).await {
             return;
         }
-        sleep(RUNS_PAUSE).await;
+        sleep(STALL_POLL_INTERVAL).await;
     }
 }
 
@@ -207,9 +209,9 @@ async fn has_many_runs(inner: &Inner) -> bool {
 }
 
 impl Inner {
-    /// Flushes the oldest frozen memtable, if it is still the one that ends at this index; false if the tables are broken.
+    /// Flushes the oldest frozen memtable if it still ends at `index`. Returns false if the store has failed.
     async fn flush_oldest(self: Arc<Self>, index: Option<u64>) -> bool {
-        let _turn = self.flush_turn.acquire().await.expect("it is never closed");
+        let _permit = self.flush_lock.acquire().await.expect("the semaphore is never closed");
         let (frozen, table) = {
             let state = self.state();
             let Some(frozen) = state.frozen.front() else { return true };
@@ -218,22 +220,23 @@ impl Inner {
             }
             (Arc::clone(frozen), Arc::clone(&state.table))
         };
-        let turn = self.turn_among_shards().await;
+        let permit = self.node_flush_permit().await;
         let flushed = Arc::clone(&frozen);
         let outcome = self.blocking.run_in_background(move || write(&flushed, &*table)).await;
-        drop(turn);
+        drop(permit);
         match outcome {
             Ok(written) => {
                 {
                     let mut queue = self.reclaim();
                     queue.add(written.removals);
                     queue.rows_removed += written.rows_removed;
-                    queue.joining.add_removed(written.numbers_removed, written.next_position);
+                    queue.position_gc.add_removed(written.numbers_removed, written.next_position);
                 }
-                // While the memtable is there, and after its removals wait: in between a mass deletion would seem to be over.
+                // Count after queuing the deletions and before dropping the memtable. Otherwise a mass deletion could briefly
+                // appear to be over.
                 self.mass_deletion().count(written.numbers_removed, Instant::now());
                 self.cache_heads(frozen).await;
-                let rest = self.state_mut().thaw();
+                let rest = self.state_mut().pop_flushed();
                 self.blocking.run_in_background(move || drop(rest)).await;
                 self.flushes.fetch_add(1, Ordering::Relaxed);
                 let flushed = self.state().flushed;
@@ -247,39 +250,39 @@ impl Inner {
         }
     }
 
-    /// Caches the heads of a memtable that was flushed, a few at a time: entries are applied in between.
+    /// Caches the heads of a flushed memtable in small batches, so that entries can be applied in between.
     async fn cache_heads(&self, flushed: Arc<Frozen>) {
         let parts = &flushed.memtable.parts;
-        for start in (0..parts.len()).step_by(HEADS_CACHED_AT_ONCE) {
+        for start in (0..parts.len()).step_by(HEAD_CACHE_BATCH) {
             if start > 0 {
                 tokio::task::yield_now().await;
             }
-            let some = parts[start..].iter().take(HEADS_CACHED_AT_ONCE);
+            let some = parts[start..].iter().take(HEAD_CACHE_BATCH);
             self.state_mut().cached.put_all(some.map(|(persistence_id, part)| (persistence_id, &part.head)));
         }
     }
 
-    /// The turn to write among all shards of the node, first come first served; none if it does not come in time.
-    async fn turn_among_shards(&self) -> Option<SemaphorePermit<'_>> {
-        let turn = timeout(FLUSH_TURN_WAIT_MAX, self.settings.flush_turns.acquire()).await.ok()?;
-        Some(turn.expect("it is never closed"))
+    /// Acquires the node-wide flush permit in FIFO order. Returns `None` on timeout.
+    async fn node_flush_permit(&self) -> Option<SemaphorePermit<'_>> {
+        let permit = timeout(FLUSH_PERMIT_WAIT_MAX, self.settings.flush_turns.acquire()).await.ok()?;
+        Some(permit.expect("the semaphore is never closed"))
     }
 
-    /// Drops what an installation has left that did not become current: it may be as large as the shard.
-    async fn drop_generation_left(&self) {
-        if !self.is_generation_left.swap(false, Ordering::AcqRel) {
+    /// Drops the generation left by an unfinished checkpoint install, which may be as large as the shard.
+    async fn drop_leftover_generation(&self) {
+        if !self.has_leftover_generation.swap(false, Ordering::AcqRel) {
             return;
         }
-        let turn = self.flush_turn().await;
-        // Who installs the next one drops it, or calls again on giving up.
+        let permit = self.flush_lock().await;
+        // A running install drops it, or sets the flag again if it aborts.
         let is_installing = *self.is_installing.borrow();
-        // A switch that failed leaves both.
+        // After a failed switch, both generations are kept.
         if is_installing || self.check().is_err() {
             return;
         }
         let (engine, kept) = (Arc::clone(&self.engine), Generation { shard: self.shard, number: self.state().generation });
         let dropped = self.blocking.run_in_background(move || {
-            let _turn = turn;
+            let _permit = permit;
             drop_others(&*engine, kept)
         });
         if let Err(error) = dropped.await {
@@ -287,27 +290,27 @@ impl Inner {
         }
     }
 
-    /// Whether that is why nothing is ingested. What only gives space back waits then, and leaves it to [`ShardStore::look_after_merges`] to break
-    /// the tables: a node without a quorum is to be read for as long as that goes.
+    /// Whether ingestion is blocked by a failed compaction. GC then pauses, and leaves failing the store to
+    /// [`ShardStore::look_after_merges`]. That keeps a node without a quorum readable as long as possible.
     pub(super) async fn has_merge_failed(&self) -> bool {
         let table = self.table();
         self.blocking.run(move || table.check().is_err()).await
     }
 
-    /// Removes some of what permanent deletions left; false if that cannot go on.
+    /// Runs one step of tombstone GC. Returns false if GC cannot continue.
     async fn reclaim_step(self: Arc<Self>) -> bool {
-        let _turn = self.flush_turn.acquire().await.expect("it is never closed");
-        let _turn_among_shards = self.turn_among_shards().await;
+        let _permit = self.flush_lock.acquire().await.expect("the semaphore is never closed");
+        let _node_permit = self.node_flush_permit().await;
         let removals = self.reclaim().next(RECLAIM_JOURNALS_MAX);
         if removals.is_empty() {
-            return self.join_positions().await;
+            return self.collapse_positions().await;
         }
         let (table, rows_max) = (self.table(), self.settings.reclaim_rows_max);
-        // Trimming writes before anything is given back: not on a disk that is nearly full.
+        // Trimming uses space before it reclaims any, so skip it on a nearly full disk.
         let is_inherited = self.reclaim().has_inherited();
         let trims = (is_inherited || self.mass_deletion().is_sudden()) && !self.is_room_short.load(Ordering::Acquire);
-        let occasion = if trims { Occasion::MassDeletion } else { Occasion::Steady };
-        match self.blocking.run_in_background(move || events::step(&*table, removals, rows_max, occasion)).await {
+        let workload = if trims { Workload::MassDeletion } else { Workload::Steady };
+        match self.blocking.run_in_background(move || events::step(&*table, removals, rows_max, workload)).await {
             Ok(step) => {
                 self.reclaim().done(&step);
                 true

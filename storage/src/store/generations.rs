@@ -1,10 +1,10 @@
-//! Generations: each checkpoint that is installed becomes a table of its own, and one durable row says which is current.
+//! Generations: each installed checkpoint becomes its own keyspace, and a durable pointer row names the current one.
 //!
 //! Invariants
-//! - A generation becomes current in one ingestion, after it is complete; there is never half of one.
-//! - Generations that are not current are dropped when the tables open.
-//! - The row that says which is current is there before the first generation is, and stays: none beside a generation is damage, and so is one
-//!   that names none of those that are there.
+//! - A generation becomes current atomically, in one ingestion, after it is complete.
+//! - Opening the store drops all other generations.
+//! - The pointer is written before the first generation is created, and is never deleted. If generations exist, a missing or
+//!   dangling pointer is corruption.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,22 +17,22 @@ use crate::engine::{Engine, Scan, Table, TableView};
 use crate::keys::meta::Meta;
 use crate::keys::{self, Family, meta, removal};
 
-/// The table that says which generation of each shard is current.
+/// The keyspace that holds each shard's generation pointer.
 const POINTERS: &str = "generations";
-/// Rows of one read of removals.
+/// Row limit of one scan over the removal rows.
 const REMOVAL_ROWS: usize = 4096;
 
-/// Names one generation of a shard's tables.
+/// Identifies one generation of a shard's state store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Generation {
     /// The shard.
     pub shard: ShardId,
-    /// Counts from 1.
+    /// The generation number, starting at 1.
     pub number: u64,
 }
 
 impl Generation {
-    /// The name of its table in the engine.
+    /// The name of its keyspace in the engine.
     #[must_use]
     pub fn table_name(self) -> String {
         format!("shard-{}-generation-{}", self.shard, self.number)
@@ -44,27 +44,25 @@ impl Generation {
     }
 }
 
-/// What was found when tables opened.
+/// The state loaded when a store is opened.
 pub(crate) struct Opened {
     pub(crate) table: Arc<dyn Table>,
     pub(crate) generation: u64,
     pub(crate) meta: Meta,
     pub(crate) removals: BTreeMap<JournalId, SequenceNumber>,
-    /// Rows that were removed, and whose space is still to be given back.
+    /// Deleted rows whose space is not reclaimed yet.
     pub(crate) rows_removed: u64,
 }
 
-/// Opens the current generation of a shard and drops every other one. Blocks.
+/// Opens a shard's current generation and drops all others. Blocks.
 pub(crate) fn open_current(engine: &dyn Engine, shard: ShardId) -> Result<Opened, StoreError> {
     let pointed = current(engine, shard)?;
     let there: Vec<_> = engine.tables()?.into_iter().filter(|name| is_of(name, shard)).collect();
     if !there.is_empty() && pointed.is_none_or(|pointed| !there.contains(&pointed.table_name())) {
         let what =
-            pointed.map_or("it is missing".to_owned(), |pointed| format!("it names {}, which is missing", pointed.table_name()));
+            pointed.map_or("is missing".to_owned(), |pointed| format!("names the missing keyspace {}", pointed.table_name()));
         let there = there.join(" and ");
-        return Err(StoreError::damaged(format!(
-            "the pointer to the generation of shard {shard}: {what}, although there is {there}"
-        )));
+        return Err(StoreError::damaged(format!("the generation pointer of shard {shard} {what}, but the engine has {there}")));
     }
     let generation = pointed.unwrap_or(Generation { shard, number: 1 });
     if pointed.is_none() {
@@ -78,13 +76,13 @@ pub(crate) fn open_current(engine: &dyn Engine, shard: ShardId) -> Result<Opened
     Ok(Opened { table, generation: generation.number, meta, removals, rows_removed })
 }
 
-/// The meta row of a table; none in an empty one. Blocks.
+/// Reads a keyspace's meta row. An empty keyspace has none. Blocks.
 pub(crate) fn read_meta(table: &dyn TableView) -> Result<Option<Meta>, StoreError> {
     let value = table.get(&meta::key())?;
     Ok(value.as_ref().map(meta::decode).transpose()?)
 }
 
-/// The removals that are still to be done. Blocks.
+/// Reads the deletions that GC has not processed yet. Blocks.
 pub(crate) fn read_removals(table: &dyn TableView) -> Result<BTreeMap<JournalId, SequenceNumber>, StoreError> {
     let mut removals = BTreeMap::new();
     let mut start: Bytes = Bytes::copy_from_slice(&Family::Removal.start());
@@ -109,18 +107,18 @@ fn pointer_key(shard: ShardId) -> Bytes {
 
 fn current(engine: &dyn Engine, shard: ShardId) -> Result<Option<Generation>, StoreError> {
     let Some(value) = engine.open(POINTERS)?.get(&pointer_key(shard))? else { return Ok(None) };
-    let number = value.as_ref().try_into().map_err(|_| StoreError::damaged("the pointer to a generation"))?;
+    let number = value.as_ref().try_into().map_err(|_| StoreError::damaged("malformed generation pointer"))?;
     Ok(Some(Generation { shard, number: u64::from_be_bytes(number) }))
 }
 
-/// Makes a generation current, durably. Blocks.
+/// Durably makes a generation current. Blocks.
 pub(crate) fn make_current(engine: &dyn Engine, generation: Generation) -> Result<(), StoreError> {
     let number = Bytes::copy_from_slice(&generation.number.to_be_bytes());
     let mut run = std::iter::once((pointer_key(generation.shard), Some(number)));
     Ok(engine.open(POINTERS)?.ingest(&mut run)?)
 }
 
-/// Drops every generation of a shard but one. Blocks.
+/// Drops all generations of the shard except `kept`. Blocks.
 pub(crate) fn drop_others(engine: &dyn Engine, kept: Generation) -> Result<(), StoreError> {
     for name in engine.tables()? {
         if Generation::parse(&name).is_some_and(|found| found.shard == kept.shard && found != kept) {
@@ -143,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pointer_to_a_generation_that_was_dropped_is_damage_and_the_live_one_stays() {
+    fn dangling_pointer_is_corruption_and_drops_nothing() {
         let engine = MemoryEngine::open(MemoryDisk::new());
         let [old, live] = [1, 2].map(|number| Generation { shard: ShardId(3), number });
         engine.open(&live.table_name()).expect("opens");
@@ -153,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_generation_without_a_pointer_is_damage_and_stays() {
+    fn missing_pointer_is_corruption_and_drops_nothing() {
         let engine = MemoryEngine::open(MemoryDisk::new());
         let (shard, other) = (ShardId(3), ShardId(4));
         let live = Generation { shard, number: 2 };

@@ -1,33 +1,32 @@
-//! The turn to install a checkpoint: one at a time.
+//! Install lock: allows one checkpoint install per shard at a time.
 //!
-//! Invariants
-//! - The flusher drops no generation while somebody holds the turn, and looks for one to drop whenever it is given back.
+//! Invariant: the flush task drops no generation while the lock is held, and checks for a leftover one whenever it is released.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{Inner, StoreError};
 
-/// Held by whoever works on a generation that is not current.
-pub(crate) struct InstallTurn {
+/// Held by the task that works on a generation that is not current.
+pub(crate) struct InstallLock {
     pub(crate) inner: Arc<Inner>,
 }
 
-impl InstallTurn {
-    /// Takes the turn, unless somebody has it.
+impl InstallLock {
+    /// Acquires the lock, or fails if it is held.
     pub(crate) fn take(inner: &Arc<Inner>) -> Result<Self, StoreError> {
         match inner.is_installing.send_replace(true) {
-            true => Err(StoreError::TooMany { what: "installations of checkpoints" }),
+            true => Err(StoreError::TooMany { what: "concurrent checkpoint installs" }),
             false => Ok(Self { inner: Arc::clone(inner) }),
         }
     }
 }
 
-impl Drop for InstallTurn {
+impl Drop for InstallLock {
     fn drop(&mut self) {
-        // First: a flusher that finds the turn taken leaves everything where it is.
+        // Release first. The flush task skips the cleanup if it finds the lock held.
         self.inner.is_installing.send_replace(false);
-        self.inner.is_generation_left.store(true, Ordering::Release);
+        self.inner.has_leftover_generation.store(true, Ordering::Release);
         self.inner.wake_flusher.notify_one();
     }
 }

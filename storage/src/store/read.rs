@@ -1,7 +1,7 @@
-//! Reads: memory first, then the engine for what lies below it.
+//! The read path: memtables first, then the engine for older data.
 //!
-//! No lock and no view is held while a reader thinks. Memory is looked at before the engine: what a flush moves down in between
-//! is then seen in both and counted once, never missed.
+//! No lock or view is held between pages. Memory is read before the engine, so data that a flush moves in between is seen in both
+//! and deduplicated, and never missed.
 
 mod beginnings;
 mod events;
@@ -26,11 +26,11 @@ use super::apply::read_head;
 use super::{Inner, ShardStore, StoreError, Subscription};
 use crate::read_progress::ReadsProgress;
 
-/// Roughly what numbers, time and writer of an event or an atomic write take on the wire, in bytes.
-const PLACE_BYTES: usize = 64;
+/// Approximate wire size of the numbers, timestamp and writer id of an event or an atomic write.
+const OVERHEAD_BYTES: usize = 64;
 
 impl ShardStore {
-    /// A journal's head; none if the persistence id was never seen.
+    /// A journal's head, or `None` if the persistence id is unknown.
     ///
     /// # Errors
     /// [`StoreError::Broken`] or [`StoreError::Damaged`].
@@ -38,44 +38,44 @@ impl ShardStore {
         self.inner.head(persistence_id).await.map_err(|error| self.inner.note(error))
     }
 
-    /// How many snapshots a journal has; none if only the engine could tell.
+    /// A journal's snapshot count, or `None` if its head is not in memory.
     #[must_use]
     pub fn snapshots_known(&self, persistence_id: &PersistenceId) -> Option<u32> {
         self.inner.state().head(persistence_id).map(|head| head.snapshots)
     }
 
-    /// The newest position, and every change of it; 0 before the first event.
+    /// Watches the position of the newest event, which is 0 before the first one.
     #[must_use]
     pub fn newest_position(&self) -> tokio::sync::watch::Receiver<Position> {
-        self.inner.observers.position()
+        self.inner.subscribers.position()
     }
 
-    /// How the engine gets on with what callers read, small, large and by position apart: what is answered from memory does not count.
+    /// The progress of small, large and by-position engine reads, in that order. Reads served from memory are not counted.
     #[must_use]
     pub fn reads(&self) -> [ReadsProgress; 3] {
         self.inner.reads.progress()
     }
 
-    /// How many things applies have looked up in the engine. One entry may need a thousand, which on a slow disk takes seconds.
+    /// The number of engine lookups made by apply. One entry may need a thousand, which takes seconds on a slow disk.
     #[must_use]
     pub fn look_ups_of_applies(&self) -> u64 {
-        self.inner.look_ups.progress().ended
+        self.inner.lookups.progress().ended
     }
 
-    /// Follows one journal's highest number.
+    /// Subscribes to a journal's highest sequence number.
     ///
     /// # Errors
-    /// [`StoreError::TooMany`] at the bound of the settings, else as [`Self::head`].
+    /// [`StoreError::TooMany`] if the subscription limit is reached, otherwise as for [`Self::head`].
     pub async fn subscribe(&self, persistence_id: &PersistenceId) -> Result<Subscription, StoreError> {
-        // Registered first: what is applied from now on is seen, what was applied before is read.
-        let subscription = self.inner.observers.subscribe(persistence_id)?;
+        // Register before reading the head, so that no update is missed in between.
+        let subscription = self.inner.subscribers.subscribe(persistence_id)?;
         self.refresh_subscription(persistence_id.clone()).await?;
         Ok(subscription)
     }
 
-    /// Tells followers of journals what another generation brought.
+    /// Notifies subscribers of the heads in a newly installed generation.
     pub(crate) async fn refresh_subscriptions(&self) -> Result<(), StoreError> {
-        for persistence_id in self.inner.observers.subscribed() {
+        for persistence_id in self.inner.subscribers.subscribed() {
             self.refresh_subscription(persistence_id).await?;
         }
         Ok(())
@@ -84,18 +84,18 @@ impl ShardStore {
     async fn refresh_subscription(&self, persistence_id: PersistenceId) -> Result<(), StoreError> {
         let generation = self.inner.state().generation;
         let Some(head) = self.head(&persistence_id).await? else { return Ok(()) };
-        // Held until it is told. Whoever has switched another generation in meanwhile tells of that one.
+        // Hold the lock while notifying. If the generation has changed, its installer notifies the subscribers.
         let state = self.inner.state();
         if state.generation == generation {
-            self.inner.observers.raise(&[(persistence_id, head.highest)]);
+            self.inner.subscribers.raise(&[(persistence_id, head.highest)]);
         }
         Ok(())
     }
 }
 
 impl Inner {
-    /// Reads again where a checkpoint is switched in meanwhile: that takes memory away from under a read, and in another history an id may be
-    /// that of another journal. Each round needs one more checkpoint.
+    /// Retries `read` if a checkpoint is installed while it runs. An install replaces the memtables under the read, and a journal
+    /// id may mean another journal in a different history. Each retry requires another install.
     async fn of_one_generation<T, Read>(&self, read: impl Fn() -> Read) -> Result<T, StoreError>
     where
         Read: Future<Output = Result<T, StoreError>>,
@@ -122,12 +122,12 @@ impl Inner {
     }
 }
 
-/// Roughly what an event takes in memory and on the wire, in bytes.
+/// Approximate size of an event in memory and on the wire, in bytes.
 fn weight(event: &StoredEvent) -> usize {
     let metadata = event.event.metadata.as_ref().map_or(0, |metadata| metadata.bytes.len() + metadata.manifest.len());
     let tags: usize = event.event.tags.iter().map(String::len).sum();
     let payload = &event.event.payload;
-    PLACE_BYTES + payload.bytes.len() + payload.manifest.len() + event.event.adapter_manifest.len() + metadata + tags
+    OVERHEAD_BYTES + payload.bytes.len() + payload.manifest.len() + event.event.adapter_manifest.len() + metadata + tags
 }
 
 fn after(number: SequenceNumber) -> SequenceNumber {

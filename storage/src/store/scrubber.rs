@@ -1,4 +1,4 @@
-//! Looks for damage where nobody reads: slowly, in the background, and without stopping anything (decision 65).
+//! Scrubber: a rate-limited background scan for corruption in data that no read touches. It never stops the store.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -6,12 +6,12 @@ use std::time::Duration;
 use super::{ShardStore, StoreError};
 use crate::blocking::BlockingExt;
 
-/// A step takes its time as if it had read so many bytes at least: a disk is as busy with many small files.
+/// The minimum bytes charged per step, because many small files load a disk as much as large reads do.
 const STEP_BYTES_MIN: u64 = 64 * 1024;
 
 impl ShardStore {
-    /// Compares every file with its checksum, from a drawn one on, and gives how many bytes that has read. Each that differs is logged, and
-    /// counted as [damage](super::TablesStatistics::damages); the tables go on.
+    /// Verifies every file against its checksum, starting at the file chosen by the random number `draw`. Returns the bytes read.
+    /// Each mismatch is logged and counted as [corruption](super::TablesStatistics::damages), and the store keeps running.
     pub async fn scrub(&self, draw: usize, bytes_per_second: NonZeroU64) -> u64 {
         let (inner, table, mut bytes_read) = (&self.inner, self.inner.table(), 0);
         let mut pass = inner.blocking.run_in_background(move || table.scrub(draw)).await;

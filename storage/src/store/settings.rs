@@ -1,4 +1,4 @@
-//! What the owner of a shard's tables may choose.
+//! State store settings.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,45 +9,47 @@ use tokio::sync::Semaphore;
 use super::read::queue::JOBS_MAX;
 use super::{AppliedObserver, CairnStateMachine, StateMachine};
 
-/// How tables behave.
+/// Settings of a shard's state store.
 #[derive(Clone)]
 pub struct StoreSettings {
-    /// A memtable is flushed at the latest when it takes this many bytes, with the commands that were refused, and up to a quarter
-    /// earlier, as it is drawn; up to three are in memory.
+    /// The maximum memtable size in bytes, including rejected commands. Random jitter flushes each memtable up to 25% earlier. Up
+    /// to three memtables are in memory.
     pub memtable_bytes_max: usize,
-    /// Heads kept in memory after they were flushed or looked up, so that journals in use never touch the engine.
+    /// The number of journal heads cached after a flush or a lookup, so that active journals need no engine read.
     pub cached_heads_max: usize,
-    /// Memory for chunks that readers by position come back to, in bytes; used only while somebody reads what was flushed.
+    /// The size in bytes of the chunk cache for reads by position. It is used only while flushed data is being read.
     pub chunk_cache_bytes_max: usize,
-    /// Followers of single journals at one time.
+    /// The maximum number of concurrent journal subscriptions.
     pub subscriptions_max: usize,
-    /// Rows that one background step removes at most.
+    /// The maximum number of rows that one GC step deletes.
     pub reclaim_rows_max: usize,
-    /// The engine gives space back when this many rows were removed since it last did, and they are worth the work; or fewer that are
-    /// many bytes.
+    /// A major compaction runs once this many rows were deleted since the last one, if they justify its cost. Large values count
+    /// as several rows.
     pub compact_after_rows_removed: u64,
-    /// So many events, removed at one time, are a mass deletion: their space is given back also where they are a small part of their files.
+    /// Deleting this many events in a burst is a mass deletion. Their space is reclaimed even if they are a small part of their
+    /// files.
     pub mass_deletion_events_min: u64,
-    /// For how long nothing may have been written before the engine gives space back; it waits at most ten times as long.
+    /// How long the store must be idle before a major compaction starts. It waits at most ten times as long.
     pub compact_idle: Duration,
-    /// A memtable that gives space back below it, by a permanent deletion or a snapshot that went, is flushed when nothing was
-    /// applied for this time, however little is in it; it waits at most ten times as long.
+    /// A memtable with a permanent deletion or a deleted snapshot is flushed after this much idle time, however small it is. It
+    /// waits at most ten times as long.
     pub flush_removals_after: Duration,
-    /// The turns to flush, which all shards of a node share, as they do its disk and the threads that reads need.
+    /// Flush permits. All shards of a node share them, because they share the disk and the threads that reads need.
     pub flush_turns: Arc<Semaphore>,
-    /// The turns to read by position what has left memory, which all shards of a node share, as they do its threads: else what is applied
-    /// would stand behind pages of each shard, and a long replay behind all who catch up.
+    /// Permits for reading flushed data by position, shared by all shards of a node. Without them, apply would queue behind pages
+    /// from every shard, and a long replay behind every query that is catching up.
     pub position_turns: Arc<Semaphore>,
-    /// What the installation of a checkpoint leaves free on the disk at least, in bytes: the log and flushes go on beside it, and a full
-    /// disk stops the node.
+    /// The minimum disk space, in bytes, that a checkpoint install leaves free. WAL writes and flushes continue during an
+    /// install, and a full disk stops the node.
     pub install_free_bytes_min: u64,
-    /// Whether the disk is nearly full when they open: removals that wait trim no chunks then. Later [they are told](super::ShardStore::set_room_short).
+    /// Whether the disk is nearly full when the store opens, in which case pending deletions do not trim chunks. Update it later
+    /// with [`set_room_short`](super::ShardStore::set_room_short).
     pub is_room_short: bool,
-    /// Seeds the hash maps, so that nobody outside can choose what collides, and draws the sizes of memtables.
+    /// Seeds the hash maps, so that clients cannot force collisions, and the memtable size jitter.
     pub hash_seed: u64,
-    /// What decides commands. Replicas that do not have the same diverge.
+    /// The state machine. Replicas with different state machines diverge.
     pub rules: Arc<dyn StateMachine>,
-    /// Hears of every entry that was applied.
+    /// An observer that is notified of every applied entry.
     pub applied: Option<Arc<dyn AppliedObserver>>,
 }
 
@@ -76,7 +78,7 @@ impl Default for StoreSettings {
 
 impl fmt::Debug for StoreSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TablesSettings")
+        f.debug_struct("StoreSettings")
             .field("memtable_bytes_max", &self.memtable_bytes_max)
             .field("cached_heads_max", &self.cached_heads_max)
             .field("chunk_cache_bytes_max", &self.chunk_cache_bytes_max)

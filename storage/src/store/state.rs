@@ -1,8 +1,9 @@
-//! What a shard's tables hold in memory, and how one look-up goes through it: newest first, the engine last.
+//! The in-memory state of a shard's store. Lookups search the memtables from newest to oldest, then the engine.
 //!
 //! Invariants
-//! - What is in no memtable is in the engine; a flushed memtable is let go only after its ingestion returned.
-//! - A cached head is the engine's, unless a memtable has a newer one: a memtable's heads are cached before it is let go.
+//! - Anything not in a memtable is in the engine. A memtable is dropped only after its ingestion has returned.
+//! - A cached head equals the engine's unless a memtable has a newer one, because a memtable's heads are cached before it is
+//!   dropped.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -21,32 +22,32 @@ use crate::entry::EntryId;
 use crate::keys::meta::{Membership, Meta};
 use crate::memtable::{Guess, Memtable, Seeded};
 
-/// Frozen memtables that may wait for their flush; apply waits when one more would be needed.
+/// The maximum number of frozen memtables. Apply waits if it needs to freeze another.
 const FROZEN_MAX: usize = 2;
 
-/// A memtable that waits for its flush, with what was true at its end.
+/// An immutable memtable waiting to be flushed, with the metadata as of its last entry.
 #[derive(Debug)]
 pub(crate) struct Frozen {
     pub(crate) memtable: Memtable,
     pub(crate) meta: Meta,
 }
 
-/// See the module.
+/// The memtables, caches and keyspace of the current generation.
 pub(crate) struct State {
     pub(crate) table: Arc<dyn Table>,
     pub(crate) generation: u64,
-    /// Of this table: readers take both together.
+    /// The caches that belong to `table`. Readers take both together.
     pub(crate) caches: Arc<Caches>,
     seed: Seeded,
     pub(crate) active: Memtable,
-    /// What was drawn for its size.
-    draw: u64,
+    /// The random value that determines the active memtable's size limit.
+    random: u64,
     /// Oldest first.
     pub(crate) frozen: VecDeque<Arc<Frozen>>,
     pub(crate) cached: HeadCache,
     pub(crate) meta: Meta,
     pub(crate) flushed: Option<EntryId>,
-    /// When the active memtable got something to give back, and when an entry was applied last since then.
+    /// The times of the active memtable's first deletion and of the last entry applied since.
     removals: Option<(Instant, Instant)>,
 }
 
@@ -56,15 +57,15 @@ impl State {
         let caches = Arc::new(Caches::new(seed, settings.chunk_cache_bytes_max));
         let active = Memtable::new(seed);
         let (frozen, cached) = (VecDeque::new(), HeadCache::new(seed, settings.cached_heads_max));
-        Self { table, generation, caches, seed, active, draw: seed.0, frozen, cached, meta, flushed, removals: None }
+        Self { table, generation, caches, seed, active, random: seed.0, frozen, cached, meta, flushed, removals: None }
     }
 
-    /// The last entry that is in the engine, or on its way there.
+    /// The last entry that is flushed or frozen.
     pub(crate) fn frozen_to(&self) -> Option<EntryId> {
         self.frozen.back().map_or(self.flushed, |frozen| frozen.meta.applied)
     }
 
-    /// How many sequence numbers were removed by deletions that are not flushed.
+    /// The count of sequence numbers covered by unflushed permanent deletions.
     pub(crate) fn numbers_removed(&self) -> u64 {
         self.frozen.iter().map(|frozen| frozen.memtable.numbers_removed).fold(self.active.numbers_removed, u64::saturating_add)
     }
@@ -82,8 +83,8 @@ impl State {
         self.frozen.iter().map(|frozen| &frozen.memtable).chain(std::iter::once(&self.active)).rev()
     }
 
-    /// Asks for the memory that commands on the journals with these [hashes](Seeded::hashes) are about to use. Gives for each where the active
-    /// memtable may have it.
+    /// Prefetches the CPU cache lines for the journals with these [hashes](Seeded::hashes). Returns a slot hint into the active
+    /// memtable for each.
     pub(crate) fn prefetch(&mut self, hashes: &[u64]) -> Vec<Guess> {
         self.cached.prefetch(hashes);
         self.active.prefetch(hashes)
@@ -95,34 +96,34 @@ impl State {
         changed.map(|part| &part.head).or_else(|| self.cached.get(persistence_id))
     }
 
-    /// The same, and sooner where the guess is right.
+    /// Like [`Self::head`], but faster if the hint is right.
     pub(crate) fn head_by(&self, persistence_id: &PersistenceId, guess: Guess) -> Option<&Head> {
         let guessed = self.active.guessed(persistence_id, guess);
-        guessed.map(|place| &self.active.parts[place].head).or_else(|| self.head(persistence_id))
+        guessed.map(|slot| &self.active.parts[slot].head).or_else(|| self.head(persistence_id))
     }
 
-    /// The write that begins at a number, if it is in memory.
+    /// The write that starts at `first`, if it is in memory.
     pub(crate) fn write_at(&self, journal: JournalId, first: SequenceNumber) -> Option<&StoredWrite> {
         self.memtables().find_map(|memtable| memtable.write_at(journal, first))
     }
 
-    /// The journal's highest number before its first write in memory: what is at or below it is in the engine.
+    /// The journal's highest sequence number before its first write in memory. Everything up to it is in the engine.
     pub(crate) fn previous(&self, journal: JournalId) -> Option<SequenceNumber> {
         self.memtables().rev().find_map(|memtable| memtable.previous(journal))
     }
 
-    /// The first position in memory: what is below it is in the engine.
+    /// The first position in memory. All earlier ones are in the engine.
     pub(crate) fn first_position(&self) -> Position {
         let first = self.memtables().rev().find_map(Memtable::first_position);
         first.unwrap_or(self.shard().next_position)
     }
 
-    /// What memory says of a snapshot; none: ask the engine.
+    /// A snapshot's state in memory. `Some(None)` means deleted, and `None` means that the engine must be read.
     pub(crate) fn snapshot(&self, journal: JournalId, sequence_number: SequenceNumber) -> Option<&Option<SnapshotRecord>> {
         self.memtables().find_map(|memtable| memtable.snapshots.get(&(journal, sequence_number)))
     }
 
-    /// What memory says of a chunk of a save: it is there, or is gone; none: ask the engine.
+    /// A snapshot chunk's state in memory. `Some(None)` means deleted, and `None` means that the engine must be read.
     pub(crate) fn snapshot_chunk(&self, journal: JournalId, save_id: SaveId, index: u32) -> Option<Option<&Bytes>> {
         self.memtables().find_map(|memtable| {
             let dropped = memtable.dropped_saves.contains_key(&(journal, save_id)).then_some(None);
@@ -130,18 +131,18 @@ impl State {
         })
     }
 
-    /// Name and head of a journal that got something since the last flush.
+    /// The persistence id and head of a journal that changed since the last flush.
     pub(crate) fn journal(&self, journal: JournalId) -> Option<(&PersistenceId, &Head)> {
         self.memtables().find_map(|memtable| memtable.journal(journal))
     }
 
-    /// What counts towards flushes in all memtables.
+    /// The bytes that count toward flushing, over all memtables.
     pub(crate) fn bytes(&self) -> usize {
         self.memtables().map(|memtable| memtable.bytes).sum()
     }
 
-    /// Looks after each entry whether the active memtable has something to give back. Says whether it has since now.
-    pub(crate) fn note_removals(&mut self) -> bool {
+    /// Updates the deletion timer after an entry. Returns true if the active memtable has just received its first deletion.
+    pub(crate) fn track_removals(&mut self) -> bool {
         if !self.active.gives_space_back() {
             return false;
         }
@@ -151,34 +152,36 @@ impl State {
         since.is_none()
     }
 
-    /// When the active memtable is to be flushed for what it gives back: `rest` after its last entry, but `rest_max` after its first
-    /// removal at the latest.
-    pub(crate) fn removals_due(&self, rest: Duration, rest_max: Duration) -> Option<Instant> {
-        self.removals.map(|(since, last)| (last + rest).min(since + rest_max))
+    /// When to flush the active memtable for its deletions: `delay` after its last entry, but at most `delay_max` after its first
+    /// deletion.
+    pub(crate) fn removals_due(&self, delay: Duration, delay_max: Duration) -> Option<Instant> {
+        self.removals.map(|(since, last)| (last + delay).min(since + delay_max))
     }
 
-    /// Whether the active memtable takes another entry. Its size is drawn, from three quarters of `bytes_max` to all of it: replicas
-    /// apply the same entries, and with one size all would flush and merge at the same moment, so that no quorum is ever undisturbed.
-    pub(crate) fn has_room(&self, bytes_max: usize) -> bool {
-        self.active.bytes < bytes_max - self.draw as usize % (bytes_max / 4 + 1)
+    /// Whether the active memtable accepts another entry. Its limit is random, between 75% and 100% of `bytes_max`. Replicas
+    /// apply the same entries, so with a fixed limit they would all flush and compact at the same time and slow down every
+    /// quorum.
+    pub(crate) fn has_capacity(&self, bytes_max: usize) -> bool {
+        self.active.bytes < bytes_max - self.random as usize % (bytes_max / 4 + 1)
     }
 
-    /// Whether one more memtable may wait for its flush.
+    /// Whether another memtable may be frozen.
     pub(crate) fn may_freeze(&self) -> bool {
         self.frozen.len() < FROZEN_MAX
     }
 
-    /// Freezes the active memtable as it is now.
+    /// Freezes the active memtable and starts a new one.
     pub(crate) fn freeze(&mut self) {
         self.removals = None;
-        self.draw = self.seed.hash_one(self.draw.to_be_bytes());
+        self.random = self.seed.hash_one(self.random.to_be_bytes());
         let successor = self.active.successor();
         let memtable = std::mem::replace(&mut self.active, successor);
         self.frozen.push_back(Arc::new(Frozen { memtable, meta: self.meta.clone() }));
     }
 
-    /// Lets the oldest frozen memtable go after it was flushed and its heads were cached. It is returned, to be dropped where nobody waits.
-    pub(crate) fn thaw(&mut self) -> Option<Arc<Frozen>> {
+    /// Removes the oldest frozen memtable once it is flushed and its heads are cached. Returns it, so that the caller can drop it
+    /// off the hot path.
+    pub(crate) fn pop_flushed(&mut self) -> Option<Arc<Frozen>> {
         self.frozen.pop_front().inspect(|frozen| self.flushed = frozen.meta.applied)
     }
 }
@@ -190,7 +193,7 @@ mod tests {
     use crate::memory_engine::{MemoryDisk, MemoryEngine};
 
     #[test]
-    fn replicas_that_apply_the_same_entries_seldom_flush_at_the_same_one() {
+    fn replicas_rarely_flush_at_the_same_entry() {
         const BYTES_MAX: usize = 1_000;
         let full_at = |seed| {
             let table = MemoryEngine::open(MemoryDisk::new()).open("t").expect("opens");
@@ -202,7 +205,7 @@ mod tests {
             );
             let is_full = move |_: &usize| {
                 state.active.bytes += 1;
-                if state.has_room(BYTES_MAX) {
+                if state.has_capacity(BYTES_MAX) {
                     return false;
                 }
                 assert!((BYTES_MAX * 3 / 4..=BYTES_MAX).contains(&state.active.bytes), "{}", state.active.bytes);

@@ -1,4 +1,4 @@
-//! Who waits for news: followers of the shard's newest position, and followers of single journals.
+//! Wakes tailing readers: subscribers to the shard's newest position, and subscribers to single journals.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -9,23 +9,23 @@ use tokio::sync::watch;
 use super::error::StoreError;
 use crate::memtable::Seeded;
 
-/// See the module.
-pub(crate) struct Observers {
+/// The subscribers of one shard.
+pub(crate) struct Subscribers {
     position: watch::Sender<Position>,
     journals: Arc<Journals>,
     subscriptions_max: usize,
 }
 
-type Journals = Mutex<HashMap<PersistenceId, Followers, Seeded>>;
+type Journals = Mutex<HashMap<PersistenceId, JournalSubscribers, Seeded>>;
 
-/// Who follows one journal.
-struct Followers {
+/// The subscribers of one journal.
+struct JournalSubscribers {
     highest: watch::Sender<SequenceNumber>,
-    /// How many subscriptions there are; at least one.
+    /// The number of subscriptions. At least 1.
     subscriptions: usize,
 }
 
-/// Follows one journal's highest number; ends when it is dropped.
+/// A subscription to one journal's highest sequence number. Dropping it unsubscribes.
 pub struct Subscription {
     persistence_id: PersistenceId,
     highest: watch::Receiver<SequenceNumber>,
@@ -33,13 +33,13 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// The highest number as far as it is known here.
+    /// The highest sequence number seen so far.
     #[cfg(test)]
     pub(crate) fn highest(&self) -> SequenceNumber {
         *self.highest.borrow()
     }
 
-    /// Waits until the highest number is above `seen`. False: the tables are closed.
+    /// Waits until the highest sequence number exceeds `seen`. Returns false if the store was closed.
     pub async fn wait_above(&mut self, seen: SequenceNumber) -> bool {
         self.highest.wait_for(|highest| *highest > seen).await.is_ok()
     }
@@ -49,16 +49,16 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         let Some(journals) = self.journals.upgrade() else { return };
         let mut journals = lock(&journals);
-        let Some(followers) = journals.get_mut(&self.persistence_id) else { return };
-        // Counted here: the receivers of subscriptions that go at the same time may still be there.
-        followers.subscriptions -= 1;
-        if followers.subscriptions == 0 {
+        let Some(entry) = journals.get_mut(&self.persistence_id) else { return };
+        // Use an explicit count, because receivers of concurrently dropped subscriptions may still exist.
+        entry.subscriptions -= 1;
+        if entry.subscriptions == 0 {
             journals.remove(&self.persistence_id);
         }
     }
 }
 
-impl Observers {
+impl Subscribers {
     pub(crate) fn new(newest: Position, subscriptions_max: usize, seed: Seeded) -> Self {
         let journals = Arc::new(Mutex::new(HashMap::with_hasher(seed)));
         Self { position: watch::Sender::new(newest), journals, subscriptions_max }
@@ -72,27 +72,27 @@ impl Observers {
         !lock(&self.journals).is_empty()
     }
 
-    /// The journals that are followed, ascending.
+    /// The journals that have subscribers, sorted.
     pub(crate) fn subscribed(&self) -> Vec<PersistenceId> {
         let mut subscribed: Vec<PersistenceId> = lock(&self.journals).keys().cloned().collect();
         subscribed.sort_unstable();
         subscribed
     }
 
-    /// Follows a journal from now on.
+    /// Subscribes to a journal's future changes.
     pub(crate) fn subscribe(&self, persistence_id: &PersistenceId) -> Result<Subscription, StoreError> {
         let mut journals = lock(&self.journals);
         if journals.len() >= self.subscriptions_max && !journals.contains_key(persistence_id) {
-            return Err(StoreError::TooMany { what: "followed journals" });
+            return Err(StoreError::TooMany { what: "subscribed journals" });
         }
         let persistence_id = persistence_id.clone();
-        let nobody = || Followers { highest: watch::Sender::new(SequenceNumber(0)), subscriptions: 0 };
-        let followers = journals.entry(persistence_id.clone()).or_insert_with(nobody);
-        followers.subscriptions += 1;
-        Ok(Subscription { persistence_id, highest: followers.highest.subscribe(), journals: Arc::downgrade(&self.journals) })
+        let empty = || JournalSubscribers { highest: watch::Sender::new(SequenceNumber(0)), subscriptions: 0 };
+        let entry = journals.entry(persistence_id.clone()).or_insert_with(empty);
+        entry.subscriptions += 1;
+        Ok(Subscription { persistence_id, highest: entry.highest.subscribe(), journals: Arc::downgrade(&self.journals) })
     }
 
-    /// Tells followers what an entry changed.
+    /// Notifies subscribers of an entry's changes.
     pub(crate) fn advance(&self, newest: Position, changed: &[(PersistenceId, SequenceNumber)]) {
         if !changed.is_empty() {
             self.raise(changed);
@@ -100,26 +100,26 @@ impl Observers {
         self.position.send_if_modified(|position| std::mem::replace(position, newest) != newest);
     }
 
-    /// Tells followers of numbers that their journals have reached.
+    /// Notifies subscribers of their journals' highest sequence numbers. Lower numbers are ignored.
     pub(crate) fn raise(&self, reached: &[(PersistenceId, SequenceNumber)]) {
         let journals = lock(&self.journals);
         for (persistence_id, highest) in reached {
-            if let Some(followers) = journals.get(persistence_id) {
-                followers.highest.send_if_modified(|known| std::mem::replace(known, (*highest).max(*known)) < *highest);
+            if let Some(entry) = journals.get(persistence_id) {
+                entry.highest.send_if_modified(|known| std::mem::replace(known, (*highest).max(*known)) < *highest);
             }
         }
     }
 
-    /// Goes on from another generation, and forgets the journals' numbers until they are [raised](Self::raise) again: those of a replica that
-    /// had another history may have been higher, as its newest position may.
-    pub(crate) fn begin_anew(&self, newest: Position) {
-        lock(&self.journals).values().for_each(|followers| _ = followers.highest.send_replace(SequenceNumber(0)));
+    /// Resets for a new generation. Journal sequence numbers drop to 0 until they are [raised](Self::raise) again, because on a
+    /// diverged replica they, and the newest position, may have been too high.
+    pub(crate) fn reset(&self, newest: Position) {
+        lock(&self.journals).values().for_each(|entry| _ = entry.highest.send_replace(SequenceNumber(0)));
         self.advance(newest, &[]);
     }
 }
 
-fn lock(journals: &Journals) -> MutexGuard<'_, HashMap<PersistenceId, Followers, Seeded>> {
-    journals.lock().expect("nobody panics while holding it")
+fn lock(journals: &Journals) -> MutexGuard<'_, HashMap<PersistenceId, JournalSubscribers, Seeded>> {
+    journals.lock().expect("the lock is not poisoned")
 }
 
 #[cfg(test)]
@@ -128,15 +128,15 @@ mod tests {
     use crate::store::tests::world::id;
 
     #[test]
-    fn two_followers_of_a_journal_that_go_at_once_leave_nothing_behind() {
-        let observers = Observers::new(Position(0), 1, Seeded(0));
-        let [one, other] = [(); 2].map(|()| observers.subscribe(&id("a")).expect("there is room"));
-        // One has had its turn, and is not quite gone when the other has its own.
+    fn concurrently_dropped_subscriptions_leave_no_entry() {
+        let subscribers = Subscribers::new(Position(0), 1, Seeded(0));
+        let [one, other] = [(); 2].map(|()| subscribers.subscribe(&id("a")).expect("is within the limit"));
+        // Simulates the first subscription's receiver outliving the second one's drop.
         let going = one.highest.clone();
         drop(one);
-        assert!(observers.has_subscriptions());
+        assert!(subscribers.has_subscriptions());
         drop(other);
-        assert!(!observers.has_subscriptions());
+        assert!(!subscribers.has_subscriptions());
         drop(going);
     }
 }

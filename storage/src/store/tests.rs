@@ -1,15 +1,15 @@
-//! Tables against the rules over a plain map, through flushes, crashes and restarts.
+//! Tests that compare the state store with an in-memory model across flushes, crashes and restarts.
 
+mod components;
 mod concurrent;
+mod corruption;
 mod crashes;
-mod damage;
+mod deletion;
 pub(crate) mod fixture;
 mod flushing;
 mod mass_deletions;
 mod model;
-mod parts;
+mod read_races;
 mod reading;
-mod removing;
-mod replacing;
 mod space;
 pub(crate) mod world;

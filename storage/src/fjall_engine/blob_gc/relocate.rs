@@ -1,11 +1,14 @@
-//! What our merges do to files of values beside what fjall does: they empty those that we choose, and make the names of new ones durable.
+//! Blob relocation: a compaction filter that moves live values out of chosen blob files and syncs the blob directory.
 //!
-//! fjall itself would move the values of all stale files in one merge, and is told not to (decision 58); and it syncs new files but not
-//! their folder. Both are made up for by a compaction filter: a value that is replaced by itself goes to a new file, and the filter is
-//! finished when the last file has its name, before the merge takes effect. fjall asks for the filter on the thread that merges, and tells
-//! nothing of the merge: so that thread keeps it ready. As the rows pass it, it also has what is merged written back early.
+//! fjall's own blob GC is disabled because it would rewrite all stale files in one compaction. fjall also syncs new blob files
+//! but not their directory. The filter covers both. Replacing a value with itself writes it to a new blob file, and `finish` runs
+//! after the last file is created but before the compaction commits. The filter also triggers early write-back of the
+//! compaction's output.
 //!
-//! Invariant: no row changes, whichever files are chosen and whatever is taken to lie in them.
+//! fjall creates the filter on the compacting thread and passes no information about the compaction, so the filter is handed over
+//! in a thread-local.
+//!
+//! Invariant: no row changes, whichever files are chosen and even if a value is attributed to the wrong file.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -20,105 +23,106 @@ use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Verdict};
 use lsm_tree::{AnyTree, SeqNo};
 
 use crate::engine::Manner;
-use crate::fjall_engine::VALUES_DIR;
-use crate::fjall_engine::write_back::{RunsWriteBack, WriteBack};
+use crate::fjall_engine::BLOBS_DIR;
+use crate::fjall_engine::write_back::{SstWriteBack, WriteBack};
 use crate::keys::varint;
 
-/// Files of values, by fjall's numbers.
+/// A set of blob file ids.
 pub(in crate::fjall_engine) type Files = BTreeSet<u64>;
 
-/// Which files the values of a merge leave.
+/// The blob files that a compaction moves values out of.
 #[derive(Clone, Debug, Default)]
-pub(in crate::fjall_engine) struct Moves {
+pub(in crate::fjall_engine) struct Relocation {
     pub emptied: Files,
-    /// Nobody waits for it, so that a value which cannot be read stays: else it would stop the node after each start, and with it whoever
-    /// saves the others.
-    pub are_optional: bool,
+    /// If set, an unreadable value is left in place. Failing the compaction would stop the node after every restart, which would
+    /// also prevent rescuing the remaining data.
+    pub is_best_effort: bool,
 }
 
-impl Moves {
-    /// Out of files whose space is to be given back.
+impl Relocation {
+    /// Mandatory relocation out of files whose space is to be reclaimed.
     pub(in crate::fjall_engine) fn out_of(emptied: &Files) -> Self {
-        Self { emptied: emptied.clone(), are_optional: false }
+        Self { emptied: emptied.clone(), is_best_effort: false }
     }
 }
 
 thread_local! {
-    /// For the merge that this thread is about to make.
-    static READY: Cell<Option<Mover>> = const { Cell::new(None) };
+    /// The filter for the next compaction on this thread.
+    static READY: Cell<Option<RelocationFilter>> = const { Cell::new(None) };
 }
 
-/// Makes one merge of a table, on this thread.
+/// Runs one compaction of a keyspace on this thread, with the relocation filter installed.
 pub(in crate::fjall_engine) fn merge<E: From<io::Error>>(
     table: &Keyspace,
-    moves: Moves,
-    make: impl FnOnce() -> Result<(), E>,
+    relocation: Relocation,
+    run_merge: impl FnOnce() -> Result<(), E>,
 ) -> Result<(), E> {
-    let (dir, (synced, outcome)) = (table.path().join(VALUES_DIR), channel());
-    let (tree, values_dir) = (table.tree.clone(), File::open(&dir)?);
-    let (write_back, runs_write_back) = (WriteBack::new(dir, Manner::Eager), RunsWriteBack::new(table));
-    READY.set(Some(Mover { tree, moves, write_back, runs_write_back, values_dir, synced }));
-    let made = make();
-    // Where there was nothing to merge nobody has asked for it.
+    let (dir, (synced, outcome)) = (table.path().join(BLOBS_DIR), channel());
+    let (tree, blobs_dir) = (table.tree.clone(), File::open(&dir)?);
+    let (write_back, sst_write_back) = (WriteBack::new(dir, Manner::Eager), SstWriteBack::new(table));
+    READY.set(Some(RelocationFilter { tree, relocation, write_back, sst_write_back, blobs_dir, synced }));
+    let result = run_merge();
+    // fjall does not take the filter if there was nothing to compact.
     READY.set(None);
-    made?;
+    result?;
     Ok(outcome.try_recv().unwrap_or(Ok(()))?)
 }
 
-/// Whom fjall asks for the filter of each merge.
-pub(in crate::fjall_engine) struct Filters;
+/// The factory that fjall calls to get each compaction's filter.
+pub(in crate::fjall_engine) struct FilterFactory;
 
-impl Factory for Filters {
+impl Factory for FilterFactory {
     fn name(&self) -> &'static str {
         "moving values"
     }
 
     fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
         match READY.take() {
-            Some(mover) => Box::new(mover),
-            None => Box::new(Bystander),
+            Some(filter) => Box::new(filter),
+            None => Box::new(NoopFilter),
         }
     }
 }
 
-/// Of a merge that fjall's own worker makes.
-struct Bystander;
+/// The no-op filter for compactions on fjall's own worker.
+struct NoopFilter;
 
-impl CompactionFilter for Bystander {
+impl CompactionFilter for NoopFilter {
     fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
         Ok(Verdict::Keep)
     }
 }
 
-struct Mover {
+struct RelocationFilter {
     tree: AnyTree,
-    moves: Moves,
+    relocation: Relocation,
     write_back: WriteBack,
-    runs_write_back: RunsWriteBack,
-    values_dir: File,
-    /// The end of a filter cannot fail the merge: its caller is told.
+    sst_write_back: SstWriteBack,
+    blobs_dir: File,
+    /// `finish` cannot fail the compaction, so it sends the sync result to the caller.
     synced: Sender<io::Result<()>>,
 }
 
-impl Mover {
-    /// Where the newest value of a key lies, which a filter is not told. The sorted runs have its offset, and then its file.
+impl RelocationFilter {
+    /// The blob file that holds a key's newest value, which fjall does not pass to the filter. The blob pointer in the SST is the
+    /// offset followed by the file id.
     fn file_of(&self, key: &[u8]) -> lsm_tree::Result<Option<u64>> {
         let AnyTree::Blob(tree) = &self.tree else { return Ok(None) };
-        let Some(mut place) = tree.index.get(key, SeqNo::MAX)?.map(Bytes::from) else { return Ok(None) };
-        Ok(std::iter::from_fn(|| varint::take(&mut place, "place of a value").ok()).nth(1))
+        let Some(mut pointer) = tree.index.get(key, SeqNo::MAX)?.map(Bytes::from) else { return Ok(None) };
+        Ok(std::iter::from_fn(|| varint::take(&mut pointer, "blob pointer").ok()).nth(1))
     }
 }
 
-impl CompactionFilter for Mover {
+impl CompactionFilter for RelocationFilter {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
-        self.runs_write_back.wrote();
-        let may_move = !self.moves.emptied.is_empty() && item.is_indirection();
-        if !may_move || !self.file_of(item.key())?.is_some_and(|file| self.moves.emptied.contains(&file)) {
+        self.sst_write_back.wrote();
+        let may_move = !self.relocation.emptied.is_empty() && item.is_indirection();
+        if !may_move || !self.file_of(item.key())?.is_some_and(|file| self.relocation.emptied.contains(&file)) {
             return Ok(Verdict::Keep);
         }
         let value = match item.value() {
-            Err(error) if self.moves.are_optional => {
-                tracing::error!(%error, "tables are damaged: a merge cannot read a value, and leaves it where it is");
+            Err(error) if self.relocation.is_best_effort => {
+                tracing::error!(%error, "state store is corrupt: compaction cannot read a blob and leaves it in place");
                 return Ok(Verdict::Keep);
             }
             value => value?,
@@ -128,6 +132,6 @@ impl CompactionFilter for Mover {
     }
 
     fn finish(self: Box<Self>) {
-        drop(self.synced.send(self.values_dir.sync_all()));
+        drop(self.synced.send(self.blobs_dir.sync_all()));
     }
 }

@@ -1,26 +1,29 @@
-//! Giving back the space of values that are too small a part of their files for a [compaction](crate::fjall_engine::compaction::major) (decision 46).
+//! Blob GC: reclaims stale values in files that are not stale enough for a [major
+//! compaction](crate::fjall_engine::compaction::major) to rewrite.
 //!
-//! The stalest files are [emptied](super::relocate), some in each pass over the sorted runs, and go at its end. So a sweep needs the room of
-//! the sorted runs and that of one file, however large the table is.
+//! Each pass over the SSTs [empties](super::relocate) some of the stalest files and deletes them at its end. Blob GC therefore
+//! needs free space only for the SSTs and one blob file, however large the keyspace is.
 //!
 //! Invariants
-//! - The files are chosen once: a sweep ends, whatever is removed beside it.
-//! - Those of a compaction.
+//! - The files are chosen once, so blob GC terminates despite concurrent deletions.
+//! - The invariants of major compaction apply.
 
 use std::cmp::Reverse;
 
 use crate::engine::{Compaction, EngineError, Table};
 use crate::fjall_engine::FjallTable;
-use crate::fjall_engine::compaction::major::{behind_a_reader, empty, has_let_go, in_turn, is_dropped, let_go};
+use crate::fjall_engine::compaction::major::{
+    empty, has_released_files, is_dropped, pinned_by_reader, release_obsolete_files, run_exclusive,
+};
 use crate::fjall_engine::compaction::space_check::{StaleFile, stale_files};
 
-/// Most bytes that are moved for each one that is given back. For as many bytes of sorted runs one must be given back, too.
-const MOVED_FOR_EACH_MAX: u64 = 64;
-/// This part of what is stale stays: that which would cost most.
-const LEFT_PART: u64 = 32;
+/// The maximum bytes relocated per byte reclaimed. The same ratio limits the SST bytes rewritten.
+const WRITE_AMPLIFICATION_MAX: u64 = 64;
+/// The most expensive files are skipped, up to the total stale bytes divided by this.
+const SKIPPED_DIVISOR: u64 = 32;
 
 pub(in crate::fjall_engine) fn sweep(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-    in_turn(table, || passes(table, is_wanted))
+    run_exclusive(table, || passes(table, is_wanted))
 }
 
 fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
@@ -29,19 +32,19 @@ fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Com
     if emptied != Compaction::Done || is_dropped(table) {
         return Ok(emptied);
     }
-    // What the last pass of a sweep has replaced that was postponed then.
-    Ok(if has_let_go(table) || let_go(table)? { Compaction::Done } else { behind_a_reader() })
+    // An earlier, postponed run may have left the obsolete files of its last pass.
+    Ok(if has_released_files(table) || release_obsolete_files(table)? { Compaction::Done } else { pinned_by_reader() })
 }
 
-/// The stalest first.
+/// Picks the files to empty, stalest first.
 fn worth_emptying(mut files: Vec<StaleFile>, run_bytes: u64) -> Vec<StaleFile> {
-    files.retain(|file| file.stale_bytes * MOVED_FOR_EACH_MAX >= file.live_bytes);
+    files.retain(|file| file.stale_bytes * WRITE_AMPLIFICATION_MAX >= file.live_bytes);
     let stale_bytes: u64 = files.iter().map(|file| file.stale_bytes).sum();
-    if stale_bytes * MOVED_FOR_EACH_MAX < run_bytes {
+    if stale_bytes * WRITE_AMPLIFICATION_MAX < run_bytes {
         return Vec::new();
     }
     files.sort_by_key(|file| Reverse(file.stale_bytes * 1_000 / file.live_bytes.max(1)));
-    let mut may_stay_bytes = stale_bytes / LEFT_PART;
+    let mut may_stay_bytes = stale_bytes / SKIPPED_DIVISOR;
     while let Some(stays) = files.pop_if(|file| file.stale_bytes <= may_stay_bytes) {
         may_stay_bytes -= stays.stale_bytes;
     }
@@ -74,7 +77,7 @@ mod tests {
     }
 
     fn open(dir: &Path) -> (FjallEngine, Arc<dyn Table>) {
-        // No file is small: merges leave them as they are.
+        // No file counts as small, so background compaction leaves them alone.
         let value_file_bytes = 32 * FILE_BYTES;
         let settings = FjallSettings { moved_at_once_bytes_max: 3 * FILE_BYTES, value_file_bytes, ..FjallSettings::default() };
         let engine = FjallEngine::open(dir, settings).expect("opens");
@@ -82,7 +85,8 @@ mod tests {
         (engine, table)
     }
 
-    /// Rows go to the files in turn. Those below `removed_below` are removed, which a compaction finds and leaves.
+    /// Spreads rows over the files round-robin, then deletes those below `removed_below`. That is too few for the major
+    /// compaction to rewrite any file.
     fn fill_and_remove(table: &dyn Table, removed_below: u32) {
         for file in 0..FILES {
             table.ingest(&mut (file..ROWS).step_by(FILES as usize).map(|row| (key(row), Some(value(row))))).expect("ingests");
@@ -102,23 +106,23 @@ mod tests {
     }
 
     #[test]
-    fn a_twentieth_of_each_file_is_given_back_pass_by_pass_and_all_other_rows_stay() {
+    fn reclaims_five_percent_of_each_file_and_keeps_other_rows() {
         let dir = tempfile::tempdir().expect("a directory");
         let (engine, table) = open(dir.path());
         fill_and_remove(&*table, 40);
         let before = bytes_below(dir.path());
         assert_eq!(table.sweep(&|| true), Ok(Compaction::Done));
         assert!(bytes_below(dir.path()) <= before - 39 * VALUE_BYTES, "{} of {before}", bytes_below(dir.path()));
-        assert_eq!(files(&engine).len(), 3, "one of each pass");
+        assert_eq!(files(&engine).len(), 3, "one file per pass");
         drop((engine, table));
         assert_rows(&*open(dir.path()).1, |row| (row >= 40).then(|| value(row)));
     }
 
     #[test]
-    fn files_with_too_little_to_give_are_not_written_anew() {
+    fn skips_files_with_little_garbage() {
         let dir = tempfile::tempdir().expect("a directory");
         let (engine, table) = open(dir.path());
-        // Two rows of each of three files, and one of the others.
+        // Deletes two rows from each of three files, and one row from each of the others.
         fill_and_remove(&*table, FILES + 3);
         let before = files(&engine);
         assert_eq!(table.sweep(&|| true), Ok(Compaction::Done));
@@ -126,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sweep_waits_for_the_room_of_one_file_and_takes_no_more_than_there_is() {
+    fn needs_space_for_one_file_and_stays_within_free_space() {
         let dir = tempfile::tempdir().expect("a directory");
         let (engine, table) = open(dir.path());
         fill_and_remove(&*table, 40);
@@ -137,11 +141,11 @@ mod tests {
         let engine = engine.with_free_bytes(|_| Ok(FREE_BYTES_MIN + FILE_BYTES * 3 / 2));
         assert_eq!(table.sweep(&|| true), Ok(Compaction::Done));
         assert!(files(&engine).is_disjoint(&before));
-        assert_eq!(files(&engine).len(), before.len(), "a pass for each");
+        assert_eq!(files(&engine).len(), before.len(), "one pass per file");
     }
 
     #[test]
-    fn rows_that_are_replaced_and_removed_beside_sweeps_stay_so() {
+    fn concurrent_overwrites_and_deletes_survive() {
         let dir = tempfile::tempdir().expect("a directory");
         let (engine, table) = open(dir.path());
         fill_and_remove(&*table, 40);
@@ -162,17 +166,17 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_is_removed_in_the_middle_of_a_pass_keeps_no_file() {
+    fn row_deleted_during_pass_does_not_pin_its_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let (engine, table) = open(dir.path());
-        engine.merger.stop();
-        // Only the first file is worth it.
+        engine.compactor.stop();
+        // Only the first file is worth emptying.
         fill_and_remove(&*table, FILES + 1);
-        let (before, swept, asked) = (table.disk_bytes(), Arc::downgrade(&table), AtomicU32::new(0));
+        let (before, swept, queries) = (table.disk_bytes(), Arc::downgrade(&table), AtomicU32::new(0));
         let _engine = engine.with_free_bytes(move |_| {
-            // The second time is between two steps of the pass.
-            if asked.fetch_add(1, Ordering::SeqCst) == 1 {
-                remove_above_a_pass(&*swept.upgrade().expect("it is being swept"), key(2 * FILES));
+            // The second free-space query comes between two steps of the pass.
+            if queries.fetch_add(1, Ordering::SeqCst) == 1 {
+                remove_above_a_pass(&*swept.upgrade().expect("blob GC holds the keyspace"), key(2 * FILES));
             }
             Ok(u64::MAX)
         });
@@ -182,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sweep_that_is_not_wanted_any_more_ends_after_its_pass() {
+    fn cancellation_takes_effect_after_current_pass() {
         let dir = tempfile::tempdir().expect("a directory");
         let (engine, table) = open(dir.path());
         fill_and_remove(&*table, 40);
@@ -191,8 +195,8 @@ mod tests {
         assert_eq!((&before - &files(&engine)).len(), 3);
     }
 
-    /// Damages a file of values that is worth a sweep; `finding` is a word of what the table says of that afterwards.
-    fn damage_postpones_a_sweep(damage: fn(&mut [u8]), finding: &str) {
+    /// Corrupts a blob file that blob GC will pick. `finding` is a substring of the error that the keyspace then reports.
+    fn assert_corruption_postpones_gc(damage: fn(&mut [u8]), finding: &str) {
         let dir = tempfile::tempdir().expect("a directory");
         let (engine, table) = open(dir.path());
         fill_and_remove(&*table, 40);
@@ -202,32 +206,32 @@ mod tests {
         damage(&mut bytes);
         std::fs::write(&path, bytes).expect("writes");
         for _ in 0..2 {
-            assert!(matches!(table.sweep(&|| true), Ok(Compaction::Postponed { .. })), "what can be read is still served");
+            assert!(matches!(table.sweep(&|| true), Ok(Compaction::Postponed { .. })), "readable data is still served");
             assert!(matches!(table.check(), Err(EngineError::Failed { reason, .. }) if reason.contains(finding)));
         }
         assert!(table.ingest(&mut std::iter::empty()).is_err());
     }
 
     #[test]
-    fn a_damaged_value_is_found_and_not_moved_under_a_new_checksum() {
-        damage_postpones_a_sweep(|file| file[FILE_BYTES as usize / 2] ^= 1, "Checksum");
+    fn corrupt_value_is_detected_and_not_rewritten_with_new_checksum() {
+        assert_corruption_postpones_gc(|file| file[FILE_BYTES as usize / 2] ^= 1, "Checksum");
     }
 
     #[test]
-    fn a_wrong_header_of_a_value_is_damage_like_any_other() {
-        /// Where it has the upper byte of the length of its key.
+    fn bad_blob_header_is_treated_as_corruption() {
+        /// Offset of the high byte of the key length in a blob header.
         const KEY_LENGTH_AT: usize = 29;
-        /// The last one of a file is of a row that stays.
+        /// The last blob in a file belongs to a live row.
         fn last_header(file: &mut [u8]) -> &mut [u8] {
-            let at = file.windows(4).rposition(|magic| magic == b"BLOB").expect("it has values");
+            let at = file.windows(4).rposition(|magic| magic == b"BLOB").expect("the file has blobs");
             &mut file[at..=at + KEY_LENGTH_AT]
         }
-        damage_postpones_a_sweep(|file| last_header(file)[KEY_LENGTH_AT] ^= 0x80, "UnexpectedEof");
-        damage_postpones_a_sweep(|file| last_header(file).fill(0), "InvalidHeader");
+        assert_corruption_postpones_gc(|file| last_header(file)[KEY_LENGTH_AT] ^= 0x80, "UnexpectedEof");
+        assert_corruption_postpones_gc(|file| last_header(file).fill(0), "InvalidHeader");
     }
 
     #[test]
-    fn the_stalest_files_go_first_and_what_costs_most_stays() {
+    fn picks_stalest_files_first_and_skips_most_expensive() {
         let files = [(1, 200), (2, 20), (3, 900), (4, 10)].map(|(number, stale_bytes)| StaleFile {
             number,
             live_bytes: 1_000,

@@ -1,68 +1,69 @@
-//! Which merge of a table is due. Pure.
+//! Leveled compaction policy: picks the next compaction of a keyspace. It does no I/O.
 //!
-//! fjall's own strategy merges each fourth run with all of the first level, which may take 256 MiB. That suits runs of 64 MiB. Ours hold
-//! the keys of one flush, some 100 KiB where the values are kept apart, and each reaches over all keys: the work for each flush grew with
-//! all that was stored, until steady writers fell behind (decision 36).
+//! fjall's own strategy merges every four L0 runs with all of L1, which may hold 256 MiB. That suits 64 MiB runs. Ours hold the
+//! keys of one flush, about 100 KiB when the values are in blob files, and each spans the whole key range. With fjall's strategy
+//! the work per flush grows with the total data size, until compaction falls behind a steady write load.
 //!
-//! Here levels are a stack whose top is as small as the runs are, and something is merged into a level only if it is worth a part of it.
-//! The smaller that part, the more often a key is written, and the fewer levels a read looks into. It is large as long as levels are to
-//! spare: the events of many journals stand beside their keys, and are written with them (decision 37). Where what a merge writes would at
-//! once be worth the next level, it takes that along (decision 66).
+//! Here the levels form a stack whose top is as small as the L0 runs. Data is merged into a level only once it reaches a given
+//! fraction of that level's size. A smaller fraction means more write amplification and fewer levels per read. The fraction is
+//! large while spare levels remain, because with many journals events are stored inline and rewritten with their keys. If a
+//! compaction's output would immediately qualify for the next level, the compaction includes that level.
 //!
 //! Invariants
-//! - Nothing is merged past a level that holds something: of two rows with one key the newer one is further up.
-//! - A level below the first that has several runs is merged with itself before any other merge is due. A merge of more than two levels
-//!   leaves one if it is cut short, and of such a level fjall would merge a part of the first run alone.
-//! - Empty levels within the stack are closed before anything else is merged. A merge that has waited for a compaction leaves some, and
-//!   they are missing above it.
+//! - No compaction skips a non-empty level, so the newer of two rows with the same key is always in a higher level.
+//! - A level below L0 that has several runs is merged with itself before any other compaction is due. An interrupted compaction
+//!   of more than two levels leaves such a level, and fjall would compact only part of its first run.
+//! - Empty levels inside the stack are closed up before other compactions. A background compaction that waited for a major
+//!   compaction leaves such gaps, and they use up levels needed above.
 
 use std::ops::RangeInclusive;
 
-/// How many levels fjall has. The first takes the runs of ingestions; each other one is a single run between merges.
+/// The number of levels in fjall. L0 receives ingested runs. Every other level is a single sorted run between compactions.
 pub(in crate::fjall_engine) const LEVELS: usize = 7;
-/// The size of the files that a level is cut into, in bytes, about.
+/// Target SST size.
 pub(in crate::fjall_engine) const FILE_BYTES: u64 = 64 * 1024 * 1024;
-/// So many runs of ingestions are merged.
-const RUNS_MERGED_MIN: usize = 4;
-/// So many of them, if each is heavy.
-const HEAVY_RUNS_MERGED_MIN: usize = 6;
-/// A run of so many bytes is heavy: it holds the events of many journals, and one more for reads to look into costs less than its merges.
+/// The number of L0 runs that triggers a compaction.
+const L0_TRIGGER: usize = 4;
+/// The trigger when the L0 runs are heavy.
+const HEAVY_L0_TRIGGER: usize = 6;
+/// The size from which a run is heavy. It holds inline events of many journals, and searching one more such run costs less than
+/// compacting more often.
 const HEAVY_RUN_BYTES: u64 = 1024 * 1024;
-/// A large level is merged with what takes at least this part of its size: else a large table would run out of levels.
+/// The size ratio for large levels. A smaller ratio would make a large keyspace run out of levels.
 const RATIO_MAX: u64 = 8;
-/// A level of more than so many bytes is a large one.
+/// The size above which a level is large.
 const LARGE_BYTES: u64 = 32 * FILE_BYTES;
-/// Less than so many bytes count as so many: a merge costs its syncs, however small it is.
+/// Smaller inputs are rounded up to this size, because even a tiny compaction pays for its syncs.
 const BYTES_MIN: u64 = 64 * 1024;
-/// Two levels that take more than so many bytes together are merged file by file: the disk must have room for what a merge writes, and no
-/// other one begins meanwhile.
+/// Two levels larger than this in total are compacted file by file. A compaction needs free space for its output, and blocks all
+/// others while it runs.
 const WHOLE_BYTES_MAX: u64 = 4 * FILE_BYTES;
 
-/// What a level counts as that is not to be merged into: nothing is worth that, and nothing fits beside it.
-const OUT_OF_REACH_BYTES: u64 = u64::MAX / (2 * RATIO_MAX);
+/// The pretend size of a reserved level. It is so large that no input qualifies for the level or fits with it.
+const RESERVED_LEVEL_BYTES: u64 = u64::MAX / (2 * RATIO_MAX);
 
-/// What a table's levels hold.
+/// The shape of a keyspace's LSM tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::fjall_engine) struct Levels {
-    /// Runs in the first one.
+    /// The number of runs in L0.
     pub runs: usize,
-    /// The uppermost other one that has more than one.
+    /// The highest level below L0 that has more than one run.
     pub stacked: Option<usize>,
-    /// Of each, without values that are kept apart.
+    /// SST bytes per level, excluding blobs.
     pub bytes: [u64; LEVELS],
 }
 
-/// One merge.
+/// One background compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::fjall_engine) enum Merge {
-    /// All of one level with all of a lower one, and of those between them.
+    /// Merges all levels from `from` to `into`, inclusive.
     Whole { from: usize, into: usize },
-    /// A file of a level below the top with those of the next level that it overlaps.
+    /// Merges one SST of a level below the top with the overlapping SSTs of the next level.
     Part { from: usize },
 }
 
 impl Merge {
-    /// From the upper to the lower one.
+    /// The levels involved, from source to destination.
     pub fn levels(self) -> RangeInclusive<usize> {
         match self {
             Self::Whole { from, into } => from..=into,
@@ -72,87 +73,88 @@ impl Merge {
 }
 
 impl Levels {
-    /// How many bytes of sorted runs a merge writes; an estimate for a part, of which fjall takes the smallest.
+    /// The SST bytes that `merge` writes. This is an estimate for a partial compaction, where fjall picks the smallest candidate.
     pub fn written_bytes(&self, merge: Merge) -> u64 {
         let bytes: u64 = self.bytes[merge.levels()].iter().sum();
         match merge {
             Merge::Whole { .. } => bytes,
-            // One file, its share of the lower level, and a file at each end of that.
+            // One SST, its share of the lower level, and one more SST at each end.
             Merge::Part { .. } => bytes.min((1 + RATIO_MAX + 2) * FILE_BYTES),
         }
     }
 
-    /// The uppermost level below the first that holds something.
+    /// The highest non-empty level below L0.
     pub fn top(&self) -> Option<usize> {
         self.below(0)
     }
 
-    /// The merges that are due, the most pressing one first. Each is due only as long as no other one was made.
+    /// The compactions that are due, most urgent first. Running any of them invalidates the rest.
     pub fn due(&self) -> impl Iterator<Item = Merge> {
         let below_the_top = self.top().map_or(LEVELS, |top| top + 1)..LEVELS;
         let parts = below_the_top.filter(|from| self.bytes[*from] >= 2 * FILE_BYTES && self.worth_merging(*from).is_some());
         let parts = parts.filter(|from| self.below(*from) == Some(from + 1)).map(|from| Merge::Part { from });
-        let of_a_stack = self.stacked.map(|level| Merge::Whole { from: level, into: level });
-        // The top before the runs: once they have begun a level above it, it is the top no more.
-        let whole = of_a_stack.or_else(|| self.of_a_gap()).or_else(|| self.of_the_top()).or_else(|| self.of_the_runs());
-        whole.into_iter().chain(parts.filter(move |_| of_a_stack.is_none()))
+        let stacked_merge = self.stacked.map(|level| Merge::Whole { from: level, into: level });
+        // The top level goes before L0. Once L0 has started a new level above it, it is no longer the top.
+        let whole = stacked_merge.or_else(|| self.gap_merge()).or_else(|| self.top_merge()).or_else(|| self.l0_merge());
+        whole.into_iter().chain(parts.filter(move |_| stacked_merge.is_none()))
     }
 
-    /// The merges that are due as long as this level and those below it are left alone; [`LEVELS`] leaves none alone.
-    pub fn due_above(&self, lent: usize) -> Vec<Merge> {
+    /// The compactions that are due when level `reserved` and those below it are excluded. [`LEVELS`] excludes none.
+    pub fn due_above(&self, reserved: usize) -> Vec<Merge> {
         let mut above = *self;
-        above.bytes[lent..].fill(OUT_OF_REACH_BYTES);
-        above.stacked = self.stacked.filter(|level| *level < lent);
-        above.due().filter(|merge| *merge.levels().end() < lent).collect()
+        above.bytes[reserved..].fill(RESERVED_LEVEL_BYTES);
+        above.stacked = self.stacked.filter(|level| *level < reserved);
+        above.due().filter(|merge| *merge.levels().end() < reserved).collect()
     }
 
-    /// The levels through which all that the table holds is merged, from the first down, each with all of the next. The runs go to a level
-    /// of their own if there is one: that is quick, and the first level is free again.
-    pub fn way_down(&self) -> Vec<usize> {
+    /// The levels that a level-by-level major compaction passes through, from L0 down. Each is merged whole into the next. L0
+    /// goes to an empty level if there is one, which is fast and frees L0.
+    pub fn major_path(&self) -> Vec<usize> {
         let top = self.above_the_top();
         (0..LEVELS).filter(|level| [0, top, LEVELS - 1].contains(level) || self.bytes[*level] > 0).collect()
     }
 
-    /// How many bytes are written on the [way down](Self::way_down) before its last merge, at most.
-    pub fn detour_bytes(&self) -> u64 {
-        let way = self.way_down();
-        way[1..way.len() - 1].iter().map(|level| self.bytes[..=*level].iter().sum::<u64>()).sum()
+    /// An upper bound on the bytes written along the [path](Self::major_path) before its last step.
+    pub fn intermediate_bytes(&self) -> u64 {
+        let path = self.major_path();
+        path[1..path.len() - 1].iter().map(|level| self.bytes[..=*level].iter().sum::<u64>()).sum()
     }
 
-    fn of_a_gap(&self) -> Option<Merge> {
+    fn gap_merge(&self) -> Option<Merge> {
         let from = (1..LEVELS - 1).rfind(|level| self.bytes[*level] > 0 && self.bytes[level + 1] == 0)?;
         Some(Merge::Whole { from, into: self.below(from).unwrap_or(LEVELS) - 1 })
     }
 
-    fn of_the_top(&self) -> Option<Merge> {
+    fn top_merge(&self) -> Option<Merge> {
         let from = self.top()?;
-        // No level can be begun above the second, so that it would never be merged file by file.
+        // No new level can start above L1, so L1 stays the top and would never be compacted file by file.
         let into = self.reach(from).or_else(|| self.worth_merging(from).filter(|_| from == 1))?;
         Some(Merge::Whole { from, into })
     }
 
-    fn of_the_runs(&self) -> Option<Merge> {
+    fn l0_merge(&self) -> Option<Merge> {
         let into = self.reach(0).unwrap_or_else(|| self.above_the_top());
         let are_heavy = self.bytes[0] >= HEAVY_RUN_BYTES * self.runs as u64;
-        (self.runs >= if are_heavy { HEAVY_RUNS_MERGED_MIN } else { RUNS_MERGED_MIN }).then_some(Merge::Whole { from: 0, into })
+        (self.runs >= if are_heavy { HEAVY_L0_TRIGGER } else { L0_TRIGGER }).then_some(Merge::Whole { from: 0, into })
     }
 
-    /// The level that is begun next; the top, where there is none above it.
+    /// The next level to start, or the top level if there is no empty level above it.
     fn above_the_top(&self) -> usize {
         (self.top().unwrap_or(LEVELS) - 1).max(1)
     }
 
-    /// The next level below one that holds something.
+    /// The next non-empty level below `level`.
     fn below(&self, level: usize) -> Option<usize> {
         (level + 1..LEVELS).find(|below| self.bytes[*below] > 0)
     }
 
-    /// The same, if the upper one is worth writing it anew.
+    /// The next non-empty level, if `level` is large enough to justify rewriting it.
     fn worth_merging(&self, level: usize) -> Option<usize> {
         self.below(level).filter(|below| self.is_worth(self.bytes[level], *below))
     }
 
-    /// The lowest level that one is merged into as a whole: each on the way is worth all that comes from above, and fits beside it.
+    /// The lowest level that `from` can be merged into whole. Each level on the way must qualify for all the data above it, and
+    /// fit within the size limit together with that data.
     fn reach(&self, from: usize) -> Option<usize> {
         let held = (from + 1..LEVELS).filter(|level| self.bytes[*level] > 0);
         let is_taken = |level: &usize| {
@@ -166,7 +168,8 @@ impl Levels {
         bytes.max(BYTES_MIN) * self.ratio(level) >= self.bytes[level]
     }
 
-    /// Which part of a level is worth writing it anew: a half of the last one, a third of the one above, and so on.
+    /// The size ratio that justifies rewriting a level: the input must be 1/2 of the last level, 1/3 of the one above it, and so
+    /// on.
     fn ratio(&self, level: usize) -> u64 {
         if self.bytes[level] > LARGE_BYTES { RATIO_MAX } else { (LEVELS + 1 - level) as u64 }
     }
@@ -179,16 +182,16 @@ mod tests {
     const KIB: u64 = 1024;
     const MIB: u64 = 1024 * KIB;
 
-    /// With as many runs as are merged.
+    /// Levels with just enough L0 runs to trigger a compaction.
     fn with_runs(bytes: [u64; LEVELS]) -> Levels {
-        Levels { runs: RUNS_MERGED_MIN, stacked: None, bytes }
+        Levels { runs: L0_TRIGGER, stacked: None, bytes }
     }
 
-    /// Levels into which runs of keys that are all new are ingested, and what their merges write.
+    /// Models ingesting runs of new keys, and counts the bytes that compactions write.
     #[derive(Default)]
     struct Model {
         levels: Levels,
-        lent: Option<usize>,
+        reserved: Option<usize>,
         written_bytes: u64,
         largest_merge_bytes: u64,
     }
@@ -208,15 +211,15 @@ mod tests {
             for _ in 0..runs {
                 self.levels.runs += 1;
                 self.levels.bytes[0] += run_bytes;
-                while let Some(merge) = self.levels.due_above(self.lent.unwrap_or(LEVELS)).first() {
-                    self.make(*merge);
+                while let Some(merge) = self.levels.due_above(self.reserved.unwrap_or(LEVELS)).first() {
+                    self.run_merge(*merge);
                 }
-                let runs_merged_min = if run_bytes < HEAVY_RUN_BYTES { RUNS_MERGED_MIN } else { HEAVY_RUNS_MERGED_MIN };
-                assert!(self.levels.runs < runs_merged_min, "{:?}", self.levels);
+                let l0_trigger = if run_bytes < HEAVY_RUN_BYTES { L0_TRIGGER } else { HEAVY_L0_TRIGGER };
+                assert!(self.levels.runs < l0_trigger, "{:?}", self.levels);
             }
         }
 
-        fn make(&mut self, merge: Merge) {
+        fn run_merge(&mut self, merge: Merge) {
             let Levels { runs, bytes, .. } = &mut self.levels;
             if let Merge::Whole { from, into } = merge {
                 bytes[from] += bytes[from + 1..into].iter_mut().map(std::mem::take).sum::<u64>();
@@ -226,7 +229,7 @@ mod tests {
                 Merge::Part { from } => (from, from + 1, FILE_BYTES),
             };
             let overlapped = u128::from(bytes[into]) * u128::from(moved) / u128::from(bytes[from]);
-            let written = moved + u64::try_from(overlapped).expect("a part of a level");
+            let written = moved + u64::try_from(overlapped).expect("at most one level's size");
             bytes[from] -= moved;
             bytes[into] += moved;
             if from == 0 {
@@ -238,8 +241,8 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_written_a_few_dozen_times_however_much_is_stored() {
-        // Merged with all that is there, the keys of the first three would be written 125, 1,250 and 125,000 times.
+    fn write_amplification_stays_bounded_as_data_grows() {
+        // Always merging with all existing data would write the keys of the first three cases 125, 1,250 and 125,000 times.
         for (runs, run_bytes, times_max) in [
             (1_000, 25 * KIB, 6),
             (10_000, 25 * KIB, 10),
@@ -251,70 +254,74 @@ mod tests {
             let model = Model::after(runs, run_bytes);
             let times = model.written_bytes / (runs * run_bytes);
             assert!(times <= times_max, "{times} times with {runs} runs of {run_bytes} bytes: {:?}", model.levels);
-            assert!(model.largest_merge_bytes <= (RATIO_MAX + 1) * FILE_BYTES, "{} bytes at once", model.largest_merge_bytes);
+            assert!(
+                model.largest_merge_bytes <= (RATIO_MAX + 1) * FILE_BYTES,
+                "{} bytes in one compaction",
+                model.largest_merge_bytes
+            );
         }
     }
 
     #[test]
-    fn a_level_that_a_compaction_has_left_far_above_the_others_is_no_end_of_the_stack() {
+    fn gap_left_by_major_compaction_does_not_exhaust_levels() {
         let model = Model::from_levels([0, 100 * KIB, 0, 0, 0, 0, 4096 * MIB], 40_000, 25 * KIB);
         assert!(model.written_bytes / (40_000 * 25 * KIB) <= 50, "{} bytes", model.written_bytes);
-        assert!(model.largest_merge_bytes < 4096 * MIB, "the whole table was written at once");
+        assert!(model.largest_merge_bytes < 4096 * MIB, "one compaction rewrote the whole keyspace");
     }
 
     #[test]
-    fn runs_are_merged_above_levels_that_are_lent_and_nothing_into_them() {
-        for lent in 2..LEVELS {
-            let mut model = Model { lent: Some(lent), ..Model::after(0, 0) };
+    fn compacts_above_reserved_levels_but_not_into_them() {
+        for reserved in 2..LEVELS {
+            let mut model = Model { reserved: Some(reserved), ..Model::after(0, 0) };
             model.levels.bytes[LEVELS - 1] = MIB;
-            let below = model.levels.bytes[lent..].to_vec();
+            let below = model.levels.bytes[reserved..].to_vec();
             model.ingest(500, 4 * MIB);
-            assert_eq!(model.levels.bytes[lent..], below);
+            assert_eq!(model.levels.bytes[reserved..], below);
         }
-        for lent in 0..2 {
-            assert_eq!(with_runs([MIB; LEVELS]).due_above(lent), []);
+        for reserved in 0..2 {
+            assert_eq!(with_runs([MIB; LEVELS]).due_above(reserved), []);
         }
     }
 
     #[test]
-    fn the_way_down_passes_no_level_that_holds_something_and_takes_the_runs_to_a_small_one() {
-        let way = |bytes| {
+    fn major_path_skips_no_occupied_level_and_moves_l0_to_small_one() {
+        let path = |bytes| {
             let levels = with_runs(bytes);
-            (levels.way_down(), levels.detour_bytes())
+            (levels.major_path(), levels.intermediate_bytes())
         };
-        assert_eq!(way([1, 0, 0, 0, 0, 0, 0]), (vec![0, 6], 0));
-        assert_eq!(way([1, 0, 0, 0, 0, 0, 1_000]), (vec![0, 5, 6], 1));
-        assert_eq!(way([1, 0, 0, 10, 0, 100, 1_000]), (vec![0, 2, 3, 5, 6], 1 + 11 + 111));
-        assert_eq!(way([1, 10, 0, 0, 0, 100, 0]), (vec![0, 1, 5, 6], 11 + 111));
+        assert_eq!(path([1, 0, 0, 0, 0, 0, 0]), (vec![0, 6], 0));
+        assert_eq!(path([1, 0, 0, 0, 0, 0, 1_000]), (vec![0, 5, 6], 1));
+        assert_eq!(path([1, 0, 0, 10, 0, 100, 1_000]), (vec![0, 2, 3, 5, 6], 1 + 11 + 111));
+        assert_eq!(path([1, 10, 0, 0, 0, 100, 0]), (vec![0, 1, 5, 6], 11 + 111));
     }
 
     #[test]
-    fn a_small_table_is_one_level() {
+    fn small_keyspace_uses_one_level() {
         assert_eq!(Model::after(120, KIB).levels, Levels { bytes: [0, 0, 0, 0, 0, 0, 120 * KIB], ..Levels::default() });
     }
 
     #[test]
-    fn runs_begin_a_level_above_one_that_they_are_not_worth() {
+    fn l0_starts_new_level_above_much_larger_one() {
         let due = |bytes| with_runs(bytes).due().collect::<Vec<_>>();
         assert_eq!(due([MIB, 0, 0, 0, 0, 0, 2 * MIB]), [Merge::Whole { from: 0, into: 6 }]);
         assert_eq!(due([MIB, 0, 0, 0, 0, 0, 3 * MIB]), [Merge::Whole { from: 0, into: 5 }]);
         assert_eq!(due([MIB, 0, 0, 0, 0, 2 * MIB, 4 * MIB]), [Merge::Whole { from: 5, into: 6 }], "the top goes first");
-        assert_eq!(due([KIB, MIB, 9 * MIB, MIB, MIB, MIB, MIB]), [Merge::Whole { from: 0, into: 1 }], "there is none above");
+        assert_eq!(due([KIB, MIB, 9 * MIB, MIB, MIB, MIB, MIB]), [Merge::Whole { from: 0, into: 1 }], "no empty level above");
     }
 
     #[test]
-    fn a_merge_takes_the_levels_along_that_it_would_be_worth_next_as_far_as_they_fit_and_are_not_lent() {
-        let first = |bytes, lent| with_runs(bytes).due_above(lent)[0];
+    fn compaction_includes_qualifying_lower_levels_that_fit_and_are_unreserved() {
+        let first = |bytes, reserved| with_runs(bytes).due_above(reserved)[0];
         let levels = |last_bytes| [3 * MIB, 0, 0, 0, 2 * MIB, 7 * MIB, last_bytes];
         assert_eq!(first(levels(24 * MIB), LEVELS), Merge::Whole { from: 0, into: 6 });
         assert_eq!(first(levels(25 * MIB), LEVELS), Merge::Whole { from: 0, into: 5 });
         assert_eq!(first(levels(24 * MIB), LEVELS - 1), Merge::Whole { from: 0, into: 5 });
-        let large = Levels { runs: HEAVY_RUNS_MERGED_MIN, ..with_runs([60 * MIB, 0, 0, 0, 0, 70 * MIB, 150 * MIB]) };
+        let large = Levels { runs: HEAVY_L0_TRIGGER, ..with_runs([60 * MIB, 0, 0, 0, 0, 70 * MIB, 150 * MIB]) };
         assert_eq!(large.due().next(), Some(Merge::Whole { from: 0, into: 5 }));
     }
 
     #[test]
-    fn a_level_of_several_runs_is_merged_with_itself_and_nothing_else_is_but_above_it() {
+    fn multi_run_level_is_merged_with_itself_first() {
         let levels = Levels { stacked: Some(5), ..with_runs([MIB, 0, 0, 0, 100 * MIB, 400 * MIB, 400 * MIB]) };
         assert!(Levels { stacked: None, ..levels }.due().any(|merge| merge == Merge::Part { from: 5 }));
         assert_eq!(levels.due().collect::<Vec<_>>(), [Merge::Whole { from: 5, into: 5 }]);
@@ -322,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn heavy_runs_wait_for_two_more() {
+    fn heavy_runs_raise_l0_trigger_by_two() {
         let is_due = |runs, run_bytes| {
             let levels = Levels { runs, stacked: None, bytes: [runs as u64 * run_bytes, 0, 0, 0, 0, 0, MIB] };
             levels.due().next().is_some()

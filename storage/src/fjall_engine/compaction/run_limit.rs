@@ -1,7 +1,8 @@
-//! A bound on the runs of a table, whoever writes them.
+//! L0 run limit: caps the number of L0 runs in a keyspace, for all writers.
 //!
-//! fjall writes down their number as one byte: a table that had 256 of them does not open again, although its checksums are right. They are
-//! merged long before that, unless something holds up the thread for it: it waits as long as a table is compacted at once, for all others too.
+//! fjall stores the run count in one byte, so a keyspace that reached 256 runs cannot be reopened even though its checksums are
+//! valid. Background compaction normally keeps the count far lower. But the worker can block on a one-step major compaction,
+//! which stalls it for all keyspaces.
 
 use std::sync::PoisonError;
 
@@ -9,25 +10,25 @@ use fjall::AbstractTree;
 
 use crate::engine::EngineError;
 use crate::fjall_engine::FjallTable;
-use crate::fjall_engine::blob_gc::relocate::{self, Moves};
+use crate::fjall_engine::blob_gc::relocate::{self, Relocation};
 
-/// A table that has so many runs is merged before it gets the next one.
+/// A keyspace with this many L0 runs is compacted before the next ingestion.
 const RUNS_MAX: usize = 200;
 
-/// Makes sure that there may be one run more.
-pub(in crate::fjall_engine) fn make_room(table: &FjallTable) -> Result<(), EngineError> {
-    let has_room = || table.keyspace.tree.l0_run_count() < RUNS_MAX;
-    if has_room() {
+/// Ensures that the keyspace can take one more run.
+pub(in crate::fjall_engine) fn enforce(table: &FjallTable) -> Result<(), EngineError> {
+    let has_space = || table.keyspace.tree.l0_run_count() < RUNS_MAX;
+    if has_space() {
         return Ok(());
     }
-    // One table at a time is written anew: a disk may have no room for two, and who flushes meanwhile sees that nothing is merged.
-    // Who has the turn waits for nobody who waits here. It guards nothing that could be half done.
-    let _turn = table.shared.compacting.lock().unwrap_or_else(PoisonError::into_inner);
-    if has_room() {
+    // Rewrite one keyspace at a time: the disk may lack space for two, and the held lock tells flushes that compaction is
+    // stalled. The lock's holder never waits for a caller of this function. The lock guards no data, so poisoning is harmless.
+    let _guard = table.shared.compacting.lock().unwrap_or_else(PoisonError::into_inner);
+    if has_space() {
         return Ok(());
     }
-    relocate::merge(&table.keyspace, Moves::default(), || table.keyspace.major_compact())
-        .map_err(table.shared.failed("merge the runs of a table"))
+    relocate::merge(&table.keyspace, Relocation::default(), || table.keyspace.major_compact())
+        .map_err(table.shared.failed("compact L0 runs"))
 }
 
 #[cfg(test)]
@@ -46,17 +47,18 @@ mod tests {
         table.ingest(&mut run.into_iter()).expect("ingests");
     }
 
-    /// Hands over a table that has as many runs as it may, while nothing is merged.
+    /// Runs `test` on a keyspace that is at the run limit, with compaction stopped.
     fn with_full_table(test: impl FnOnce(&FjallEngine, &dyn Table)) {
         let dir = tempfile::tempdir().expect("a directory");
         let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
         let table = engine.open("t").expect("opens");
-        engine.merger.stop();
-        // fjall's worker would move the first run down: it waits for a flush of another table, which waits for this test.
+        engine.compactor.stop();
+        // fjall's worker would move the first run down. Block it on a flush of another keyspace, whose flush lock this test
+        // holds.
         let other = engine.database.keyspace("other", || engine.options()).expect("opens");
         let flush_lock = other.tree.get_flush_lock();
         other.insert("key", "value").expect("writes");
-        assert!(other.rotate_memtable().expect("asks for a flush"));
+        assert!(other.rotate_memtable().expect("requests a flush"));
         for runs in 1..=RUNS_MAX {
             ingest(&*table);
             assert_eq!(table.runs(), runs);
@@ -66,17 +68,17 @@ mod tests {
     }
 
     #[test]
-    fn a_table_never_has_more_runs_than_fjall_can_count_although_nothing_is_merged() {
+    fn run_count_stays_bounded_without_background_compaction() {
         with_full_table(|_, table| {
             ingest(table);
-            assert_eq!(table.runs(), 1, "they were merged for the last one");
+            assert_eq!(table.runs(), 1, "the runs were compacted before the last ingestion");
         });
     }
 
     #[test]
-    fn a_table_with_too_many_runs_is_not_merged_beside_a_compaction() {
+    fn forced_compaction_waits_for_running_major_compaction() {
         with_full_table(|engine, table| {
-            let compaction = engine.shared.compacting.lock().expect("nobody has it");
+            let compaction = engine.shared.compacting.lock().expect("the lock is not poisoned");
             std::thread::scope(|scope| {
                 let (done, ended) = mpsc::channel();
                 scope.spawn(move || {
@@ -84,11 +86,11 @@ mod tests {
                     done.send(()).expect("the test waits");
                 });
                 let early = ended.recv_timeout(Duration::from_millis(500));
-                assert_eq!(early, Err(RecvTimeoutError::Timeout), "it waits for its turn");
+                assert_eq!(early, Err(RecvTimeoutError::Timeout), "the ingestion waits for the lock");
                 drop(compaction);
-                ended.recv().expect("its turn has come");
+                ended.recv().expect("the ingestion finishes");
             });
-            assert_eq!(table.runs(), 1, "they were merged then");
+            assert_eq!(table.runs(), 1, "the runs were compacted");
         });
     }
 }

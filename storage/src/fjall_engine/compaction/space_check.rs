@@ -1,11 +1,12 @@
-//! Whether the disk has room for what a merge writes.
+//! Free-space check: decides whether the disk can hold a compaction's output.
 //!
-//! A merge writes what stays before it lets go what was there: the sorted runs of its levels, and the live values of the
-//! files that it empties. Where a disk does not have so much the merge must not begin: it would
-//! fill the disk for the log and for flushes, and those stop the node.
+//! A compaction writes its output before it deletes its input. The output is the SSTs of its levels plus the live values of the
+//! blob files that it empties. It must not start without that much space, because it would fill the disk, and a failed WAL write
+//! or flush stops the node.
 //!
-//! What a merge wrote before the disk was full stays: fjall gives its names to nobody, and others write into the same folders. It goes
-//! when the tables are opened again, as fjall then removes every file that no manifest names. So to ask before is what helps.
+//! The check has to come first because partial output cannot be cleaned up at run time. fjall does not expose the file names, and
+//! other writers use the same directories. The files remain until the next open, when fjall deletes every file that no manifest
+//! lists.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,28 +18,28 @@ use fjall::{AbstractTree, Keyspace};
 
 use super::picker::Merge;
 use super::worker::levels_of;
-use crate::fjall_engine::VALUES_DIR;
+use crate::fjall_engine::BLOBS_DIR;
 use crate::fs;
 
-/// What a compaction leaves free at least, in bytes: the log and flushes go on beside it.
+/// The minimum space that a compaction leaves free for concurrent WAL writes and flushes.
 pub(in crate::fjall_engine) const FREE_BYTES_MIN: u64 = 64 * 1024 * 1024;
-/// Beside that it leaves this part of its own need, as that is an estimate.
-const FREE_PART: u64 = 4;
+/// A compaction also leaves free at least its output size divided by this, because that size is an estimate.
+const HEADROOM_DIVISOR: u64 = 4;
 
-/// What a file of values holds beside each, in bytes: fjall's header, and a key like that of a chunk.
-const BESIDE_A_VALUE_BYTES: u64 = 38 + 18;
+/// Per-value overhead in a blob file: fjall's header plus a typical chunk key.
+const BLOB_OVERHEAD_BYTES: u64 = 38 + 18;
 
-/// Asks how many bytes this process may still write to the disk that holds a path.
+/// Returns the bytes that this process may still write to a path's disk.
 type FreeBytes = dyn Fn(&Path) -> io::Result<u64> + Send + Sync;
 
-/// The room on the disk of an engine.
-pub(in crate::fjall_engine) struct Room {
+/// Free space on the engine's disk.
+pub(in crate::fjall_engine) struct FreeSpace {
     free_bytes: RwLock<Box<FreeBytes>>,
-    /// What that said last.
+    /// The last successful reading.
     known_free_bytes: AtomicU64,
 }
 
-/// What a merge that can wait would write of sorted runs, and what the disk has for it.
+/// The SST bytes that a deferrable compaction would write, and the free space available.
 pub(in crate::fjall_engine) struct Estimate {
     pub need_bytes: u64,
     pub free_bytes: u64,
@@ -50,20 +51,20 @@ impl Estimate {
     }
 }
 
-impl Room {
-    /// As the operating system tells it.
-    pub fn of_disk() -> Self {
+impl FreeSpace {
+    /// Queries the operating system.
+    pub fn from_os() -> Self {
         Self {
             free_bytes: RwLock::new(Box::new(|path| Ok(fs::disk_space(path)?.available))),
             known_free_bytes: AtomicU64::new(u64::MAX),
         }
     }
 
-    pub fn ask_instead(&self, free_bytes: Box<FreeBytes>) {
+    pub fn set_probe(&self, free_bytes: Box<FreeBytes>) {
         *self.free_bytes.write().unwrap_or_else(PoisonError::into_inner) = free_bytes;
     }
 
-    /// A disk that does not say is believed to have as much as before, as by the node, which warns of it: no row is the worse for that.
+    /// Falls back to the last reading if the query fails, which puts no data at risk. The node does the same, and logs a warning.
     pub fn free_bytes(&self, path: &Path) -> u64 {
         if let Ok(free_bytes) = self.free_bytes.read().unwrap_or_else(PoisonError::into_inner)(path) {
             self.known_free_bytes.store(free_bytes, Ordering::Relaxed);
@@ -79,27 +80,28 @@ impl Room {
         Estimate { need_bytes, free_bytes: self.free_bytes(table.path()) }
     }
 
-    /// A small merge has to leave only as much as it takes: deletions on a disk that is nearly full wait for their runs to be merged.
+    /// A small compaction only has to leave as much free as it writes, because deletions on a nearly full disk wait for their
+    /// runs to be compacted.
     pub fn suffices_for(&self, table: &Keyspace, merge: Merge) -> bool {
         let run_bytes = levels_of(table).written_bytes(merge);
-        // Above the second level there is none that the runs could go to instead.
+        // There is no level above L1 that the L0 runs could go to instead.
         let left_bytes_min = if merge == (Merge::Whole { from: 0, into: 1 }) { 0 } else { FREE_BYTES_MIN };
         run_bytes == 0 || fits(run_bytes, run_bytes.min(left_bytes_min), self.free_bytes(table.path()))
     }
 }
 
-/// How many rows were removed and are given back by a compaction: those that no merge has met yet, and those that merges have left
-/// without a key in files of values of which the part `staleness` is stale.
+/// The number of deleted rows that a major compaction would reclaim: the remaining tombstones, plus the stale values in blob
+/// files that are stale by at least the fraction `staleness`.
 pub(in crate::fjall_engine) fn rows_removed(table: &Keyspace, staleness: f32) -> fjall::Result<u64> {
     let stale: u64 = stale_files(table)?.iter().filter(|file| file.is_stale_by(staleness)).map(|file| file.stale_rows).sum();
     Ok(table.tree.tombstone_count() + stale)
 }
 
 fn fits(need_bytes: u64, left_bytes_min: u64, free_bytes: u64) -> bool {
-    free_bytes >= need_bytes.saturating_add((need_bytes / FREE_PART).max(left_bytes_min))
+    free_bytes >= need_bytes.saturating_add((need_bytes / HEADROOM_DIVISOR).max(left_bytes_min))
 }
 
-/// A file of values, and how many of them have lost their keys.
+/// A blob file with its live and stale sizes.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::fjall_engine) struct StaleFile {
     pub number: u64,
@@ -109,77 +111,76 @@ pub(in crate::fjall_engine) struct StaleFile {
 }
 
 impl StaleFile {
-    /// Whether at least this part of it is stale.
+    /// Whether at least the fraction `staleness` of the file is stale.
     pub fn is_stale_by(&self, staleness: f32) -> bool {
         is_stale(self.live_bytes + self.stale_bytes, self.live_bytes, staleness)
     }
 }
 
-/// All of them, with estimates of their bytes.
+/// All blob files that have stale values. The sizes are estimates.
 pub(in crate::fjall_engine) fn stale_files(table: &Keyspace) -> fjall::Result<Vec<StaleFile>> {
     measured(table, |values| values.live.rows < values.rows)
 }
 
-/// The files of values in which less than so many bytes live, stale or not.
+/// The blob files with fewer than `bytes` live bytes, stale or not.
 pub(in crate::fjall_engine) fn small_files(table: &Keyspace, bytes: u64) -> fjall::Result<Vec<StaleFile>> {
     measured(table, |values| values.live.bytes < bytes)
 }
 
 fn measured(table: &Keyspace, is_wanted: impl Fn(&Values) -> bool) -> fjall::Result<Vec<StaleFile>> {
-    let files = files_of_values(table)?.into_iter().filter(|(_, values)| is_wanted(values));
+    let files = blob_file_stats(table)?.into_iter().filter(|(_, values)| is_wanted(values));
     let measured = files.map(|(number, values)| {
-        let live_bytes = values.live.bytes + values.live.rows * BESIDE_A_VALUE_BYTES;
+        let live_bytes = values.live.bytes + values.live.rows * BLOB_OVERHEAD_BYTES;
         let stale_bytes = bytes_of(table, number)?.saturating_sub(live_bytes);
         Ok(StaleFile { number, live_bytes, stale_bytes, stale_rows: values.rows - values.live.rows })
     });
     measured.collect()
 }
 
-/// What is in a file of values.
+/// Total and live values of a blob file.
 struct Values {
     rows: u64,
-    live: Referred,
+    live: Referenced,
 }
 
-/// By their numbers.
-fn files_of_values(table: &Keyspace) -> fjall::Result<BTreeMap<u64, Values>> {
+/// Keyed by blob file id.
+fn blob_file_stats(table: &Keyspace) -> fjall::Result<BTreeMap<u64, Values>> {
     let version = table.tree.current_version();
-    let referred = referred_by(version.iter_tables())?;
-    let live = |file| referred.get(&file).copied().unwrap_or_default();
+    let referenced = referenced_by(version.iter_tables())?;
+    let live = |file| referenced.get(&file).copied().unwrap_or_default();
     Ok(version.blob_files.iter().map(|file| (file.id(), Values { rows: file.len(), live: live(file.id()) })).collect())
 }
 
-/// The values of a file that sorted runs refer to.
+/// The values in a blob file that SSTs reference.
 #[derive(Clone, Copy, Default)]
-pub(in crate::fjall_engine) struct Referred {
+pub(in crate::fjall_engine) struct Referenced {
     pub rows: u64,
     pub bytes: u64,
 }
 
-/// For each file of values, by its number.
-pub(in crate::fjall_engine) fn referred_by<'a>(
+/// Sums the SSTs' references by blob file id.
+pub(in crate::fjall_engine) fn referenced_by<'a>(
     parts: impl Iterator<Item = &'a lsm_tree::Table>,
-) -> lsm_tree::Result<BTreeMap<u64, Referred>> {
-    let mut files = BTreeMap::<u64, Referred>::new();
+) -> lsm_tree::Result<BTreeMap<u64, Referenced>> {
+    let mut files = BTreeMap::<u64, Referenced>::new();
     for part in parts {
         for file in part.list_blob_file_references()?.unwrap_or_default() {
-            let referred = files.entry(file.blob_file_id).or_default();
-            referred.rows += file.len as u64;
-            referred.bytes += file.on_disk_bytes;
+            let referenced = files.entry(file.blob_file_id).or_default();
+            referenced.rows += file.len as u64;
+            referenced.bytes += file.on_disk_bytes;
         }
     }
     Ok(files)
 }
 
-/// Whether a file of values is written anew: if what is not live of it is at least the part `staleness`.
 #[expect(clippy::cast_precision_loss, reason = "it is an estimate")]
 fn is_stale(all: u64, live: u64, staleness: f32) -> bool {
     all.saturating_sub(live) as f64 >= all as f64 * f64::from(staleness)
 }
 
-/// The length of a file of values; none of one that a merge has just removed.
+/// The size of a blob file, or 0 if a compaction has just deleted it.
 fn bytes_of(table: &Keyspace, file: u64) -> io::Result<u64> {
-    match std::fs::metadata(table.path().join(VALUES_DIR).join(file.to_string())) {
+    match std::fs::metadata(table.path().join(BLOBS_DIR).join(file.to_string())) {
         Ok(metadata) => Ok(metadata.len()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
         Err(error) => Err(error),
@@ -191,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_of_values_is_written_anew_if_enough_of_it_is_stale() {
+    fn blob_file_is_stale_from_threshold_on() {
         for (size, live, expected) in
             [(1_000, 1_000, false), (1_000, 751, false), (1_000, 750, true), (1_000, 1, true), (0, 10, true)]
         {

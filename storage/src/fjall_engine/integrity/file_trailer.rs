@@ -1,7 +1,7 @@
-//! The tables of contents of fjall's files: what sections a file has, and where.
+//! File trailer validation: reads and checks the table of contents at the end of each fjall file.
 //!
-//! fjall reads them when it opens a database, and makes room for as many sections as one says before it looks at its checksum. A
-//! flipped bit there asks for gigabytes, which ends the process at each start: so it is looked at before.
+//! When fjall opens a database, it allocates for the declared section count before it verifies the checksum. A bit flip there
+//! requests gigabytes and aborts the process on every start, so the trailer is validated first.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,25 +11,25 @@ use std::os::unix::fs::FileExt;
 
 use xxhash_rust::xxh3::xxh3_128;
 
-/// A file's end: marker, version, kind of checksum, then the checksum, place and length of the table before it.
+/// The trailer: magic, version, checksum type, then the checksum, offset and length of the table of contents.
 const TRAILER_BYTES: u64 = 4 + 1 + 1 + 16 + 8 + 8;
-const TRAILER_BEGINS: [u8; 6] = *b"SFA!\x01\x00";
-const TABLE_BEGINS: [u8; 4] = *b"TOC!";
+const TRAILER_MAGIC: [u8; 6] = *b"SFA!\x01\x00";
+const TOC_MAGIC: [u8; 4] = *b"TOC!";
 
-/// The sections of a file, by their names.
+/// A file's sections by name.
 pub(in crate::fjall_engine) struct Contents(BTreeMap<Vec<u8>, Range<u64>>);
 
 impl Contents {
-    /// Reads a file's sections; none if they are not what was written. Blocks.
+    /// Reads the table of contents. Returns `None` if it is corrupt. Blocks.
     ///
     /// # Errors
-    /// The disk refused.
+    /// A read failed.
     pub(in crate::fjall_engine) fn read(file: &File) -> io::Result<Option<Self>> {
         let Some(end) = file.metadata()?.len().checked_sub(TRAILER_BYTES) else { return Ok(None) };
         let mut trailer = [0; TRAILER_BYTES as usize];
         file.read_exact_at(&mut trailer, end)?;
         let mut trailer = Fields(&trailer);
-        let begins = trailer.take::<6>() == Some(TRAILER_BEGINS);
+        let begins = trailer.take::<6>() == Some(TRAILER_MAGIC);
         let (Some(checksum), Some(start), Some(length)) = (trailer.take(), trailer.number(), trailer.number()) else {
             return Ok(None);
         };
@@ -55,13 +55,13 @@ impl Contents {
             let name = fields.bytes(usize::from(name_bytes))?;
             sections.insert(name.to_vec(), start..start.checked_add(length)?);
         }
-        (begins == TABLE_BEGINS).then_some(Self(sections))
+        (begins == TOC_MAGIC).then_some(Self(sections))
     }
 
-    /// What a section holds; none if there is none of this name.
+    /// Reads the section `name`, if it exists.
     ///
     /// # Errors
-    /// The disk refused.
+    /// A read failed.
     pub(in crate::fjall_engine) fn section(&self, file: &File, name: &str) -> io::Result<Option<Vec<u8>>> {
         let Some(range) = self.0.get(name.as_bytes()) else { return Ok(None) };
         let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
@@ -70,7 +70,7 @@ impl Contents {
     }
 }
 
-/// Reads fields one after the other; none where the bytes end.
+/// A cursor over consecutive fields. Each method returns `None` at the end of the input.
 pub(in crate::fjall_engine) struct Fields<'a>(pub(in crate::fjall_engine) &'a [u8]);
 
 impl<'a> Fields<'a> {

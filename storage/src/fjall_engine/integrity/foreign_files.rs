@@ -1,16 +1,17 @@
-//! What others have left among the files of a database: a copy by hand, a folder of a backup program, a file that NFS has renamed.
+//! Foreign file detection: finds entries that other programs left in the database, such as manual copies, backup directories, or
+//! files renamed by NFS.
 //!
-//! fjall reads each name as a number. It panics at a folder with another name, and at such a file it gives up as it does at damage, for which
-//! sound tables would go aside. Neither says where.
+//! fjall parses each name as a number. It panics on a directory with any other name. On such a file it fails as if the database
+//! were corrupt, which would quarantine a healthy state store. In neither case does it report the path.
 
 use std::fs::{self, DirEntry};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::fjall_engine::drop_keyspace::is_marked;
-use crate::fjall_engine::{CURRENT_NAME, JOURNAL_SUFFIX, RUNS_DIR, TABLES_DIR, VALUES_DIR};
+use crate::fjall_engine::{BLOBS_DIR, CURRENT_NAME, JOURNAL_SUFFIX, KEYSPACES_DIR, SSTS_DIR};
 
-/// The first thing in a database that fjall would not get past.
+/// Returns the first entry that would stop fjall from opening the database.
 pub(in crate::fjall_engine) fn find(dir: &Path) -> io::Result<Option<PathBuf>> {
     for entry in entries(dir)? {
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -19,24 +20,24 @@ pub(in crate::fjall_engine) fn find(dir: &Path) -> io::Result<Option<PathBuf>> {
             return Ok(Some(entry.path()));
         }
     }
-    for table in entries(&dir.join(TABLES_DIR))? {
+    for table in entries(&dir.join(KEYSPACES_DIR))? {
         if !table.file_type()?.is_file() && !is_number(&table.file_name().to_string_lossy()) {
             return Ok(Some(table.path()));
         }
-        // fjall removes such a folder unseen.
+        // fjall deletes such a directory without reading it.
         if is_marked(&table.path()) || !table.path().join(CURRENT_NAME).exists() {
             continue;
         }
-        let files = [entries(&table.path().join(RUNS_DIR))?, entries(&table.path().join(VALUES_DIR))?];
-        if let Some(stray) = files.iter().flatten().find(|file| is_stray_file(file)) {
-            return Ok(Some(stray.path()));
+        let files = [entries(&table.path().join(SSTS_DIR))?, entries(&table.path().join(BLOBS_DIR))?];
+        if let Some(foreign) = files.iter().flatten().find(|file| is_foreign_file(file)) {
+            return Ok(Some(foreign.path()));
         }
     }
     Ok(None)
 }
 
-/// fjall passes over what macOS leaves.
-fn is_stray_file(file: &DirEntry) -> bool {
+/// fjall ignores macOS metadata files.
+fn is_foreign_file(file: &DirEntry) -> bool {
     let name = file.file_name().to_string_lossy().into_owned();
     name != ".DS_Store" && !name.starts_with("._") && (!is_number(&name) || file.path().is_dir())
 }
@@ -45,7 +46,7 @@ fn is_number(name: &str) -> bool {
     name.parse::<u64>().is_ok()
 }
 
-/// What is in a folder; nothing where there is none.
+/// Lists a directory. A missing directory counts as empty.
 pub(in crate::fjall_engine) fn entries(dir: &Path) -> io::Result<Vec<DirEntry>> {
     match fs::read_dir(dir) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(Vec::new()),
@@ -60,28 +61,31 @@ mod tests {
     use crate::fjall_engine::tests::{has_its_row, with_a_row};
     use crate::fjall_engine::{FjallEngine, FjallSettings, LOCK_NAME};
 
-    fn leave(dir: &Path, stray: &str) -> PathBuf {
-        let path = dir.join(stray.trim_end_matches('/'));
-        if stray.ends_with('/') { fs::create_dir(&path) } else { fs::write(&path, "left") }.expect("is made");
+    fn leave(dir: &Path, foreign: &str) -> PathBuf {
+        let path = dir.join(foreign.trim_end_matches('/'));
+        if foreign.ends_with('/') { fs::create_dir(&path) } else { fs::write(&path, "left") }.expect("is made");
         path
     }
 
     #[test]
-    fn a_stray_is_named_and_nothing_goes_aside_for_it() {
+    fn foreign_file_is_reported_without_quarantine() {
         let in_tables = ["keyspaces/1.bak/", "keyspaces/1/tables/7~", "keyspaces/1/blobs/.nfs01", "keyspaces/0/tables/77/"];
-        for stray in ["._0.jnl", "0 copy.JNL", "5.jnl/"].into_iter().chain(in_tables) {
+        for foreign in ["._0.jnl", "0 copy.JNL", "5.jnl/"].into_iter().chain(in_tables) {
             let (_parent, dir) = with_a_row();
-            let path = leave(&dir, stray);
+            let path = leave(&dir, foreign);
             let refusal = FjallEngine::open_or_renew(&dir, FjallSettings::default()).err();
             let is_named = |reason: &str| reason.contains(&path.display().to_string());
-            assert!(matches!(&refusal, Some(EngineError::Unopenable { reason, .. }) if is_named(reason)), "{stray}: {refusal:?}");
+            assert!(
+                matches!(&refusal, Some(EngineError::Unopenable { reason, .. }) if is_named(reason)),
+                "{foreign}: {refusal:?}"
+            );
             fs::rename(&path, dir.with_file_name("elsewhere")).expect("is moved");
-            assert!(has_its_row(&dir), "{stray}");
+            assert!(has_its_row(&dir), "{foreign}");
         }
     }
 
     #[test]
-    fn what_does_no_harm_may_be_left_and_a_lock_that_was_removed_is_made_again() {
+    fn harmless_files_are_ignored_and_missing_lock_file_is_recreated() {
         let (_parent, dir) = with_a_row();
         for harmless in
             ["lost+found/", "keyspaces/notes", "keyspaces/1/notes", "keyspaces/1/tables/._1", "keyspaces/1/blobs/.DS_Store"]

@@ -1,9 +1,10 @@
-//! Compares the files of a table with their checksums while the table is in use, a piece at a time (decision 65).
+//! Online scrub: verifies a keyspace's files against their checksums, one piece at a time, while the keyspace is in use.
 //!
 //! Invariants
-//! - Files never change, and their numbers are not used again: one that is there has the checksum that it had when the pass began.
-//! - It holds one file open, and nothing of the table: a merge may take any other one away meanwhile, which is passed over.
-//! - What is compared comes from the disk, not from the page cache, on Linux.
+//! - Files are immutable and their ids are never reused, so a file that still exists must match the checksum from the start of
+//!   the pass.
+//! - A pass holds one open file and no handle to the keyspace. It skips files that a compaction deletes in the meantime.
+//! - On Linux it reads from the disk, not from the page cache.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -12,34 +13,34 @@ use std::path::{Path, PathBuf};
 use fjall::{AbstractTree, Keyspace};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::open_checks::OTHER_CHECKSUM;
+use super::open_checks::CHECKSUM_MISMATCH;
 
-/// Read at one time: flushes share the threads.
+/// Bytes read per step. Steps are short because flushes use the same threads.
 const PIECE_BYTES: u64 = 1024 * 1024;
 
 /// One pass: see [`crate::engine::Table::scrub`].
 pub(in crate::fjall_engine) struct Pass {
-    /// Those that are left, the next one last.
+    /// The remaining files. The last one is processed next.
     files: Vec<(PathBuf, u128)>,
-    /// Of that one.
+    /// The open file and running hash of that file.
     reading: Option<(File, Box<Xxh3Default>)>,
     piece: Vec<u8>,
 }
 
 impl Pass {
-    /// Over the files that the table has now.
+    /// Starts a pass over the keyspace's current files.
     pub fn over(table: &Keyspace, draw: usize) -> Self {
         let version = table.tree.current_version();
-        let runs = version.iter_tables().map(|run| (run.path.to_path_buf(), run.checksum().into_u128()));
-        let values = version.blob_files.iter().map(|file| (file.path().to_owned(), file.checksum().into_u128()));
-        let mut files: Vec<_> = runs.chain(values).collect();
+        let ssts = version.iter_tables().map(|run| (run.path.to_path_buf(), run.checksum().into_u128()));
+        let blobs = version.blob_files.iter().map(|file| (file.path().to_owned(), file.checksum().into_u128()));
+        let mut files: Vec<_> = ssts.chain(blobs).collect();
         let first = draw.checked_rem(files.len()).unwrap_or(0);
         files.rotate_left(first);
         Self { files, reading: None, piece: Vec::new() }
     }
 
-    /// Reads the next piece of a file; gives its checksum if that was its last.
-    fn read_on(&mut self, path: &Path) -> io::Result<Option<u128>> {
+    /// Reads the next piece of a file. Returns the file's checksum after the last piece.
+    fn read_piece(&mut self, path: &Path) -> io::Result<Option<u128>> {
         if self.reading.is_none() {
             let file = File::open(path)?;
             #[cfg(target_os = "linux")]
@@ -59,22 +60,22 @@ impl Iterator for Pass {
     fn next(&mut self) -> Option<Self::Item> {
         let (path, checksum) = self.files.pop()?;
         self.piece.clear();
-        let wrong = match self.read_on(&path) {
+        let problem = match self.read_piece(&path) {
             Ok(None) => {
                 self.files.push((path, checksum));
                 return Some(Ok(PIECE_BYTES));
             }
-            Ok(Some(found)) => (found != checksum).then(|| OTHER_CHECKSUM.to_owned()),
-            // It was merged away. One that is missed is for the next start to find.
+            Ok(Some(found)) => (found != checksum).then(|| CHECKSUM_MISMATCH.to_owned()),
+            // A compaction deleted it. If it is still in the manifest, the next start reports it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM)) => {
-                tracing::warn!(path = %path.display(), %error, "a file is not compared with its checksum this time");
+                tracing::warn!(path = %path.display(), %error, "scrub skipped a file in this pass");
                 None
             }
-            Err(error) => Some(format!("it cannot be read: {error}")),
+            Err(error) => Some(format!("file cannot be read: {error}")),
         };
         self.reading = None;
-        Some(wrong.map_or(Ok(self.piece.len() as u64), |wrong| Err(format!("{}: {wrong}", path.display()))))
+        Some(problem.map_or(Ok(self.piece.len() as u64), |problem| Err(format!("{}: {problem}", path.display()))))
     }
 }
 
@@ -87,23 +88,23 @@ mod tests {
     use bytes::Bytes;
 
     use crate::engine::{Engine, Table};
-    use crate::fjall_engine::{FjallEngine, FjallSettings, RUNS_DIR, TABLES_DIR, VALUES_DIR};
+    use crate::fjall_engine::{BLOBS_DIR, FjallEngine, FjallSettings, KEYSPACES_DIR, SSTS_DIR};
 
-    /// A table with a run, and a file of values of several pieces; and those two files.
+    /// Creates a keyspace with one SST and one blob file of several pieces, and returns their paths too.
     fn table_in(dir: &Path) -> (FjallEngine, Arc<dyn Table>, [std::path::PathBuf; 2]) {
         let engine = FjallEngine::open(dir, FjallSettings::default()).expect("opens");
         let table = engine.open("t").expect("opens");
         let rows = (1..=40).map(|key| (Bytes::from(vec![key]), Some(Bytes::from(vec![key; 64 * 1024]))));
         table.ingest(&mut rows.into_iter()).expect("ingests");
         let only_file = |kind| {
-            let mut files = std::fs::read_dir(dir.join(TABLES_DIR).join("1").join(kind)).expect("lists");
-            files.next().expect("there is one").expect("lists").path()
+            let mut files = std::fs::read_dir(dir.join(KEYSPACES_DIR).join("1").join(kind)).expect("lists");
+            files.next().expect("the directory has a file").expect("lists").path()
         };
-        (engine, table, [RUNS_DIR, VALUES_DIR].map(only_file))
+        (engine, table, [SSTS_DIR, BLOBS_DIR].map(only_file))
     }
 
     #[test]
-    fn a_pass_reads_every_byte_wherever_it_begins_and_names_each_file_in_which_one_has_changed() {
+    fn pass_reads_every_byte_from_any_start_and_reports_each_corrupt_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let (_engine, table, files) = table_in(dir.path());
         let lengths = files.each_ref().map(|file| std::fs::metadata(file).expect("is there").len());
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_go_during_a_pass_are_no_damage() {
+    fn files_deleted_during_pass_are_not_corruption() {
         let dir = tempfile::tempdir().expect("a directory");
         let (engine, table, files) = table_in(dir.path());
         let mut pass = table.scrub(0);

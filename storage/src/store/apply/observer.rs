@@ -1,27 +1,27 @@
-//! Looking on while entries are applied: for tests that compare what replicas make of the same entry.
+//! Apply observer: a test hook for comparing how replicas apply the same entry.
 
 use cairn_machine::{Batch, Decision, ShardId};
 
 use crate::entry::EntryId;
 
-/// Hears of every entry after it was applied, in order, also of those that are applied again after a restart; not of what an
-/// installed checkpoint brings. Called where consensus runs: it must be quick.
+/// Is notified after each entry is applied, in order. That includes entries replayed after a restart, but not those covered by an
+/// installed checkpoint. It runs on the Raft runtime, so it must be fast.
 pub trait AppliedObserver: Send + Sync + 'static {
-    /// An entry was applied.
+    /// Called after `entry` was applied.
     fn applied(&self, entry: &AppliedEntry<'_>);
 }
 
-/// An entry, and what the rules made of it.
+/// An applied entry and the state machine's decisions on it.
 #[derive(Clone, Debug)]
 pub struct AppliedEntry<'a> {
-    /// Whose.
+    /// The entry's shard.
     pub shard: ShardId,
-    /// Which.
+    /// The entry's id.
     pub entry: EntryId,
-    /// The commands; none if the entry is not one of commands.
+    /// The commands, or `None` if the entry has no batch.
     pub batch: Option<&'a Batch>,
-    /// For each command, in order: the reply, and the changes that were made.
+    /// The reply and the changes for each command, in order.
     pub decisions: &'a [Decision],
-    /// The hash over every decision up to this entry.
+    /// The hash of all decisions up to this entry.
     pub state_hash: u128,
 }

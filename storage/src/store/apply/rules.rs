@@ -1,19 +1,19 @@
-//! What decides commands, as a part: Cairn's rules, or wrong ones that a test wants to see caught.
+//! The state machine as an injectable component, so that tests can substitute a faulty one and check that it is caught.
 
 use cairn_machine::{Command, Decision, Timestamp};
 
 use crate::store::{Applying, StoreError};
 
-/// Decides commands. An implementation is deterministic, and the same on all replicas.
+/// Decides commands. An implementation must be deterministic and identical on all replicas.
 pub trait StateMachine: Send + Sync + 'static {
-    /// Answers one command.
+    /// Returns the reply and the state changes for one command.
     ///
     /// # Errors
-    /// Only the view's own.
+    /// Only errors returned by `view`.
     fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError>;
 }
 
-/// The rules of Cairn.
+/// The production state machine.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CairnStateMachine;
 

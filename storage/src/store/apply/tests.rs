@@ -1,4 +1,4 @@
-//! What is loaded for a batch, and what is not.
+//! Tests of what is prefetched for a batch.
 
 use cairn_machine::{Criteria, DeleteSnapshots, Reply, SaveNumber, SnapshotChunk, SnapshotData, Timestamp, WriteOutcome};
 use uuid::Uuid;
@@ -8,7 +8,7 @@ use crate::memory_engine::MemoryDisk;
 use crate::memtable::Seeded;
 use crate::store::tests::world::{Place, World, event, id, save, small, write, writer};
 
-/// As large as a sender may make it.
+/// A save with near-maximum metadata.
 fn large_save(number: u64) -> Command {
     let data = SnapshotData::Inline(Bytes::from_static(b"state"));
     let Command::SaveSnapshot(mut save) = save("a", number, u128::from(number), number - 1, data) else {
@@ -36,15 +36,15 @@ fn delete(from: u64, to: u64) -> Command {
     Command::DeleteSnapshots(delete)
 }
 
-/// What one round reads for a batch.
+/// Runs one prefetch round for a batch.
 fn load(world: &World, batch: &Batch) -> Result<Loaded, StoreError> {
-    let inner = &world.tables().inner;
+    let inner = &world.store().inner;
     let plan = plan(&inner.state(), &Loaded::default(), batch, Vec::new());
-    Loaded::default().load(&*inner.table(), plan, &inner.look_ups)
+    Loaded::default().load(&*inner.table(), plan, &inner.lookups)
 }
 
 #[tokio::test]
-async fn a_journal_has_its_own_head_whatever_is_guessed_of_its_place() {
+async fn wrong_slot_hint_never_returns_another_journals_head() {
     let mut world = World::new(Place::memory(), small(64 << 20)).await;
     let saves = |names: &[&str]| -> Vec<Command> {
         let data = || SnapshotData::Inline(Bytes::from_static(b"state"));
@@ -54,8 +54,8 @@ async fn a_journal_has_its_own_head_whatever_is_guessed_of_its_place() {
     world.flush().await;
     world.apply(saves(&["a", "b"])).await;
     let names = ["a", "b", "cached", "new"];
-    let mut state = world.tables().inner.state_mut();
-    let hashes = Seeded(world.tables().inner.settings.hash_seed).hashes(names.map(id).iter());
+    let mut state = world.store().inner.state_mut();
+    let hashes = Seeded(world.store().inner.settings.hash_seed).hashes(names.map(id).iter());
     for guess in state.prefetch(&hashes) {
         let found = names.map(|name| state.head_by(&id(name), guess));
         assert_eq!(found, names.map(|name| state.head(&id(name))), "{guess:?}");
@@ -64,7 +64,7 @@ async fn a_journal_has_its_own_head_whatever_is_guessed_of_its_place() {
 }
 
 #[tokio::test]
-async fn what_senders_put_into_snapshots_is_not_loaded_and_decisions_stay_what_they_are() {
+async fn snapshot_payloads_are_not_loaded_and_decisions_are_unchanged() {
     let mut world = World::new(Place::memory(), small(64 << 20)).await;
     for number in 1..=20 {
         world.apply(vec![large_save(number)]).await;
@@ -72,7 +72,7 @@ async fn what_senders_put_into_snapshots_is_not_loaded_and_decisions_stay_what_t
             world.flush().await;
         }
     }
-    // Replaced ones come from the engine and from memory.
+    // Overwrite one snapshot that is in the engine and one that is in memory.
     for number in [3, 18] {
         let Command::SaveSnapshot(mut again) = large_save(number) else { unreachable!("it is a save") };
         (again.save_id, again.saves_read) = (SaveId(Uuid::from_u128(1000 + u128::from(number))), SaveNumber(20));
@@ -85,13 +85,13 @@ async fn what_senders_put_into_snapshots_is_not_loaded_and_decisions_stay_what_t
     for record in snapshots {
         assert_eq!((&record.payload, &record.metadata, &record.writer), (&Payload::default(), &None, &WriterId::default()));
     }
-    // The world compares with rules that see whole records: the hash covers what changed.
+    // The model sees whole records, and the state hash covers every change.
     world.apply(vec![delete_all()]).await;
     world.check().await;
 }
 
 #[tokio::test]
-async fn of_stored_writes_no_more_is_loaded_than_is_sent_in_their_place() {
+async fn stored_body_is_loaded_only_if_its_length_matches() {
     let mut world = World::new(Place::memory(), small(64 << 20)).await;
     let large = |number| {
         let mut event = event(number, &[]);
@@ -103,7 +103,7 @@ async fn of_stored_writes_no_more_is_loaded_than_is_sent_in_their_place() {
     }
     world.flush().await;
     let small_ones = (1..=9).map(|number| write("a", &[event(number, &[])]));
-    // The third one comes in both lengths, and is known again.
+    // Write 3 is sent with both lengths, and the large one is recognized as a retry.
     let commands: Vec<Command> = small_ones.chain([large(3)]).collect();
     let batch = Batch { moment: Timestamp(1), commands };
     let loaded = load(&world, &batch).expect("loads");
@@ -116,7 +116,7 @@ async fn of_stored_writes_no_more_is_loaded_than_is_sent_in_their_place() {
 }
 
 #[tokio::test]
-async fn writes_that_come_again_are_looked_up_chunk_by_chunk() {
+async fn retried_writes_read_each_chunk_once() {
     let disk = MemoryDisk::new();
     let mut world = World::new(Place::Memory(disk.clone()), small(64 << 20)).await;
     world.append("a", 2 * chunk::EVENTS_MAX as u64).await;
@@ -128,7 +128,7 @@ async fn writes_that_come_again_are_looked_up_chunk_by_chunk() {
 }
 
 #[tokio::test]
-async fn writes_into_a_gap_read_the_chunk_behind_it_once() {
+async fn writes_into_gap_read_following_chunk_once() {
     let disk = MemoryDisk::new();
     let mut world = World::new(Place::Memory(disk.clone()), small(64 << 20)).await;
     world.write("a", &[event(1_000, &[])]).await;
@@ -140,7 +140,7 @@ async fn writes_into_a_gap_read_the_chunk_behind_it_once() {
 }
 
 #[tokio::test]
-async fn a_deletion_reads_snapshots_once_if_they_are_few_and_on_to_their_end_if_they_are_many() {
+async fn deletion_scans_few_snapshots_once_and_many_to_the_end() {
     for (count, scans) in [(3, 1), (100, 2)] {
         let disk = MemoryDisk::new();
         let mut world = World::new(Place::Memory(disk.clone()), small(64 << 20)).await;
@@ -154,23 +154,23 @@ async fn a_deletion_reads_snapshots_once_if_they_are_few_and_on_to_their_end_if_
 }
 
 #[tokio::test]
-async fn a_save_looks_at_no_other_snapshots_however_many_there_are() {
+async fn save_loads_no_other_snapshots() {
     let mut world = World::new(Place::memory(), small(64 << 20)).await;
     for number in 1..=40 {
         world.apply(vec![large_save(number)]).await;
     }
     world.flush().await;
     let batch = Batch { moment: Timestamp(1), commands: vec![large_save(41)] };
-    let plan = plan(&world.tables().inner.state(), &Loaded::default(), &batch, Vec::new());
+    let plan = plan(&world.store().inner.state(), &Loaded::default(), &batch, Vec::new());
     let (journal, save_id) = (JournalId(1), SaveId(Uuid::from_u128(41)));
-    let wanted = [Wanted::Snapshot(journal, SequenceNumber(41)), Wanted::Chunks(journal, save_id)];
+    let wanted = [Lookup::Snapshot(journal, SequenceNumber(41)), Lookup::Chunks(journal, save_id)];
     assert_eq!(plan.missing, BTreeSet::from(wanted));
     world.apply(batch.commands).await;
     world.check().await;
 }
 
 #[tokio::test]
-async fn deletions_that_begin_above_0_look_at_no_snapshots_beyond_their_numbers() {
+async fn deletion_starting_above_zero_loads_only_its_range() {
     let mut world = World::new(Place::memory(), small(64 << 20)).await;
     for number in 1..=20 {
         world.apply(vec![large_save(number)]).await;
@@ -185,21 +185,21 @@ async fn deletions_that_begin_above_0_look_at_no_snapshots_beyond_their_numbers(
 }
 
 #[tokio::test]
-async fn a_deletion_of_all_older_snapshots_looks_at_nothing_below_the_oldest_one() {
+async fn deleting_older_snapshots_does_not_scan_below_oldest() {
     for kept in [1, 3] {
         let mut world = World::new(Place::memory(), small(64 << 20)).await;
         world.apply((1..=3).map(large_save).collect()).await;
         world.flush().await;
-        // In the place of those that were deleted before: who comes by it fails.
+        // Stands in for earlier tombstones: a scan that reaches this row fails.
         let unreadable = (snapshot::key(JournalId(1), SequenceNumber(0)), Some(Bytes::new()));
-        world.tables().inner.table().ingest(&mut std::iter::once(unreadable)).expect("ingests");
+        world.store().inner.table().ingest(&mut std::iter::once(unreadable)).expect("ingests");
         for number in 4..=9 {
             world.apply(vec![large_save(number)]).await;
             if [6, 9].contains(&number) {
                 world.flush().await;
             }
             if number == 6 {
-                // Memory hides the first row that is read.
+                // The memtable shadows the first row that the scan reads.
                 world.apply(vec![save("a", 6, 106, 6, SnapshotData::Inline(Bytes::from_static(b"new")))]).await;
             }
             world.apply(vec![delete(0, number - kept)]).await;
@@ -208,11 +208,11 @@ async fn a_deletion_of_all_older_snapshots_looks_at_nothing_below_the_oldest_one
 }
 
 #[tokio::test]
-async fn a_deletion_that_comes_by_a_malformed_key_of_a_snapshot_finds_damage() {
+async fn malformed_snapshot_key_is_reported_as_corruption() {
     let mut world = World::new(Place::memory(), small(64 << 20)).await;
     world.apply((1..=3).map(large_save).collect()).await;
     world.flush().await;
-    let (table, key) = (world.tables().inner.table(), snapshot::key(JournalId(1), SequenceNumber(2)));
+    let (table, key) = (world.store().inner.table(), snapshot::key(JournalId(1), SequenceNumber(2)));
     let malformed = (crate::keys::after(&key), Some(table.get(&key).expect("reads").expect("was flushed")));
     table.ingest(&mut std::iter::once(malformed)).expect("ingests");
     let loaded = load(&world, &Batch { moment: Timestamp(1), commands: vec![delete_all()] });
@@ -220,7 +220,7 @@ async fn a_deletion_that_comes_by_a_malformed_key_of_a_snapshot_finds_damage() {
 }
 
 #[tokio::test]
-async fn chunks_look_nothing_up_unless_one_may_begin_an_upload_of_a_forgotten_save() {
+async fn only_first_chunk_of_possibly_old_save_needs_lookup() {
     let mut world = World::new(Place::memory(), small(64 << 20)).await;
     let chunk = |index| {
         let (persistence_id, save_id) = (id("a"), SaveId(Uuid::from_u128(1)));
@@ -231,7 +231,7 @@ async fn chunks_look_nothing_up_unless_one_may_begin_an_upload_of_a_forgotten_sa
         world.flush().await;
         let is_ready = [0, 1].map(|index| {
             let batch = Batch { moment: Timestamp(1), commands: vec![chunk(index)] };
-            plan(&world.tables().inner.state(), &Loaded::default(), &batch, Vec::new()).is_ready()
+            plan(&world.store().inner.state(), &Loaded::default(), &batch, Vec::new()).is_ready()
         });
         assert_eq!(is_ready, [number <= RECENT_SAVES_MAX as u64, true], "after {number} saves");
         world.apply(vec![chunk(0), chunk(1)]).await;
@@ -240,8 +240,8 @@ async fn chunks_look_nothing_up_unless_one_may_begin_an_upload_of_a_forgotten_sa
 }
 
 #[tokio::test]
-async fn each_look_up_of_an_apply_shows_that_the_disk_does_not_hang() {
+async fn each_apply_lookup_counts_as_disk_progress() {
     let mut world = World::new(Place::memory(), small(usize::MAX)).await;
     world.apply((0..20).map(|journal| write(&format!("journal {journal}"), &[event(1, &[])])).collect()).await;
-    assert_eq!(world.tables().look_ups_of_applies(), 20);
+    assert_eq!(world.store().look_ups_of_applies(), 20);
 }

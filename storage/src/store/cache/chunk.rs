@@ -1,8 +1,9 @@
-//! Chunks that readers by position have decoded: their next events are scattered over many journals, and each chunk is met as
-//! often as it has events.
+//! Chunk cache: decoded chunks for reads by position. Consecutive positions are scattered over many journals, so a reader visits
+//! each chunk once per event.
 //!
-//! Writes never change, so that what is kept is never wrong; a removal is seen in the head. A chunk goes when a reader is through with it.
-//! Bounded by bytes: a drawn journal makes way, so that a share is still found where more of them take turns than it holds.
+//! Writes are immutable, so entries never go stale. Deletions are detected through the journal's head. A chunk is dropped when a
+//! reader takes its last write. The cache is bounded in bytes and evicts a random journal, so it still gets some hits when
+//! readers cycle through more journals than fit.
 
 use std::hash::BuildHasher;
 use std::sync::{Mutex, MutexGuard};
@@ -13,72 +14,72 @@ use indexmap::IndexMap;
 use crate::keys::chunk;
 use crate::memtable::{Seeded, writes_from};
 
-/// What a decoded write costs besides its body.
+/// Memory overhead of a decoded write, excluding its body.
 const WRITE_BYTES: usize = 160;
-/// Chunks of one journal: as many readers that are far apart do not take each other's.
+/// Chunks cached per journal. This many readers at distant positions do not evict each other's chunks.
 const JOURNAL_CHUNKS_MAX: usize = 4;
 
 type Chunk = Vec<StoredWrite>;
 
-/// See the module.
+/// A byte-bounded cache of decoded chunks.
 #[derive(Debug)]
 pub(crate) struct ChunkCache {
     bytes_max: usize,
-    kept: Mutex<Kept>,
+    entries: Mutex<Entries>,
 }
 
 #[derive(Debug)]
-struct Kept {
-    /// At least one of each journal, the oldest first.
+struct Entries {
+    /// Each journal's chunks, oldest first. Never empty.
     chunks: IndexMap<JournalId, Vec<Chunk>, Seeded>,
     bytes: usize,
-    /// How many journals have made way.
+    /// The eviction count, which seeds the choice of the next victim.
     evictions: u64,
 }
 
 impl ChunkCache {
     pub(crate) fn new(seed: Seeded, bytes_max: usize) -> Self {
-        Self { bytes_max, kept: Mutex::new(Kept { chunks: IndexMap::with_hasher(seed), bytes: 0, evictions: 0 }) }
+        Self { bytes_max, entries: Mutex::new(Entries { chunks: IndexMap::with_hasher(seed), bytes: 0, evictions: 0 }) }
     }
 
-    /// The first write that ends at this number or behind it, if a chunk is kept that reaches over the number.
+    /// Returns the first write that ends at or after `number`, if a cached chunk covers `number`.
     pub(crate) fn take(&self, journal: JournalId, number: SequenceNumber) -> Option<StoredWrite> {
-        let kept = &mut *self.kept();
-        let chunks = kept.chunks.get_mut(&journal)?;
-        let place = chunks.iter().position(|chunk| reaches_over(chunk, number))?;
-        let rest = writes_from(&chunks[place], number);
+        let entries = &mut *self.entries();
+        let chunks = entries.chunks.get_mut(&journal)?;
+        let index = chunks.iter().position(|chunk| covers(chunk, number))?;
+        let rest = writes_from(&chunks[index], number);
         let write = rest.first().cloned();
         if !is_needed_again(rest) {
-            kept.bytes -= bytes_of(&chunks.remove(place));
+            entries.bytes -= bytes_of(&chunks.remove(index));
             if chunks.is_empty() {
-                kept.chunks.swap_remove(&journal);
+                entries.chunks.swap_remove(&journal);
             }
         }
         write
     }
 
-    /// The first write of a chunk that ends at this number or behind it. The chunk is kept if its reader will come back to it.
+    /// Returns the first write of `chunk` that ends at or after `number`. Caches the chunk if the reader will need it again.
     pub(crate) fn take_from(&self, mut chunk: Chunk, number: SequenceNumber) -> Option<StoredWrite> {
         let rest = writes_from(&chunk, number);
         let write = rest.first()?.clone();
         if is_needed_again(rest) {
             chunk.shrink_to_fit();
-            let (mut kept, bytes) = (self.kept(), bytes_of(&chunk));
-            // One that is larger than all may be is kept alone: else each page of a large write would read all of it.
-            while kept.bytes > 0 && kept.bytes + bytes > self.bytes_max {
-                kept.evict();
+            let (mut entries, bytes) = (self.entries(), bytes_of(&chunk));
+            // A chunk larger than the whole cache is cached alone. Otherwise each page of a large write would read all of it.
+            while entries.bytes > 0 && entries.bytes + bytes > self.bytes_max {
+                entries.evict();
             }
-            kept.put(write.journal, chunk);
+            entries.put(write.journal, chunk);
         }
         Some(write)
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().expect("nobody panics while holding it")
+    fn entries(&self) -> MutexGuard<'_, Entries> {
+        self.entries.lock().expect("the lock is not poisoned")
     }
 }
 
-impl Kept {
+impl Entries {
     fn put(&mut self, journal: JournalId, chunk: Chunk) {
         let chunks = self.chunks.entry(journal).or_default();
         if chunks.iter().any(|known| known[0].first == chunk[0].first) {
@@ -93,17 +94,17 @@ impl Kept {
 
     fn evict(&mut self) {
         self.evictions += 1;
-        let draw = self.chunks.hasher().hash_one(self.evictions.to_be_bytes()) as usize;
-        let (_, chunks) = self.chunks.swap_remove_index(draw % self.chunks.len()).expect("it is one of them");
+        let random = self.chunks.hasher().hash_one(self.evictions.to_be_bytes()) as usize;
+        let (_, chunks) = self.chunks.swap_remove_index(random % self.chunks.len()).expect("the index is in range");
         self.bytes -= chunks.iter().map(|chunk| bytes_of(chunk)).sum::<usize>();
     }
 }
 
-fn reaches_over(chunk: &[StoredWrite], number: SequenceNumber) -> bool {
+fn covers(chunk: &[StoredWrite], number: SequenceNumber) -> bool {
     chunk.first().zip(chunk.last()).is_some_and(|(first, last)| first.previous < number && number <= last.last)
 }
 
-/// Whether who takes the first of these writes comes back: for the others, or for more pages of a large one.
+/// Whether the reader of the first write will return, for the other writes or for more pages of a large write.
 fn is_needed_again(rest: &[StoredWrite]) -> bool {
     match rest {
         [only] => only.count > 1 && only.body.len() > chunk::BYTES_MAX,
@@ -111,7 +112,7 @@ fn is_needed_again(rest: &[StoredWrite]) -> bool {
     }
 }
 
-/// What decoded writes take in memory, in bytes.
+/// The memory that decoded writes take, in bytes.
 pub(crate) fn bytes_of(chunk: &[StoredWrite]) -> usize {
     chunk.iter().map(|write| write.body.len() + WRITE_BYTES).sum()
 }
@@ -122,7 +123,7 @@ mod tests {
     use bytes::Bytes;
     use cairn_machine::{Position, Timestamp, WriterId};
 
-    /// Two writes of an event each, which take 1,000 bytes together.
+    /// Two single-event writes that take 1,000 bytes in total.
     fn chunk(journal: u64, first: u64) -> Chunk {
         let write = |number| StoredWrite {
             journal: JournalId(journal),
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_of_readers_that_are_apart_are_kept_until_they_are_through_with_them() {
+    fn chunks_are_kept_until_their_last_write_is_taken() {
         let cache = ChunkCache::new(Seeded(1), usize::MAX);
         for first in [5, 5, 20] {
             cache.take_from(chunk(1, first), SequenceNumber(first));
@@ -147,12 +148,12 @@ mod tests {
         let taken = [4, 7, 5, 6, 5, 21].map(|number| Some(cache.take(JournalId(1), SequenceNumber(number))?.first.0));
         assert_eq!(taken, [None, None, Some(5), Some(6), None, Some(21)]);
         assert_eq!(cache.take_from(chunk(1, 30), SequenceNumber(31)).map(|write| write.first.0), Some(31));
-        let kept = cache.kept();
-        assert_eq!((kept.bytes, kept.chunks.len()), (0, 0));
+        let entries = cache.entries();
+        assert_eq!((entries.bytes, entries.chunks.len()), (0, 0));
     }
 
     #[test]
-    fn as_many_chunks_are_kept_as_the_bound_allows() {
+    fn cache_fills_up_to_byte_limit() {
         let cache = ChunkCache::new(Seeded(1), 3_000);
         for journal in 1..=10 {
             cache.take_from(chunk(journal, 5), SequenceNumber(5));
@@ -161,17 +162,17 @@ mod tests {
     }
 
     #[test]
-    fn of_one_journal_the_newest_few_chunks_are_kept_and_counted() {
+    fn only_newest_chunks_of_a_journal_are_kept_and_counted() {
         let cache = ChunkCache::new(Seeded(1), usize::MAX);
         for first in (1..100).step_by(2) {
             cache.take_from(chunk(1, first), SequenceNumber(first));
         }
-        assert_eq!(cache.kept().bytes, JOURNAL_CHUNKS_MAX * 1_000);
+        assert_eq!(cache.entries().bytes, JOURNAL_CHUNKS_MAX * 1_000);
         assert_eq!([2, 100].map(|number| cache.take(JournalId(1), SequenceNumber(number)).is_some()), [false, true]);
     }
 
     #[test]
-    fn a_chunk_beyond_the_bound_is_kept_alone() {
+    fn oversized_chunk_is_cached_alone() {
         let cache = ChunkCache::new(Seeded(1), 999);
         for journal in [1, 2] {
             cache.take_from(chunk(journal, 5), SequenceNumber(5));

@@ -1,11 +1,12 @@
-//! Heads that are in the engine, kept in memory too: a write to a journal whose head is here waits for no thread and no file.
+//! Head cache: keeps flushed journal heads in memory, so that a write to a cached journal needs no blocking thread and no disk
+//! read.
 //!
-//! When it is full a drawn one makes way. Busy journals come back with each flush, so they need no favour; and where more journals take
-//! turns than it holds, a share of them is still found, of which the order of last use would find none.
+//! Eviction is random. Busy journals are inserted again by every flush, so they need no priority. When writers cycle through more
+//! journals than fit, random eviction still gets some hits, whereas LRU would get none.
 //!
 //! Invariants
-//! - A journal is here at most once.
-//! - Which heads are here follows from the seed and from what was put.
+//! - Each journal has at most one entry.
+//! - The contents are a deterministic function of the seed and the insertions.
 
 use std::hash::BuildHasher;
 
@@ -14,15 +15,15 @@ use indexmap::IndexMap;
 
 use crate::memtable::{Seeded, prefetch_entries};
 
-/// So many heads, a megabyte of them, stay in the processor's cache by themselves.
+/// Up to this many heads (about 1 MB) stay in the CPU cache without prefetching.
 const UNFETCHED_HEADS_MAX: usize = 4096;
 
-/// See the module.
+/// A bounded cache of journal heads.
 #[derive(Debug)]
 pub(crate) struct HeadCache {
     heads: IndexMap<PersistenceId, Head, Seeded>,
     heads_max: usize,
-    /// How many have made way.
+    /// The eviction count, which seeds the choice of the next victim.
     evictions: u64,
 }
 
@@ -35,7 +36,7 @@ impl HeadCache {
         self.heads.get(persistence_id)
     }
 
-    /// Asks for the memory of the heads with these [hashes](Seeded::hashes), which are about to be looked up, all at once.
+    /// Prefetches the entries with these [hashes](Seeded::hashes) into the CPU cache.
     pub(crate) fn prefetch(&self, hashes: &[u64]) {
         if self.is_worth_prefetching() {
             prefetch_entries(&self.heads, hashes);
@@ -46,7 +47,7 @@ impl HeadCache {
         self.heads.len() > UNFETCHED_HEADS_MAX
     }
 
-    /// [Puts](Self::put) many, having asked for the memory of all at once.
+    /// Prefetches the entries, then [puts](Self::put) each head.
     pub(crate) fn put_all<'a>(&mut self, heads: impl Iterator<Item = (&'a PersistenceId, &'a Head)> + Clone) {
         if self.is_worth_prefetching() {
             prefetch_entries(&self.heads, &self.heads.hasher().hashes(heads.clone().map(|(persistence_id, _)| persistence_id)));
@@ -54,11 +55,11 @@ impl HeadCache {
         heads.for_each(|(persistence_id, head)| self.put(persistence_id, head));
     }
 
-    /// Keeps a head in the place of the journal's head before.
+    /// Inserts or replaces a journal's head.
     pub(crate) fn put(&mut self, persistence_id: &PersistenceId, head: &Head) {
         if let Some(known) = self.heads.get_mut(persistence_id) {
             known.clone_from(head);
-        } else if self.make_room() {
+        } else if self.evict_if_full() {
             self.heads.insert(persistence_id.clone(), head.clone());
         }
     }
@@ -67,14 +68,14 @@ impl HeadCache {
         self.heads.len()
     }
 
-    /// False if it is to hold none at all.
-    fn make_room(&mut self) -> bool {
+    /// Evicts an entry if the cache is full. Returns false if the capacity is 0.
+    fn evict_if_full(&mut self) -> bool {
         if self.heads.len() < self.heads_max {
             return true;
         }
         self.evictions += 1;
-        let draw = self.heads.hasher().hash_one(self.evictions.to_be_bytes()) as usize;
-        draw.checked_rem(self.heads_max).and_then(|place| self.heads.swap_remove_index(place)).is_some()
+        let random = self.heads.hasher().hash_one(self.evictions.to_be_bytes()) as usize;
+        random.checked_rem(self.heads_max).and_then(|slot| self.heads.swap_remove_index(slot)).is_some()
     }
 }
 
@@ -85,14 +86,14 @@ mod tests {
     use super::*;
     use crate::store::tests::world::id;
 
-    /// How many of so many journals are found when their turn comes for the tenth time.
-    fn found_in_turn(journals: usize, heads_max: usize) -> usize {
+    /// Cycles through `journals` journals ten times, and returns the hits in the last round.
+    fn round_robin_hits(journals: usize, heads_max: usize) -> usize {
         let mut cache = HeadCache::new(Seeded(7), heads_max);
         let mut round = |number| {
             let is_found = |journal: &usize| {
                 let name = id(&journal.to_string());
                 let highest = cache.get(&name).map(|head| head.highest.0);
-                assert!(highest.is_none_or(|highest| highest == number - 1), "an older head shows");
+                assert!(highest.is_none_or(|highest| highest == number - 1), "the cache returned a stale head");
                 cache.put(&name, &Head { highest: SequenceNumber(number), ..Head::default() });
                 assert!(cache.len() <= heads_max);
                 highest.is_some()
@@ -103,9 +104,9 @@ mod tests {
     }
 
     #[test]
-    fn all_journals_are_found_if_they_fit_and_most_if_they_nearly_do() {
-        assert_eq!(found_in_turn(1_000, 1_000), 1_000);
-        assert!(found_in_turn(1_100, 1_000) > 800, "{}", found_in_turn(1_100, 1_000));
-        assert_eq!(found_in_turn(3, 0), 0);
+    fn hit_rate_degrades_gradually_beyond_capacity() {
+        assert_eq!(round_robin_hits(1_000, 1_000), 1_000);
+        assert!(round_robin_hits(1_100, 1_000) > 800, "{}", round_robin_hits(1_100, 1_000));
+        assert_eq!(round_robin_hits(3, 0), 0);
     }
 }

@@ -1,45 +1,45 @@
-//! What never changes of a journal, by its id: readers by position come by every journal, and each look-up in the engine costs more than its
-//! event does.
+//! Direct-mapped cache of immutable journal attributes, keyed by journal id. Reads by position touch every journal, and an engine
+//! lookup costs more than reading the event.
 //!
-//! Ids are dense, so each has one place, by its remainder: no two meet before there are more journals than places. Memory is taken as far as
-//! readers have come.
+//! Ids are dense and the slot is the id modulo the slot count, so there are no collisions until there are more journals than
+//! slots. Slots are allocated on demand.
 
 use std::sync::{Mutex, MutexGuard};
 
 use cairn_machine::JournalId;
 
-/// See the module.
+/// A direct-mapped cache with `SLOTS` slots.
 #[derive(Debug)]
-pub(crate) struct JournalCache<T, const PLACES: u64>(Mutex<Places<T, PLACES>>);
+pub(crate) struct JournalCache<T, const SLOTS: u64>(Mutex<Slots<T, SLOTS>>);
 
-/// Each with the quotient of its journal's id.
+/// Each slot is tagged with its journal id divided by `SLOTS`.
 #[derive(Debug)]
-pub(crate) struct Places<T, const PLACES: u64>(Vec<Option<(u16, T)>>);
+pub(crate) struct Slots<T, const SLOTS: u64>(Vec<Option<(u16, T)>>);
 
-impl<T, const PLACES: u64> JournalCache<T, PLACES> {
+impl<T, const SLOTS: u64> JournalCache<T, SLOTS> {
     pub(crate) fn new() -> Self {
-        Self(Mutex::new(Places(Vec::new())))
+        Self(Mutex::new(Slots(Vec::new())))
     }
 
-    /// Nobody waits for the engine, or for another lock, while holding it.
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Places<T, PLACES>> {
-        self.0.lock().expect("nobody panics while holding it")
+    /// Do not call the engine or take another lock while holding the guard.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Slots<T, SLOTS>> {
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 
-impl<T, const PLACES: u64> Places<T, PLACES> {
+impl<T, const SLOTS: u64> Slots<T, SLOTS> {
     pub(crate) fn get(&self, journal: JournalId) -> Option<&T> {
-        let (quotient, value) = self.0.get((journal.0 % PLACES) as usize)?.as_ref()?;
-        (u64::from(*quotient) == journal.0 / PLACES).then_some(value)
+        let (quotient, value) = self.0.get((journal.0 % SLOTS) as usize)?.as_ref()?;
+        (u64::from(*quotient) == journal.0 / SLOTS).then_some(value)
     }
 
     pub(crate) fn put(&mut self, journal: JournalId, value: T) {
-        let Ok(quotient) = u16::try_from(journal.0 / PLACES) else { return };
-        let place = (journal.0 % PLACES) as usize;
-        if self.0.len() <= place {
-            self.0.resize_with((place + 1).next_power_of_two(), || None);
+        let Ok(quotient) = u16::try_from(journal.0 / SLOTS) else { return };
+        let slot = (journal.0 % SLOTS) as usize;
+        if self.0.len() <= slot {
+            self.0.resize_with((slot + 1).next_power_of_two(), || None);
         }
-        self.0[place] = Some((quotient, value));
+        self.0[slot] = Some((quotient, value));
     }
 }
 
@@ -48,14 +48,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn journals_that_share_a_place_are_never_taken_for_each_other() {
+    fn colliding_journals_are_never_confused() {
         let cache = JournalCache::<u64, 4>::new();
-        let mut places = cache.lock();
+        let mut slots = cache.lock();
         let ids = [1, 2, 6, (4 << 16) + 1];
         for id in ids {
-            places.put(JournalId(id), id);
+            slots.put(JournalId(id), id);
         }
-        assert_eq!(ids.map(|id| places.get(JournalId(id)).copied()), [Some(1), None, Some(6), None]);
-        assert_eq!(places.0.len(), 4);
+        assert_eq!(ids.map(|id| slots.get(JournalId(id)).copied()), [Some(1), None, Some(6), None]);
+        assert_eq!(slots.0.len(), 4);
     }
 }

@@ -1,4 +1,4 @@
-//! What one flush writes: a frozen memtable as one sorted run.
+//! Encodes a frozen memtable as the sorted run that one flush ingests.
 
 use std::collections::BTreeMap;
 
@@ -14,18 +14,18 @@ use crate::store::error::StoreError;
 use crate::store::gc::scheduler::rows_for_large_values;
 use crate::store::state::Frozen;
 
-/// A save with up to this many chunks is removed without looking which of them are there.
+/// For a save with up to this many chunks, tombstones are written without checking which chunks exist.
 const BLIND_REMOVALS_MAX: u32 = 64;
-/// Keys of one look at a save's chunks.
+/// Key limit of one scan over a save's chunks.
 const CHUNK_KEYS: usize = 4096;
 
-/// Parts whose memory is asked for together.
-const PARTS_FETCHED_AT_ONCE: usize = 16;
+/// Journal parts per CPU prefetch batch.
+const PREFETCH_BATCH: usize = 16;
 
-/// What a journal got, with its name.
+/// A journal's persistence id and its part of the memtable.
 type Named<'a> = (&'a PersistenceId, &'a JournalPart);
 
-/// The rows of one flush, ascending.
+/// The rows of one flush, in key order.
 pub(crate) struct Run<'a> {
     frozen: &'a Frozen,
     by_name: Vec<Named<'a>>,
@@ -34,7 +34,7 @@ pub(crate) struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    /// Sorts what a memtable holds. Blocks: chunks that go are looked up in the table.
+    /// Sorts the memtable's contents. Blocks, because it may look up deleted snapshot chunks in the engine.
     pub(crate) fn new(frozen: &'a Frozen, table: &dyn TableView) -> Result<Self, StoreError> {
         let memtable = &frozen.memtable;
         let mut by_name: Vec<_> = memtable.parts.iter().collect();
@@ -44,7 +44,7 @@ impl<'a> Run<'a> {
         Ok(Self { frozen, by_name, by_journal, snapshot_chunks: snapshot_chunks(memtable, table)? })
     }
 
-    /// Journals with events that were flushed before and are now removed.
+    /// Journals with deletions that may cover previously flushed events.
     pub(crate) fn removals(&self) -> Vec<(JournalId, Removal)> {
         let memtable = &self.frozen.memtable;
         let is_new = |journal: &JournalId| memtable.part(*journal).is_some_and(|part| part.is_new);
@@ -52,14 +52,14 @@ impl<'a> Run<'a> {
         removals.map(|(journal, removal)| (*journal, *removal)).collect()
     }
 
-    /// How many rows it removes, a large one counted as many. Blocks; to be asked before it is ingested.
+    /// The number of rows that this run deletes, with large values weighted as several rows. Blocks. Call it before the
+    /// ingestion.
     pub(crate) fn rows_removed(&self, table: &dyn Table) -> u64 {
         let chunks = self.snapshot_chunks.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key);
         let snapshots = self.frozen.memtable.snapshots.values().filter(|value| value.is_none()).count();
         (chunks.clone().count() + snapshots) as u64 + rows_for_large_values(table, chunks)
     }
 
-    /// The rows.
     pub(crate) fn rows(&self) -> impl Iterator<Item = RunRow> + '_ {
         let memtable = &self.frozen.memtable;
         let metas = std::iter::once((meta::key(), Some(meta::encode(&self.frozen.meta))));
@@ -97,9 +97,10 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Goes through parts that are sorted, and so lie all over the memtable: they are asked for some at a time, and then what `more` asks for.
+/// Iterates over sorted parts, which are scattered in memory. Prefetches them in batches, and calls `more` to prefetch further
+/// data.
 fn fetched<'a, 'b>(parts: &'b [Named<'a>], more: fn(&[Named<'_>])) -> impl Iterator<Item = &'b Named<'a>> {
-    parts.chunks(PARTS_FETCHED_AT_ONCE).flat_map(move |some| {
+    parts.chunks(PREFETCH_BATCH).flat_map(move |some| {
         for (persistence_id, part) in some {
             prefetch(*persistence_id);
             prefetch(*part);
@@ -109,14 +110,14 @@ fn fetched<'a, 'b>(parts: &'b [Named<'a>], more: fn(&[Named<'_>])) -> impl Itera
     })
 }
 
-/// Of many journals most have no other.
+/// With many journals, most have only one write.
 fn prefetch_first_writes(parts: &[Named<'_>]) {
     let writes = parts.iter().filter_map(|(_, part)| part.writes.first());
     writes.clone().for_each(prefetch);
     writes.for_each(|write| prefetch(&*write.body));
 }
 
-/// The rows for writes of one journal.
+/// Encodes one journal's writes as chunk rows.
 pub(crate) fn chunk_rows(journal: JournalId, writes: &[StoredWrite]) -> impl Iterator<Item = RunRow> + '_ {
     chunk::split(writes).map(move |writes| {
         let last = writes.last().expect("a chunk holds a write").last;
@@ -125,7 +126,7 @@ pub(crate) fn chunk_rows(journal: JournalId, writes: &[StoredWrite]) -> impl Ite
     })
 }
 
-/// The writes that were not removed before they were ever flushed.
+/// The writes that were not deleted before this flush.
 fn live<'a>(memtable: &Memtable, part: &'a JournalPart) -> &'a [StoredWrite] {
     match memtable.removals.get(&part.head.journal) {
         Some(removal) => &part.writes[part.writes.partition_point(|write| write.last <= removal.to)..],
@@ -133,7 +134,7 @@ fn live<'a>(memtable: &Memtable, part: &'a JournalPart) -> &'a [StoredWrite] {
     }
 }
 
-/// Of the events that were not removed before they were ever flushed.
+/// Tag index rows for the events that were not deleted before this flush.
 fn tag_rows(memtable: &Memtable) -> impl Iterator<Item = RunRow> + '_ {
     let mut tags: Vec<_> = memtable.tags.iter().collect();
     tags.sort_unstable_by_key(|(name, _)| *name);

@@ -1,56 +1,56 @@
-//! Telling a mass deletion from the steady removal of old events (decision 46).
+//! Mass deletion detector: a leaky bucket that distinguishes bulk deletes from steady retention.
 //!
-//! What goes steadily leaves files that soon hold nothing, and to write them anew would be in vain. Who deletes much at one time waits for
-//! the space, and no later deletion will give it. Removed events fill a leaky bucket: a mass deletion begins when that is full, and is over
-//! when no more comes than leaks.
+//! Under steady retention, files soon become fully stale, so rewriting them is wasted work. After a bulk delete, the user expects
+//! the space back and no later deletion will free it. Deleted events fill the bucket. A mass deletion starts when the bucket is
+//! full, and ends when the inflow no longer exceeds the leak rate.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// In this time a full bucket leaks empty.
+/// The time in which a full bucket drains.
 const LEAK_TIME: Duration = Duration::from_secs(100);
-/// For so long no more has come than leaks when a mass deletion is over.
+/// A mass deletion is over once the inflow has stayed within the leak rate for this long.
 const PAUSE: Duration = Duration::from_secs(3);
-/// What has gone on for longer is steady, however much it is.
+/// A deletion that lasts longer than this counts as steady, whatever its rate.
 const SUDDEN_MAX: Duration = Duration::from_secs(120);
 
-/// See the module.
+/// The detector of one shard.
 #[derive(Debug)]
 pub(crate) struct MassDeletion {
-    /// What fills the bucket.
+    /// The bucket's capacity.
     events_min: u64,
-    /// What was in it at `counted_at`.
+    /// The bucket's level at `counted_at`.
     events: u64,
     counted_at: Instant,
-    unsettled: Option<Span>,
+    pending: Option<Span>,
 }
 
-/// Of a mass deletion whose space has not been given back.
+/// A mass deletion whose space has not been reclaimed yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
-    began_at: Instant,
-    went_on_at: Instant,
-    /// How many it has removed.
+    started_at: Instant,
+    last_active_at: Instant,
+    /// The number of events deleted.
     pub(crate) events: u64,
 }
 
 impl Span {
-    fn go_on(&mut self, removed: u64, now: Instant) {
-        // Another one, while the space of the first has had to wait.
-        if now - self.went_on_at > SUDDEN_MAX / 2 {
-            self.began_at = now;
+    fn extend(&mut self, removed: u64, now: Instant) {
+        // A new mass deletion started while the previous one was still pending.
+        if now - self.last_active_at > SUDDEN_MAX / 2 {
+            self.started_at = now;
         }
-        (self.went_on_at, self.events) = (now, self.events.saturating_add(removed));
+        (self.last_active_at, self.events) = (now, self.events.saturating_add(removed));
     }
 }
 
 impl MassDeletion {
     pub(crate) fn new(events_min: u64, now: Instant) -> Self {
-        Self { events_min: events_min.max(1), events: 0, counted_at: now, unsettled: None }
+        Self { events_min: events_min.max(1), events: 0, counted_at: now, pending: None }
     }
 
-    /// Takes note of a flush that removes so many events.
+    /// Records a flush that deletes `removed` events.
     pub(crate) fn count(&mut self, removed: u64, now: Instant) {
         if removed == 0 {
             return;
@@ -58,36 +58,36 @@ impl MassDeletion {
         let leaked = self.leaked(now);
         self.events = self.events.saturating_sub(leaked).saturating_add(removed);
         self.counted_at = now;
-        match &mut self.unsettled {
-            Some(span) if removed > leaked || removed >= self.events_min => span.go_on(removed, now),
+        match &mut self.pending {
+            Some(span) if removed > leaked || removed >= self.events_min => span.extend(removed, now),
             None if self.events >= self.events_min => {
-                self.unsettled = Some(Span { began_at: now, went_on_at: now, events: self.events })
+                self.pending = Some(Span { started_at: now, last_active_at: now, events: self.events })
             }
             Some(_) | None => {}
         }
     }
 
-    /// Whether one has begun whose space is still to be given back.
-    pub(crate) fn is_unsettled(&self) -> bool {
-        self.unsettled.is_some()
+    /// Whether a mass deletion has started and its space is not reclaimed yet.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.pending.is_some()
     }
 
-    /// Whether there is such a one, and it has not become steady.
+    /// Whether a mass deletion is pending and has not become steady.
     pub(crate) fn is_sudden(&self) -> bool {
-        self.unsettled.is_some_and(|span| span.went_on_at - span.began_at <= SUDDEN_MAX)
+        self.pending.is_some_and(|span| span.last_active_at - span.started_at <= SUDDEN_MAX)
     }
 
-    /// The one that is over and not settled, given how many events were removed that no flush has counted yet.
+    /// Returns the pending mass deletion if it is over. `uncounted` is the number of deleted events not flushed yet.
     pub(crate) fn over(&self, uncounted: u64, now: Instant) -> Option<Span> {
-        self.unsettled.filter(|span| now >= span.went_on_at + PAUSE && uncounted <= self.leaked(now))
+        self.pending.filter(|span| now >= span.last_active_at + PAUSE && uncounted <= self.leaked(now))
     }
 
-    /// Its space was given back. What has been removed meanwhile is counted anew.
-    pub(crate) fn settle(&mut self, settled: Span) {
-        let Some(span) = self.unsettled.take() else { return };
-        self.events = span.events - settled.events;
-        self.unsettled =
-            (self.events >= self.events_min).then_some(Span { began_at: span.went_on_at, events: self.events, ..span });
+    /// Records that the space of `reclaimed` was reclaimed. Events deleted since then count toward the next mass deletion.
+    pub(crate) fn mark_reclaimed(&mut self, reclaimed: Span) {
+        let Some(span) = self.pending.take() else { return };
+        self.events = span.events - reclaimed.events;
+        self.pending =
+            (self.events >= self.events_min).then_some(Span { started_at: span.last_active_at, events: self.events, ..span });
     }
 
     fn leaked(&self, now: Instant) -> u64 {
@@ -100,10 +100,10 @@ impl MassDeletion {
 mod tests {
     use super::*;
 
-    /// Ten leak each second.
+    /// Gives a leak rate of 10 events per second.
     const EVENTS_MIN: u64 = 1_000;
 
-    /// Counts a flush each second; and tells when the last one was.
+    /// Records one flush per second, and also returns the time of the last one.
     fn after(flushes: impl IntoIterator<Item = u64>) -> (MassDeletion, Instant) {
         let mut now = Instant::now();
         let mut deletion = MassDeletion::new(EVENTS_MIN, now);
@@ -115,21 +115,21 @@ mod tests {
     }
 
     #[test]
-    fn where_every_deletion_is_one_it_is_settled_all_the_same() {
+    fn zero_threshold_still_clears_pending_deletion() {
         let now = Instant::now();
         let mut deletion = MassDeletion::new(0, now);
         deletion.count(1, now);
-        deletion.settle(deletion.over(0, now + PAUSE).expect("it is over"));
-        assert!(!deletion.is_unsettled());
+        deletion.mark_reclaimed(deletion.over(0, now + PAUSE).expect("it is over"));
+        assert!(!deletion.is_pending());
     }
 
     #[test]
-    fn a_trickle_is_none_however_long_it_lasts() {
-        assert!(!after([10; 1_000]).0.is_unsettled());
+    fn trickle_is_never_a_mass_deletion() {
+        assert!(!after([10; 1_000]).0.is_pending());
     }
 
     #[test]
-    fn it_is_over_after_a_pause_unless_more_waits_for_its_flush() {
+    fn ends_after_pause_unless_deletions_are_unflushed() {
         let (deletion, now) = after([600, 600]);
         assert!(deletion.is_sudden());
         assert!(deletion.over(0, now + PAUSE / 2).is_none());
@@ -138,32 +138,32 @@ mod tests {
     }
 
     #[test]
-    fn it_is_over_beside_a_trickle_which_begins_no_other() {
+    fn trickle_neither_prolongs_nor_restarts_mass_deletion() {
         let (mut deletion, now) = after([10, 5_000, 10, 10, 10]);
-        deletion.settle(deletion.over(0, now).expect("it is over"));
+        deletion.mark_reclaimed(deletion.over(0, now).expect("it is over"));
         deletion.count(10, now + Duration::from_secs(1));
-        assert!(!deletion.is_unsettled());
+        assert!(!deletion.is_pending());
     }
 
     #[test]
-    fn what_never_pauses_is_neither_over_nor_sudden() {
+    fn continuous_deletion_is_neither_over_nor_sudden() {
         let (deletion, now) = after([500; 200]);
         assert_eq!((deletion.over(0, now), deletion.is_sudden()), (None, false));
     }
 
     #[test]
-    fn what_is_removed_while_space_is_given_back_is_another_one_if_it_is_enough() {
+    fn enough_deletions_during_reclaim_start_new_mass_deletion() {
         for (removed, expected) in [(500, None), (2_000, Some(2_000))] {
             let (mut deletion, now) = after([5_000]);
             let span = deletion.over(0, now + PAUSE).expect("it is over");
             deletion.count(removed, now + PAUSE * 2);
-            deletion.settle(span);
+            deletion.mark_reclaimed(span);
             assert_eq!(deletion.over(0, now + PAUSE * 3).map(|span| span.events), expected);
         }
     }
 
     #[test]
-    fn one_that_comes_long_after_another_which_still_waits_is_sudden() {
+    fn deletion_long_after_pending_one_is_sudden() {
         let (mut deletion, now) = after([5_000]);
         let later = now + SUDDEN_MAX * 10;
         deletion.count(5_000, later);

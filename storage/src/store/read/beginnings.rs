@@ -1,4 +1,4 @@
-//! Reading which journals a shard has, in the order in which they began.
+//! Lists a shard's journals in creation order. A [`Beginning`] is a journal's first position.
 
 use std::sync::Arc;
 
@@ -9,20 +9,20 @@ use crate::engine::Scan;
 use crate::keys::beginning;
 use crate::store::{Inner, ShardStore, StoreError};
 
-/// One page of beginnings.
+/// One page of journals with their first positions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BeginningsPage {
-    /// Them, ascending by position.
+    /// The journals, in ascending order of first position.
     pub beginnings: Vec<Beginning>,
-    /// Where the next page begins.
+    /// Where the next page starts.
     pub next: Position,
-    /// Whether everything there was is answered.
+    /// Whether this page reaches the current end of the shard.
     pub is_at_end: bool,
 }
 
 impl ShardStore {
-    /// One page of the journals that begin at a position or later, at most `max`, but one at least; it ends after the one with which
-    /// their rows reach `bytes_max` bytes.
+    /// Reads one page of the journals whose first position is at least `from`. The page has at most `max` journals, and ends with
+    /// the one that reaches `bytes_max`. Both limits allow at least one.
     ///
     /// # Errors
     /// [`StoreError::Broken`] or [`StoreError::Damaged`].
@@ -33,7 +33,7 @@ impl ShardStore {
 }
 
 impl Inner {
-    /// Looks at memory once, with the table below it: whatever is flushed or switched in meanwhile, they belong together.
+    /// Captures memory and the keyspace under one lock, so they stay consistent despite a concurrent flush or install.
     async fn read_beginnings(&self, from: Position, max: usize, bytes_max: usize) -> Result<BeginningsPage, StoreError> {
         let (memory, memory_from, end, table) = {
             let state = self.state();
@@ -41,7 +41,7 @@ impl Inner {
             let memory: Vec<Beginning> = memory.cloned().collect();
             (memory, state.first_position(), state.shard().next_position, Arc::clone(&state.table))
         };
-        // Whoever has come as far as memory, as most followers have, takes no thread.
+        // Most subscribers are within the memtables and need no blocking thread.
         let mut rows = Vec::new();
         if from < memory_from {
             let (start, end) = (beginning::key(from), beginning::key(memory_from));
@@ -49,7 +49,7 @@ impl Inner {
         }
         let (mut beginnings, mut bytes) = (Vec::new(), 0);
         for (key, value) in rows.into_iter().chain(memory.iter().map(beginning::encode)) {
-            // Where the engine's rows were cut off, nothing of memory comes behind them.
+            // If the engine scan hit a limit, this also keeps rows from memory from following it.
             if beginnings.len() >= max || bytes >= bytes_max {
                 break;
             }

@@ -1,8 +1,8 @@
-//! Replay of one journal, page by page.
+//! Paginated replay of one journal.
 //!
-//! Events are immutable, so each page is scanned afresh. A journal's writes form a chain: each names the number before it. A page
-//! is answered only if its writes are linked from its start to where it ends; a hole is damage, unless a permanent deletion has
-//! made it meanwhile.
+//! Events are immutable, so each page is an independent scan. A journal's writes form a chain, in which each records the
+//! preceding sequence number. A page is returned only if its writes link up from start to end. A broken link is corruption,
+//! unless a concurrent permanent deletion caused it.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -10,46 +10,48 @@ use std::sync::Arc;
 use cairn_machine::{Head, PersistenceId, ReplaySink, SequenceNumber, StoredEvent, StoredWrite};
 
 use super::queue::Size;
-use super::{PLACE_BYTES, after, weight};
+use super::{OVERHEAD_BYTES, after, weight};
 use crate::engine::{Scan, Table};
 use crate::keys::chunk;
 use crate::store::apply::read_head;
 use crate::store::{Inner, ShardStore, StoreError};
 
-/// Chunks of one read of the engine.
+/// Row limit of one chunk scan.
 const CHUNK_ROWS: usize = 64;
-/// Bytes of chunks of one read of the engine.
+/// Byte limit of one chunk scan.
 const CHUNK_BYTES: usize = 1024 * 1024;
-/// What is left of a replay is a small read if it is so many events at most.
+/// A replay with at most this many events left counts as a small read.
 const SMALL_EVENTS_MAX: u64 = 256;
-/// A page has room for at most so many events before they are found.
+/// The maximum number of events that a page preallocates for.
 const EVENTS_EXPECTED_MAX: usize = 512;
 
-/// What a replay asks for.
+/// The parameters of one replay page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replay {
-    /// The first number, inclusive.
+    /// The first sequence number, inclusive.
     pub from: SequenceNumber,
-    /// The last number, inclusive.
+    /// The last sequence number, inclusive.
     pub to: SequenceNumber,
-    /// At most this many events; at least one is answered if there is one. A page of whole writes has fewer rather than cut one.
+    /// The maximum number of events. At least one is returned if there is one. A page of raw writes ends early instead of
+    /// splitting a write.
     pub events_max: usize,
-    /// The page ends after the event with which it reaches this many bytes, or after the atomic write that is taken whole, which has no more.
+    /// The page ends with the event that reaches this many bytes, or with the raw write that does. A raw write is never larger
+    /// than this limit.
     pub bytes_max: usize,
-    /// Whether logically deleted events are answered too, marked.
+    /// Whether to include logically deleted events, marked as deleted.
     pub include_deleted: bool,
-    /// What the first page of this replay said; none for a first page.
+    /// The watermarks returned with the first page of this replay, or `None` for the first page.
     pub captured: Option<Watermarks>,
 }
 
-/// A journal's watermarks as they were when a replay began: the whole replay goes by them.
+/// A journal's watermarks at the start of a replay. All pages of the replay use them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watermarks {
-    /// The highest number.
+    /// The highest sequence number.
     pub highest: SequenceNumber,
-    /// Events up to this are deleted.
+    /// Events up to this number are logically deleted.
     pub deleted_to: SequenceNumber,
-    /// Events up to this are gone.
+    /// Events up to this number are permanently deleted.
     pub removed_to: SequenceNumber,
 }
 
@@ -60,7 +62,7 @@ impl From<&Head> for Watermarks {
 }
 
 impl Watermarks {
-    /// Up to where a reader is shown nothing: what is only marked as deleted is there for those who ask for it.
+    /// The last sequence number hidden from a reader. Logically deleted events are visible with `include_deleted`.
     #[must_use]
     pub fn hidden_to(&self, include_deleted: bool) -> SequenceNumber {
         if include_deleted { self.removed_to } else { self.deleted_to }
@@ -72,29 +74,31 @@ impl Watermarks {
 pub struct ReplayPage<Events = Vec<StoredEvent>> {
     /// The events, in order.
     pub events: Events,
-    /// Where the next page begins; none: there is nothing more up to `to` and to the captured highest number.
+    /// Where the next page starts, or `None` if the replay has reached `to` or the captured highest sequence number.
     pub next: Option<SequenceNumber>,
-    /// Whether that is within the atomic write of the last event.
+    /// Whether the page ends in the middle of an atomic write.
     pub is_cut: bool,
-    /// To be handed in with the next page.
+    /// Pass this as [`Replay::captured`] for the next page.
     pub watermarks: Watermarks,
 }
 
 impl ShardStore {
-    /// One page of a journal's events.
+    /// Reads one page of a journal's events.
     ///
     /// # Errors
-    /// [`StoreError::Gone`] if a permanent deletion has overtaken a replay, [`StoreError::Replaced`] if a history has in which the journal is shorter;
-    /// [`StoreError::Damaged`] if a write is missing or malformed; [`StoreError::Broken`].
+    /// - [`StoreError::Gone`] if a permanent deletion overtook the replay.
+    /// - [`StoreError::Replaced`] if a checkpoint installed a history in which the journal is shorter.
+    /// - [`StoreError::Damaged`] if a write is missing or malformed.
+    /// - [`StoreError::Broken`] if the store has failed.
     pub async fn read_events(&self, persistence_id: &PersistenceId, replay: Replay) -> Result<ReplayPage, StoreError> {
         self.read_events_into(persistence_id, replay, Vec::with_capacity).await
     }
 
-    /// As [`ShardStore::read_events`], but the events are put into what `expecting` makes, on the thread that has read it. That is told how many
-    /// will probably come.
+    /// Like [`ShardStore::read_events`], but writes the events into a sink on the thread that reads them. `expecting` creates the
+    /// sink from the expected event count.
     ///
     /// # Errors
-    /// As [`ShardStore::read_events`].
+    /// As for [`ShardStore::read_events`].
     pub async fn read_events_into<Events: ReplaySink + Send + 'static>(
         &self,
         persistence_id: &PersistenceId,
@@ -109,7 +113,7 @@ impl ShardStore {
                 Err(StoreError::Damaged { what }) => what,
                 outcome => return outcome.map_err(|error| inner.note(error)),
             };
-            // A hole that a permanent deletion made meanwhile is no damage. Each round needs one more deletion.
+            // A gap caused by a concurrent permanent deletion is not corruption. Each retry requires another deletion.
             let head = inner.head(persistence_id).await.map_err(|error| inner.note(error))?;
             if head.is_none_or(|head| head.removed_to <= removed_to) {
                 let what = format!("journal {persistence_id:?}: {what}");
@@ -119,17 +123,17 @@ impl ShardStore {
     }
 }
 
-/// What memory has of a replay, all of one moment.
+/// A consistent copy of the in-memory part of a replay.
 struct Memory {
     head: Option<Head>,
     writes: Vec<StoredWrite>,
-    /// What is at or below this is in the engine; none: everything is.
+    /// Sequence numbers up to this one are in the engine. `None` means that all are.
     previous: Option<SequenceNumber>,
     table: Arc<dyn Table>,
 }
 
 impl Inner {
-    /// Sets `removed_to` to what was removed when it looked.
+    /// Sets `removed_to` to the deletion watermark that this attempt saw.
     async fn read_events<Events: ReplaySink + Send + 'static>(
         &self,
         memory: Memory,
@@ -140,8 +144,7 @@ impl Inner {
     ) -> Result<ReplayPage<Events>, StoreError> {
         let head = match memory.head {
             Some(head) => Some(head),
-            // From the engine, and not from memory as it is now: that may have got the journal's next writes meanwhile, which were
-            // not there to be taken with the rest.
+            // Read the head from the engine. Memory may have received newer writes by now, which `memory` does not contain.
             None => {
                 let (table, persistence_id) = (Arc::clone(&memory.table), persistence_id.clone());
                 self.reads.run(Size::Small, move || read_head(&*table, &persistence_id)).await?
@@ -158,7 +161,7 @@ impl Inner {
         let watermarks = replay.captured.unwrap_or_else(|| Watermarks::from(&head));
         let mut page = Page::new(replay, watermarks, expecting);
         if page.start > page.end || replay.events_max == 0 {
-            return Ok(page.going_on_at(None));
+            return Ok(page.into_page(None));
         }
         if head.removed_to > watermarks.removed_to && page.start <= head.removed_to {
             return Err(StoreError::Gone { removed_to: head.removed_to });
@@ -192,7 +195,7 @@ impl Inner {
         let mut bytes = 0;
         for memtable in state.memtables().rev() {
             for write in memtable.writes_from(head.journal, start) {
-                // The first write behind `to` is taken as well: it shows that nothing is missing before it.
+                // Include the first write after `to`, which proves that nothing before it is missing.
                 let is_behind = memory.writes.last().is_some_and(|last: &StoredWrite| last.first > replay.to);
                 if memory.writes.len() > replay.events_max || bytes > replay.bytes_max || is_behind {
                     return memory;
@@ -205,7 +208,7 @@ impl Inner {
     }
 }
 
-/// Feeds the page from the engine with writes up to `to`, until it is done.
+/// Fills the page from the engine with the writes up to `to`.
 fn scan(
     table: &dyn Table,
     journal: cairn_machine::JournalId,
@@ -222,7 +225,7 @@ fn scan(
         for (_, value) in &rows {
             for write in chunk::writes(value)? {
                 let write = write?;
-                // A flush may have brought down more than memory left to the engine.
+                // A concurrent flush may have added writes that the in-memory part already covers.
                 if write.last < page.start || write.first > to {
                     continue;
                 }
@@ -237,27 +240,27 @@ fn scan(
     }
 }
 
-/// The first number that a replay answers.
+/// The first sequence number that a replay returns.
 fn start(replay: Replay, watermarks: Watermarks) -> SequenceNumber {
     replay.from.max(after(watermarks.hidden_to(replay.include_deleted)))
 }
 
-/// A page while it is filled.
+/// A replay page under construction.
 struct Page<Events> {
     replay: Replay,
     watermarks: Watermarks,
-    /// The first number that is answered.
+    /// The first sequence number to return.
     start: SequenceNumber,
-    /// The last number that is answered.
+    /// The last sequence number to return.
     end: SequenceNumber,
-    /// The last number of the last write seen.
+    /// The last sequence number of the previous write.
     linked_to: Option<SequenceNumber>,
-    /// Where each event is read to. In a box, as a page goes from thread to thread.
-    at_hand: Box<StoredEvent>,
+    /// Reused decode buffer. It is boxed because the page moves between threads.
+    current: Box<StoredEvent>,
     events: Events,
     count: usize,
     bytes: usize,
-    has_whole_write: bool,
+    has_raw_write: bool,
     next: Option<SequenceNumber>,
     is_cut: bool,
     is_done: bool,
@@ -273,11 +276,11 @@ impl<Events: ReplaySink> Page<Events> {
             replay,
             watermarks,
             linked_to: None,
-            at_hand: Box::default(),
+            current: Box::default(),
             events: expecting(numbers.min(replay.events_max).min(EVENTS_EXPECTED_MAX)),
             count: 0,
             bytes: 0,
-            has_whole_write: false,
+            has_raw_write: false,
             next: None,
             is_cut: false,
             is_done: false,
@@ -292,7 +295,7 @@ impl<Events: ReplaySink> Page<Events> {
         self.replay.bytes_max.saturating_sub(self.bytes).max(1)
     }
 
-    /// Takes the next write of the journal.
+    /// Adds the journal's next write.
     fn push(&mut self, write: &StoredWrite) -> Result<ControlFlow<()>, StoreError> {
         if self.is_done {
             return Ok(ControlFlow::Break(()));
@@ -313,48 +316,49 @@ impl<Events: ReplaySink> Page<Events> {
             self.is_done = true;
             return Ok(ControlFlow::Break(()));
         }
-        if self.is_left_whole(write) {
+        if self.defers_raw_write(write) {
             self.next = Some(write.first);
-        } else if !self.take_whole(write)? {
+        } else if !self.take_raw(write)? {
             self.take_events(write)?;
         }
         self.is_done = self.next.is_some() || write.last >= self.end;
         Ok(if self.is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
 
-    /// Whether a write could be taken whole by a page that has room for so many events more.
-    fn is_whole_within(&self, write: &StoredWrite, events_max: usize) -> bool {
+    /// Whether `write` could be passed through raw by a page with capacity for `events_max` more events.
+    fn fits_raw(&self, write: &StoredWrite, events_max: usize) -> bool {
         let is_asked_for = write.first >= self.start && write.last <= self.end && write.first > self.watermarks.deleted_to;
         is_asked_for && write.count as usize <= events_max && write.body.len() <= self.replay.bytes_max
     }
 
-    /// Whether a page of whole writes ends before one that it would have to cut: both parts would be taken apart, and a next page as large takes it whole.
-    fn is_left_whole(&self, write: &StoredWrite) -> bool {
+    /// Whether to end a page of raw writes before `write`. Splitting it would force both halves to be decoded, whereas the next
+    /// page can pass it through raw.
+    fn defers_raw_write(&self, write: &StoredWrite) -> bool {
         let events_max = self.replay.events_max;
-        self.has_whole_write && self.is_whole_within(write, events_max) && !self.is_whole_within(write, events_max - self.count)
+        self.has_raw_write && self.fits_raw(write, events_max) && !self.fits_raw(write, events_max - self.count)
     }
 
-    /// Takes a write as it is stored, if all its events belong on the page and it is wanted so.
-    fn take_whole(&mut self, write: &StoredWrite) -> Result<bool, StoreError> {
-        let fits = !self.is_full() && self.is_whole_within(write, self.replay.events_max - self.count);
+    /// Passes a write through in its stored form, if all its events belong on the page and the sink accepts raw writes.
+    fn take_raw(&mut self, write: &StoredWrite) -> Result<bool, StoreError> {
+        let fits = !self.is_full() && self.fits_raw(write, self.replay.events_max - self.count);
         if !(fits && self.events.put_whole_write(write)) {
             return Ok(false);
         }
-        self.has_whole_write = true;
-        // Damage is for this node to find: a client could only give up.
+        self.has_raw_write = true;
+        // Detect corruption on this node, because a client could do nothing about it.
         write.check_body()?;
         self.count += write.count as usize;
-        self.bytes += PLACE_BYTES + write.body.len();
-        // Else the next chunk would be read for its first number alone.
+        self.bytes += OVERHEAD_BYTES + write.body.len();
+        // Setting this here avoids reading the next chunk only for its first sequence number.
         self.next = (self.is_full() && write.last < self.end).then(|| after(write.last));
         Ok(true)
     }
 
-    /// Takes those events of a write that belong on the page.
+    /// Decodes and adds the events of `write` that belong on the page.
     fn take_events(&mut self, write: &StoredWrite) -> Result<(), StoreError> {
         let mut reading = write.read_from(self.start, self.watermarks.deleted_to)?;
-        while reading.next_into(&mut self.at_hand)? {
-            let event = &*self.at_hand;
+        while reading.next_into(&mut self.current)? {
+            let event = &*self.current;
             if event.event.sequence_number > self.end {
                 break;
             }
@@ -374,20 +378,20 @@ impl<Events: ReplaySink> Page<Events> {
         self.count >= self.replay.events_max || self.bytes >= self.replay.bytes_max.max(1)
     }
 
-    fn going_on_at(self, next: Option<SequenceNumber>) -> ReplayPage<Events> {
+    fn into_page(self, next: Option<SequenceNumber>) -> ReplayPage<Events> {
         ReplayPage { events: self.events, next, is_cut: self.is_cut, watermarks: self.watermarks }
     }
 
-    /// The page, if what was seen reaches to where it ends.
+    /// Returns the page, or an error if the writes seen do not reach its end.
     fn finish(self) -> Result<ReplayPage<Events>, StoreError> {
         let is_whole = self.is_done || self.linked_to == Some(self.watermarks.highest);
         if is_whole {
             let next = self.next;
-            return Ok(self.going_on_at(next));
+            return Ok(self.into_page(next));
         }
-        // The limits may have cut memory's part short; what was taken is linked, and the next page goes on behind it.
+        // The limits may have truncated the in-memory part. The writes so far are linked, and the next page continues after them.
         match self.linked_to {
-            Some(linked_to) if self.count > 0 => Ok(self.going_on_at(Some(after(linked_to)))),
+            Some(linked_to) if self.count > 0 => Ok(self.into_page(Some(after(linked_to)))),
             _ => Err(StoreError::damaged(format!("the writes from {} to {} are missing", self.start, self.end))),
         }
     }
@@ -400,7 +404,7 @@ mod tests {
     use crate::store::tests::world::{Place, Taken, World, delete, event, id, replay_from, small};
 
     #[tokio::test]
-    async fn a_write_is_taken_whole_unless_a_bound_or_a_deletion_cuts_it() {
+    async fn write_is_passed_raw_unless_limit_or_deletion_splits_it() {
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;
         for first in [1, 11, 21] {
             world.write("a", &Vec::from_iter((first..first + 10).map(|number| event(number, &[])))).await;
@@ -408,7 +412,7 @@ mod tests {
         world.flush().await;
         world.apply(vec![delete("a", 1, false)]).await;
         let read = async |replay| {
-            let page = world.tables().read_events_into(&id("a"), replay, Taken::expecting).await.expect("reads");
+            let page = world.store().read_events_into(&id("a"), replay, Taken::expecting).await.expect("reads");
             (page.events.events.len(), page.events.whole_writes, page.next.map(|next| next.0))
         };
         assert_eq!(read(replay_from(11)).await, (20, 2, None));
@@ -419,7 +423,7 @@ mod tests {
         assert_eq!(
             read(Replay { events_max: 19, ..replay_from(11) }).await,
             (10, 1, Some(21)),
-            "the page ends before a write that it would cut"
+            "the page ends before a write that it would split"
         );
         assert_eq!(read(Replay { events_max: 9, ..replay_from(21) }).await, (9, 0, Some(30)));
         assert_eq!(read(Replay { events_max: 19, to: SequenceNumber(29), ..replay_from(11) }).await, (19, 1, None));
@@ -427,32 +431,32 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_page_says_whether_it_ends_within_a_write() {
+    async fn page_reports_ending_inside_a_write() {
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;
         for first in [1, 4] {
             world.write("a", &Vec::from_iter((first..first + 3).map(|number| event(number, &[])))).await;
         }
         for (events_max, is_cut) in [(1, true), (2, true), (3, false), (4, true), (6, false)] {
-            let page = world.tables().read_events(&id("a"), Replay { events_max, ..replay_from(1) }).await.expect("reads");
+            let page = world.store().read_events(&id("a"), Replay { events_max, ..replay_from(1) }).await.expect("reads");
             assert_eq!(page.is_cut, is_cut, "after {events_max}");
         }
     }
 
     #[tokio::test]
-    async fn a_page_of_events_keeps_nothing_of_the_entry_that_brought_them() {
+    async fn page_does_not_pin_log_entry_memory() {
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;
         world.append("a", 1).await;
-        let entry = world.tables().inner.replay_memory(&id("a"), replay_from(1)).writes[0].body.clone();
-        let page = world.tables().read_events(&id("a"), replay_from(1)).await.expect("reads");
+        let entry = world.store().inner.replay_memory(&id("a"), replay_from(1)).writes[0].body.clone();
+        let page = world.store().read_events(&id("a"), replay_from(1)).await.expect("reads");
         let payload = &page.events[0].event.payload.bytes;
         assert!(!payload.is_empty() && !entry.as_ptr_range().contains(&payload.as_ptr()));
     }
 
     #[tokio::test]
-    async fn a_malformed_body_is_damage_also_where_it_is_taken_whole() {
+    async fn malformed_raw_write_is_corruption() {
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;
         world.append("a", 3).await;
-        let (inner, replay) = (&world.tables().inner, replay_from(1));
+        let (inner, replay) = (&world.store().inner, replay_from(1));
         let body = inner.replay_memory(&id("a"), replay).writes[0].body.clone();
         let manifest_is_no_text = body.iter().map(|byte| if *byte == b'm' { 0xff } else { *byte }).collect();
         for malformed in [body.slice(..body.len() - 1), manifest_is_no_text] {
@@ -464,13 +468,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_that_is_applied_while_a_replay_begins_is_no_hole() {
+    async fn write_applied_during_replay_start_is_not_a_gap() {
         let mut world = World::new(Place::memory(), StoreSettings { cached_heads_max: 0, ..small(1_000_000) }).await;
         world.append("a", 3).await;
         world.flush().await;
-        let (inner, replay) = (world.tables().inner.clone(), replay_from(4));
+        let (inner, replay) = (world.store().inner.clone(), replay_from(4));
         let memory = inner.replay_memory(&id("a"), replay);
-        assert!(memory.head.is_none(), "the engine is asked for it");
+        assert!(memory.head.is_none(), "the head must come from the engine");
         world.append("a", 2).await;
         let page = inner.read_events(memory, &id("a"), replay, Vec::with_capacity, &mut SequenceNumber(0)).await;
         let page = page.expect("nothing is missing");

@@ -1,4 +1,4 @@
-//! Listing journals, page by page.
+//! Paginated listing of journals.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use crate::engine::{Row, Scan};
 use crate::keys::{self, Family, after_prefix, head};
 use crate::store::{Inner, ShardStore, StoreError};
 
-/// Bytes of one page.
+/// Byte limit of one page.
 const PAGE_BYTES: usize = 1024 * 1024;
 
-/// One page of journals, ascending bytewise by name.
+/// One page of journals, in bytewise order of persistence id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalsPage {
     /// The journals.
     pub journals: Vec<JournalSummary>,
-    /// Whether there may be more behind the last one.
+    /// Whether more journals may follow.
     pub has_more: bool,
 }
 
 impl ShardStore {
-    /// Journals whose names begin with `prefix`, behind `after`, at most `limit`.
+    /// Lists up to `limit` journals whose persistence ids start with `prefix` and sort after `after`.
     ///
     /// # Errors
     /// [`StoreError::Broken`] or [`StoreError::Damaged`].
@@ -53,7 +53,7 @@ impl Inner {
                 changed.filter(|(name, _)| name.as_bytes().starts_with(prefix) && after.is_none_or(|after| *name > after));
             let mut first: BTreeMap<&PersistenceId, &Head> = BTreeMap::new();
             for (name, part) in matching {
-                // Only the first ones can be on this page.
+                // Only the first `limit` can be on this page.
                 if first.len() == limit && first.last_key_value().is_some_and(|(last, _)| name > *last) {
                     continue;
                 }
@@ -83,7 +83,7 @@ impl Inner {
     }
 }
 
-/// Memory's heads over the engine's. Where the engine's page ends early, so does the whole.
+/// Merges the heads, with memory taking precedence. If the engine scan hit a limit, the page ends there too.
 fn merge(
     rows: &[Row],
     is_cut: bool,

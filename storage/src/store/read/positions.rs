@@ -1,12 +1,13 @@
-//! Reading a shard by position, and by tag.
+//! Reads of a shard by position and by tag.
 //!
-//! Position records and tags say which events are wanted (`index`); their writes are found in their journals (`finding`), and shown one
-//! after the other (`page`). What was permanently removed is passed over; anything else that is missing is damage (decision 43).
+//! Position records or the tag index select the events (`index`). Their writes are resolved in their journals (`lookup`) and
+//! emitted in order (`page`). Permanently deleted events are skipped. Anything else that is missing is corruption.
 //!
 //! Invariants
-//! - A page ends at the latest where the shard ended when it was begun: every head that it sees is as new as its events.
-//! - A page is of one generation.
-//! - No lock is held while the engine is read.
+//! - A page ends no later than the shard did when the page was started, so every head that it reads is at least as new as its
+//!   events.
+//! - A page comes from a single generation.
+//! - No lock is held during an engine read.
 
 mod index;
 mod lookup;
@@ -22,31 +23,31 @@ use index::{Index, STEP_POSITIONS, STEP_ROWS};
 use lookup::{Finder, bytes_in_memory, find_in_memory, keep_slices, name_in_memory};
 use page::Page;
 
-/// Writes or tags after which a page looks no further: where everything was deleted it comes back empty and moves on. So it does after
-/// [`STEP_POSITIONS`].
-const LOOKED_AT_MAX: usize = 4096;
-/// Writes that are gone through on the caller's runtime, in bytes: it carries consensus too.
-const NEWEST_BYTES_MAX: usize = 128 * 1024;
+/// A page ends after examining this many index entries, or [`STEP_POSITIONS`] positions. In a fully deleted range it is empty but
+/// still advances.
+const EXAMINED_MAX: usize = 4096;
+/// The maximum bytes of writes processed inline on the caller's runtime, which also runs Raft.
+const INLINE_BYTES_MAX: usize = 128 * 1024;
 
-/// What a read by position asks for.
+/// The parameters of a read by position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PositionsRead {
     /// The first position, inclusive.
     pub from: Position,
     /// The last position, inclusive.
     pub to: Position,
-    /// At most this many events.
+    /// The maximum number of events.
     pub events_max: usize,
-    /// The page ends after the event with which it reaches this many bytes.
+    /// The page ends with the event that reaches this many bytes.
     pub bytes_max: usize,
-    /// Whether logically deleted events are answered too, marked.
+    /// Whether to include logically deleted events, marked as deleted.
     pub include_deleted: bool,
-    /// Only events of journals in these slices, both inclusive; none: of all. Of other journals nothing is read but their names.
+    /// An inclusive range of slices to return events from, or `None` for all. For other journals only the persistence id is read.
     pub slices: Option<(u16, u16)>,
 }
 
 impl PositionsRead {
-    /// All that is shown, from the first position on.
+    /// Reads all visible events from the first position.
     pub const ALL: Self = Self {
         from: Position(1),
         to: Position(u64::MAX),
@@ -57,10 +58,10 @@ impl PositionsRead {
     };
 }
 
-/// An event with the name of its journal.
+/// An event with its persistence id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PositionedEvent {
-    /// The journal.
+    /// The journal's persistence id.
     pub persistence_id: PersistenceId,
     /// The event.
     pub event: StoredEvent,
@@ -69,27 +70,26 @@ pub struct PositionedEvent {
 /// One page of events by position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PositionsPage<Events = Vec<PositionedEvent>> {
-    /// The events, ascending by position.
+    /// The events, in position order.
     pub events: Events,
-    /// Where the next page begins: always above what was asked for, also where there was nothing to show, until the newest
-    /// position is passed.
+    /// Where the next page starts. It always advances, even for an empty page, until it passes the newest position.
     pub next: Position,
-    /// Whether everything there was is answered, up to the last position that was asked for.
+    /// Whether the page reaches the last requested position or the current end of the shard.
     pub is_at_end: bool,
-    /// Whether the atomic write of the last event has more to show: the first of that is at `next`.
+    /// Whether the last event's atomic write has more events to return. The first of them is at `next`.
     pub is_cut: bool,
 }
 
-/// Takes the events of a page, each with the name of its journal.
+/// A sink for the events of a page, each with its persistence id.
 pub trait PositionedEvents: for<'a> Extend<(&'a PersistenceId, &'a StoredEvent)> + Default + Send + 'static {}
 
 impl<T: for<'a> Extend<(&'a PersistenceId, &'a StoredEvent)> + Default + Send + 'static> PositionedEvents for T {}
 
-/// Events as they are.
+/// A sink that collects owned events.
 #[derive(Default)]
-struct Kept(Vec<PositionedEvent>);
+struct Collected(Vec<PositionedEvent>);
 
-impl<'a> Extend<(&'a PersistenceId, &'a StoredEvent)> for Kept {
+impl<'a> Extend<(&'a PersistenceId, &'a StoredEvent)> for Collected {
     fn extend<Events: IntoIterator<Item = (&'a PersistenceId, &'a StoredEvent)>>(&mut self, events: Events) {
         for (persistence_id, event) in events {
             self.0.push(PositionedEvent { persistence_id: persistence_id.clone(), event: event.detached() });
@@ -98,31 +98,31 @@ impl<'a> Extend<(&'a PersistenceId, &'a StoredEvent)> for Kept {
 }
 
 impl ShardStore {
-    /// One page of the shard's events by position.
+    /// Reads one page of the shard's events by position.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] if an event is missing; [`StoreError::Broken`].
+    /// [`StoreError::Damaged`] if an event is missing, or [`StoreError::Broken`].
     pub async fn read_positions(&self, read: PositionsRead) -> Result<PositionsPage, StoreError> {
-        self.read_kept(None, read).await
+        self.read_collected(None, read).await
     }
 
-    /// One page of the shard's events that carry a tag.
+    /// Reads one page of the shard's events that have `tag`.
     ///
     /// # Errors
-    /// As [`ShardStore::read_positions`].
+    /// As for [`ShardStore::read_positions`].
     pub async fn read_tag(&self, tag: &str, read: PositionsRead) -> Result<PositionsPage, StoreError> {
-        self.read_kept(Some(tag), read).await
+        self.read_collected(Some(tag), read).await
     }
 
-    async fn read_kept(&self, tag: Option<&str>, read: PositionsRead) -> Result<PositionsPage, StoreError> {
-        let PositionsPage { events: Kept(events), next, is_at_end, is_cut } = self.read_positions_into(tag, read).await?;
+    async fn read_collected(&self, tag: Option<&str>, read: PositionsRead) -> Result<PositionsPage, StoreError> {
+        let PositionsPage { events: Collected(events), next, is_at_end, is_cut } = self.read_positions_into(tag, read).await?;
         Ok(PositionsPage { events, next, is_at_end, is_cut })
     }
 
-    /// One page of all events, or of those with a tag. Each is shown to `Events` on the thread that has read it.
+    /// Reads one page of all events, or of those with `tag`. Each event is passed to the sink on the thread that read it.
     ///
     /// # Errors
-    /// As [`ShardStore::read_positions`].
+    /// As for [`ShardStore::read_positions`].
     pub async fn read_positions_into<Events: PositionedEvents>(
         &self,
         tag: Option<&str>,
@@ -140,7 +140,8 @@ impl ShardStore {
 }
 
 impl Inner {
-    /// The page of a follower that has caught up, or in whose way memory has nothing for it: less work than to wake a thread. None for others.
+    /// Fast path for a subscriber that has caught up, or for which memory has no matching events. That is less work than waking a
+    /// thread. Returns `None` in all other cases.
     fn read_newest<Events: PositionedEvents>(
         &self,
         index: Index<'_>,
@@ -154,14 +155,14 @@ impl Inner {
             return Ok(None);
         }
         keep_slices(&state.caches, &mut step.wanted, read.slices, |journal| name_in_memory(&state, journal))?;
-        if bytes_in_memory(&state, &step.wanted) > NEWEST_BYTES_MAX {
+        if bytes_in_memory(&state, &step.wanted) > INLINE_BYTES_MAX {
             return Ok(None);
         }
         page.fill(&step, |wanted| find_in_memory(&state, wanted).map(Some))?;
         Ok(Some(page.finish()))
     }
 
-    /// Any page. Blocks.
+    /// The general path. Blocks.
     fn read_older<Events: PositionedEvents>(
         &self,
         index: Index<'_>,
@@ -173,16 +174,16 @@ impl Inner {
         };
         let mut page = Page::new(index, read, end);
         let mut finder = Finder::new(self, &*table, &caches, index, read.include_deleted);
-        let (from, mut looked_at) = (page.next(), 0);
-        while !page.is_done() && looked_at < LOOKED_AT_MAX && page.next().0 - from.0 < STEP_POSITIONS {
+        let (from, mut examined) = (page.next(), 0);
+        while !page.is_done() && examined < EXAMINED_MAX && page.next().0 - from.0 < STEP_POSITIONS {
             let mut step = index.step(self, &*table, page.next())?;
-            looked_at += step.wanted.len();
+            examined += step.wanted.len();
             step.wanted.retain(|wanted| !wanted.is_removed());
             keep_slices(&caches, &mut step.wanted, read.slices, |journal| {
-                finder.name(journal).inspect(|_| self.reads.note_look_up())
+                finder.name(journal).inspect(|_| self.reads.record_lookup())
             })?;
-            page.fill(&step, |wanted| finder.find(wanted).inspect(|_| self.reads.note_look_up()))?;
-            // The page is read anew then; and in another history it may never come to its end.
+            page.fill(&step, |wanted| finder.find(wanted).inspect(|_| self.reads.record_lookup()))?;
+            // The caller retries after an install, and in a different history this loop might never reach the page's end.
             if self.state().generation != generation {
                 break;
             }
@@ -198,13 +199,13 @@ mod tests {
     use crate::store::tests::world::{Place, World, delete, event, positions_all, small};
 
     #[tokio::test]
-    async fn a_write_that_is_removed_after_its_journal_was_looked_up_is_not_missed() {
+    async fn deletion_after_journal_lookup_is_not_corruption() {
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;
         for _ in 0..3 {
             world.append("a", 1).await;
             world.flush().await;
         }
-        let inner = Arc::clone(&world.tables().inner);
+        let inner = Arc::clone(&world.store().inner);
         let table = inner.table();
         let wanted = Index::Positions.step(&inner, &*table, Position(1)).expect("reads").wanted;
         let caches = Arc::clone(&inner.state().caches);
@@ -213,26 +214,26 @@ mod tests {
         world.apply(vec![delete("a", 2, true)]).await;
         world.flush().await;
         world.reclaimed().await;
-        assert!(finder.find(&wanted[1]).expect("nothing is damaged").is_none());
+        assert!(finder.find(&wanted[1]).expect("no corruption is reported").is_none());
     }
 
     #[tokio::test]
-    async fn each_look_up_of_a_page_shows_that_the_disk_does_not_hang() {
+    async fn each_page_lookup_counts_as_disk_progress() {
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;
         for journal in 0..20 {
             world.append(&format!("journal {journal}"), 1).await;
         }
         world.flush().await;
-        let ended = || world.tables().reads().iter().map(|reads| reads.ended).sum::<u64>();
-        // No journal is in those slices: only names are looked up.
+        let ended = || world.store().reads().iter().map(|reads| reads.ended).sum::<u64>();
+        // The slice range is empty, so only persistence ids are looked up.
         for slices in [None, Some((1, 0))] {
             let before = ended();
-            world.tables().read_positions(PositionsRead { slices, ..PositionsRead::ALL }).await.expect("reads");
+            world.store().read_positions(PositionsRead { slices, ..PositionsRead::ALL }).await.expect("reads");
             assert!(ended() - before >= 20, "{slices:?}");
         }
     }
 
-    /// Writes of a megabyte, each with one small event that has a tag.
+    /// Stores 1 MiB writes, each with one small tagged event.
     async fn world_of_large_writes(count: u64) -> World {
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;
         for number in 1..=count {
@@ -244,20 +245,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_large_write_is_left_to_a_thread_however_little_of_it_is_wanted() {
+    async fn large_write_is_not_read_inline_even_for_one_small_event() {
         let mut world = world_of_large_writes(1).await;
         world.write("a", &[event(3, &["small"])]).await;
-        let is_read_at_once = |from| {
+        let is_read_inline = |from| {
             let read = PositionsRead { from: Position(from), ..PositionsRead::ALL };
-            world.tables().inner.read_newest::<Kept>(Index::Tag("small"), read).expect("reads").is_some()
+            world.store().inner.read_newest::<Collected>(Index::Tag("small"), read).expect("reads").is_some()
         };
-        assert_eq!([2, 3].map(is_read_at_once), [false, true]);
+        assert_eq!([2, 3].map(is_read_inline), [false, true]);
     }
 
     #[tokio::test]
-    async fn a_page_says_where_it_has_cut_a_write_and_no_step_cuts_one() {
+    async fn page_reports_split_write_and_steps_do_not_split() {
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;
-        // The odd ones have the tag: one more of them than a step has rows.
+        // Odd events are tagged, which gives one more index entry than fits in a step.
         let (tagged, count) = (STEP_ROWS + 1, 2 * (STEP_ROWS as u64 + 1));
         let events = (1..=count).map(|number| event(number, if number % 2 == 1 { &["odd"] } else { &[] }));
         world.write("a", &Vec::from_iter(events)).await;
@@ -265,23 +266,23 @@ mod tests {
         for _in_memory_and_in_the_engine in 0..2 {
             let read = async |tag, events_max| {
                 let page =
-                    world.tables().read_kept(tag, PositionsRead { events_max, ..PositionsRead::ALL }).await.expect("reads");
+                    world.store().read_collected(tag, PositionsRead { events_max, ..PositionsRead::ALL }).await.expect("reads");
                 (page.events.len(), page.is_cut.then_some(page.next.0))
             };
             assert_eq!(read(None, 3).await, (3, Some(4)));
             assert_eq!(read(None, 2 * tagged).await, (2 * tagged, None));
             assert_eq!(read(Some("odd"), 3).await, (3, Some(7)));
             assert_eq!(read(Some("odd"), STEP_ROWS).await, (STEP_ROWS, Some(count - 1)));
-            assert_eq!(read(Some("odd"), tagged).await, (tagged, None), "what is left of the write has no tag");
+            assert_eq!(read(Some("odd"), tagged).await, (tagged, None), "the rest of the write is untagged");
             world.flush().await;
         }
     }
 
     #[tokio::test]
-    async fn a_page_by_tag_passes_a_bounded_number_of_positions_behind_a_row_and_any_number_before_one() {
+    async fn tag_page_bounds_positions_after_first_row_but_not_before() {
         const WRITE_EVENTS: u64 = 8 * 1024;
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;
-        // Behind the first two each of them might be a removed row of the tag.
+        // Any position after the first two could be a tombstone in the tag index.
         for journal in 0..STEP_POSITIONS / WRITE_EVENTS {
             let passed =
                 (1..=WRITE_EVENTS).map(|number| event(number, if journal == 0 && number <= 2 { &["rare"] } else { &[] }));
@@ -292,25 +293,25 @@ mod tests {
         world.flush().await;
         let read = async |tag, from| {
             let read = PositionsRead { from: Position(from), ..PositionsRead::ALL };
-            let page = world.tables().read_tag(tag, read).await.expect("reads");
+            let page = world.store().read_tag(tag, read).await.expect("reads");
             (page.events.len(), page.next.0, page.is_at_end)
         };
         assert_eq!(read("rare", 1).await, (0, STEP_POSITIONS + 1, false));
         assert_eq!(read("rare", STEP_POSITIONS + 1).await, (2, STEP_POSITIONS + 3, true));
-        assert_eq!(read("rare", 2).await, (2, STEP_POSITIONS + 3, true), "its step ends within the write, which is not cut");
+        assert_eq!(read("rare", 2).await, (2, STEP_POSITIONS + 3, true), "the step ends inside the write, which is not split");
         assert_eq!(read("late", 1).await, (1, STEP_POSITIONS + 3, true));
         assert_eq!(read("never", 1).await, (0, STEP_POSITIONS + 3, true));
     }
 
     #[tokio::test]
-    async fn an_index_that_does_not_agree_with_its_write_is_damage() {
+    async fn mismatch_between_index_and_write_is_corruption() {
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;
         world.write("a", &[event(1, &["odd"]), event(2, &[]), event(3, &["odd"])]).await;
-        let state = world.tables().inner.state();
+        let state = world.store().inner.state();
         let is_damage = |index: Index<'_>, change: fn(&mut [WriteRef])| {
             let mut step = index.step_in_memory(&state, Position(1)).expect("nothing is flushed");
             change(&mut step.wanted);
-            let mut page = Page::<Kept>::new(index, PositionsRead::ALL, Position(10));
+            let mut page = Page::<Collected>::new(index, PositionsRead::ALL, Position(10));
             matches!(page.fill(&step, |wanted| find_in_memory(&state, wanted).map(Some)), Err(StoreError::Damaged { .. }))
         };
         assert!(!is_damage(Index::Positions, |_| {}) && !is_damage(Index::Tag("odd"), |_| {}));
@@ -320,14 +321,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_page_ends_by_what_it_has_gone_through_without_showing_it() {
+    async fn page_limit_counts_bytes_read_but_not_returned() {
         let mut world = world_of_large_writes(20).await;
         world.flush().await;
-        let page = world.tables().read_tag("small", PositionsRead::ALL).await.expect("reads");
+        let page = world.store().read_tag("small", PositionsRead::ALL).await.expect("reads");
         assert_eq!((page.events.len(), page.next, page.is_at_end), (16, Position(34), false));
         world.apply(vec![delete("a", 39, false)]).await;
-        let page = world.tables().read_positions(PositionsRead::ALL).await.expect("reads");
+        let page = world.store().read_positions(PositionsRead::ALL).await.expect("reads");
         assert_eq!((page.events.len(), page.next, page.is_at_end), (0, Position(33), false));
-        assert_eq!(positions_all(world.tables(), None, PositionsRead::ALL).await.len(), 1);
+        assert_eq!(positions_all(world.store(), None, PositionsRead::ALL).await.len(), 1);
     }
 }

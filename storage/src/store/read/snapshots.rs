@@ -1,4 +1,4 @@
-//! Snapshots: the newest that matches, the list, and their bytes.
+//! Snapshot reads: the latest match, listings, and chunk contents.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,23 +13,23 @@ use crate::keys::{self, snapshot, snapshot_chunk};
 use crate::memtable::Memtable;
 use crate::store::{Inner, ShardStore, StoreError};
 
-/// Rows of one read of the engine, at most.
+/// Row limit of one engine scan.
 const ROWS_MAX: usize = 64;
 
-/// One page of a journal's snapshots, ascending.
+/// One page of a journal's snapshots, in sequence number order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotsPage {
     /// The snapshots.
     pub snapshots: Vec<SnapshotRecord>,
-    /// Where the next page begins; none: there are no more.
+    /// Where the next page starts, or `None` if there are no more.
     pub next: Option<SequenceNumber>,
 }
 
-/// What memory knows of a journal's snapshots; none: dropped.
+/// A journal's snapshot changes in the memtables. `None` is a deletion.
 type Overlay = BTreeMap<SequenceNumber, Option<SnapshotRecord>>;
 
 impl ShardStore {
-    /// The snapshot with the greatest number that matches.
+    /// The matching snapshot with the highest sequence number.
     ///
     /// # Errors
     /// [`StoreError::Broken`] or [`StoreError::Damaged`].
@@ -42,7 +42,7 @@ impl ShardStore {
         outcome.map_err(|error| self.inner.note(error))
     }
 
-    /// The snapshots that match, from a number up, at most `limit`.
+    /// Lists up to `limit` matching snapshots, starting at sequence number `from`.
     ///
     /// # Errors
     /// [`StoreError::Broken`] or [`StoreError::Damaged`].
@@ -57,11 +57,12 @@ impl ShardStore {
         outcome.map_err(|error| self.inner.note(error))
     }
 
-    /// One chunk of a snapshot's bytes.
+    /// Reads one chunk of a snapshot's contents.
     ///
     /// # Errors
-    /// [`StoreError::Gone`] if the snapshot was deleted or replaced meanwhile; [`StoreError::Damaged`] if the chunk is missing
-    /// although the snapshot is there; [`StoreError::Broken`].
+    /// - [`StoreError::Gone`] if the snapshot has been deleted or replaced.
+    /// - [`StoreError::Damaged`] if the snapshot exists but the chunk is missing.
+    /// - [`StoreError::Broken`] if the store has failed.
     pub async fn read_snapshot_chunk(&self, record: &SnapshotRecord, index: u32) -> Result<Bytes, StoreError> {
         let outcome = self.inner.read_snapshot_chunk(record, index).await;
         outcome.map_err(|error| self.inner.note(error))
@@ -92,8 +93,8 @@ impl Inner {
         Ok(SnapshotsPage { snapshots, next })
     }
 
-    /// The first snapshots that match, of one state of the journal. It reads again only where both a flush and a change of these very snapshots
-    /// have overtaken it.
+    /// The first matching snapshots, from a consistent state of the journal. Retries only if both a flush and a change to this
+    /// journal's snapshots raced with the read.
     async fn matching(
         &self,
         persistence_id: &PersistenceId,
@@ -102,7 +103,7 @@ impl Inner {
         limit: usize,
         size: Size,
     ) -> Result<Vec<SnapshotRecord>, StoreError> {
-        // Every save and every deletion changes it.
+        // Every save and every deletion changes this value.
         let version = |head: Option<Head>| head.map(|head| (head.saves, head.snapshots));
         loop {
             let frozen_to = self.state().frozen_to();
@@ -111,7 +112,7 @@ impl Inner {
                 return Ok(Vec::new());
             };
             let found = self.reads.run(size, move || merged(&*table, journal, overlay, &criteria, order, limit)).await?;
-            // Else the engine may have been ahead of the overlay: the two together are no state that the journal ever had.
+            // After a freeze, the engine may have been newer than the overlay, and their merge may be a state that never existed.
             let is_none_frozen = self.state().frozen_to() == frozen_to;
             if is_none_frozen || version(self.head(persistence_id).await?) == version(head) {
                 return Ok(found);
@@ -119,7 +120,7 @@ impl Inner {
         }
     }
 
-    /// The journal, what memory knows of its snapshots, and the table below; none if it has no snapshots.
+    /// The journal id, its overlay and the keyspace. Returns `None` if no snapshot can match.
     fn snapshot_sources(
         &self,
         head: Option<&Head>,
@@ -171,8 +172,8 @@ impl Inner {
     }
 }
 
-/// What memtables, newest first, know of a journal's snapshots: all of it as far as the first `limit` that match. It is copied on the thread
-/// of consensus, and they may have thousands more.
+/// Copies a journal's snapshot changes from `memtables` (newest first), up to the first `limit` matches. The copy runs on the
+/// Raft thread, and there may be thousands more.
 fn overlay<'a>(
     memtables: impl Iterator<Item = &'a Memtable>,
     journal: JournalId,
@@ -196,7 +197,7 @@ fn overlay<'a>(
     overlay
 }
 
-/// Snapshots of engine and memory together, those that match, at most `limit`. Blocks.
+/// Merges the engine's snapshots with the overlay and returns up to `limit` matches. Blocks.
 fn merged(
     table: &dyn Table,
     journal: JournalId,
@@ -214,7 +215,7 @@ fn merged(
         }
         found.len() >= limit
     };
-    // Nearly always the first ones match; the newest of many is all that an actor wants when it comes back.
+    // The first rows nearly always match, and a recovering actor wants only the newest snapshot.
     let mut rows_max = limit.clamp(1, ROWS_MAX);
     loop {
         let rows = table.scan(Scan { from: &low, to: &high, order, rows_max, bytes_max: usize::MAX })?;
@@ -255,7 +256,7 @@ fn pop_first(overlay: &mut Overlay, order: Order) -> Option<(SequenceNumber, Opt
     }
 }
 
-/// The next of memory's snapshots if it comes before `number` in this order.
+/// Pops the overlay's next entry if it precedes `number` in `order`.
 fn pop_before(overlay: &mut Overlay, number: SequenceNumber, order: Order) -> Option<(SequenceNumber, Option<SnapshotRecord>)> {
     let is_before = match order {
         Order::Ascending => *overlay.first_key_value()?.0 < number,
@@ -275,7 +276,7 @@ mod tests {
 
     const JOURNAL: JournalId = JournalId(1);
 
-    /// With snapshots at these numbers and of these times; none: deleted.
+    /// Builds a memtable from (sequence number, timestamp) pairs. `None` is a deletion.
     fn memtable(changes: impl IntoIterator<Item = (u64, Option<i64>)>) -> Memtable {
         let mut memtable = Memtable::new(Seeded(7));
         for (number, timestamp) in changes {
@@ -297,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_snapshots_in_memory_those_are_copied_that_are_asked_for() {
+    fn overlay_copies_only_requested_snapshots() {
         let memtables = [50..100, 0..50].map(|numbers| memtable(numbers.map(|number| (number, Some(1)))));
         let copied = overlay(memtables.iter(), JOURNAL, &Criteria::LATEST, Order::Descending, 1);
         assert_eq!(Vec::from_iter(copied.into_keys()), [SequenceNumber(99)]);
@@ -305,7 +306,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_that_memory_knows_is_left_out_before_the_last_snapshot_that_is_asked_for(
+        fn overlay_is_complete_up_to_last_requested_match(
             changes in vec(btree_map(0..12u64, proptest::option::of(0..4i64), 0..12), 1..4),
             order in prop_oneof![Just(Order::Ascending), Just(Order::Descending)],
             limit in 1..4usize,

@@ -1,4 +1,4 @@
-//! Readers beside a writer, its flushes and its deletions, on several threads.
+//! Readers running concurrently with a writer and its flushes and deletions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,12 +16,12 @@ use crate::engine::Engine;
 use crate::entry::EntryId;
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
-use crate::store::read::queue::{JOBS_MAX, Size, TOGETHER_MAX};
+use crate::store::read::queue::{BATCH_READS_MAX, JOBS_MAX, Size};
 use crate::store::{PositionsRead, Replay, ShardStore, StoreError, StoreSettings};
 
 const ENTRIES: u64 = 1_500;
 
-async fn write_all(tables: &ShardStore, done: &AtomicU64) {
+async fn write_all(store: &ShardStore, done: &AtomicU64) {
     for index in 1..=ENTRIES {
         let tags: &[&str] = if index % 2 == 0 { &["even"] } else { &[] };
         let mut commands = vec![write("a", &[event(index, tags)]), write("b", &[event(index, &[])])];
@@ -31,23 +31,24 @@ async fn write_all(tables: &ShardStore, done: &AtomicU64) {
         }
         let batch = Batch { moment: Timestamp(1), commands };
         let entry = EntryId { term: 1, leader: 1, index };
-        tables.apply(entry, Some(&batch), None).await.expect("applies");
+        store.apply(entry, Some(&batch), None).await.expect("applies");
         if index % 250 == 0 {
-            tables.flush().await.expect("flushes");
+            store.flush().await.expect("flushes");
         }
         done.store(index, Ordering::SeqCst);
     }
 }
 
-/// Replays from the beginning, again and again: dense, up to what was there before at least, never damaged.
-async fn replay_again_and_again(tables: &ShardStore, name: &str, done: &AtomicU64) -> u64 {
+/// Replays from the start repeatedly. Each replay must be gapless, include everything applied before it, and report no
+/// corruption.
+async fn replay_repeatedly(store: &ShardStore, name: &str, done: &AtomicU64) -> u64 {
     let mut rounds = 0;
     while done.load(Ordering::SeqCst) < ENTRIES {
         let before = done.load(Ordering::SeqCst);
         let mut replay = Replay { events_max: 64, ..replay_from(1) };
         let mut expected = None;
         loop {
-            match tables.read_events(&id(name), replay).await {
+            match store.read_events(&id(name), replay).await {
                 Ok(page) => {
                     for event in &page.events {
                         let number = event.event.sequence_number.0;
@@ -62,7 +63,7 @@ async fn replay_again_and_again(tables: &ShardStore, name: &str, done: &AtomicU6
                     replay = Replay { from: next, captured: Some(page.watermarks), ..replay };
                 }
                 Err(StoreError::Gone { removed_to }) => {
-                    assert!(removed_to >= replay.from, "only what was removed is gone");
+                    assert!(removed_to >= replay.from, "`Gone` is returned only for deleted events");
                     break;
                 }
                 Err(error) => panic!("{error}"),
@@ -73,15 +74,15 @@ async fn replay_again_and_again(tables: &ShardStore, name: &str, done: &AtomicU6
     rounds
 }
 
-/// Follows positions from the first one: never a hole, never anything twice.
-async fn follow_positions(tables: &ShardStore, tag: Option<&str>) -> u64 {
-    let mut position = tables.newest_position();
+/// Tails the shard by position from the start, and checks that positions strictly increase.
+async fn follow_positions(store: &ShardStore, tag: Option<&str>) -> u64 {
+    let mut position = store.newest_position();
     let mut read = PositionsRead { events_max: 50, include_deleted: true, ..PositionsRead::ALL };
     let mut seen = 0;
     loop {
         let page = match tag {
-            Some(tag) => tables.read_tag(tag, read).await.expect("reads"),
-            None => tables.read_positions(read).await.expect("reads"),
+            Some(tag) => store.read_tag(tag, read).await.expect("reads"),
+            None => store.read_positions(read).await.expect("reads"),
         };
         let mut last = Position(read.from.0 - 1);
         for found in &page.events {
@@ -94,7 +95,7 @@ async fn follow_positions(tables: &ShardStore, tag: Option<&str>) -> u64 {
             return seen;
         }
         if page.is_at_end {
-            position.wait_for(|newest| *newest >= read.from).await.expect("the tables are there");
+            position.wait_for(|newest| *newest >= read.from).await.expect("the store is open");
         }
     }
 }
@@ -103,17 +104,17 @@ async fn run(engine: Arc<dyn Engine>) {
     let settings =
         StoreSettings { memtable_bytes_max: 40_000, cached_heads_max: 1, reclaim_rows_max: 2, ..StoreSettings::default() };
     let blocking = Arc::new(ThreadBlocking::start("tables", 2).expect("threads"));
-    let tables = ShardStore::open(engine, ShardId(0), blocking, None, settings).await.expect("opens");
+    let store = ShardStore::open(engine, ShardId(0), blocking, None, settings).await.expect("opens");
     let done = Arc::new(AtomicU64::new(0));
-    let mut followed = tables.subscribe(&id("a")).await.expect("subscribes");
+    let mut followed = store.subscribe(&id("a")).await.expect("subscribes");
     let mut readers = tokio::task::JoinSet::new();
     for name in ["a", "b"] {
-        let (tables, done) = (tables.clone(), Arc::clone(&done));
-        readers.spawn(async move { replay_again_and_again(&tables, name, &done).await });
+        let (store, done) = (store.clone(), Arc::clone(&done));
+        readers.spawn(async move { replay_repeatedly(&store, name, &done).await });
     }
     for tag in [None, Some("even")] {
-        let tables = tables.clone();
-        readers.spawn(async move { follow_positions(&tables, tag).await });
+        let store = store.clone();
+        readers.spawn(async move { follow_positions(&store, tag).await });
     }
     readers.spawn(async move {
         let mut seen = SequenceNumber(0);
@@ -124,102 +125,102 @@ async fn run(engine: Arc<dyn Engine>) {
         seen.0
     });
     readers.spawn_blocking({
-        let (progress, position) = (tables.progress(), tables.newest_position());
-        // It does not wait for either, so as to come between the two.
+        let (progress, position) = (store.progress(), store.newest_position());
+        // Busy-polls, so that it can observe the moment between the two updates.
         move || loop {
             let applied = progress.borrow().applied.map_or(0, |entry| entry.index);
-            assert!(*position.borrow() >= Position(2 * applied), "an entry is told to be applied before its positions are");
+            assert!(*position.borrow() >= Position(2 * applied), "an entry was reported as applied before its positions were");
             if applied == ENTRIES || progress.has_changed().is_err() {
                 return applied;
             }
         }
     });
-    write_all(&tables, &done).await;
+    write_all(&store, &done).await;
     while let Some(outcome) = readers.join_next().await {
         assert!(outcome.expect("a reader does not panic") > 0);
     }
-    let statistics = tables.statistics().await;
+    let statistics = store.statistics().await;
     assert_eq!((statistics.damages, statistics.unplanned_reads), (0, 0), "{statistics:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
-async fn readers_beside_a_writer_see_no_hole_in_memory() {
+async fn concurrent_readers_see_no_gaps_with_memory_engine() {
     run(Arc::new(MemoryEngine::open(MemoryDisk::new()))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
-async fn readers_beside_a_writer_see_no_hole_on_disk() {
+async fn concurrent_readers_see_no_gaps_with_fjall() {
     let dir = tempfile::tempdir().expect("a directory");
     run(Arc::new(FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens"))).await;
 }
 
-/// One thread, first come first served, on which a job takes a second. With a paused clock all who can go on do so between two jobs, which
-/// a real thread leaves to chance.
+/// Simulates one FIFO thread on which each job takes 1 s. With a paused clock, every runnable task runs between two jobs, which
+/// makes the order deterministic.
 #[derive(Default)]
 struct OneThread(Mutex<()>);
 
 #[async_trait]
 impl Blocking for OneThread {
     async fn run_boxed(&self, job: Job) {
-        let _turn = self.0.lock().await;
+        let _permit = self.0.lock().await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         job();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_applied_does_not_stand_behind_all_who_read() {
+async fn apply_does_not_queue_behind_all_readers() {
     assert_eq!(reads_before_an_apply(Size::Large).await, JOBS_MAX);
-    assert_eq!(reads_before_an_apply(Size::Small).await, JOBS_MAX * TOGETHER_MAX);
+    assert_eq!(reads_before_an_apply(Size::Small).await, JOBS_MAX * BATCH_READS_MAX);
 }
 
 #[tokio::test(start_paused = true)]
-async fn neither_an_apply_nor_a_long_replay_stands_behind_all_who_read_shards_by_position() {
+async fn apply_and_replay_do_not_queue_behind_all_position_reads() {
     let (thread, settings) = (Arc::new(OneThread::default()), small(usize::MAX));
-    let turns = settings.position_turns.available_permits();
-    let apply = async |tables: &ShardStore, index, name| {
+    let permits = settings.position_turns.available_permits();
+    let apply = async |store: &ShardStore, index, name| {
         let batch = Batch { moment: Timestamp(1), commands: vec![write(name, &[event(1, &[]), event(1_000, &[])])] };
-        tables.apply(EntryId { term: 1, leader: 1, index }, Some(&batch), None).await.expect("applies");
+        store.apply(EntryId { term: 1, leader: 1, index }, Some(&batch), None).await.expect("applies");
     };
     let mut shards = Vec::new();
     for _ in 0..8 {
-        let tables =
+        let store =
             ShardStore::open(Place::memory().engine(), SHARD, thread.clone(), None, settings.clone()).await.expect("opens");
-        apply(&tables, 1, "a").await;
-        tables.flush().await.expect("flushes");
-        shards.push(tables);
+        apply(&store, 1, "a").await;
+        store.flush().await.expect("flushes");
+        shards.push(store);
     }
-    let read = |tables: ShardStore| tokio::spawn(async move { tables.read_positions(PositionsRead::ALL).await });
+    let read = |store: ShardStore| tokio::spawn(async move { store.read_positions(PositionsRead::ALL).await });
     let readers: Vec<_> = shards.iter().cycle().take(80).cloned().map(read).collect();
     let done = || readers.iter().filter(|reader| reader.is_finished()).count();
     tokio::time::sleep(Duration::from_millis(1)).await;
     apply(&shards[0], 2, "unknown").await;
-    assert_eq!(done(), turns);
+    assert_eq!(done(), permits);
     shards[0].read_events(&id("a"), replay_from(1)).await.expect("is read");
-    assert!(done() <= 3 * turns, "{} pages came first", done());
+    assert!(done() <= 3 * permits, "{} pages came first", done());
 }
 
-/// How many of a crowd of reads are done when a batch is applied that came after them.
+/// Starts a burst of reads, then applies a batch. Returns how many reads finished before the apply did.
 async fn reads_before_an_apply(size: Size) -> usize {
     const READERS: usize = 50;
-    const { assert!(JOBS_MAX * TOGETHER_MAX < READERS / 2) };
+    const { assert!(JOBS_MAX * BATCH_READS_MAX < READERS / 2) };
     let opened = ShardStore::open(Place::memory().engine(), SHARD, Arc::new(OneThread::default()), None, small(usize::MAX)).await;
-    let tables = opened.expect("opens");
+    let store = opened.expect("opens");
     let read = |number| {
-        let tables = tables.clone();
+        let store = store.clone();
         tokio::spawn(async move {
             match size {
-                Size::Small => tables.head(&id(&format!("journal {number}"))).await,
-                Size::Large | Size::ByPosition => tables.inner.reads.run(size, || Ok(None)).await,
+                Size::Small => store.head(&id(&format!("journal {number}"))).await,
+                Size::Large | Size::ByPosition => store.inner.reads.run(size, || Ok(None)).await,
             }
         })
     };
     let readers: Vec<_> = (0..READERS).map(read).collect();
-    // By then all have asked, and none is answered.
+    // By now all reads are queued and none has finished.
     tokio::time::sleep(Duration::from_millis(1)).await;
-    // It has to look up a journal that it does not know.
+    // An unknown journal forces an engine lookup.
     let batch = Batch { moment: Timestamp(1), commands: vec![write("a", &[event(1, &[])])] };
-    tables.apply(EntryId { term: 1, leader: 1, index: 1 }, Some(&batch), None).await.expect("applies");
+    store.apply(EntryId { term: 1, leader: 1, index: 1 }, Some(&batch), None).await.expect("applies");
     let before = readers.iter().filter(|reader| reader.is_finished()).count();
     for reader in readers {
         assert_eq!(reader.await.expect("no panic"), Ok(None));
@@ -227,7 +228,7 @@ async fn reads_before_an_apply(size: Size) -> usize {
     before
 }
 
-/// Jobs run in place; the next one a second late, if it is told so.
+/// Runs jobs inline. Delays the next job by 1 s when the flag is set.
 #[derive(Default)]
 struct LateOnce(AtomicBool);
 
@@ -242,12 +243,12 @@ impl Blocking for LateOnce {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_load_that_a_flush_overtakes_finds_a_snapshot_where_there_always_was_one() {
+async fn snapshot_read_racing_with_flush_sees_consistent_state() {
     let (thread, name) = (Arc::new(LateOnce::default()), id("a"));
-    let tables = ShardStore::open(Place::memory().engine(), SHARD, thread.clone(), None, small(usize::MAX)).await.expect("opens");
+    let store = ShardStore::open(Place::memory().engine(), SHARD, thread.clone(), None, small(usize::MAX)).await.expect("opens");
     let apply = async |index, commands| {
         let batch = Batch { moment: Timestamp(1), commands };
-        tables.apply(EntryId { term: 1, leader: 1, index }, Some(&batch), None).await.expect("applies");
+        store.apply(EntryId { term: 1, leader: 1, index }, Some(&batch), None).await.expect("applies");
     };
     let saved =
         |number, saves_read: u64| save("a", number, u128::from(saves_read) + 1, saves_read, SnapshotData::Inline("x".into()));
@@ -263,15 +264,15 @@ async fn a_load_that_a_flush_overtakes_finds_a_snapshot_where_there_always_was_o
         })
     };
     apply(1, vec![saved(5, 0), saved(10, 1)]).await;
-    tables.flush().await.expect("flushes");
+    store.flush().await.expect("flushes");
     apply(2, vec![deleted(10)]).await;
     tokio::time::sleep(Duration::from_millis(1)).await;
     thread.0.store(true, Ordering::SeqCst);
     let overtaking = async {
         tokio::time::sleep(Duration::from_millis(1)).await;
         apply(3, vec![saved(10, 2), deleted(5)]).await;
-        tables.flush().await.expect("flushes");
+        store.flush().await.expect("flushes");
     };
-    let (loaded, ()) = tokio::join!(tables.latest_snapshot(&name, Criteria::LATEST), overtaking);
+    let (loaded, ()) = tokio::join!(store.latest_snapshot(&name, Criteria::LATEST), overtaking);
     assert_eq!(loaded.expect("is read").map(|record| record.sequence_number), Some(SequenceNumber(10)));
 }

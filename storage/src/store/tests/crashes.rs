@@ -1,4 +1,4 @@
-//! What is there after a crash, and what a flush waits for.
+//! Tests of crash recovery and of the conditions that a flush waits for.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use super::world::{Place, World, check, delete, event, id, open, small, write};
 use crate::engine::Engine;
 use crate::entry::EntryId;
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
-use crate::store::flush::{RUNS_HELD_UP_MAX, RUNS_MAX};
+use crate::store::flush::{RUNS_BLOCKED_MAX, RUNS_MAX};
 use crate::store::{MembershipChange, ShardStore, StoreError};
 
 #[tokio::test]
-async fn a_crash_at_any_ingestion_leaves_the_state_at_the_applied_entry() {
+async fn crash_at_any_ingestion_recovers_consistent_state() {
     for ingestions in 0..20 {
         let disk = MemoryDisk::new();
         let mut world = World::new(Place::Memory(disk.clone()), small(2_000)).await;
@@ -24,7 +24,7 @@ async fn a_crash_at_any_ingestion_leaves_the_state_at_the_applied_entry() {
         for number in 1..=30 {
             let commands = vec![write("a", &[event(number, &["red"])]), write("b", &[event(number, &[])])];
             let more = if number % 7 == 0 { vec![delete("a", number - 2, true)] } else { Vec::new() };
-            let is_broken = world.tables().failed().borrow().is_some();
+            let is_broken = world.store().failed().borrow().is_some();
             if is_broken {
                 break;
             }
@@ -35,7 +35,7 @@ async fn a_crash_at_any_ingestion_leaves_the_state_at_the_applied_entry() {
             let batch = cairn_machine::Batch { moment, commands: [commands, more].concat() };
             let replies = world.model.apply(&batch);
             world.durable.send_replace(Some(index));
-            match world.tables().apply(entry, Some(&batch), None).await {
+            match world.store().apply(entry, Some(&batch), None).await {
                 Ok(found) => assert_eq!(found, replies),
                 Err(error) => {
                     assert!(matches!(error, StoreError::Broken { .. }), "{error}");
@@ -50,71 +50,72 @@ async fn a_crash_at_any_ingestion_leaves_the_state_at_the_applied_entry() {
         world.stop().await;
         disk.restart();
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(disk));
-        let tables = open(&engine, &small(2_000), None).await.expect("opens");
-        let applied = tables.applied().map_or(0, |entry| entry.index);
-        check(&tables, &models[usize::try_from(applied).expect("small")]).await;
+        let store = open(&engine, &small(2_000), None).await.expect("opens");
+        let applied = store.applied().map_or(0, |entry| entry.index);
+        check(&store, &models[usize::try_from(applied).expect("small")]).await;
         for applied in world.log.iter().filter(|entry| entry.entry.index > applied) {
-            assert_eq!(tables.apply(applied.entry, Some(&applied.batch), None).await.expect("applies"), applied.replies);
+            assert_eq!(store.apply(applied.entry, Some(&applied.batch), None).await.expect("applies"), applied.replies);
         }
-        check(&tables, &world.model).await;
+        check(&store, &world.model).await;
     }
 }
 
 #[tokio::test]
-async fn a_failed_flush_breaks_the_tables_for_good() {
+async fn failed_flush_fails_store_permanently() {
     let disk = MemoryDisk::new();
     let mut world = World::new(Place::Memory(disk.clone()), small(100_000)).await;
     world.append("a", 3).await;
     disk.crash_after(0);
-    let mut failed = world.tables().failed();
-    assert!(matches!(world.tables().flush().await, Err(StoreError::Broken { .. })));
-    failed.wait_for(Option::is_some).await.expect("the tables are there");
+    let mut failed = world.store().failed();
+    assert!(matches!(world.store().flush().await, Err(StoreError::Broken { .. })));
+    failed.wait_for(Option::is_some).await.expect("the store is open");
     disk.restart();
     let entry = EntryId { term: 1, leader: 1, index: 4 };
-    assert!(matches!(world.tables().apply(entry, None, None).await, Err(StoreError::Broken { .. })));
-    assert!(matches!(world.tables().flush().await, Err(StoreError::Broken { .. })));
-    assert_eq!(disk.ingestions(), 2, "the pointer, and the one that failed: it is never tried again");
+    assert!(matches!(world.store().apply(entry, None, None).await, Err(StoreError::Broken { .. })));
+    assert!(matches!(world.store().flush().await, Err(StoreError::Broken { .. })));
+    assert_eq!(disk.ingestions(), 2, "the pointer and the failed flush, which is not retried");
 }
 
 #[tokio::test]
-async fn nothing_is_flushed_beyond_what_the_log_has() {
+async fn flush_waits_for_log_durability() {
     let mut world = World::new(Place::memory(), small(100_000)).await;
     world.append("a", 5).await;
     world.durable.send_replace(Some(3));
-    let waits = timeout(Duration::from_millis(50), world.tables().flush()).await;
+    let waits = timeout(Duration::from_millis(50), world.store().flush()).await;
     assert!(waits.is_err(), "{waits:?}");
-    assert_eq!(world.tables().flushed(), None);
+    assert_eq!(world.store().flushed(), None);
     world.durable.send_replace(Some(5));
     world.flush().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flush_fails_where_the_log_ends_without_its_entries() {
+async fn flush_fails_if_log_stops_before_entries_are_durable() {
     let mut world = World::new(Place::memory(), small(100_000)).await;
     world.append("a", 5).await;
     std::mem::take(&mut world.durable).send_replace(Some(3));
-    let flushed = timeout(Duration::from_secs(60), world.tables().flush()).await;
+    let flushed = timeout(Duration::from_secs(60), world.store().flush()).await;
     assert!(matches!(flushed, Ok(Err(StoreError::Broken { .. }))), "{flushed:?}");
-    assert_eq!(world.tables().flushed(), None);
+    assert_eq!(world.store().flushed(), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flush_waits_for_merges_and_while_there_are_none_only_once_too_much_is_to_merge() {
+async fn flush_stalls_on_run_count_with_higher_limit_during_major_compaction() {
     let disk = MemoryDisk::new();
     let mut world = World::new(Place::Memory(disk.clone()), small(1_000_000)).await;
-    for (runs, is_held_up, goes_on) in [(RUNS_MAX + 1, false, false), (RUNS_MAX + 1, true, true), (RUNS_HELD_UP_MAX, true, false)]
+    for (runs, is_held_up, proceeds) in
+        [(RUNS_MAX + 1, false, false), (RUNS_MAX + 1, true, true), (RUNS_BLOCKED_MAX, true, false)]
     {
         disk.set_runs(runs);
         disk.hold_up_merging(is_held_up);
         world.append("a", 1).await;
-        let began = Instant::now();
+        let started = Instant::now();
         world.flush().await;
-        assert_eq!(began.elapsed() < Duration::from_secs(1), goes_on, "{runs} runs: {:?}", began.elapsed());
+        assert_eq!(started.elapsed() < Duration::from_secs(1), proceeds, "{runs} runs: {:?}", started.elapsed());
     }
 }
 
 #[tokio::test]
-async fn apply_waits_when_too_much_waits_for_its_flush() {
+async fn apply_blocks_when_too_much_is_unflushed() {
     let mut world = World::new(Place::memory(), small(1_500)).await;
     world.append("a", 1).await;
     world.durable.send_replace(None);
@@ -123,53 +124,53 @@ async fn apply_waits_when_too_much_waits_for_its_flush() {
         |number| cairn_machine::Batch { moment: cairn_machine::Timestamp(1), commands: vec![write("a", &[event(number, &[])])] };
     let mut index = 2;
     loop {
-        let tables = world.tables().clone();
+        let store = world.store().clone();
         let batch = batch(index);
-        let applied = timeout(Duration::from_millis(50), tables.apply(entry(index), Some(&batch), None)).await;
+        let applied = timeout(Duration::from_millis(50), store.apply(entry(index), Some(&batch), None)).await;
         if applied.is_err() {
             break;
         }
         index += 1;
-        assert!(index < 50, "memory has a bound");
+        assert!(index < 50, "back-pressure bounds the memtables");
     }
-    let statistics = world.tables().statistics().await;
+    let statistics = world.store().statistics().await;
     assert_eq!(statistics.frozen_memtables, 2);
     assert!(statistics.memtable_bytes < 3 * 1_500 + 3 * 1_000, "{statistics:?}");
-    // The abandoned apply has done nothing: the same entry is applied now.
+    // The cancelled apply had no effect, so the same entry can be applied now.
     world.durable.send_replace(Some(index));
-    world.tables().apply(entry(index), Some(&batch(index)), None).await.expect("there is room again");
-    assert_eq!(world.tables().head(&id("a")).await.expect("reads").map(|head| head.highest.0), Some(index));
+    world.store().apply(entry(index), Some(&batch(index)), None).await.expect("the flush frees capacity");
+    assert_eq!(world.store().head(&id("a")).await.expect("reads").map(|head| head.highest.0), Some(index));
 }
 
 #[tokio::test]
-async fn an_entry_out_of_order_breaks_the_tables() {
+async fn out_of_order_entry_fails_store() {
     let mut world = World::new(Place::memory(), small(100_000)).await;
     world.append("a", 2).await;
     let again = EntryId { term: 1, leader: 1, index: 2 };
-    assert!(matches!(world.tables().apply(again, None, None).await, Err(StoreError::Broken { .. })));
+    assert!(matches!(world.store().apply(again, None, None).await, Err(StoreError::Broken { .. })));
 }
 
 #[tokio::test]
 async fn membership_and_applied_entry_survive_a_restart() {
     let mut world = World::new(Place::fjall(), small(100_000)).await;
-    assert_eq!(world.tables().applied(), None);
-    assert_eq!(world.tables().membership(), None);
+    assert_eq!(world.store().applied(), None);
+    assert_eq!(world.store().membership(), None);
     let change = MembershipChange { membership: Bytes::from_static(b"one"), seen_nodes: Bytes::from_static(b"ids") };
     let entry = EntryId { term: 7, leader: 3, index: 1 };
     world.durable.send_replace(Some(2));
-    world.tables().apply(entry, None, Some(change)).await.expect("applies");
+    world.store().apply(entry, None, Some(change)).await.expect("applies");
     let blank = EntryId { index: 2, ..entry };
-    world.tables().apply(blank, None, None).await.expect("applies");
-    assert_eq!(world.tables().flush().await.expect("flushes"), Some(blank));
+    world.store().apply(blank, None, None).await.expect("applies");
+    assert_eq!(world.store().flush().await.expect("flushes"), Some(blank));
     world.restart().await;
-    assert_eq!((world.tables().applied(), world.tables().flushed()), (Some(blank), Some(blank)));
-    let membership = world.tables().membership().expect("was flushed");
+    assert_eq!((world.store().applied(), world.store().flushed()), (Some(blank), Some(blank)));
+    let membership = world.store().membership().expect("was flushed");
     assert_eq!((membership.entry, membership.bytes.as_ref()), (Some(entry), b"one".as_slice()));
-    assert_eq!(world.tables().seen_nodes(), Bytes::from_static(b"ids"));
+    assert_eq!(world.store().seen_nodes(), Bytes::from_static(b"ids"));
 }
 
 #[tokio::test]
-async fn shards_of_one_engine_are_apart() {
+async fn shards_sharing_an_engine_are_isolated() {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(MemoryDisk::new()));
     let shards = [0, 1, 10].map(cairn_machine::ShardId);
     let mut opened = Vec::new();
@@ -181,12 +182,12 @@ async fn shards_of_one_engine_are_apart() {
     let batch = cairn_machine::Batch { moment: cairn_machine::Timestamp(1), commands: vec![write("a", &[event(1, &[])])] };
     opened[1].apply(entry, Some(&batch), None).await.expect("applies");
     opened[1].flush().await.expect("flushes");
-    for (tables, there) in opened.iter().zip([false, true, false]) {
-        assert_eq!(tables.head(&id("a")).await.expect("reads").is_some(), there);
+    for (store, there) in opened.iter().zip([false, true, false]) {
+        assert_eq!(store.head(&id("a")).await.expect("reads").is_some(), there);
     }
 }
 
-/// Flushes, once, between the read that a batch waits for and its decision.
+/// Flushes once between a batch's prefetch and its decision.
 #[derive(Default)]
 struct FlushingBlocking(std::sync::Mutex<Option<ShardStore>>);
 
@@ -194,19 +195,19 @@ struct FlushingBlocking(std::sync::Mutex<Option<ShardStore>>);
 impl crate::blocking::Blocking for FlushingBlocking {
     async fn run_boxed(&self, job: crate::blocking::Job) {
         job();
-        let armed = self.0.lock().expect("nobody panics").take();
-        if let Some(tables) = armed {
-            tables.flush().await.expect("flushes");
+        let armed = self.0.lock().expect("the lock is not poisoned").take();
+        if let Some(store) = armed {
+            store.flush().await.expect("flushes");
         }
     }
 }
 
 #[tokio::test]
-async fn a_flush_between_look_and_decision_changes_no_answer() {
+async fn flush_between_prefetch_and_decision_changes_no_reply() {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(MemoryDisk::new()));
     let blocking = Arc::new(FlushingBlocking::default());
-    let parts = Arc::clone(&blocking) as Arc<dyn crate::blocking::Blocking>;
-    let tables = ShardStore::open(engine, super::world::SHARD, parts, None, small(1_000_000)).await.expect("opens");
+    let injected = Arc::clone(&blocking) as Arc<dyn crate::blocking::Blocking>;
+    let store = ShardStore::open(engine, super::world::SHARD, injected, None, small(1_000_000)).await.expect("opens");
     let mut model = MemoryStore::new();
     let data = || cairn_machine::SnapshotData::Inline(Bytes::from_static(b"state"));
     let all = cairn_machine::Command::DeleteSnapshots(cairn_machine::DeleteSnapshots {
@@ -223,15 +224,15 @@ async fn a_flush_between_look_and_decision_changes_no_answer() {
     ];
     for (index, commands) in (1..).zip(entries) {
         let batch = cairn_machine::Batch { moment: cairn_machine::Timestamp(1), commands };
-        *blocking.0.lock().expect("nobody panics") = Some(tables.clone());
+        *blocking.0.lock().expect("the lock is not poisoned") = Some(store.clone());
         let entry = EntryId { term: 1, leader: 1, index };
-        assert_eq!(tables.apply(entry, Some(&batch), None).await.expect("applies"), model.apply(&batch));
+        assert_eq!(store.apply(entry, Some(&batch), None).await.expect("applies"), model.apply(&batch));
     }
-    blocking.0.lock().expect("nobody panics").take();
-    check(&tables, &model).await;
+    blocking.0.lock().expect("the lock is not poisoned").take();
+    check(&store, &model).await;
 }
 
-/// Panics in place of the first compaction of a disk.
+/// Panics in the job that runs the first major compaction.
 struct PanickingCompaction(MemoryDisk);
 
 #[async_trait::async_trait]
@@ -239,21 +240,21 @@ impl crate::blocking::Blocking for PanickingCompaction {
     async fn run_boxed(&self, job: crate::blocking::Job) {
         let before = self.0.compactions();
         job();
-        assert_eq!(self.0.compactions(), before, "on purpose");
+        assert_eq!(self.0.compactions(), before, "injected panic");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_compaction_that_panics_breaks_the_tables() {
+async fn compaction_panic_fails_store() {
     let disk = MemoryDisk::new();
     let (engine, blocking) = (Arc::new(MemoryEngine::open(disk.clone())), Arc::new(PanickingCompaction(disk)));
-    let tables = ShardStore::open(engine, super::world::SHARD, blocking, None, small(1_000_000)).await.expect("opens");
-    tables.set_room_short(true);
+    let store = ShardStore::open(engine, super::world::SHARD, blocking, None, small(1_000_000)).await.expect("opens");
+    store.set_room_short(true);
     for (index, command) in (1..).zip([write("a", &[event(1, &[])]), delete("a", 1, true)]) {
         let batch = cairn_machine::Batch { moment: cairn_machine::Timestamp(1), commands: vec![command] };
-        tables.apply(EntryId { term: 1, leader: 1, index }, Some(&batch), None).await.expect("applies");
-        tables.flush().await.expect("flushes");
+        store.apply(EntryId { term: 1, leader: 1, index }, Some(&batch), None).await.expect("applies");
+        store.flush().await.expect("flushes");
     }
     tokio::time::sleep(Duration::from_secs(3_600)).await;
-    assert!(tables.failed().borrow().is_some());
+    assert!(store.failed().borrow().is_some());
 }

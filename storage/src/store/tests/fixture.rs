@@ -1,4 +1,4 @@
-//! Bytes that earlier builds have written, kept as hexadecimal text: what is on disks out there must stay readable.
+//! On-disk compatibility tests, against hex fixtures written by earlier builds.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::damage::{files, is_journal};
-use super::world::{Place, SHARD, check, furnished, open, small};
+use super::corruption::{files, is_journal};
+use super::world::{Place, SHARD, check, open, populated, small};
 use crate::engine::{Engine, RunRow, Scan};
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::keys::Family;
@@ -15,18 +15,18 @@ use crate::memory_engine::{MemoryDisk, MemoryEngine};
 use crate::store::{Generation, make_current};
 
 const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/tables-v1.txt");
-/// The files of a database on a disk, one a line: where it is, and its bytes, or of one that holds nothing but zeros how many.
+/// A fjall database with one file per line: its path, then its bytes, or its length if it is all zeros.
 const DATABASE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/database-v1.txt");
 
-/// The kept lines, each of several fields, after comparing them with what is made today; with the environment variable
-/// `CAIRN_REWRITE_FIXTURES` they are written first, which is right only for a version that nobody has on a disk yet.
+/// Compares a fixture with the current encoding and returns its lines as fields. If `CAIRN_REWRITE_FIXTURES` is set, rewrites the
+/// fixture first. Do that only for a format version that is not deployed yet.
 pub(crate) fn compare(path: &str, made: &[Vec<Bytes>]) -> Vec<Vec<Bytes>> {
     let text: String = made.iter().map(|fields| line(fields) + "\n").collect();
     if std::env::var_os("CAIRN_REWRITE_FIXTURES").is_some() {
         std::fs::write(path, &text).expect("writes the fixture");
     }
     let kept = std::fs::read_to_string(path).expect("the fixture is checked in");
-    assert!(kept == text, "{path} is not what is made today");
+    assert!(kept == text, "{path} differs from the current encoding");
     kept.lines().map(|line| line.split(' ').map(bytes).collect()).collect()
 }
 
@@ -46,10 +46,10 @@ fn bytes(text: &str) -> Bytes {
 }
 
 #[tokio::test]
-async fn rows_of_version_1_are_read_and_are_what_is_written_today() {
-    let world = furnished(Place::memory(), small(10_000_000)).await;
+async fn version_1_rows_are_readable_and_match_current_encoding() {
+    let world = populated(Place::memory(), small(10_000_000)).await;
     world.flush().await;
-    let table = world.tables().inner.table();
+    let table = world.store().inner.table();
     let all = Scan::ascending(&[], &[u8::MAX], usize::MAX, usize::MAX);
     let rows = table.scan(all).expect("scans");
     for family in Family::ALL.into_iter().filter(|family| *family != Family::Removal) {
@@ -64,8 +64,8 @@ async fn rows_of_version_1_are_read_and_are_what_is_written_today() {
     let mut run = kept.into_iter().map(|fields| -> RunRow { (fields[0].clone(), Some(fields[1].clone())) });
     table.ingest(&mut run).expect("ingests");
     make_current(&*engine, generation).expect("switches");
-    let tables = open(&engine, &small(10_000_000), None).await.expect("opens");
-    check(&tables, &world.model).await;
+    let store = open(&engine, &small(10_000_000), None).await.expect("opens");
+    check(&store, &world.model).await;
 }
 
 fn pack(dir: &Path) -> String {
@@ -86,7 +86,7 @@ fn pack(dir: &Path) -> String {
 
 fn unpack(text: &str, dir: &Path) {
     for file in text.lines() {
-        let (name, content) = file.split_once(' ').expect("a name and what is in it");
+        let (name, content) = file.split_once(' ').expect("a path and its contents");
         let path = dir.join(name);
         std::fs::create_dir_all(path.parent().expect("is below")).expect("creates");
         match content.strip_prefix("zeros ") {
@@ -100,8 +100,8 @@ fn unpack(text: &str, dir: &Path) {
 }
 
 #[tokio::test]
-async fn a_database_of_version_1_opens_with_all_that_was_written() {
-    let mut world = furnished(Place::fjall(), small(10_000_000)).await;
+async fn version_1_database_opens_with_all_data() {
+    let mut world = populated(Place::fjall(), small(10_000_000)).await;
     world.flush().await;
     world.stop().await;
     if std::env::var_os("CAIRN_REWRITE_FIXTURES").is_some() {
@@ -111,7 +111,7 @@ async fn a_database_of_version_1_opens_with_all_that_was_written() {
     let dir = tempfile::tempdir().expect("a directory");
     unpack(&std::fs::read_to_string(DATABASE).expect("the fixture is checked in"), dir.path());
     let engine: Arc<dyn Engine> = Arc::new(FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens"));
-    let tables = open(&engine, &small(10_000_000), None).await.expect("opens");
-    assert_eq!(tables.applied().map(|entry| entry.index), Some(world.applied_index()));
-    check(&tables, &world.model).await;
+    let store = open(&engine, &small(10_000_000), None).await.expect("opens");
+    assert_eq!(store.applied().map(|entry| entry.index), Some(world.applied_index()));
+    check(&store, &world.model).await;
 }

@@ -1,4 +1,4 @@
-//! When a memtable is flushed that is not full, and beside whom.
+//! Tests of flush triggers and of flush scheduling across shards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,66 +8,66 @@ use tokio::time::{Instant, sleep, timeout};
 use super::world::{Place, World, delete, event, small, write};
 use crate::memory_engine::MemoryDisk;
 use crate::store::StoreSettings;
-use crate::store::flush::{FLUSH_TURN_WAIT_MAX, HEADS_CACHED_AT_ONCE};
+use crate::store::flush::{FLUSH_PERMIT_WAIT_MAX, HEAD_CACHE_BATCH};
 
 #[tokio::test(start_paused = true)]
-async fn deletions_are_flushed_now_and_then_beside_writes_and_soon_after_the_last_one() {
-    let rest = Duration::from_secs(1);
-    let settings = StoreSettings { flush_removals_after: rest, ..small(1 << 20) };
+async fn deletions_are_flushed_periodically_under_writes_and_soon_when_idle() {
+    let delay = Duration::from_secs(1);
+    let settings = StoreSettings { flush_removals_after: delay, ..small(1 << 20) };
     let mut world = World::new(Place::memory(), settings).await;
     for number in 1..=60 {
         world.apply(vec![write("a", &[event(number, &[])]), delete("a", number, true)]).await;
-        sleep(rest / 2).await;
+        sleep(delay / 2).await;
     }
-    let flushes = world.tables().statistics().await.flushes;
+    let flushes = world.store().statistics().await.flushes;
     assert!((2..=3).contains(&flushes), "{flushes} in thirty seconds");
-    sleep(rest * 2).await;
-    assert_eq!(world.tables().flushed().map(|entry| entry.index), Some(world.applied_index()));
+    sleep(delay * 2).await;
+    assert_eq!(world.store().flushed().map(|entry| entry.index), Some(world.applied_index()));
     world.check().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn refused_writes_are_flushed_away_like_others_beside_small_ones_and_alone() {
+async fn rejected_writes_count_toward_flush() {
     for accepted in [1, 0] {
         let mut world = World::new(Place::memory(), small(1 << 20)).await;
         world.append("a", 1).await;
         let mut large = event(1, &[]);
         large.payload.bytes = vec![7; 60_000].into();
         for _ in 0..30 {
-            // There is another event at its number.
+            // Rejected, because another event has this sequence number.
             world.write("a", std::slice::from_ref(&large)).await;
             world.append("b", accepted).await;
         }
-        let mut progress = world.tables().progress();
+        let mut progress = world.store().progress();
         let flushed = progress.wait_for(|progress| progress.flushed.is_some());
-        timeout(Duration::from_secs(60), flushed).await.expect("it is flushed by itself").expect("the tables are there");
+        timeout(Duration::from_secs(60), flushed).await.expect("a flush is triggered").expect("the store is open");
         world.check().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn shards_of_a_node_flush_in_turn_and_none_waits_for_ever() {
+async fn shards_share_flush_permit_with_bounded_wait() {
     let settings = small(1 << 20);
-    let neighbour = Arc::clone(&settings.flush_turns).acquire_owned().await.expect("it is never closed");
+    let neighbor = Arc::clone(&settings.flush_turns).acquire_owned().await.expect("the semaphore is never closed");
     let mut world = World::new(Place::memory(), settings).await;
     let mut took = Vec::new();
-    for neighbour in [Some(neighbour), None] {
+    for neighbor in [Some(neighbor), None] {
         world.append("a", 1).await;
-        let began = Instant::now();
+        let started = Instant::now();
         world.flush().await;
-        took.push(began.elapsed());
-        drop(neighbour);
+        took.push(started.elapsed());
+        drop(neighbor);
     }
-    assert!(took[0] >= FLUSH_TURN_WAIT_MAX && took[1] < FLUSH_TURN_WAIT_MAX, "{took:?}");
+    assert!(took[0] >= FLUSH_PERMIT_WAIT_MAX && took[1] < FLUSH_PERMIT_WAIT_MAX, "{took:?}");
 }
 
 #[tokio::test]
-async fn as_many_journals_as_heads_are_cached_are_written_to_in_any_order_without_a_read_of_the_engine() {
-    const JOURNALS: usize = 2 * HEADS_CACHED_AT_ONCE + 1;
+async fn journals_that_fit_in_head_cache_need_no_engine_reads() {
+    const JOURNALS: usize = 2 * HEAD_CACHE_BATCH + 1;
     let disk = MemoryDisk::new();
     let settings = StoreSettings { cached_heads_max: JOURNALS, ..small(1 << 24) };
     let mut world = World::new(Place::Memory(disk.clone()), settings).await;
-    // All in one flush, which is more than is cached at once; then a few for many flushes, which must not push out the others.
+    // First flush all journals, which takes several cache batches. Then flush a few repeatedly, which must not evict the others.
     let mut highest = [0; JOURNALS];
     for (round, journals) in [JOURNALS, 5, 5, 5, 5, 5, JOURNALS, JOURNALS].into_iter().enumerate() {
         let reads = disk.reads();
@@ -75,11 +75,11 @@ async fn as_many_journals_as_heads_are_cached_are_written_to_in_any_order_withou
             *highest += 1;
             write(&format!("j{journal}"), &[event(*highest, &[])])
         });
-        for writes in writes.collect::<Vec<_>>().chunks(HEADS_CACHED_AT_ONCE) {
+        for writes in writes.collect::<Vec<_>>().chunks(HEAD_CACHE_BATCH) {
             world.apply(writes.to_vec()).await;
         }
         assert!(round == 0 || disk.reads() == reads, "round {round} has read the engine");
         world.flush().await;
     }
-    assert_eq!(world.tables().statistics().await.cached_heads, JOURNALS);
+    assert_eq!(world.store().statistics().await.cached_heads, JOURNALS);
 }

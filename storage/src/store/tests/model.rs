@@ -1,4 +1,4 @@
-//! Random histories.
+//! Property tests with random histories.
 
 use bytes::Bytes;
 use cairn_machine::{
@@ -11,21 +11,21 @@ use uuid::Uuid;
 use super::world::{Place, World, event, id, open, save, small, writer};
 use crate::store::StoreSettings;
 
-/// One step of a history; what it means is worked out against the model when it is done.
+/// One step of a history. It is resolved against the model's state when it runs.
 #[derive(Clone, Debug)]
 enum Step {
     Entry(Vec<Proposal>),
     Flush,
-    Join,
+    CollapsePositions,
     Restart,
-    /// Goes on at a replica that had applied some of the entries, and gets a checkpoint.
+    /// Continues on a replica that has applied some of the entries and then installs a checkpoint.
     Install(usize),
     Check,
 }
 
 #[derive(Clone, Debug)]
 enum Proposal {
-    /// Atomic writes of so many events, after a gap; from a number below the highest if `back` is not 0.
+    /// Atomic writes as (gap, event count, tagged). A nonzero `back` starts at an existing sequence number.
     Write {
         name: u8,
         writer: u8,
@@ -72,7 +72,7 @@ enum Proposal {
         name: u8,
         to: u64,
     },
-    /// The same as some command before.
+    /// Repeats an earlier command.
     Again(usize),
 }
 
@@ -99,7 +99,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         16 => proptest::collection::vec(proposals(), 1..6).prop_map(Step::Entry),
         2 => Just(Step::Flush),
-        2 => Just(Step::Join),
+        2 => Just(Step::CollapsePositions),
         2 => Just(Step::Restart),
         1 => any::<usize>().prop_map(Step::Install),
         1 => Just(Step::Check),
@@ -150,7 +150,7 @@ fn command(world: &World, proposal: &Proposal) -> Option<Command> {
             bytes: Bytes::from(vec![u8::try_from(index).expect("small"); size]),
         }),
         Proposal::SaveUpload { name: number, save: which, chunks, bytes, at } => {
-            // As often as not what was really uploaded.
+            // Use the real upload's size if there is one.
             let uploads = &cairn_machine::View::shard(&world.model).uploads;
             let upload = uploads.get(&SaveId(Uuid::from_u128(which)));
             let (chunks, bytes_total) = upload.map_or((chunks, bytes), |upload| (upload.chunks, upload.bytes_total));
@@ -187,18 +187,18 @@ fn saves(world: &World, number: u8) -> u64 {
 }
 
 async fn run(place: Place, memtable_bytes_max: usize, steps: Vec<Step>) {
-    // Chunks are trimmed in some histories, and in parts of others.
+    // A low threshold, so that some deletions trim chunks.
     let settings = StoreSettings { mass_deletion_events_min: 3, ..small(memtable_bytes_max) };
     let mut world = World::new(place, settings).await;
     for step in steps {
         match step {
             Step::Entry(proposals) => {
-                // All are made for what the shard is before the entry: later ones often conflict.
+                // All commands are built from the state before the entry, so later ones often conflict.
                 let commands = proposals.iter().filter_map(|proposal| command(&world, proposal)).collect();
                 world.apply(commands).await;
             }
             Step::Flush => world.flush().await,
-            Step::Join => world.join_positions(),
+            Step::CollapsePositions => world.collapse_positions(),
             Step::Restart => world.restart().await,
             Step::Install(applied) => world.move_by_checkpoint(applied % (world.log.len() + 1)).await,
             Step::Check => world.check().await,
@@ -209,12 +209,12 @@ async fn run(place: Place, memtable_bytes_max: usize, steps: Vec<Step>) {
     world.check().await;
     world.flush().await;
     world.check().await;
-    let digest = world.tables().digest().await.expect("is made");
+    let digest = world.store().digest().await.expect("is made");
     let replica = open(&Place::memory().engine(), &small(usize::MAX), None).await.expect("opens");
     for applied in &world.log {
         replica.apply(applied.entry, Some(&applied.batch), None).await.expect("applies");
     }
-    assert_eq!(replica.digest().await.expect("is made"), digest, "a replica that flushed once has the same");
+    assert_eq!(replica.digest().await.expect("is made"), digest, "a replica that flushed only once has the same digest");
 }
 
 fn block_on(future: impl Future<Output = ()>) {
@@ -222,7 +222,7 @@ fn block_on(future: impl Future<Output = ()>) {
     runtime.expect("a runtime").block_on(future);
 }
 
-/// So many histories, or as many as the environment asks for.
+/// Runs `cases` histories, unless `PROPTEST_CASES` overrides that.
 fn histories(cases: u32) -> ProptestConfig {
     let asked = std::env::var("PROPTEST_CASES").ok().and_then(|cases| cases.parse().ok());
     ProptestConfig { cases: asked.unwrap_or(cases), failure_persistence: None, ..ProptestConfig::default() }
@@ -232,7 +232,7 @@ proptest! {
     #![proptest_config(histories(48))]
 
     #[test]
-    fn tables_are_the_model_through_flushes_and_restarts(memtable_bytes_max in 600..20_000usize, steps in steps()) {
+    fn store_matches_model_across_flushes_and_restarts(memtable_bytes_max in 600..20_000usize, steps in steps()) {
         block_on(run(Place::memory(), memtable_bytes_max, steps));
     }
 }
@@ -241,7 +241,7 @@ proptest! {
     #![proptest_config(histories(3))]
 
     #[test]
-    fn tables_on_disk_are_the_model_through_flushes_and_restarts(memtable_bytes_max in 2_000..20_000usize, steps in steps()) {
+    fn store_on_fjall_matches_model_across_flushes_and_restarts(memtable_bytes_max in 2_000..20_000usize, steps in steps()) {
         block_on(run(Place::fjall(), memtable_bytes_max, steps));
     }
 }

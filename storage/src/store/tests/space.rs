@@ -1,4 +1,4 @@
-//! What is removed leaves the disk, on real files.
+//! Tests that deleted data frees disk space, on real files.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::keys::snapshot_chunk;
 use crate::store::StoreSettings;
 
 #[tokio::test]
-async fn a_large_permanent_deletion_gives_most_of_its_space_back() {
+async fn large_permanent_deletion_reclaims_most_space() {
     let settings =
         StoreSettings { memtable_bytes_max: 4 << 20, compact_idle: Duration::from_millis(10), ..StoreSettings::default() };
     let mut world = World::new(Place::fjall(), settings).await;
@@ -31,19 +31,19 @@ async fn a_large_permanent_deletion_gives_most_of_its_space_back() {
         world.apply(commands).await;
     }
     world.flush().await;
-    let full = world.tables().statistics().await.disk_bytes;
+    let full = world.store().statistics().await.disk_bytes;
     assert!(full > 20 << 20, "{full}");
     world.apply(["a", "b", "c"].map(|name| delete(name, u64::MAX >> 1, true)).into()).await;
     world.flush().await;
-    let given_back = async {
-        while world.tables().statistics().await.disk_bytes * 5 > full {
+    let reclaimed = async {
+        while world.store().statistics().await.disk_bytes * 5 > full {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(Duration::from_secs(60), given_back).await.expect("80 % of the space is given back");
+    timeout(Duration::from_secs(60), reclaimed).await.expect("80% of the space is reclaimed");
 }
 
-/// A world on fjall whose journals hold one large event each, and what it takes on the disk, in bytes.
+/// Creates journals of one large event each on fjall, and also returns the disk usage in bytes.
 async fn world_of_large_events(settings: StoreSettings, journals: u64, event_bytes: usize) -> (World, u64) {
     let mut world = World::new(Place::fjall(), settings).await;
     let mut large = event(1, &[]);
@@ -52,12 +52,12 @@ async fn world_of_large_events(settings: StoreSettings, journals: u64, event_byt
         world.write(&format!("j{journal}"), &[large.clone()]).await;
     }
     world.flush().await;
-    let full = world.tables().statistics().await.disk_bytes;
+    let full = world.store().statistics().await.disk_bytes;
     (world, full)
 }
 
 #[tokio::test]
-async fn what_was_removed_before_a_restart_is_given_back_after_it() {
+async fn deletion_before_restart_is_reclaimed_after_it() {
     let settings = StoreSettings {
         compact_after_rows_removed: 50,
         compact_idle: Duration::from_secs(3600),
@@ -68,27 +68,27 @@ async fn what_was_removed_before_a_restart_is_given_back_after_it() {
     world.apply((0..60).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
     world.flush().await;
     world.reclaimed().await;
-    assert!(world.tables().statistics().await.disk_bytes >= full, "the engine was never idle for so long");
+    assert!(world.store().statistics().await.disk_bytes >= full, "the idle time has not elapsed");
     world.settings.compact_idle = Duration::from_millis(10);
     world.restart().await;
-    until_half_is_given_back(&world, full).await;
+    until_half_is_reclaimed(&world, full).await;
 }
 
-/// As a node has them, but that it need not be idle for long.
+/// Production settings with a short idle time.
 fn eager() -> StoreSettings {
     StoreSettings { compact_idle: Duration::from_millis(10), ..StoreSettings::default() }
 }
 
 #[tokio::test]
-async fn a_few_large_events_give_their_space_back_though_nothing_more_is_written() {
+async fn few_large_events_are_reclaimed_without_further_writes() {
     let (mut world, full) = world_of_large_events(eager(), 12, 512 * 1024).await;
     world.apply((0..8).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
     world.flush().await;
-    until_half_is_given_back(&world, full).await;
+    until_half_is_reclaimed(&world, full).await;
 }
 
 #[tokio::test]
-async fn so_do_a_few_snapshots_of_one_chunk_that_are_replaced() {
+async fn replaced_single_chunk_snapshots_are_reclaimed_without_further_writes() {
     let mut world = World::new(Place::fjall(), eager()).await;
     let saves = |which: u64, bytes: usize| {
         let inline = SnapshotData::Inline(vec![7; bytes].into());
@@ -97,27 +97,27 @@ async fn so_do_a_few_snapshots_of_one_chunk_that_are_replaced() {
     world.apply((0..8).map(|journal| write(&format!("j{journal}"), &[event(1, &[])])).collect()).await;
     world.apply(saves(1, SNAPSHOT_CHUNK_BYTES_MAX)).await;
     world.flush().await;
-    let full = world.tables().statistics().await.disk_bytes;
+    let full = world.store().statistics().await.disk_bytes;
     assert!(full >= 8 * SNAPSHOT_CHUNK_BYTES_MAX as u64, "{full}");
     world.apply(saves(2, 0)).await;
     world.flush().await;
-    until_half_is_given_back(&world, full).await;
+    until_half_is_reclaimed(&world, full).await;
 }
 
 #[tokio::test]
-async fn few_rows_of_many_bytes_are_given_back_once_merges_have_found_them() {
+async fn stale_blobs_found_by_background_compaction_are_reclaimed() {
     let settings =
         StoreSettings { compact_after_rows_removed: u64::MAX, compact_idle: Duration::from_millis(10), ..small(1 << 26) };
     let (mut world, full) = world_of_large_events(settings, 30, 512 * 1024).await;
     world.apply((0..20).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
-    until_merges_have_half_given_back(&mut world, full).await;
+    write_until_half_is_reclaimed(&mut world, full).await;
 }
 
-/// As the heads of journals with many former writers, which lie among the values.
+/// Models the heads of journals with many former writers, which are large enough to be blobs.
 #[tokio::test]
-async fn so_are_values_that_were_replaced_where_nothing_is_ever_deleted() {
+async fn overwritten_blobs_are_reclaimed_without_any_deletion() {
     let mut world = World::new(Place::fjall(), StoreSettings { compact_idle: Duration::from_millis(10), ..small(1 << 26) }).await;
-    let table = world.tables().inner.table();
+    let table = world.store().inner.table();
     let put = |rows: u32, bytes: usize| {
         let row = |index| (snapshot_chunk::key(JournalId(9), SaveId(Uuid::nil()), index), Some(vec![7; bytes].into()));
         table.ingest(&mut (0..rows).map(row)).expect("ingests");
@@ -125,23 +125,23 @@ async fn so_are_values_that_were_replaced_where_nothing_is_ever_deleted() {
     put(30, 512 * 1024);
     let full = table.disk_bytes();
     put(20, 1);
-    until_merges_have_half_given_back(&mut world, full).await;
+    write_until_half_is_reclaimed(&mut world, full).await;
 }
 
-async fn until_merges_have_half_given_back(world: &mut World, full: u64) {
-    let given_back = async {
-        while world.tables().statistics().await.disk_bytes * 2 > full {
+async fn write_until_half_is_reclaimed(world: &mut World, full: u64) {
+    let reclaimed = async {
+        while world.store().statistics().await.disk_bytes * 2 > full {
             world.append("small", 1).await;
             world.flush().await;
-            world.tables().look_after_merges().await;
+            world.store().look_after_merges().await;
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(Duration::from_secs(20), given_back).await.expect("the space is given back");
+    timeout(Duration::from_secs(20), reclaimed).await.expect("the space is reclaimed");
 }
 
 #[tokio::test]
-async fn a_large_snapshot_that_is_replaced_gives_its_space_back_though_nothing_more_is_written() {
+async fn replaced_large_snapshot_is_reclaimed_without_further_writes() {
     const CHUNKS: u32 = 8;
     let mut world = World::new(Place::fjall(), eager()).await;
     let chunk = |index| {
@@ -157,17 +157,17 @@ async fn a_large_snapshot_that_is_replaced_gives_its_space_back_though_nothing_m
     let uploaded = save("a", 1, 1, 0, SnapshotData::Uploaded { chunks: CHUNKS, bytes_total });
     world.apply((0..CHUNKS).map(chunk).chain([uploaded]).collect()).await;
     world.flush().await;
-    assert!(world.tables().statistics().await.disk_bytes >= bytes_total);
+    assert!(world.store().statistics().await.disk_bytes >= bytes_total);
     world.apply(vec![save("a", 1, 2, 1, SnapshotData::Inline(Bytes::new()))]).await;
     world.flush().await;
-    until_half_is_given_back(&world, bytes_total).await;
+    until_half_is_reclaimed(&world, bytes_total).await;
 }
 
-async fn until_half_is_given_back(world: &World, full: u64) {
-    let given_back = async {
-        while world.tables().statistics().await.disk_bytes * 2 > full {
+async fn until_half_is_reclaimed(world: &World, full: u64) {
+    let reclaimed = async {
+        while world.store().statistics().await.disk_bytes * 2 > full {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(Duration::from_secs(20), given_back).await.expect("the space is given back");
+    timeout(Duration::from_secs(20), reclaimed).await.expect("the space is reclaimed");
 }

@@ -1,4 +1,4 @@
-//! A shard's tables next to a model of them: the same entries go to both, and everything that can be read must be equal.
+//! Test harness: applies the same entries to a state store and an in-memory model, and checks that all reads agree.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,12 +22,12 @@ use crate::entry::EntryId;
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::keys::{Family, chunk};
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
-use crate::store::gc::positions::Joining;
+use crate::store::gc::positions::PositionGc;
 use crate::store::{PositionsRead, Replay, ShardStore, StoreError, StoreSettings, Watermarks};
 
 pub(crate) const SHARD: ShardId = ShardId(3);
 
-/// Where the tables live between two lives of a node.
+/// The storage that survives a restart.
 pub(crate) enum Place {
     Memory(MemoryDisk),
     Fjall(tempfile::TempDir),
@@ -50,7 +50,7 @@ impl Place {
     }
 }
 
-/// Runs jobs inline, and lets others go first around each, now more and now less.
+/// Runs jobs inline, and yields a varying number of times around each.
 #[derive(Default)]
 pub(crate) struct YieldingBlocking(AtomicUsize);
 
@@ -68,7 +68,7 @@ impl Blocking for YieldingBlocking {
     }
 }
 
-/// One entry as it was applied first.
+/// An entry and the result of its first apply.
 pub(crate) struct Applied {
     pub(crate) entry: EntryId,
     pub(crate) batch: Batch,
@@ -81,14 +81,14 @@ pub(crate) struct World {
     pub(crate) settings: StoreSettings,
     pub(crate) durable: watch::Sender<Option<u64>>,
     engine: Option<Arc<dyn Engine>>,
-    tables: Option<ShardStore>,
+    store: Option<ShardStore>,
     pub(crate) model: MemoryStore,
     pub(crate) log: Vec<Applied>,
 }
 
-/// Settings under which everything happens soon.
+/// Settings with small limits, so that flushes, evictions and GC steps are frequent.
 pub(crate) fn small(memtable_bytes_max: usize) -> StoreSettings {
-    // Tests say themselves when they flush.
+    // Tests trigger flushes explicitly.
     let flush_removals_after = Duration::from_secs(3600);
     StoreSettings {
         memtable_bytes_max,
@@ -103,13 +103,13 @@ impl World {
     pub(crate) async fn new(place: Place, settings: StoreSettings) -> Self {
         let durable = watch::Sender::new(None);
         let (model, log) = (MemoryStore::new(), Vec::new());
-        let mut world = Self { place, settings, durable, engine: None, tables: None, model, log };
+        let mut world = Self { place, settings, durable, engine: None, store: None, model, log };
         world.start().await;
         world
     }
 
-    pub(crate) fn tables(&self) -> &ShardStore {
-        self.tables.as_ref().expect("the world is started")
+    pub(crate) fn store(&self) -> &ShardStore {
+        self.store.as_ref().expect("the world is started")
     }
 
     pub(crate) fn applied_index(&self) -> u64 {
@@ -118,11 +118,11 @@ impl World {
 
     async fn start(&mut self) {
         let engine = self.place.engine();
-        self.tables = Some(open(&engine, &self.settings, Some(self.durable.subscribe())).await.expect("opens"));
+        self.store = Some(open(&engine, &self.settings, Some(self.durable.subscribe())).await.expect("opens"));
         self.engine = Some(engine);
     }
 
-    /// Ends the node, losing what was only in memory, and starts it again; the log is applied from where the tables are.
+    /// Restarts the store, losing unflushed state, and replays the log from its applied entry.
     pub(crate) async fn restart(&mut self) {
         self.stop().await;
         self.start().await;
@@ -130,17 +130,17 @@ impl World {
     }
 
     pub(crate) async fn stop(&mut self) {
-        self.tables = None;
+        self.store = None;
         let engine = self.engine.take().expect("the world is started");
-        // The flusher lets its handle go when it next looks.
+        // The flush task drops its handle the next time it runs.
         while Arc::strong_count(&engine) > 1 {
             tokio::task::yield_now().await;
         }
     }
 
-    /// Goes on at a replica that had applied so many entries and was read, and then gets a checkpoint.
+    /// Continues on a new replica, which applies the first `entries` entries, is read, and then installs a checkpoint.
     pub(crate) async fn move_by_checkpoint(&mut self, entries: usize) {
-        let checkpoint = self.tables().checkpoint().await.expect("is made");
+        let checkpoint = self.store().checkpoint().await.expect("is made");
         let (applied, frames) = (checkpoint.applied(), frames(&checkpoint).await);
         drop(checkpoint);
         self.stop().await;
@@ -148,37 +148,37 @@ impl World {
         self.start().await;
         let mut behind = MemoryStore::new();
         for Applied { entry, batch, .. } in &self.log[..entries] {
-            assert_eq!(self.tables().apply(*entry, Some(batch), None).await.expect("applies"), behind.apply(batch));
+            assert_eq!(self.store().apply(*entry, Some(batch), None).await.expect("applies"), behind.apply(batch));
         }
-        check_once(self.tables(), &behind).await;
-        if applied > self.tables().applied() {
-            self.tables().switch(install(self.tables(), &frames).await.expect("is whole")).await.expect("switches");
+        check_once(self.store(), &behind).await;
+        if applied > self.store().applied() {
+            self.store().switch(install(self.store(), &frames).await.expect("installs")).await.expect("switches");
         }
         self.catch_up().await;
     }
 
-    /// Applies the log's entries that the tables do not have.
+    /// Applies the log entries that the store does not have yet.
     pub(crate) async fn catch_up(&self) {
-        let from = self.tables().applied().map_or(0, |entry| entry.index);
+        let from = self.store().applied().map_or(0, |entry| entry.index);
         for applied in self.log.iter().filter(|applied| applied.entry.index > from) {
-            let replies = self.tables().apply(applied.entry, Some(&applied.batch), None).await.expect("applies");
-            assert_eq!(replies, applied.replies, "entry {} answers as it did first", applied.entry);
-            assert_eq!(self.tables().state_hash(), (Some(applied.entry), applied.chain));
+            let replies = self.store().apply(applied.entry, Some(&applied.batch), None).await.expect("applies");
+            assert_eq!(replies, applied.replies, "entry {} gets the same replies on replay", applied.entry);
+            assert_eq!(self.store().state_hash(), (Some(applied.entry), applied.chain));
         }
     }
 
-    /// Applies commands as one entry, to the tables and to the model.
+    /// Applies commands as one entry to both the store and the model.
     pub(crate) async fn apply(&mut self, commands: Vec<Command>) -> Vec<Reply> {
         let index = self.applied_index() + 1;
         let entry = EntryId { term: 1, leader: 1, index };
-        // As it comes from the log: everything is a slice of the entry.
+        // Round-trip the batch, so that all its data is a slice of the entry, as when it comes from the log.
         let moment = Timestamp(i64::try_from(index).expect("small") * 1_000_000);
         let batch = Batch::decode(&Batch { moment, commands }.encode()).expect("was encoded");
         let expected = self.model.apply(&batch);
-        let replies = self.tables().apply(entry, Some(&batch), None).await.expect("applies");
+        let replies = self.store().apply(entry, Some(&batch), None).await.expect("applies");
         assert_eq!(replies, expected);
         let chain = self.model.shard().chain;
-        assert_eq!(self.tables().state_hash(), (Some(entry), chain));
+        assert_eq!(self.store().state_hash(), (Some(entry), chain));
         self.log.push(Applied { entry, batch, replies: expected, chain });
         self.durable.send_replace(Some(index));
         replies_of(self)
@@ -188,7 +188,7 @@ impl World {
         self.apply(vec![write(name, events)]).await
     }
 
-    /// Appends `count` plain events in atomic writes of one.
+    /// Appends `count` untagged events, one per atomic write.
     pub(crate) async fn append(&mut self, name: &str, count: u64) {
         let highest = self.model.highest(&id(name)).0;
         for number in highest + 1..=highest + count {
@@ -197,43 +197,43 @@ impl World {
     }
 
     pub(crate) async fn flush(&self) {
-        let flushed = self.tables().flush().await.expect("flushes");
+        let flushed = self.store().flush().await.expect("flushes");
         assert_eq!(flushed.map_or(0, |entry| entry.index), self.applied_index());
     }
 
-    /// Waits until the space of what was permanently deleted is given back.
+    /// Waits until GC has written tombstones for all permanent deletions.
     pub(crate) async fn reclaimed(&self) {
         let done = async {
-            while self.tables().statistics().await.journals_to_reclaim > 0 {
+            while self.store().statistics().await.journals_to_reclaim > 0 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), done).await.expect("removed in time");
+        tokio::time::timeout(Duration::from_secs(20), done).await.expect("GC finishes in time");
     }
 
-    /// The first number of each chunk.
+    /// The first sequence number of each chunk.
     pub(crate) fn chunk_beginnings(&self) -> Vec<u64> {
         let (start, end) = (Family::Chunk.start(), Family::Chunk.end());
-        let chunks = self.tables().inner.table().scan(Scan::ascending(&start, &end, usize::MAX, usize::MAX)).expect("scans");
+        let chunks = self.store().inner.table().scan(Scan::ascending(&start, &end, usize::MAX, usize::MAX)).expect("scans");
         chunks.iter().map(|(_, value)| chunk::decode(value).expect("decodes")[0].first.0).collect()
     }
 
-    /// Loses a row that was flushed.
-    pub(crate) fn take_away(&self, family: Family, which: usize) {
-        let table = self.tables().inner.table();
+    /// Deletes a flushed row, to simulate data loss.
+    pub(crate) fn lose_row(&self, family: Family, which: usize) {
+        let table = self.store().inner.table();
         let keys = table.scan_keys(Scan::ascending(&family.start(), &family.end(), 1_000, usize::MAX)).expect("scans");
         table.ingest(&mut std::iter::once((keys[which].clone(), None))).expect("ingests");
     }
 
-    /// Joins the positions of removed events, as the flusher does when they are many.
-    pub(crate) fn join_positions(&self) {
-        Joining::default().step(&*self.tables().inner.table()).expect("joins");
+    /// Runs one step of position record GC.
+    pub(crate) fn collapse_positions(&self) {
+        PositionGc::default().step(&*self.store().inner.table()).expect("collapses");
     }
 
-    /// Compares everything that can be read.
+    /// Compares all reads with the model.
     pub(crate) async fn check(&self) {
-        check(self.tables(), &self.model).await;
-        assert_eq!(self.tables().statistics().await.unplanned_reads, 0);
+        check(self.store(), &self.model).await;
+        assert_eq!(self.store().statistics().await.unplanned_reads, 0);
     }
 }
 
@@ -250,50 +250,50 @@ pub(crate) async fn open(
     ShardStore::open(Arc::clone(engine), SHARD, blocking, durable, settings.clone()).await
 }
 
-/// Compares every row that is read with a model, each once.
-pub(crate) async fn check_once(tables: &ShardStore, model: &MemoryStore) {
+/// Compares the store with a model, reading each row once.
+pub(crate) async fn check_once(store: &ShardStore, model: &MemoryStore) {
     let journals = model.journals("", None, usize::MAX);
-    let listed = tables.list_journals("", None, 100).await.expect("lists").journals;
+    let listed = store.list_journals("", None, 100).await.expect("lists").journals;
     assert!(listed.iter().map(|journal| &journal.persistence_id).eq(journals.iter().map(|journal| &journal.persistence_id)));
     for journal in journals {
         let persistence_id = &journal.persistence_id;
-        assert_eq!(tables.head(persistence_id).await.expect("reads"), Some(journal.head.clone()));
+        assert_eq!(store.head(persistence_id).await.expect("reads"), Some(journal.head.clone()));
         let replay = Replay { include_deleted: true, ..replay_from(1) };
         let expected = model.replay_with_deleted(persistence_id, SequenceNumber(1), SequenceNumber::MAX, usize::MAX);
-        assert_eq!(replay_all(tables, persistence_id, replay).await, expected.expect("decodes"));
-        check_snapshots(tables, model, persistence_id).await;
+        assert_eq!(replay_all(store, persistence_id, replay).await, expected.expect("decodes"));
+        check_snapshots(store, model, persistence_id).await;
     }
     let read = PositionsRead { events_max: 1000, include_deleted: true, ..PositionsRead::ALL };
     let all = model.events_from_position(Position(1), usize::MAX).expect("decodes");
-    assert_eq!(positions_all(tables, None, read).await, all);
+    assert_eq!(positions_all(store, None, read).await, all);
     let red: Vec<_> = all.into_iter().filter(|(_, event)| event.event.tags.iter().any(|tag| tag == "red")).collect();
-    assert_eq!(positions_all(tables, Some("red"), read).await, red);
+    assert_eq!(positions_all(store, Some("red"), read).await, red);
 }
 
-/// Compares everything that can be read of tables with a model.
-pub(crate) async fn check(tables: &ShardStore, model: &MemoryStore) {
+/// Compares all reads of the store with a model.
+pub(crate) async fn check(store: &ShardStore, model: &MemoryStore) {
     let journals = model.journals("", None, usize::MAX);
     check_journals(
-        tables,
+        store,
         &journals.iter().map(|journal| (journal.persistence_id.clone(), journal.head.clone())).collect::<Vec<_>>(),
     )
     .await;
     for journal in &journals {
         let persistence_id = &journal.persistence_id;
-        assert_eq!(tables.head(persistence_id).await.expect("reads"), Some(journal.head.clone()));
-        check_replay(tables, model, persistence_id).await;
-        check_snapshots(tables, model, persistence_id).await;
+        assert_eq!(store.head(persistence_id).await.expect("reads"), Some(journal.head.clone()));
+        check_replay(store, model, persistence_id).await;
+        check_snapshots(store, model, persistence_id).await;
     }
-    check_positions(tables, model).await;
-    check_beginnings(tables, model).await;
+    check_positions(store, model).await;
+    check_beginnings(store, model).await;
 }
 
-async fn check_journals(tables: &ShardStore, expected: &[(PersistenceId, Head)]) {
+async fn check_journals(store: &ShardStore, expected: &[(PersistenceId, Head)]) {
     for limit in [1, 2, 100] {
         let mut found = Vec::new();
         let mut after = None;
         loop {
-            let page = tables.list_journals("", after.as_ref(), limit).await.expect("lists");
+            let page = store.list_journals("", after.as_ref(), limit).await.expect("lists");
             assert!(page.journals.len() <= limit);
             found.extend(page.journals.into_iter().map(|journal| (journal.persistence_id, journal.head)));
             after = found.last().map(|(persistence_id, _): &(PersistenceId, Head)| persistence_id.clone());
@@ -305,7 +305,7 @@ async fn check_journals(tables: &ShardStore, expected: &[(PersistenceId, Head)])
     }
 }
 
-/// The events of a reader that takes whole writes.
+/// A sink that accepts raw writes.
 #[derive(Debug, Default)]
 pub(crate) struct Taken {
     pub(crate) events: Vec<StoredEvent>,
@@ -325,7 +325,7 @@ impl ReplaySink for Taken {
 
     fn put_whole_write(&mut self, write: &StoredWrite) -> bool {
         self.whole_writes += 1;
-        // What does not decode is for the tables to find.
+        // Detecting malformed writes is the store's job.
         self.events.extend(write.events(SequenceNumber(0)).flatten());
         true
     }
@@ -337,29 +337,29 @@ impl From<Taken> for Vec<StoredEvent> {
     }
 }
 
-pub(crate) async fn replay_all(tables: &ShardStore, persistence_id: &PersistenceId, replay: Replay) -> Vec<StoredEvent> {
-    replay_into(tables, persistence_id, replay, Taken::expecting).await
+pub(crate) async fn replay_all(store: &ShardStore, persistence_id: &PersistenceId, replay: Replay) -> Vec<StoredEvent> {
+    replay_into(store, persistence_id, replay, Taken::expecting).await
 }
 
 async fn replay_into<Events: ReplaySink + Into<Vec<StoredEvent>> + Send + 'static>(
-    tables: &ShardStore,
+    store: &ShardStore,
     persistence_id: &PersistenceId,
     mut replay: Replay,
     expecting: fn(usize) -> Events,
 ) -> Vec<StoredEvent> {
     let mut found = Vec::new();
     loop {
-        let page = tables.read_events_into(persistence_id, replay, expecting).await.expect("reads");
+        let page = store.read_events_into(persistence_id, replay, expecting).await.expect("reads");
         let events = page.events.into();
         assert!(events.len() <= replay.events_max);
         found.extend(events);
         let Some(next) = page.next else { return found };
-        assert!(next > replay.from || found.is_empty(), "a page moves on");
+        assert!(next > replay.from || found.is_empty(), "pagination advances");
         replay = Replay { from: next, captured: Some(page.watermarks), ..replay };
     }
 }
 
-async fn check_replay(tables: &ShardStore, model: &MemoryStore, persistence_id: &PersistenceId) {
+async fn check_replay(store: &ShardStore, model: &MemoryStore, persistence_id: &PersistenceId) {
     let highest = model.highest(persistence_id);
     for include_deleted in [false, true] {
         for (from, to) in
@@ -372,19 +372,19 @@ async fn check_replay(tables: &ShardStore, model: &MemoryStore, persistence_id: 
                     true => model.replay_with_deleted(persistence_id, from, to, usize::MAX),
                     false => model.replay(persistence_id, from, to, usize::MAX),
                 };
-                let found = replay_all(tables, persistence_id, replay).await;
+                let found = replay_all(store, persistence_id, replay).await;
                 assert_eq!(found, expected.expect("decodes"), "{persistence_id:?} {replay:?}");
-                let apart = replay_into(tables, persistence_id, replay, Vec::with_capacity).await;
+                let apart = replay_into(store, persistence_id, replay, Vec::with_capacity).await;
                 assert_eq!(apart, found, "{persistence_id:?} {replay:?}");
             }
         }
     }
 }
 
-async fn check_positions(tables: &ShardStore, model: &MemoryStore) {
+async fn check_positions(store: &ShardStore, model: &MemoryStore) {
     let all = model.events_from_position(Position(1), usize::MAX).expect("decodes");
     let newest = Position(model.shard().next_position.0 - 1);
-    assert_eq!(*tables.newest_position().borrow(), newest);
+    assert_eq!(*store.newest_position().borrow(), newest);
     let mut tags: Vec<String> = all.iter().flat_map(|(_, event)| event.event.tags.clone()).collect();
     tags.sort();
     tags.dedup();
@@ -400,10 +400,10 @@ async fn check_positions(tables: &ShardStore, model: &MemoryStore) {
                     (from..=to).contains(&event.position) && slices.is_none_or(|(first, last)| first <= slice && slice <= last)
                 };
                 let expected: Vec<_> = shown.iter().filter(is_asked_for).cloned().collect();
-                assert_eq!(positions_all(tables, None, read).await, expected, "{read:?}");
+                assert_eq!(positions_all(store, None, read).await, expected, "{read:?}");
                 for tag in &tags {
                     let tagged = expected.iter().filter(|(_, event)| event.event.tags.contains(tag)).cloned();
-                    assert_eq!(positions_all(tables, Some(tag), read).await, tagged.collect::<Vec<_>>(), "{tag} {read:?}");
+                    assert_eq!(positions_all(store, Some(tag), read).await, tagged.collect::<Vec<_>>(), "{tag} {read:?}");
                 }
             }
         }
@@ -411,7 +411,7 @@ async fn check_positions(tables: &ShardStore, model: &MemoryStore) {
 }
 
 pub(crate) async fn positions_all(
-    tables: &ShardStore,
+    store: &ShardStore,
     tag: Option<&str>,
     read: PositionsRead,
 ) -> Vec<(PersistenceId, StoredEvent)> {
@@ -419,50 +419,50 @@ pub(crate) async fn positions_all(
     let mut found = Vec::new();
     loop {
         let page = match tag {
-            Some(tag) => tables.read_tag(tag, read).await.expect("reads"),
-            None => tables.read_positions(read).await.expect("reads"),
+            Some(tag) => store.read_tag(tag, read).await.expect("reads"),
+            None => store.read_positions(read).await.expect("reads"),
         };
         assert!(page.events.len() <= read.events_max);
         found.extend(page.events.into_iter().map(|found| (found.persistence_id, found.event)));
         if page.is_at_end {
             return found;
         }
-        assert!(page.next > read.from, "a page moves on");
+        assert!(page.next > read.from, "pagination advances");
         read.from = page.next;
     }
 }
 
-async fn check_beginnings(tables: &ShardStore, model: &MemoryStore) {
+async fn check_beginnings(store: &ShardStore, model: &MemoryStore) {
     let end = model.shard().next_position;
     for from in [Position(0), Position(end.0 / 2), end] {
         for (max, bytes_max) in [(1, usize::MAX), (2, usize::MAX), (1000, 1), (1000, usize::MAX)] {
-            let found = beginnings_all(tables, from, max, bytes_max).await;
+            let found = beginnings_all(store, from, max, bytes_max).await;
             assert_eq!(found, model.beginnings(from, usize::MAX), "from {from}, {max} a page, or {bytes_max} bytes");
         }
     }
 }
 
-pub(crate) async fn beginnings_all(tables: &ShardStore, mut from: Position, max: usize, bytes_max: usize) -> Vec<Beginning> {
+pub(crate) async fn beginnings_all(store: &ShardStore, mut from: Position, max: usize, bytes_max: usize) -> Vec<Beginning> {
     let mut found = Vec::new();
     loop {
-        let page = tables.read_beginnings(from, max, bytes_max).await.expect("reads");
+        let page = store.read_beginnings(from, max, bytes_max).await.expect("reads");
         assert!(page.beginnings.len() <= max);
         found.extend(page.beginnings);
         if page.is_at_end {
             return found;
         }
-        assert!(page.next > from, "a page moves on");
+        assert!(page.next > from, "pagination advances");
         from = page.next;
     }
 }
 
-async fn check_snapshots(tables: &ShardStore, model: &MemoryStore, persistence_id: &PersistenceId) {
+async fn check_snapshots(store: &ShardStore, model: &MemoryStore, persistence_id: &PersistenceId) {
     let expected: Vec<_> = model.snapshots_of(persistence_id).cloned().collect();
     for limit in [1, 100] {
         let mut found = Vec::new();
         let mut from = SequenceNumber(0);
         loop {
-            let page = tables.list_snapshots(persistence_id, Criteria::LATEST, from, limit).await.expect("lists");
+            let page = store.list_snapshots(persistence_id, Criteria::LATEST, from, limit).await.expect("lists");
             found.extend(page.snapshots);
             let Some(next) = page.next else { break };
             from = next;
@@ -475,20 +475,20 @@ async fn check_snapshots(tables: &ShardStore, model: &MemoryStore, persistence_i
         Criteria { sequence_number_max: middle, ..Criteria::LATEST },
         Criteria { timestamp_max: 3000, ..Criteria::LATEST },
     ] {
-        let found = tables.latest_snapshot(persistence_id, criteria).await.expect("reads");
+        let found = store.latest_snapshot(persistence_id, criteria).await.expect("reads");
         assert_eq!(found.as_ref(), model.latest_snapshot(persistence_id, &criteria));
     }
     for snapshot in &expected {
         let mut bytes = Vec::new();
         for index in 0..snapshot.chunks {
-            bytes.extend_from_slice(&tables.read_snapshot_chunk(snapshot, index).await.expect("reads"));
+            bytes.extend_from_slice(&store.read_snapshot_chunk(snapshot, index).await.expect("reads"));
         }
         assert_eq!(Some(Bytes::from(bytes)), model.snapshot_bytes(snapshot));
     }
 }
 
-/// A shard with something of everything.
-pub(crate) async fn furnished(place: Place, settings: StoreSettings) -> World {
+/// A shard with every kind of row.
+pub(crate) async fn populated(place: Place, settings: StoreSettings) -> World {
     let mut world = World::new(place, settings).await;
     for number in 1..=40 {
         world.write("a", &[event(number, &["red", "green"])]).await;

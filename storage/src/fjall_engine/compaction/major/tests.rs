@@ -1,4 +1,4 @@
-//! Compactions: what they give back, and what they wait for.
+//! Tests of major compaction: the space that it reclaims, and the conditions that postpone it.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -12,9 +12,9 @@ use super::*;
 use crate::engine::{Engine, Table};
 use crate::fjall_engine::compaction::space_check::FREE_BYTES_MIN;
 use crate::fjall_engine::tests::with_a_row;
-use crate::fjall_engine::{CURRENT_NAME, FjallEngine, FjallSettings, RUNS_DIR};
+use crate::fjall_engine::{CURRENT_NAME, FjallEngine, FjallSettings, SSTS_DIR};
 
-/// A database on a disk that has as many free bytes as the test says: none at first.
+/// Opens a database whose free space the test controls. It starts at 0.
 fn open_with_free(dir: &Path) -> (FjallEngine, Arc<AtomicU64>) {
     let free = Arc::new(AtomicU64::new(0));
     let engine = FjallEngine::open(dir, FjallSettings::default()).expect("opens");
@@ -33,7 +33,7 @@ fn value() -> Bytes {
     Bytes::from(vec![7u8; 16 * 1024])
 }
 
-/// What the files below a folder take, whoever still counts them. Without fjall's journal, which is made large and stays empty.
+/// Total size of the files under `dir`, including obsolete ones. Excludes fjall's journal, which is preallocated and stays empty.
 pub fn bytes_below(dir: &Path) -> u64 {
     let entries = std::fs::read_dir(dir).expect("lists").map(|entry| entry.expect("lists").path());
     let bytes = entries.map(|path| match path.extension() {
@@ -44,7 +44,7 @@ pub fn bytes_below(dir: &Path) -> u64 {
     bytes.sum()
 }
 
-/// Gives the bytes that it had when it was full. Every fourth row stays, so that files of values are stale in part only.
+/// Returns the size before the deletion. Every fourth row is kept, so each blob file is only partly stale.
 fn fill_and_remove_three_quarters(table: &dyn Table) -> u64 {
     for part in 0..8 {
         let mut run = (0..128).map(|number| (key(part * 128 + number), Some(value())));
@@ -57,7 +57,7 @@ fn fill_and_remove_three_quarters(table: &dyn Table) -> u64 {
 }
 
 #[test]
-fn removed_values_give_their_space_back_at_once_and_level_by_level() {
+fn reclaims_deleted_blobs_in_one_step_and_level_by_level() {
     for compacted_at_once_bytes_max in [u64::MAX, 0] {
         let dir = tempfile::tempdir().expect("a directory");
         let engine = FjallEngine::open(dir.path(), FjallSettings { compacted_at_once_bytes_max, ..FjallSettings::default() })
@@ -75,14 +75,14 @@ fn removed_values_give_their_space_back_at_once_and_level_by_level() {
 }
 
 #[test]
-fn rows_beside_their_keys_are_written_once_and_give_their_space_back_without_a_later_merge() {
+fn reclaims_inline_rows_in_one_pass_without_later_compaction() {
     for compacted_at_once_bytes_max in [u64::MAX, 0] {
         let dir = tempfile::tempdir().expect("a directory");
         let settings = FjallSettings { compacted_at_once_bytes_max, ..FjallSettings::default() };
-        let asked = Arc::new(AtomicU64::new(0));
+        let queries = Arc::new(AtomicU64::new(0));
         let engine = FjallEngine::open(dir.path(), settings).expect("opens").with_free_bytes({
-            let asked = Arc::clone(&asked);
-            move |_| Ok(u64::MAX - asked.fetch_add(1, Ordering::SeqCst))
+            let queries = Arc::clone(&queries);
+            move |_| Ok(u64::MAX - queries.fetch_add(1, Ordering::SeqCst))
         });
         let table = engine.open("t").expect("opens");
         table.ingest(&mut (0..8_000).map(|number| (key(number), Some(Bytes::from(vec![7; 300]))))).expect("ingests");
@@ -92,13 +92,13 @@ fn rows_beside_their_keys_are_written_once_and_give_their_space_back_without_a_l
         let left = bytes_below(dir.path());
         assert!(left < full * 4 / 5, "{left} of {full} are on the disk");
         if compacted_at_once_bytes_max > 0 {
-            assert_eq!(asked.load(Ordering::SeqCst), 1, "each pass asks for room");
+            assert_eq!(queries.load(Ordering::SeqCst), 1, "one free-space query per pass");
         }
     }
 }
 
 #[test]
-fn a_compaction_waits_for_a_view_of_any_table_and_gives_back_after_it() {
+fn waits_for_view_of_any_keyspace_then_reclaims() {
     let dir = tempfile::tempdir().expect("a directory");
     let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
     let table = engine.open("t").expect("opens");
@@ -111,23 +111,23 @@ fn a_compaction_waits_for_a_view_of_any_table_and_gives_back_after_it() {
 }
 
 #[test]
-fn a_compaction_during_which_a_view_is_opened_is_not_done() {
+fn is_postponed_by_view_opened_during_compaction() {
     let dir = tempfile::tempdir().expect("a directory");
     let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
-    engine.merger.stop();
+    engine.compactor.stop();
     let table = engine.open("t").expect("opens");
     fill_and_remove_three_quarters(&*table);
     let (opened, _views) = std::sync::mpsc::channel();
-    let viewed = Arc::downgrade(&table);
+    let weak = Arc::downgrade(&table);
     let _engine = engine.with_free_bytes(move |_| {
-        drop(opened.send(viewed.upgrade().expect("it is being compacted").view()));
+        drop(opened.send(weak.upgrade().expect("the compaction holds the keyspace").view()));
         Ok(u64::MAX)
     });
     assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
 }
 
 #[test]
-fn a_compaction_whose_replaced_files_a_view_keeps_is_not_done() {
+fn is_postponed_while_view_pins_obsolete_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let settings = FjallSettings { compacted_at_once_bytes_max: 0, ..FjallSettings::default() };
     let engine = FjallEngine::open(dir.path(), settings).expect("opens");
@@ -135,21 +135,21 @@ fn a_compaction_whose_replaced_files_a_view_keeps_is_not_done() {
     table.ingest(&mut (0..4_000).map(|number| (key(number), Some(Bytes::from(vec![7; 300]))))).expect("ingests");
     keyspace.and_then(|keyspace| keyspace.major_compact()).expect("compacts");
     table.ingest(&mut (0..4_000).step_by(2).map(|number| (key(number), None))).expect("ingests");
-    let ((opened, views), viewed, asked) = (std::sync::mpsc::channel(), Arc::downgrade(&table), AtomicU64::new(0));
+    let ((opened, views), weak, queries) = (std::sync::mpsc::channel(), Arc::downgrade(&table), AtomicU64::new(0));
     let _engine = engine.with_free_bytes(move |_| {
-        // The second question for room comes between two levels.
-        if asked.fetch_add(1, Ordering::SeqCst) == 1 {
-            drop(opened.send(viewed.upgrade().expect("it is being compacted").view()));
+        // The second free-space query comes between two levels.
+        if queries.fetch_add(1, Ordering::SeqCst) == 1 {
+            drop(opened.send(weak.upgrade().expect("the compaction holds the keyspace").view()));
         }
         Ok(u64::MAX)
     });
     assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
-    drop(views.try_recv().expect("it was opened"));
+    drop(views.try_recv().expect("a view was opened"));
     assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
 }
 
 #[test]
-fn a_compaction_does_not_begin_behind_a_read() {
+fn does_not_start_during_older_read() {
     let dir = tempfile::tempdir().expect("a directory");
     let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
     let table = engine.open("t").expect("opens");
@@ -162,7 +162,7 @@ fn a_compaction_does_not_begin_behind_a_read() {
 }
 
 #[test]
-fn files_that_a_view_has_kept_stand_in_the_way_of_no_compaction() {
+fn files_once_pinned_by_view_do_not_block_compaction() {
     let dir = tempfile::tempdir().expect("a directory");
     let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
     let table = engine.open("t").expect("opens");
@@ -178,7 +178,7 @@ fn files_that_a_view_has_kept_stand_in_the_way_of_no_compaction() {
 }
 
 #[test]
-fn compactions_that_are_postponed_again_and_again_leave_no_run_each() {
+fn repeated_postponement_does_not_accumulate_runs() {
     let dir = tempfile::tempdir().expect("a directory");
     let table = open_with_free(dir.path()).0.open("t").expect("opens");
     table.ingest(&mut std::iter::once((key(1), Some(value())))).expect("ingests");
@@ -187,29 +187,29 @@ fn compactions_that_are_postponed_again_and_again_leave_no_run_each() {
 }
 
 #[test]
-fn a_compaction_without_room_moves_no_values_and_one_with_room_gives_back() {
+fn relocates_blobs_only_with_enough_free_space() {
     let dir = tempfile::tempdir().expect("a directory");
     let (engine, free) = open_with_free(dir.path());
     let table = engine.open("t").expect("opens");
     let full = fill_and_remove_three_quarters(&*table);
     let before = table.disk_bytes();
-    assert!(table.compacted_bytes() * 20 < full, "{} of {full}: large values are apart", table.compacted_bytes());
+    assert!(table.compacted_bytes() * 20 < full, "{} of {full}: large values are in blob files", table.compacted_bytes());
     free.store(FREE_BYTES_MIN, Ordering::SeqCst);
     assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
     assert!(table.disk_bytes().abs_diff(before) < full / 100, "{} of {before}", table.disk_bytes());
-    // Room for the keys, and not for the values that it finds then.
+    // Enough space for the SSTs, but not for the live blobs.
     free.store(FREE_BYTES_MIN + full / 64, Ordering::SeqCst);
     assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
     assert!(table.disk_bytes() * 2 > full, "{} of {full}", table.disk_bytes());
     assert!(table.live_bytes() < full * 2 / 5, "{} of {full} are known to live", table.live_bytes());
-    // Room for those of one file at a time.
+    // Enough space for one blob file at a time.
     free.store(FREE_BYTES_MIN + full / 24, Ordering::SeqCst);
     assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
     assert!(table.disk_bytes() < full * 2 / 5, "{} of {full}", table.disk_bytes());
 }
 
 #[test]
-fn a_compaction_that_has_no_room_for_values_writes_the_keys_anew_only_when_rows_have_come() {
+fn postponed_compaction_repeats_first_pass_only_after_ingestion() {
     let dir = tempfile::tempdir().expect("a directory");
     let (engine, free) = open_with_free(dir.path());
     let table = engine.open("t").expect("opens");
@@ -226,9 +226,9 @@ fn a_compaction_that_has_no_room_for_values_writes_the_keys_anew_only_when_rows_
     assert!(table.disk_bytes() < full / 100, "{} of {full}", table.disk_bytes());
 }
 
-/// It would open all stale files at once, of which there can be more than a process may have open.
+/// fjall's blob GC would open all stale files concurrently, which can exceed the file descriptor limit.
 #[test]
-fn fjall_moves_no_values_by_itself() {
+fn fjall_blob_gc_is_disabled() {
     let dir = tempfile::tempdir().expect("a directory");
     let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
     fill_and_remove_three_quarters(&*engine.open("t").expect("opens"));
@@ -238,50 +238,51 @@ fn fjall_moves_no_values_by_itself() {
     for _ in 0..2 {
         keyspace.tree.major_compact(u64::MAX, u64::MAX).expect("merges");
     }
-    assert!(keyspace.fragmented_blob_bytes() * 2 > keyspace.disk_space(), "it knows that they are stale");
+    assert!(keyspace.fragmented_blob_bytes() * 2 > keyspace.disk_space(), "fjall knows that the files are stale");
     assert_eq!(files(), before);
 }
 
-/// Removes a row by a run that overlaps what a pass has merged so far: fjall's worker would move another one down, in time for the pass.
+/// Deletes a row with a run that overlaps the pass's output so far. fjall's worker would move a non-overlapping run down, where
+/// the pass would include it.
 pub fn remove_above_a_pass(table: &dyn Table, key: Bytes) {
-    let mut run = [(key, None), (Bytes::from_static(&NO_KEY), None)];
+    let mut run = [(key, None), (Bytes::from_static(&DUMMY_KEY), None)];
     run.sort();
     table.ingest(&mut run.into_iter()).expect("ingests");
 }
 
-/// A table that is compacted level by level. `free` says the free bytes by how often that was asked before.
-fn with_long_way(
+/// Opens a keyspace that is compacted level by level. `free` maps the number of earlier queries to the free bytes.
+fn with_level_by_level(
     dir: &Path,
     free: impl Fn(&dyn Table, u64) -> u64 + Send + Sync + 'static,
 ) -> (FjallEngine, Arc<dyn Table>, u64) {
     let settings = FjallSettings { compacted_at_once_bytes_max: 0, ..FjallSettings::default() };
     let engine = FjallEngine::open(dir, settings).expect("opens");
-    engine.merger.stop();
+    engine.compactor.stop();
     let table = engine.open("t").expect("opens");
     let full = fill_and_remove_three_quarters(&*table);
-    let (compacted, asked) = (Arc::downgrade(&table), AtomicU64::new(0));
+    let (compacted, queries) = (Arc::downgrade(&table), AtomicU64::new(0));
     let engine = engine.with_free_bytes(move |_| {
-        Ok(free(&*compacted.upgrade().expect("it is being compacted"), asked.fetch_add(1, Ordering::SeqCst)))
+        Ok(free(&*compacted.upgrade().expect("the compaction holds the keyspace"), queries.fetch_add(1, Ordering::SeqCst)))
     });
     (engine, table, full)
 }
 
 #[test]
-fn a_pass_that_runs_out_of_room_between_two_levels_writes_no_more() {
+fn pass_stops_when_space_runs_out_between_levels() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (_engine, table, full) = with_long_way(dir.path(), |_, asked| if asked == 0 { u64::MAX } else { 0 });
+    let (_engine, table, full) = with_level_by_level(dir.path(), |_, queries| if queries == 0 { u64::MAX } else { 0 });
     assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
     assert!(table.rows_removed_estimate().expect("counts") >= 768 && table.disk_bytes() >= full);
     assert_eq!((table.get(&key(4)), table.get(&key(5))), (Ok(Some(value())), Ok(None)));
 }
 
 #[test]
-fn rows_that_are_removed_at_each_step_of_a_compaction_keep_no_file() {
+fn rows_deleted_at_each_step_do_not_pin_files() {
     let dir = tempfile::tempdir().expect("a directory");
-    // One of each file in turn.
-    let removed = |asked: u64| key(asked as u32 % 8 * 128 + asked as u32 / 8 * 4);
-    let (_engine, table, full) = with_long_way(dir.path(), move |table, asked| {
-        remove_above_a_pass(table, removed(asked));
+    // One row from each file, round-robin.
+    let removed = |queries: u64| key(queries as u32 % 8 * 128 + queries as u32 / 8 * 4);
+    let (_engine, table, full) = with_level_by_level(dir.path(), move |table, queries| {
+        remove_above_a_pass(table, removed(queries));
         u64::MAX
     });
     assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
@@ -290,7 +291,7 @@ fn rows_that_are_removed_at_each_step_of_a_compaction_keep_no_file() {
 }
 
 #[test]
-fn a_compaction_that_is_not_wanted_any_more_ends_after_its_pass() {
+fn cancellation_takes_effect_after_current_pass() {
     let dir = tempfile::tempdir().expect("a directory");
     let table = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens").open("t").expect("opens");
     let full = fill_and_remove_three_quarters(&*table);
@@ -299,12 +300,12 @@ fn a_compaction_that_is_not_wanted_any_more_ends_after_its_pass() {
 }
 
 #[test]
-fn removed_rows_are_counted_until_their_space_is_given_back_whatever_is_merged_and_opened_again() {
+fn deleted_rows_are_counted_across_reopen_until_reclaimed() {
     let dir = tempfile::tempdir().expect("a directory");
     let open = || FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens").open("t").expect("opens");
     let table = open();
     fill_and_remove_three_quarters(&*table);
-    // A merge that leaves the removal beside what it removed makes two of one.
+    // A compaction that keeps the tombstone but drops its row makes the row count twice.
     let check = |table: &dyn Table, expected: RangeInclusive<u64>| {
         let removed = table.rows_removed_estimate().expect("counts");
         assert!(expected.contains(&removed), "{removed} of {expected:?}");
@@ -314,12 +315,12 @@ fn removed_rows_are_counted_until_their_space_is_given_back_whatever_is_merged_a
     let table = open();
     check(&*table, 768..=2 * 768);
     assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
-    // Those by which it was moved on.
+    // Only the dummy tombstones remain.
     check(&*table, 0..=2);
 }
 
 #[test]
-fn one_removed_row_of_many_is_counted_where_it_is_most_of_its_file() {
+fn deleted_row_is_counted_when_it_dominates_its_blob_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
     let table = engine.open("t").expect("opens");
@@ -332,11 +333,11 @@ fn one_removed_row_of_many_is_counted_where_it_is_most_of_its_file() {
 }
 
 #[test]
-fn files_that_hold_nothing_live_need_no_room_for_what_the_others_hold() {
+fn fully_stale_files_are_deleted_without_space_for_live_blobs() {
     let dir = tempfile::tempdir().expect("a directory");
     let (engine, free) = open_with_free(dir.path());
     let table = engine.open("t").expect("opens");
-    // Each run has a file of values of its own, and half of them go whole.
+    // Each run has its own blob file, and half of the files become fully stale.
     let run = |part: u32, value: Option<Bytes>| {
         let key = move |number: u32| Bytes::copy_from_slice(&[b"k".as_slice(), &(part * 128 + number).to_be_bytes()].concat());
         (0..128).map(move |number| (key(number), value.clone()))
@@ -353,11 +354,11 @@ fn files_that_hold_nothing_live_need_no_room_for_what_the_others_hold() {
 }
 
 #[test]
-fn tables_are_compacted_one_at_a_time() {
+fn major_compactions_are_exclusive() {
     let dir = tempfile::tempdir().expect("a directory");
     let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
     let table = engine.open("t").expect("opens");
-    let other = engine.shared.compacting.lock().expect("nobody has it");
+    let other = engine.shared.compacting.lock().expect("the lock is not poisoned");
     assert_eq!(table.compact(&|| true), Ok(Compaction::NotItsTurn));
     assert!(table.is_merging_held_up());
     drop(other);
@@ -366,7 +367,7 @@ fn tables_are_compacted_one_at_a_time() {
 }
 
 #[test]
-fn a_full_disk_is_told_from_other_failures() {
+fn full_disk_is_distinguished_from_other_errors() {
     for (kind, expected) in [
         (io::ErrorKind::StorageFull, true),
         (io::ErrorKind::QuotaExceeded, true),
@@ -380,11 +381,11 @@ fn a_full_disk_is_told_from_other_failures() {
 }
 
 #[test]
-fn a_full_disk_postpones_a_compaction_unless_its_manifest_is_in_force_already() {
+fn full_disk_postpones_unless_manifest_is_already_current() {
     let (_parent, dir) = with_a_row();
     let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens");
     let table = engine.open_table("t").expect("opens");
-    let meets_a_full_disk = || in_turn(&table, || Err(io::Error::from(io::ErrorKind::StorageFull).into()));
+    let meets_a_full_disk = || run_exclusive(&table, || Err(io::Error::from(io::ErrorKind::StorageFull).into()));
     assert!(matches!(meets_a_full_disk(), Ok(Compaction::Postponed { .. })));
     let ahead = table.keyspace.tree.current_version().id() + 1;
     std::fs::write(table.keyspace.path().join(CURRENT_NAME), ahead.to_le_bytes()).expect("writes");
@@ -392,41 +393,41 @@ fn a_full_disk_postpones_a_compaction_unless_its_manifest_is_in_force_already() 
 }
 
 #[test]
-fn what_cannot_be_decoded_is_damage_and_what_stands_in_the_way_is_none() {
+fn decode_errors_are_corruption_and_environment_errors_are_not() {
     let system = |kind: io::ErrorKind| Error::Storage(LsmError::Io(kind.into()));
     let undecodable = [LsmError::InvalidTrailer, LsmError::Unrecoverable].map(Error::Storage);
     for error in undecodable.into_iter().chain([system(io::ErrorKind::UnexpectedEof)]) {
-        assert!(is_damage(&error, is_beyond_the_end), "{error}");
+        assert!(is_corruption(&error, is_unexpected_eof), "{error}");
     }
     for error in [Error::Poisoned, Error::KeyspaceDeleted, system(io::ErrorKind::NotFound), system(io::ErrorKind::StorageFull)] {
-        assert!(!is_damage(&error, is_beyond_the_end), "{error}");
+        assert!(!is_corruption(&error, is_unexpected_eof), "{error}");
     }
 }
 
-/// A table with a value apart, and nothing left of the run that names its file.
-fn with_a_run_that_is_cut(engine: &FjallEngine) -> FjallTable {
+/// Creates a keyspace with one blob, and truncates the SST that references it.
+fn with_truncated_sst(engine: &FjallEngine) -> FjallTable {
     let table = engine.open_table("t").expect("opens");
     table.ingest(&mut std::iter::once((key(0), Some(value())))).expect("ingests");
-    for run in std::fs::read_dir(table.keyspace.path().join(RUNS_DIR)).expect("lists") {
+    for run in std::fs::read_dir(table.keyspace.path().join(SSTS_DIR)).expect("lists") {
         std::fs::write(run.expect("lists").path(), b"").expect("writes");
     }
     table
 }
 
 #[test]
-fn a_run_that_is_cut_postpones_a_sweep_that_only_looks_for_stale_values() {
+fn truncated_sst_postpones_blob_gc_during_file_selection() {
     let parent = tempfile::tempdir().expect("a directory");
     let engine = FjallEngine::open(&parent.path().join("tables"), FjallSettings::default()).expect("opens");
-    let table = with_a_run_that_is_cut(&engine);
+    let table = with_truncated_sst(&engine);
     let swept = table.sweep(&|| true);
     assert!(matches!(swept, Ok(Compaction::Postponed { .. })), "{swept:?}");
-    assert!(table.check().is_err(), "the damage is told");
+    assert!(table.check().is_err(), "the corruption is reported");
 }
 
 #[test]
-fn a_run_that_is_cut_fails_the_count_of_removed_rows_and_has_the_next_start_check_every_file() {
+fn truncated_sst_fails_deleted_row_estimate_and_sets_verify_marker() {
     let parent = tempfile::tempdir().expect("a directory");
     let engine = FjallEngine::open(&parent.path().join("tables"), FjallSettings::default()).expect("opens");
-    assert!(with_a_run_that_is_cut(&engine).rows_removed_estimate().is_err());
-    assert!(engine.shared.suspicion.is_raised());
+    assert!(with_truncated_sst(&engine).rows_removed_estimate().is_err());
+    assert!(engine.shared.verify_marker.is_set());
 }

@@ -1,4 +1,4 @@
-//! Merges on real files.
+//! Tests of background compaction on real files.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,13 +8,13 @@ use fjall::KeyspaceCreateOptions;
 
 use super::*;
 use crate::engine::{Compaction, Engine, Scan, Table};
-use crate::fjall_engine::{FjallEngine, FjallSettings, RUNS_DIR, VALUES_DIR};
+use crate::fjall_engine::{BLOBS_DIR, FjallEngine, FjallSettings, SSTS_DIR};
 
 const NAME: &str = "t";
-/// The most that stands beside its key.
+/// Just small enough to be stored inline.
 const VALUE_BYTES: usize = 500;
 
-/// A table, and what it should hold.
+/// A keyspace and its expected contents.
 struct Bench {
     table: Arc<dyn Table>,
     keyspace: Keyspace,
@@ -46,7 +46,7 @@ impl Bench {
         Self { table: engine.open(NAME).expect("opens"), keyspace, engine, rows: BTreeMap::new(), runs: 0, dir }
     }
 
-    /// Ingests a run that writes each key that is given, or removes it if `is_removed` says so.
+    /// Ingests a run that writes each key, or deletes it if `is_removed` returns true.
     fn ingest(&mut self, keys: impl Iterator<Item = u32>, is_removed: impl Fn(u32) -> bool) {
         self.runs += 1;
         let value = Bytes::from(vec![self.runs; VALUE_BYTES]);
@@ -67,11 +67,11 @@ impl Bench {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         });
-        waited.await.unwrap_or_else(|_| panic!("{what}: not with {:?}", self.levels()));
+        waited.await.unwrap_or_else(|_| panic!("timed out waiting until {what}: {:?}", self.levels()));
     }
 
     async fn merged(&self) {
-        self.until("all is merged", |bench| bench.levels().due().next().is_none()).await;
+        self.until("no compaction is due", |bench| bench.levels().due().next().is_none()).await;
     }
 
     fn levels(&self) -> Levels {
@@ -79,13 +79,13 @@ impl Bench {
     }
 
     fn files_of_the_last_level(&self) -> Vec<u64> {
-        self.keyspace.tree.current_version().level(LEVELS - 1).expect("is there").list_ids().into_iter().collect()
+        self.keyspace.tree.current_version().level(LEVELS - 1).expect("the level exists").list_ids().into_iter().collect()
     }
 
     fn check(&self) {
         let scanned = self.table.scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX)).expect("reads");
         assert!(scanned.iter().map(|(key, value)| (key, value)).eq(&self.rows), "a scan differs: {:?}", self.levels());
-        // A look-up takes the first row that it meets on its way down.
+        // A point lookup returns the first match from the top, so it also checks the level order.
         for (key, value) in self.rows.iter().step_by(7) {
             assert_eq!(self.table.get(key).expect("reads").as_ref(), Some(value), "{:?}", self.levels());
         }
@@ -93,10 +93,10 @@ impl Bench {
 }
 
 #[tokio::test]
-async fn small_runs_are_merged_without_writing_all_that_is_stored() {
+async fn small_runs_are_compacted_without_rewriting_last_level() {
     let mut bench = Bench::new();
     bench.ingest(0..8_000, |_| false);
-    bench.until("it is moved down", |bench| bench.levels().runs == 0).await;
+    bench.until("the run is moved down", |bench| bench.levels().runs == 0).await;
     let files = bench.files_of_the_last_level();
     for run in 0..12 {
         bench.ingest((run..8_000).step_by(400), |key| key % 3 == 0);
@@ -107,7 +107,7 @@ async fn small_runs_are_merged_without_writing_all_that_is_stored() {
 }
 
 #[tokio::test]
-async fn the_newest_row_is_read_through_all_levels_and_a_compaction() {
+async fn newest_row_wins_across_levels_and_major_compaction() {
     let mut bench = Bench::new();
     bench.ingest(0..16_000, |_| false);
     let mut top_min = LEVELS;
@@ -126,38 +126,38 @@ async fn the_newest_row_is_read_through_all_levels_and_a_compaction() {
 }
 
 #[tokio::test]
-async fn runs_are_merged_above_the_levels_that_a_compaction_has_borrowed() {
+async fn l0_is_compacted_above_reserved_levels() {
     let mut bench = Bench::new();
     bench.ingest(0..2_000, |_| false);
-    bench.until("it is moved down", |bench| bench.levels().runs == 0).await;
+    bench.until("the run is moved down", |bench| bench.levels().runs == 0).await;
     let (queue, keyspace, files) =
-        (Arc::clone(&bench.engine.merger.queue), bench.keyspace.clone(), bench.files_of_the_last_level());
-    let loan = Loan::of_all_levels(&queue, &keyspace);
-    // Each of them is worth the last level.
+        (Arc::clone(&bench.engine.compactor.queue), bench.keyspace.clone(), bench.files_of_the_last_level());
+    let reservation = Reservation::of_all_levels(&queue, &keyspace);
+    // Each run is large enough to be merged into the last level.
     (0..5).for_each(|run| bench.ingest(0..2_000, |key| key % 5 == run));
-    bench.until("the thread has looked at them", |_| queue.lock().waiting.is_empty()).await;
-    bench.until("it has done so to the end", |_| queue.lock().merged.is_none()).await;
+    bench.until("the worker has dequeued the keyspace", |_| queue.lock().waiting.is_empty()).await;
+    bench.until("the worker is idle", |_| queue.lock().merged.is_none()).await;
     assert_eq!(bench.levels().runs, 5);
-    loan.give_back_above(LEVELS - 2);
-    bench.until("they are merged", |bench| bench.levels().runs == 0).await;
+    reservation.release_above(LEVELS - 2);
+    bench.until("L0 is compacted", |bench| bench.levels().runs == 0).await;
     assert_eq!((bench.levels().top(), bench.files_of_the_last_level()), (Some(LEVELS - 3), files));
-    drop(loan);
+    drop(reservation);
     bench.merged().await;
     assert_eq!(bench.levels().top(), Some(LEVELS - 1));
     bench.check();
 }
 
 #[tokio::test]
-async fn a_merge_without_room_waits_and_runs_are_merged_above_it() {
+async fn compaction_waits_for_space_while_l0_is_compacted_above_it() {
     let mut bench = Bench::new();
     let key = |number: u32| Bytes::from([*b"wide", number.to_be_bytes()].concat());
-    // Beside their keys: the next merge of the last level takes twice its 60 kB, and more.
+    // Inline values. The next compaction of the last level needs more than twice its 60 kB.
     bench.table.ingest(&mut (0..130).map(|number| (key(number), Some(Bytes::from(vec![7; 400]))))).expect("ingests");
     bench.ingest(0..10, |_| false);
     bench.keyspace.major_compact().expect("merges");
     let last_level = |bench: &Bench| {
         let version = bench.keyspace.tree.current_version();
-        let parts = version.level(LEVELS - 1).expect("there is one").iter().flat_map(|run| run.iter());
+        let parts = version.level(LEVELS - 1).expect("the level exists").iter().flat_map(|run| run.iter());
         parts.map(|part| part.id()).collect::<Vec<_>>()
     };
     let before = last_level(&bench);
@@ -167,19 +167,19 @@ async fn a_merge_without_room_waits_and_runs_are_merged_above_it() {
         bench.until("runs are merged", |bench| bench.levels().runs < 4).await;
     }
     assert_eq!(last_level(&bench), before);
-    bench.until("it waits", |bench| !bench.engine.merger.queue.lock().postponed.is_empty()).await;
+    bench.until("the compaction is postponed", |bench| !bench.engine.compactor.queue.lock().postponed.is_empty()).await;
     bench.engine = bench.engine.with_free_bytes(|_| Ok(u64::MAX));
-    bench.until("it is made, though nothing is ingested", |bench| last_level(bench) != before).await;
+    bench.until("the compaction runs without a new ingestion", |bench| last_level(bench) != before).await;
     bench.check();
 }
 
 #[tokio::test]
-async fn the_small_files_of_values_that_flushes_leave_are_joined_by_merges_where_there_is_room() {
+async fn small_blob_files_are_merged_if_space_allows() {
     for (free_bytes, files) in [(u64::MAX, 1..=12), (1_000_000, 100..=100)] {
         let mut bench = Bench::new();
         bench.engine = bench.engine.with_free_bytes(move |_| Ok(free_bytes));
         for flush in 0..100u32 {
-            // The first and the last key are those of every flush.
+            // All flushes share their first and last key.
             let keys = [b"k".to_vec(), [*b"keys", flush.to_be_bytes()].concat(), b"kz".to_vec()].map(Bytes::from);
             let run = keys.into_iter().zip([1, 500, 1]).map(|(key, times)| (key, Bytes::from(flush.to_be_bytes().repeat(times))));
             bench.table.ingest(&mut run.clone().map(|(key, value)| (key, Some(value)))).expect("ingests");
@@ -193,7 +193,7 @@ async fn the_small_files_of_values_that_flushes_leave_are_joined_by_merges_where
 }
 
 #[tokio::test]
-async fn each_view_keeps_its_own_value_of_a_key_while_the_files_of_all_are_joined() {
+async fn views_keep_their_values_while_blob_files_are_merged() {
     let mut bench = Bench::new();
     let value = |flush: u8| Bytes::from(vec![flush; 2_000]);
     let mut views = Vec::new();
@@ -205,7 +205,7 @@ async fn each_view_keeps_its_own_value_of_a_key_while_the_files_of_all_are_joine
         bench.merged().await;
         bench.check();
     }
-    assert!(bench.keyspace.blob_file_count() < 20, "some were joined");
+    assert!(bench.keyspace.blob_file_count() < 20, "some files were merged");
     for (flush, view) in (0..).zip(views) {
         assert_eq!(view.get(b"kz"), Ok(Some(value(flush))));
     }
@@ -214,15 +214,16 @@ async fn each_view_keeps_its_own_value_of_a_key_while_the_files_of_all_are_joine
 }
 
 #[tokio::test]
-async fn a_value_that_is_damaged_stays_where_it_is_and_fails_no_merge_but_its_read() {
+async fn corrupt_blob_fails_its_read_but_not_compaction() {
     let bench = Bench::new();
     let ingest = |flush: u8| {
         let run = [vec![b'a'], vec![b'k', flush], vec![b'z']].into_iter().zip([1, 2_000, 1]);
         bench.table.ingest(&mut run.map(|(key, bytes)| (key.into(), Some(vec![flush; bytes].into())))).expect("ingests");
     };
     ingest(0);
-    let first = std::fs::File::options().write(true).open(bench.keyspace.path().join(VALUES_DIR).join("0")).expect("is there");
-    std::os::unix::fs::FileExt::write_all_at(&first, b"wrong", 1_000).expect("is damaged");
+    let first =
+        std::fs::File::options().write(true).open(bench.keyspace.path().join(BLOBS_DIR).join("0")).expect("the blob file exists");
+    std::os::unix::fs::FileExt::write_all_at(&first, b"wrong", 1_000).expect("corrupts the blob");
     for flush in 1..20 {
         ingest(flush);
         bench.merged().await;
@@ -233,7 +234,7 @@ async fn a_value_that_is_damaged_stays_where_it_is_and_fails_no_merge_but_its_re
 }
 
 #[tokio::test]
-async fn a_disk_that_does_not_say_how_full_it_is_fails_no_merge_and_no_compaction() {
+async fn failing_free_space_query_does_not_fail_compactions() {
     let mut bench = Bench::new();
     bench.engine = bench.engine.with_free_bytes(|_| Err(std::io::ErrorKind::TimedOut.into()));
     for _ in 0..12 {
@@ -245,7 +246,7 @@ async fn a_disk_that_does_not_say_how_full_it_is_fails_no_merge_and_no_compactio
 }
 
 #[tokio::test]
-async fn no_row_is_lost_or_comes_back_where_compactions_and_merges_go_on_at_once() {
+async fn concurrent_major_and_background_compactions_lose_and_resurrect_no_rows() {
     let mut bench = Bench::new();
     bench.ingest(0..4_000, |_| false);
     let table = Arc::clone(&bench.table);
@@ -265,9 +266,9 @@ async fn no_row_is_lost_or_comes_back_where_compactions_and_merges_go_on_at_once
 }
 
 #[tokio::test]
-async fn what_merges_leave_that_waited_for_a_compaction_is_put_right_after_a_restart_too() {
+async fn level_gaps_are_closed_after_restart() {
     let mut bench = Bench::new();
-    bench.engine.merger.stop();
+    bench.engine.compactor.stop();
     for (keys, from, into) in [(0..8_000, 0, 6), (0..0, 4, 5), (5..10, 0, 1)] {
         bench.ingest(keys, |key| key == 7);
         bench.keyspace.tree.compact(Arc::new(PullDown(from, into)), 0).expect("merges");
@@ -279,10 +280,10 @@ async fn what_merges_leave_that_waited_for_a_compaction_is_put_right_after_a_res
     bench.check();
 }
 
-/// Three levels and a run above them, in which rows of each are replaced and removed by the next; nothing merges them.
+/// Builds three levels and an L0 run, each of which overwrites and deletes rows of the one below. The worker is stopped.
 fn four_deep() -> Bench {
     let mut bench = Bench::new();
-    bench.engine.merger.stop();
+    bench.engine.compactor.stop();
     for (level, keys) in [(6, 0..400), (5, 50..350), (4, 100..300)] {
         bench.ingest(keys, |key| key % 7 == u32::from(level));
         bench.keyspace.tree.compact(Arc::new(PullDown(0, level)), 0).expect("merges");
@@ -292,10 +293,10 @@ fn four_deep() -> Bench {
 }
 
 #[test]
-fn four_levels_become_one_in_a_merge_that_writes_one_file() {
+fn four_level_compaction_writes_one_sst() {
     let bench = four_deep();
     let files_before = bench.keyspace.tree.next_table_id();
-    make_whole(&bench.engine.database, &bench.keyspace, 0..=6, Moves::default()).expect("merges");
+    compact_levels(&bench.engine.database, &bench.keyspace, 0..=6, Relocation::default()).expect("merges");
     let levels = bench.levels();
     assert_eq!((levels.runs, levels.top(), levels.stacked), (0, Some(6), None));
     assert_eq!(bench.keyspace.tree.next_table_id(), files_before + 1);
@@ -303,10 +304,10 @@ fn four_levels_become_one_in_a_merge_that_writes_one_file() {
 }
 
 #[tokio::test]
-async fn a_merge_of_four_levels_that_is_cut_short_behind_any_step_changes_no_row_and_is_put_right() {
-    for laid in [5..6, 1..6] {
+async fn interrupted_four_level_compaction_keeps_rows_and_is_repaired() {
+    for stacked_levels in [5..6, 1..6] {
         let bench = four_deep();
-        assert!(lay_on(&bench.engine.database, &bench.keyspace, laid, 6).expect("moves"));
+        assert!(stack_onto(&bench.engine.database, &bench.keyspace, stacked_levels, 6).expect("moves"));
         assert_eq!(bench.levels().stacked, Some(6));
         bench.check();
         let bench = bench.reopened();
@@ -318,24 +319,24 @@ async fn a_merge_of_four_levels_that_is_cut_short_behind_any_step_changes_no_row
 }
 
 #[test]
-fn a_compaction_takes_all_runs_of_a_level_that_a_merge_has_left_with_several() {
+fn major_compaction_includes_all_runs_of_multi_run_level() {
     let bench = four_deep();
-    assert!(lay_on(&bench.engine.database, &bench.keyspace, 4..5, 5).expect("moves"));
+    assert!(stack_onto(&bench.engine.database, &bench.keyspace, 4..5, 5).expect("moves"));
     assert_eq!(bench.table.compact(&|| true), Ok(Compaction::Done));
     assert_eq!((bench.levels().top(), bench.levels().stacked), (Some(6), None));
     bench.check();
 }
 
 #[test]
-fn of_a_level_that_is_full_fjall_merges_a_part_and_leaves_the_others_alone() {
+fn partial_compaction_touches_only_full_level() {
     let mut bench = Bench::new();
-    bench.engine.merger.stop();
+    bench.engine.compactor.stop();
     for (level, keys) in [(6, 0..300), (5, 100..200), (4, 140..160), (3, 149..151)] {
         bench.ingest(keys, |_| false);
         bench.keyspace.tree.compact(Arc::new(PullDown(0, level)), 0).expect("merges");
     }
     let before = bench.levels();
-    // Full are levels of more than a file; here a file takes two kilobytes.
+    // A level is full when it exceeds one SST, which is 2 KiB here.
     let merge = |strategy: Leveled| {
         bench.keyspace.tree.compact(Arc::new(strategy.with_table_target_size(2048)), 0).expect("merges");
         bench.levels().bytes
@@ -347,7 +348,7 @@ fn of_a_level_that_is_full_fjall_merges_a_part_and_leaves_the_others_alone() {
 }
 
 #[tokio::test]
-async fn a_table_that_was_made_with_fjalls_own_strategy_is_merged_by_that() {
+async fn keyspace_with_default_strategy_is_compacted_by_fjall() {
     let mut bench = Bench::made_with(|engine| engine.options().compaction_strategy(Arc::new(Leveled::default())));
     bench.ingest(0..8_000, |_| false);
     for run in 0..12 {
@@ -359,20 +360,20 @@ async fn a_table_that_was_made_with_fjalls_own_strategy_is_merged_by_that() {
 }
 
 #[tokio::test]
-async fn after_a_merge_that_failed_nothing_is_ingested() {
+async fn ingestion_is_rejected_after_failed_compaction() {
     let mut bench = Bench::new();
     while bench.levels().runs < 3 {
         bench.ingest(0..10, |_| false);
-        // The first run is moved down, whenever fjall's worker comes to it.
-        bench.until("there is a level", |bench| bench.levels().top().is_some()).await;
+        // fjall's worker moves the first run down asynchronously.
+        bench.until("a level below L0 exists", |bench| bench.levels().top().is_some()).await;
     }
-    for file in std::fs::read_dir(bench.keyspace.path().join(RUNS_DIR)).expect("lists") {
+    for file in std::fs::read_dir(bench.keyspace.path().join(SSTS_DIR)).expect("lists") {
         std::fs::remove_file(file.expect("lists").path()).expect("is removed");
     }
     bench.ingest(0..10, |_| false);
-    bench.until("it fails", |bench| bench.engine.shared.first_failure.get().is_some()).await;
-    let failed = bench.table.check().expect_err("it has failed");
-    assert!(failed.to_string().contains("NotFound"), "it says how: {failed}");
-    let refused = bench.table.ingest(&mut std::iter::empty()).expect_err("it is refused");
-    assert!(refused.to_string().contains("merge in the background"), "{refused}");
+    bench.until("the compaction fails", |bench| bench.engine.shared.first_failure.get().is_some()).await;
+    let failed = bench.table.check().expect_err("the compaction failed");
+    assert!(failed.to_string().contains("NotFound"), "the error gives the cause: {failed}");
+    let refused = bench.table.ingest(&mut std::iter::empty()).expect_err("the ingestion is rejected");
+    assert!(refused.to_string().contains("background compaction"), "{refused}");
 }

@@ -1,4 +1,4 @@
-//! Which events come next: by the position records, or by a tag.
+//! Index scans: select the next events from the position records or the tag index.
 
 use cairn_machine::{Event, Position};
 
@@ -9,29 +9,29 @@ use crate::keys::{Family, tag};
 use crate::store::state::State;
 use crate::store::{Inner, StoreError};
 
-/// Writes or tags of one step, at most: what its page has no room for is read again by the next one.
+/// The maximum index entries per step. Entries that do not fit in the page are read again for the next one.
 pub(super) const STEP_ROWS: usize = 2 * position::WRITES_MAX;
-/// Positions of one scan of a tag, at most. It passes by each row that was removed since the last compaction, and does not count it: after a
-/// mass deletion those are millions.
+/// The maximum positions that one tag scan covers. A scan skips tombstones without counting them toward its limit, and a mass
+/// deletion leaves millions until the next major compaction.
 pub(super) const STEP_POSITIONS: u64 = 256 * 1024;
 
-/// What says which events are read.
+/// The index that selects the events.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Index<'a> {
     Positions,
     Tag(&'a str),
 }
 
-/// What an index says of the next positions.
+/// The index entries for the next range of positions.
 pub(super) struct Step {
-    /// Ascending. Whole writes, of which the first may begin before the step; or single events.
+    /// In position order. Either single events, or whole writes of which the first may start before the step.
     pub wanted: Vec<WriteRef>,
-    /// Where the next step begins.
+    /// Where the next step starts.
     pub end: Position,
 }
 
 impl Step {
-    /// Of a bounded look at the positions below `end`.
+    /// Wraps the result of a bounded scan of the positions below `end`.
     fn new(wanted: Vec<WriteRef>, end: Position) -> Self {
         let cut_at = wanted.last().filter(|_| wanted.len() == STEP_ROWS);
         Self { end: cut_at.map_or(end, WriteRef::end), wanted }
@@ -50,7 +50,7 @@ impl<'a> Index<'a> {
         }
     }
 
-    /// None if the position is in the engine.
+    /// Returns `None` if `from` has already been flushed.
     pub(super) fn step_in_memory(self, state: &State, from: Position) -> Option<Step> {
         if from < state.first_position() {
             return None;
@@ -65,7 +65,7 @@ impl<'a> Index<'a> {
         Some(Step::new(wanted, state.shard().next_position))
     }
 
-    /// It gets on, if the shard has this position. Blocks.
+    /// Always advances if the shard contains `from`. Blocks.
     pub(super) fn step(self, inner: &Inner, table: &dyn Table, from: Position) -> Result<Step, StoreError> {
         let memory_from = {
             let state = inner.state();
@@ -97,7 +97,7 @@ fn read_records(table: &dyn Table, from: Position) -> Result<Step, StoreError> {
 }
 
 fn read_tags(table: &dyn Table, name: &str, from: Position, end: Position) -> Result<Step, StoreError> {
-    // Positions without a row, kept or removed, cost nothing: an old shard has billions.
+    // The seek skips positions without a row or tombstone for free. An old shard has billions of them.
     let Some(start) = table.seek(&tag::key(name, from), &tag::key(name, end))? else { return Ok(Step::new(Vec::new(), end)) };
     let (_, first) = tag::decode_key(&start)?;
     let end = end.min(Position(first.0 + STEP_POSITIONS));

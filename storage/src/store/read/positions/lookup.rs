@@ -1,4 +1,4 @@
-//! From what an index names to its write, its journal's name, and what of that journal is deleted.
+//! Resolves an index entry to its write, its persistence id and its journal's deletion watermarks.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -17,17 +17,17 @@ use crate::store::read::{Watermarks, after};
 use crate::store::state::State;
 use crate::store::{Inner, StoreError};
 
-/// Longer names are not cached: the cache is bounded by their number.
+/// Longer persistence ids are not cached, because the cache is bounded only by entry count.
 const CACHED_NAME_BYTES_MAX: usize = 128;
 
-/// A write, with its journal as it is now.
+/// A write with the current state of its journal.
 pub(super) struct Found {
     pub persistence_id: PersistenceId,
     pub watermarks: Watermarks,
     pub write: StoredWrite,
 }
 
-/// Keeps what is of journals in these slices, both inclusive; none: all.
+/// Keeps the entries whose journals are in the inclusive slice range. `None` keeps all.
 pub(super) fn keep_slices(
     caches: &Caches,
     wanted: &mut Vec<WriteRef>,
@@ -54,12 +54,12 @@ pub(super) fn keep_slices(
     Ok(())
 }
 
-/// Of a journal that has a write in memory.
+/// The persistence id of a journal that has a write in memory.
 pub(super) fn name_in_memory(state: &State, journal: JournalId) -> Result<PersistenceId, StoreError> {
-    state.journal(journal).map(|(persistence_id, _)| persistence_id.clone()).ok_or_else(|| nameless(journal))
+    state.journal(journal).map(|(persistence_id, _)| persistence_id.clone()).ok_or_else(|| missing_name(journal))
 }
 
-/// Of a position that is in memory, where removed writes stay, too.
+/// Resolves an entry whose position is in memory. Memtables keep deleted writes too.
 pub(super) fn find_in_memory(state: &State, wanted: &WriteRef) -> Result<Found, StoreError> {
     let write = write_in_memory(state, wanted);
     let (write, (persistence_id, head)) =
@@ -67,7 +67,7 @@ pub(super) fn find_in_memory(state: &State, wanted: &WriteRef) -> Result<Found, 
     Ok(Found { persistence_id: persistence_id.clone(), watermarks: head.into(), write: write.clone() })
 }
 
-/// What the writes take that hold these positions, in bytes.
+/// The total size of the writes that contain these entries.
 pub(super) fn bytes_in_memory(state: &State, wanted: &[WriteRef]) -> usize {
     let mut before = None;
     let writes = wanted.iter().filter_map(|wanted| write_in_memory(state, wanted));
@@ -79,18 +79,18 @@ fn write_in_memory<'a>(state: &'a State, wanted: &WriteRef) -> Option<&'a Stored
     memtable.writes_from(wanted.journal, wanted.first).first()
 }
 
-/// Finds the writes of one page, wherever they are. Blocks.
+/// Resolves the writes of one page from memory or the engine. Blocks.
 pub(super) struct Finder<'a> {
     sources: Sources<'a>,
     include_deleted: bool,
     journals: HashMap<JournalId, Journal, Seeded>,
 }
 
-/// A journal as far as a page knows it.
+/// A journal's state, cached for one page.
 struct Journal {
     persistence_id: PersistenceId,
     watermarks: Watermarks,
-    /// The writes that begin below it were found to be removed as a whole.
+    /// Writes that start below this number are known to be fully deleted.
     gone_below: SequenceNumber,
 }
 
@@ -110,7 +110,7 @@ impl<'a> Finder<'a> {
         self.sources.name(journal)
     }
 
-    /// None if nothing of it is to be shown.
+    /// Returns `None` if the entry has no visible events.
     pub(super) fn find(&mut self, wanted: &WriteRef) -> Result<Option<Found>, StoreError> {
         {
             let state = self.sources.inner.state();
@@ -120,7 +120,7 @@ impl<'a> Finder<'a> {
         }
         let journal = match self.journals.entry(wanted.journal) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(place) => place.insert(self.sources.journal(wanted.journal)?),
+            Entry::Vacant(vacant) => vacant.insert(self.sources.journal(wanted.journal)?),
         };
         let is_hidden = wanted.count == 1 && wanted.first <= journal.watermarks.hidden_to(self.include_deleted);
         if is_hidden || wanted.first < journal.gone_below {
@@ -131,12 +131,12 @@ impl<'a> Finder<'a> {
     }
 }
 
-/// Memory, and the engine below it.
+/// The memtables and the engine.
 struct Sources<'a> {
     inner: &'a Inner,
     table: &'a dyn Table,
     caches: &'a Caches,
-    /// Whether every write that is looked for has tags.
+    /// Whether every write to be looked up has tags.
     is_tagged: bool,
 }
 
@@ -153,7 +153,7 @@ impl Sources<'_> {
         if let Some((persistence_id, _)) = self.inner.state().journal(journal) {
             return Ok(persistence_id.clone());
         }
-        let persistence_id = name::decode(&self.table.get(&name::key(journal))?.ok_or_else(|| nameless(journal))?)?;
+        let persistence_id = name::decode(&self.table.get(&name::key(journal))?.ok_or_else(|| missing_name(journal))?)?;
         if persistence_id.as_bytes().len() <= CACHED_NAME_BYTES_MAX {
             self.caches.names.lock().put(journal, persistence_id.clone());
         }
@@ -170,19 +170,19 @@ impl Sources<'_> {
             .ok_or_else(|| StoreError::damaged(format!("the head of journal {persistence_id:?} is missing")))
     }
 
-    /// A write that has left memory; none if it was removed.
+    /// Reads a flushed write. Returns `None` if it was deleted.
     fn write(&self, journal: &mut Journal, wanted: &WriteRef) -> Result<Option<StoredWrite>, StoreError> {
-        // Of the writes that begin at or below a removal only one can still be of use, the one that reaches beyond it. So they are all
-        // one search: one for each would pass by everything that was removed behind it.
+        // Of the writes that start at or below the deletion watermark, only the one that straddles it can be live. Seek to the
+        // watermark for all of them, because seeking to each would scan all the tombstones after it.
         let sought = wanted.first.max(after(journal.watermarks.removed_to));
-        // First: what is flushed meanwhile need not be found.
+        // Read this before the engine, so that writes flushed in between are not expected in the result.
         let engine_end = self.inner.state().previous(wanted.journal).unwrap_or(journal.watermarks.highest);
         let gone_to = match self.write_from(wanted, sought)? {
             Some(write) if write.first <= wanted.first => return Ok(Some(write)),
             Some(next) => next.previous,
             None => engine_end,
         };
-        // Only a removal may have taken it, with all that is missing up to the next write; the head may be older than that.
+        // Only a deletion explains a gap up to the next write. The cached head may predate that deletion.
         let gone_to = gone_to.max(wanted.first);
         if gone_to > journal.watermarks.removed_to {
             journal.watermarks = self.watermarks(&journal.persistence_id)?;
@@ -194,7 +194,7 @@ impl Sources<'_> {
         Ok(None)
     }
 
-    /// The first write in the engine that ends at `sought` or behind it.
+    /// The first write in the engine that ends at or after `sought`.
     fn write_from(&self, wanted: &WriteRef, sought: SequenceNumber) -> Result<Option<StoredWrite>, StoreError> {
         if let Some(write) = self.caches.chunks.take(wanted.journal, sought) {
             return Ok(Some(write));
@@ -207,7 +207,8 @@ impl Sources<'_> {
         Ok(chunk.and_then(|chunk| self.caches.chunks.take_from(chunk, sought)))
     }
 
-    /// Where many journals take turns most chunks hold one write, so that their keys are known. A search would look into every run.
+    /// Tries point lookups, because a seek touches every run. With many interleaved journals most chunks hold one write, so their
+    /// keys are predictable.
     fn chunk_ending_with(&self, wanted: &WriteRef) -> Result<Option<Vec<StoredWrite>>, StoreError> {
         let last = SequenceNumber(wanted.first.0.saturating_add(wanted.count.saturating_sub(1).into()));
         for has_tags in [false, true].into_iter().filter(|has_tags| *has_tags || !self.is_tagged) {
@@ -219,7 +220,7 @@ impl Sources<'_> {
     }
 }
 
-fn nameless(journal: JournalId) -> StoreError {
+fn missing_name(journal: JournalId) -> StoreError {
     StoreError::damaged(format!("the name of journal {journal} is missing"))
 }
 

@@ -1,6 +1,7 @@
-//! A page while it is filled. Each event is read to one place and shown there: none is kept.
+//! Builds a page of a read by position. Each event is decoded into one reused buffer and passed to the sink.
 //!
-//! Invariant: what a page shows of one atomic write is of one state of its journal. Where it has no room for the rest it says so.
+//! Invariant: a page's events from one atomic write reflect a single state of its journal. The page reports when the rest of a
+//! write does not fit.
 
 use cairn_machine::{Position, SequenceNumber, StoredEvent};
 
@@ -11,18 +12,18 @@ use crate::keys::position::WriteRef;
 use crate::store::StoreError;
 use crate::store::read::weight;
 
-/// Writes after which a page ends, in bytes, however little of them it shows: other reads wait for its thread.
+/// A page ends after reading this many bytes of writes, however few it returns, because other reads wait for its thread.
 const FOUND_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// See the module.
+/// A page under construction.
 pub(super) struct Page<'a, Events> {
     index: Index<'a>,
     read: PositionsRead,
-    /// All before it is shown, or passed over.
+    /// All earlier positions have been returned or skipped.
     next: Position,
-    /// The first position that is not of this page in any case.
+    /// The exclusive upper bound of the page.
     end: Position,
-    at_hand: StoredEvent,
+    current: StoredEvent,
     events: Events,
     count: usize,
     bytes: usize,
@@ -31,12 +32,12 @@ pub(super) struct Page<'a, Events> {
 }
 
 impl<'a, Events: PositionedEvents> Page<'a, Events> {
-    /// Of a shard whose next event will have the position `shard_end`.
+    /// `shard_end` is the position that the shard's next event will get.
     pub(super) fn new(index: Index<'a>, read: PositionsRead, shard_end: Position) -> Self {
         let next = read.from.max(Position(1));
         let end = shard_end.min(Position(read.to.0.saturating_add(1))).max(next);
-        let (at_hand, events) = Default::default();
-        Self { index, read, next, end, at_hand, events, count: 0, bytes: 0, found_bytes: 0, is_cut: false }
+        let (current, events) = Default::default();
+        Self { index, read, next, end, current, events, count: 0, bytes: 0, found_bytes: 0, is_cut: false }
     }
 
     pub(super) fn next(&self) -> Position {
@@ -54,14 +55,14 @@ impl<'a, Events: PositionedEvents> Page<'a, Events> {
         PositionsPage { events: self.events, next: self.next, is_at_end: self.next == self.end, is_cut: self.is_cut }
     }
 
-    /// Shows what a step wants, until the page is done. Where `find` finds nothing, nothing is to be shown.
+    /// Adds a step's events until the page is full. Skips entries for which `find` returns `None`.
     pub(super) fn fill(
         &mut self,
         step: &Step,
         mut find: impl FnMut(&WriteRef) -> Result<Option<Found>, StoreError>,
     ) -> Result<(), StoreError> {
         for (row, wanted) in step.wanted.iter().enumerate() {
-            // It came with an earlier event of its write.
+            // Already handled with an earlier event of the same write.
             if wanted.end() <= self.next {
                 continue;
             }
@@ -85,22 +86,22 @@ impl<'a, Events: PositionedEvents> Page<'a, Events> {
         self.next = position.clamp(self.next, self.end);
     }
 
-    /// Goes through a write from the first row to its end, also beyond the step: the next one might find the rest deleted. What the rows say
-    /// of it must be so.
+    /// Processes a write from the first entry to its end, even beyond the step, because the next step might find the rest
+    /// deleted. Verifies that the index entries match the write.
     fn take_write(&mut self, found: &Found, rows: &[WriteRef]) -> Result<(), StoreError> {
         let (wanted, write) = (rows[0], WriteRef::from(&found.write));
         if matches!(self.index, Index::Positions) && write != wanted {
             return Err(missing(wanted.journal, wanted.first));
         }
         let (end, mut rows) = (write.end().min(self.end), rows.iter().peekable());
-        // Numbers rise at least as positions do.
+        // Within a write, sequence numbers increase at least as fast as positions.
         let from = SequenceNumber(wanted.first.0.saturating_add(self.next.0 - wanted.position.0));
         let mut reading = found.write.read_from(from, found.watermarks.deleted_to)?;
-        while reading.next_into(&mut self.at_hand)? {
-            if self.at_hand.position != self.next {
+        while reading.next_into(&mut self.current)? {
+            if self.current.position != self.next {
                 continue;
             }
-            let event = &self.at_hand.event;
+            let event = &self.current.event;
             if let Some(row) = rows.next_if(|row| row.position == self.next)
                 && ((write.journal, event.sequence_number) != (row.journal, row.first) || !self.index.has(event))
             {
@@ -114,17 +115,17 @@ impl<'a, Events: PositionedEvents> Page<'a, Events> {
         Err(missing(wanted.journal, wanted.first))
     }
 
-    /// Shows the event at hand or passes it over, unless the page has no room for it.
+    /// Emits or skips the current event. Marks the page as cut if the event does not fit.
     fn take_event(&mut self, found: &Found) {
-        let event = &self.at_hand.event;
+        let event = &self.current.event;
         if event.sequence_number > found.watermarks.hidden_to(self.read.include_deleted) && self.index.has(event) {
             if self.is_done() {
                 self.is_cut = true;
                 return;
             }
             self.count += 1;
-            self.bytes += weight(&self.at_hand) + found.persistence_id.as_bytes().len();
-            self.events.extend(Some((&found.persistence_id, &self.at_hand)));
+            self.bytes += weight(&self.current) + found.persistence_id.as_bytes().len();
+            self.events.extend(Some((&found.persistence_id, &self.current)));
         }
         self.next.0 += 1;
     }

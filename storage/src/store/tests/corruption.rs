@@ -1,6 +1,6 @@
-//! Damage on the disk: bits of the engine's files flipped one by one.
+//! Corruption tests: flip single bits in the engine's files.
 //!
-//! Whatever is hit, tables answer what was written or an error; an answer that is wrong or short never comes.
+//! Whichever bit is flipped, the store returns either the written data or an error, and never a wrong or truncated result.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,13 +18,13 @@ use super::world::{Place, World, check_once, delete, event, id, open, save, smal
 use crate::engine::{Engine, Scan};
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 
-/// One byte of so many is hit, in each file another first one: less than any region of a file has. Of those that say which files
-/// count, and which sections one has, the engine's own tests hit every byte.
+/// Flips one byte in this many, from a different offset in each file. The stride is smaller than any region of a file. The
+/// engine's own tests cover every byte of the manifests and trailers.
 const STRIDE: usize = 31;
-/// fjall's journal is zeros from end to end, and read from its beginning.
+/// fjall's journal is all zeros and is read from the start, so only this prefix is tested.
 const JOURNAL_BYTES: usize = 128;
 
-/// All files below a directory.
+/// Collects all files under `dir`.
 pub(super) fn files(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).expect("lists") {
         let path = entry.expect("lists").path();
@@ -32,7 +32,8 @@ pub(super) fn files(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Another directory with the same files: the same ones, as nobody changes them in place, but for fjall's journal and `whole`.
+/// Clones a directory with hard links, which is safe because files are immutable. fjall's journal is recreated, and `whole` is
+/// copied.
 fn copy(from: &Path, to: &Path, whole: &Path) {
     fs::create_dir_all(to).expect("creates");
     for entry in fs::read_dir(from).expect("lists") {
@@ -51,34 +52,34 @@ fn copy(from: &Path, to: &Path, whole: &Path) {
     }
 }
 
-/// fjall's own journal: large, and empty, as it is never written to.
+/// Whether this is fjall's own journal, which is large and stays empty.
 pub(super) fn is_journal(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "jnl")
 }
 
-/// What became of a damaged copy.
+/// The result of reading a corrupted copy.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
     Found,
     Harmless,
 }
 
-async fn look(dir: &Path, world: &World) -> Outcome {
+async fn read_copy(dir: &Path, world: &World) -> Outcome {
     let Ok(engine) = FjallEngine::open(dir, FjallSettings::default()) else { return Outcome::Found };
     let engine: Arc<dyn Engine> = Arc::new(engine);
-    let Ok(tables) = open(&engine, &small(1_000_000), None).await else { return Outcome::Found };
-    if tables.applied().map(|entry| entry.index) != Some(world.applied_index()) {
-        // Lost, and the caller sees that.
+    let Ok(store) = open(&engine, &small(1_000_000), None).await else { return Outcome::Found };
+    if store.applied().map(|entry| entry.index) != Some(world.applied_index()) {
+        // Data was lost, but the caller can detect that.
         return Outcome::Found;
     }
-    // What fjall reports, or asserts by itself in a build with assertions, is found.
-    let table = tables.inner.table();
+    // An error from fjall counts as detection, and so does one of its debug assertions.
+    let table = store.inner.table();
     let everything = Scan::ascending(&[], &[u8::MAX], usize::MAX, usize::MAX);
     if !std::panic::catch_unwind(AssertUnwindSafe(|| table.scan(everything))).is_ok_and(|scanned| scanned.is_ok()) {
         return Outcome::Found;
     }
-    // A wrong answer is told from an error by its message.
-    match AssertUnwindSafe(check_once(&tables, &world.model)).catch_unwind().await {
+    // The panic message distinguishes an error from a wrong result.
+    match AssertUnwindSafe(check_once(&store, &world.model)).catch_unwind().await {
         Ok(()) => Outcome::Harmless,
         Err(panic) => {
             let message = panic.downcast_ref::<String>().cloned().unwrap_or_default();
@@ -88,7 +89,7 @@ async fn look(dir: &Path, world: &World) -> Outcome {
     }
 }
 
-/// A small shard with something of everything, whose later rows hide earlier ones.
+/// A small shard with every kind of row, in which later rows shadow earlier ones.
 async fn small_world() -> World {
     let mut world = World::new(Place::fjall(), small(1_000_000)).await;
     let large = |index, bytes| {
@@ -110,7 +111,7 @@ async fn small_world() -> World {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_is_found_or_harmless() {
+async fn flipped_bit_is_detected_or_harmless() {
     let world = small_world().await;
     let Place::Fjall(whole) = &world.place else { unreachable!("it was made on disk") };
     let mut all = Vec::new();
@@ -125,11 +126,11 @@ async fn a_flipped_bit_is_found_or_harmless() {
             let copied = dir.path().join("copy");
             copy(whole.path(), &copied, file);
             flip(&copied.join(file.strip_prefix(whole.path()).expect("is below")), at);
-            let outcome = AssertUnwindSafe(look(&copied, &world)).catch_unwind().await;
-            outcomes.insert(outcome.unwrap_or_else(|_| panic!("a wrong answer after a flip of byte {at} of {}", file.display())));
+            let outcome = AssertUnwindSafe(read_copy(&copied, &world)).catch_unwind().await;
+            outcomes.insert(outcome.unwrap_or_else(|_| panic!("wrong result after flipping byte {at} of {}", file.display())));
         }
     }
-    assert_eq!(outcomes.len(), 2, "some are found, and some are harmless");
+    assert_eq!(outcomes.len(), 2, "some flips are detected and some are harmless");
 }
 
 fn flip(file: &Path, at: usize) {

@@ -1,4 +1,4 @@
-//! Reads of a table that something happens to: a checkpoint is switched in, events are removed, or its disk gives nothing back.
+//! Tests of reads that race with a checkpoint install, a deletion or a disk failure.
 
 use std::sync::{Arc, Mutex};
 
@@ -12,7 +12,7 @@ use crate::store::{PositionsRead, Replay, ShardStore, StoreError, read_meta};
 
 type Act = Box<dyn FnOnce() + Send>;
 
-/// A table that lets something happen before it is read the next time, or cannot be read.
+/// A keyspace wrapper that runs an action before the next read, or fails all reads.
 struct Interrupted {
     real: Arc<dyn Table>,
     act: Mutex<Option<Act>>,
@@ -25,7 +25,7 @@ impl Interrupted {
         if let Some(act) = act {
             act();
         }
-        let unreadable = || EngineError::Failed { operation: "read", reason: "a block is damaged".to_owned() };
+        let unreadable = || EngineError::Failed { operation: "read", reason: "corrupt block".to_owned() };
         self.is_readable.then_some(&*self.real).ok_or_else(unreadable)
     }
 }
@@ -103,27 +103,27 @@ impl Table for Interrupted {
 }
 
 #[tokio::test]
-async fn a_checkpoint_asks_the_engine_nothing_where_consensus_runs() {
+async fn checkpoint_makes_no_engine_call_on_raft_runtime() {
     let blocking = Arc::new(ThreadBlocking::start("engine", 1).expect("a thread"));
-    let tables = ShardStore::open(Place::memory().engine(), SHARD, blocking, None, small(1_000_000)).await.expect("opens");
-    let real = tables.inner.table();
+    let store = ShardStore::open(Place::memory().engine(), SHARD, blocking, None, small(1_000_000)).await.expect("opens");
+    let real = store.inner.table();
     let act: Act = Box::new(|| assert_eq!(std::thread::current().name(), Some("engine-0")));
-    tables.inner.state_mut().table = Arc::new(Interrupted { real, act: Mutex::new(Some(act)), is_readable: true });
-    tables.checkpoint().await.expect("is there");
+    store.inner.state_mut().table = Arc::new(Interrupted { real, act: Mutex::new(Some(act)), is_readable: true });
+    store.checkpoint().await.expect("is there");
 }
 
 #[tokio::test]
-async fn a_snapshot_whose_size_cannot_be_read_is_removed_all_the_same() {
+async fn snapshot_is_deleted_even_if_its_size_is_unreadable() {
     let mut world = world().await;
     world.apply(vec![save("a", 1, 1, 0, SnapshotData::Inline(Bytes::new()))]).await;
     world.flush().await;
     world.apply(vec![save("a", 1, 2, 1, SnapshotData::Inline(Bytes::new()))]).await;
-    let real = world.tables().inner.table();
-    world.tables().inner.state_mut().table = Arc::new(Interrupted { real, act: Mutex::default(), is_readable: false });
+    let real = world.store().inner.table();
+    world.store().inner.state_mut().table = Arc::new(Interrupted { real, act: Mutex::default(), is_readable: false });
     world.flush().await;
 }
 
-/// A shard of which the newest events are in memory alone.
+/// A shard whose newest events are unflushed.
 async fn world() -> World {
     let mut world = World::new(Place::memory(), small(1_000_000)).await;
     for (name, is_flushed) in [("a", true), ("b", false)] {
@@ -137,16 +137,16 @@ async fn world() -> World {
     world
 }
 
-/// Reads a page, while a checkpoint of all that is there becomes the next generation.
-async fn read_beside_a_switch<T>(read: impl AsyncFnOnce(&ShardStore) -> Result<T, StoreError>) -> T {
+/// Reads a page while a checkpoint of the same data becomes the next generation.
+async fn read_during_switch<T>(read: impl AsyncFnOnce(&ShardStore) -> Result<T, StoreError>) -> T {
     read_while_replaced(&world().await, &world().await, read).await
 }
 
-/// The same where the checkpoint is of any tables.
+/// Reads from `here` while the state of `there` becomes its next generation.
 async fn read_while_replaced<T>(here: &World, there: &World, read: impl AsyncFnOnce(&ShardStore) -> Result<T, StoreError>) -> T {
     there.flush().await;
-    let inner = Arc::clone(&here.tables().inner);
-    let (old, new) = (inner.table(), there.tables().inner.table());
+    let inner = Arc::clone(&here.store().inner);
+    let (old, new) = (inner.table(), there.store().inner.table());
     let meta = read_meta(&*new).expect("reads").expect("was flushed");
     let generation = inner.state().generation + 1;
     let act: Act = Box::new({
@@ -154,31 +154,31 @@ async fn read_while_replaced<T>(here: &World, there: &World, read: impl AsyncFnO
         move || inner.replace(new, generation, meta).expect("replaces")
     });
     inner.state_mut().table = Arc::new(Interrupted { real: old, act: Mutex::new(Some(act)), is_readable: true });
-    let page = read(here.tables()).await;
-    assert_eq!(inner.state().generation, generation, "it was switched meanwhile");
-    assert_eq!(here.tables().statistics().await.damages, 0);
-    page.expect("nothing is damaged")
+    let page = read(here.store()).await;
+    assert_eq!(inner.state().generation, generation, "the switch happened during the read");
+    assert_eq!(here.store().statistics().await.damages, 0);
+    page.expect("no corruption is reported")
 }
 
 #[tokio::test]
-async fn a_read_by_position_survives_a_checkpoint_that_takes_its_memory() {
-    let page = read_beside_a_switch(async |tables| tables.read_positions(PositionsRead::ALL).await).await;
+async fn position_read_survives_checkpoint_install() {
+    let page = read_during_switch(async |store| store.read_positions(PositionsRead::ALL).await).await;
     assert_eq!((page.events.len(), page.is_at_end), (10, true));
 }
 
 #[tokio::test]
-async fn a_read_by_tag_survives_a_checkpoint_that_takes_its_memory() {
-    let page = read_beside_a_switch(async |tables| tables.read_tag("red", PositionsRead::ALL).await).await;
+async fn tag_read_survives_checkpoint_install() {
+    let page = read_during_switch(async |store| store.read_tag("red", PositionsRead::ALL).await).await;
     assert_eq!((page.events.len(), page.is_at_end), (10, true));
 }
 
 #[tokio::test]
-async fn a_read_of_beginnings_survives_a_checkpoint_that_takes_its_memory() {
-    let page = read_beside_a_switch(async |tables| tables.read_beginnings(Position(1), 10, usize::MAX).await).await;
+async fn beginnings_read_survives_checkpoint_install() {
+    let page = read_during_switch(async |store| store.read_beginnings(Position(1), 10, usize::MAX).await).await;
     assert_eq!((page.beginnings.len(), page.next, page.is_at_end), (2, Position(11), true));
 }
 
-/// Another history than that of [`world`], and a shorter one.
+/// A different and shorter history than that of [`world`].
 async fn world_of_two_events() -> World {
     let mut world = World::new(Place::memory(), small(1_000_000)).await;
     world.write("a", &[event(1, &["red"]), event(2, &["red"])]).await;
@@ -186,73 +186,73 @@ async fn world_of_two_events() -> World {
 }
 
 #[tokio::test]
-async fn a_read_by_tag_comes_to_its_end_where_a_checkpoint_brings_a_shorter_history() {
-    // One that no event has: the look for an event that is gone would end the page.
-    let read = async |tables: &ShardStore| tables.read_tag("blue", PositionsRead::ALL).await;
+async fn tag_read_terminates_when_checkpoint_installs_shorter_history() {
+    // Use a tag that no event has. Otherwise the lookup of a missing event would end the page.
+    let read = async |store: &ShardStore| store.read_tag("blue", PositionsRead::ALL).await;
     let page = read_while_replaced(&world().await, &world_of_two_events().await, read).await;
     assert_eq!((page.next, page.is_at_end), (Position(3), true));
 }
 
 #[tokio::test]
-async fn no_snapshot_of_another_journal_is_found_where_a_checkpoint_brings_another_history() {
+async fn snapshot_read_does_not_mix_journals_across_histories() {
     let saved_by = async |journals: [(&str, u64); 2]| {
         let mut world = World::new(Place::memory(), small(1_000_000)).await;
         for (name, number) in journals {
             world.apply(vec![save(name, number, number.into(), 0, SnapshotData::Inline(Bytes::new()))]).await;
         }
         world.flush().await;
-        // So that heads come from the table.
+        // Restart, so that heads are read from the engine.
         world.restart().await;
         world
     };
     let (here, there) = (saved_by([("a", 1), ("b", 2)]).await, saved_by([("b", 3), ("a", 4)]).await);
-    let read = async |tables: &ShardStore| tables.latest_snapshot(&id("a"), Criteria::LATEST).await;
+    let read = async |store: &ShardStore| store.latest_snapshot(&id("a"), Criteria::LATEST).await;
     let found = read_while_replaced(&here, &there, read).await;
     assert_eq!(found.expect("it has one in both").sequence_number.0, 4);
 }
 
 #[tokio::test]
-async fn a_replay_that_a_shorter_history_has_overtaken_fails_and_is_not_counted_as_damage_of_the_tables() {
+async fn replay_overtaken_by_shorter_history_fails_without_corruption() {
     let (before, after) = (world().await, world_of_two_events().await);
     for name in ["a", "b"] {
-        let captured = Some(before.tables().read_events(&id(name), replay_from(1)).await.expect("reads").watermarks);
-        let next_page = after.tables().read_events(&id(name), Replay { captured, ..replay_from(3) }).await;
+        let captured = Some(before.store().read_events(&id(name), replay_from(1)).await.expect("reads").watermarks);
+        let next_page = after.store().read_events(&id(name), Replay { captured, ..replay_from(3) }).await;
         assert_eq!(next_page.err(), Some(StoreError::Replaced), "{name}");
     }
-    assert_eq!(after.tables().statistics().await.damages, 0);
+    assert_eq!(after.store().statistics().await.damages, 0);
 }
 
 #[tokio::test]
-async fn a_replay_and_a_checkpoint_that_find_a_table_unreadable_stop_it() {
+async fn unreadable_keyspace_fails_store_in_replay_and_checkpoint() {
     for is_replay in [true, false] {
         let world = world().await;
-        let inner = Arc::clone(&world.tables().inner);
+        let inner = Arc::clone(&world.store().inner);
         let real = inner.table();
         inner.state_mut().table = Arc::new(Interrupted { real, act: Mutex::default(), is_readable: false });
         let refused = if is_replay {
-            world.tables().read_events(&id("a"), replay_from(1)).await.map(drop)
+            world.store().read_events(&id("a"), replay_from(1)).await.map(drop)
         } else {
-            world.tables().checkpoint().await.map(drop)
+            world.store().checkpoint().await.map(drop)
         };
         assert!(matches!(refused, Err(StoreError::Broken { .. })), "{refused:?}");
-        assert!(world.tables().failed().borrow().is_some(), "whoever asks again would find the same");
+        assert!(world.store().failed().borrow().is_some(), "the failure is permanent");
     }
 }
 
 #[tokio::test]
-async fn a_hole_that_a_deletion_makes_under_a_replay_is_no_damage() {
+async fn gap_from_concurrent_deletion_is_not_corruption() {
     let (here, mut there) = (world().await, world().await);
     there.apply(vec![delete("a", 5, true)]).await;
     there.flush().await;
     there.reclaimed().await;
-    let head = there.tables().head(&id("a")).await.expect("reads").expect("is there");
-    let (inner, real) = (Arc::clone(&here.tables().inner), there.tables().inner.table());
-    assert!(inner.state().head(&id("a")).is_some(), "the replay begins with the head from before");
+    let head = there.store().head(&id("a")).await.expect("reads").expect("is there");
+    let (inner, real) = (Arc::clone(&here.store().inner), there.store().inner.table());
+    assert!(inner.state().head(&id("a")).is_some(), "the replay starts with the old head");
     let act: Act = Box::new({
         let inner = Arc::clone(&inner);
         move || inner.state_mut().cached.put(&id("a"), &head)
     });
     inner.state_mut().table = Arc::new(Interrupted { real, act: Mutex::new(Some(act)), is_readable: true });
-    let page = here.tables().read_events(&id("a"), replay_from(1)).await.expect("nothing is damaged");
+    let page = here.store().read_events(&id("a"), replay_from(1)).await.expect("no corruption is reported");
     assert_eq!((page.events.len(), page.watermarks.removed_to.0), (0, 5));
 }
