@@ -1,17 +1,17 @@
-//! The file that a command is told to write.
+//! Output files that are replaced atomically.
 
 use std::path::Path;
 
 use cairn_destination::Destination;
 
-use crate::exit::Stop;
+use crate::exit::ExitError;
 
-/// As [`Destination::unless_standard_output`].
+/// Opens an output file. See [`Destination::unless_standard_output`].
 ///
 /// # Errors
-/// That it cannot be written, as wrong input.
-pub fn open(path: &Path) -> Result<Option<Destination>, Stop> {
-    Destination::unless_standard_output(path).map_err(|error| Stop::input(format!("{error:#}")))
+/// An invalid-input error if the file is not writable.
+pub fn open(path: &Path) -> Result<Option<Destination>, ExitError> {
+    Destination::unless_standard_output(path).map_err(|error| ExitError::input(format!("{error:#}")))
 }
 
 #[cfg(test)]
@@ -22,14 +22,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_named_pipe_whose_reader_has_gone_fails_the_command() {
+    fn broken_named_pipe_fails_the_command() {
         let (reader, writer) = io::pipe().expect("a pipe");
         let mut to = open(Path::new(&format!("/dev/fd/{}", writer.as_raw_fd())))
-            .expect("it can be written")
+            .expect("the file is writable")
             .expect("it is not standard output");
         drop(reader);
-        // More than a pipe holds: a process that another test starts may have the reading end for a moment.
-        let error = to.write_all(&vec![0; 1 << 20]).expect_err("nobody reads");
+        // Exceed the pipe's capacity: a process forked by another test may briefly hold the read end.
+        let error = to.write_all(&vec![0; 1 << 20]).expect_err("the pipe has no reader");
         assert_eq!(crate::error::exit_of(&error.into()), crate::exit::Exit::Failed);
     }
 }

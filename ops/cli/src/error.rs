@@ -1,26 +1,26 @@
-//! From an error to what the user is told: a message on standard error and an exit code.
+//! Error reporting: maps an error to a message on standard error and an exit code.
 
 use std::io;
 
 use cairn_client::Error;
 use cairn_node::{Failed, StartError};
 
-use crate::exit::{Exit, Stop};
+use crate::exit::{Exit, ExitError};
 use crate::jsonl::format::LineError;
 use crate::jsonl::import::{ImportError, InputError};
-use crate::output::remark;
+use crate::output::eprint_line;
 
-/// Tells the user, and returns the exit code.
+/// Prints the error and returns its exit code.
 pub fn report(error: &anyhow::Error) -> Exit {
     let exit = exit_of(error);
-    // A reader that closed the pipe has what it wanted, and whoever pressed Ctrl-C knows.
-    if !matches!(exit, Exit::Done | Exit::Interrupted) {
-        remark(format_args!("cairn: {}", text(error)));
+    // A closed pipe and Ctrl-C need no message.
+    if !matches!(exit, Exit::Success | Exit::Interrupted) {
+        eprint_line(format_args!("cairn: {}", text(error)));
     }
     exit
 }
 
-/// The error and its causes. Some say their cause's words already: those are not said again.
+/// Formats the error chain. Skips a cause that the preceding message already ends with.
 pub fn text(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
@@ -31,13 +31,13 @@ pub fn text(error: &anyhow::Error) -> String {
     text
 }
 
-/// The exit code that an error ends with.
+/// The exit code for an error.
 pub fn exit_of(error: &anyhow::Error) -> Exit {
     error.chain().find_map(exit_of_cause).unwrap_or(Exit::Failed)
 }
 
 fn exit_of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
-    if let Some(stop) = cause.downcast_ref::<Stop>() {
+    if let Some(stop) = cause.downcast_ref::<ExitError>() {
         return Some(stop.exit);
     }
     if let Some(error) = cause.downcast_ref::<Error>() {
@@ -45,22 +45,22 @@ fn exit_of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
     }
     if let Some(error) = cause.downcast_ref::<StartError>() {
         return Some(match error {
-            error if error.is_damage() => Exit::Damaged,
+            error if error.is_damage() => Exit::Corrupt,
             error if error.is_of_settings() => Exit::Input,
             _ => Exit::Failed,
         });
     }
     if let Some(failed) = cause.downcast_ref::<Failed>() {
-        return Some(if failed.is_damage() { Exit::Damaged } else { Exit::Failed });
+        return Some(if failed.is_damage() { Exit::Corrupt } else { Exit::Failed });
     }
     if let Some(error) = cause.downcast_ref::<io::Error>() {
-        return (error.kind() == io::ErrorKind::BrokenPipe).then_some(Exit::Done);
+        return (error.kind() == io::ErrorKind::BrokenPipe).then_some(Exit::Success);
     }
     if let Some(error) = cause.downcast_ref::<ImportError<Error>>() {
         return match error {
             ImportError::Input(_) => Some(Exit::Input),
-            ImportError::Refused { .. } | ImportError::Left { .. } => Some(Exit::Refused),
-            // Its cause says more.
+            ImportError::Refused { .. } | ImportError::Skipped { .. } => Some(Exit::Rejected),
+            // The source error determines the code.
             ImportError::Write { .. } => None,
         };
     }
@@ -71,7 +71,7 @@ fn exit_of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
 fn exit_of_client(error: &Error) -> Exit {
     match error {
         Error::Invalid { .. } => Exit::Input,
-        Error::Conflict { .. } | Error::Fenced { .. } | Error::TooMany { .. } | Error::Unsafe { .. } => Exit::Refused,
+        Error::Conflict { .. } | Error::Fenced { .. } | Error::TooMany { .. } | Error::Unsafe { .. } => Exit::Rejected,
         Error::Unavailable { .. }
         | Error::ReadOnly { .. }
         | Error::EpochMoved { .. }
@@ -79,7 +79,7 @@ fn exit_of_client(error: &Error) -> Exit {
         | Error::UploadIncomplete { .. } => Exit::Unavailable,
         Error::Unknown { .. } | Error::Forgotten | Error::Protocol { .. } => Exit::Unknown,
         Error::NotFound { .. } => Exit::NotFound,
-        Error::Gone { .. } | Error::Damaged { .. } => Exit::Damaged,
+        Error::Gone { .. } | Error::Damaged { .. } => Exit::Corrupt,
         other if other.is_definite() => Exit::Failed,
         _ => Exit::Unknown,
     }
@@ -98,32 +98,32 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_is_told_once() {
+    fn cause_is_printed_once() {
         let source = io::Error::other("the end is missing");
         let error = anyhow::Error::new(InputError::Read { line: 2, source }).context("import -");
         assert_eq!(text(&error), "import -: read line 2: the end is missing");
     }
 
     #[test]
-    fn the_exit_code_says_what_to_do_next() {
+    fn errors_map_to_exit_codes() {
         let message = String::new;
         check(anyhow!("anything"), Exit::Failed);
-        check(Stop::input("a value"), Exit::Input);
-        check(Stop::new(Exit::NotFound, "nothing"), Exit::NotFound);
+        check(ExitError::input("a value"), Exit::Input);
+        check(ExitError::new(Exit::NotFound, "nothing"), Exit::NotFound);
         check(Error::Unknown { message: message() }, Exit::Unknown);
         check(Error::Forgotten, Exit::Unknown);
         check(Error::Unavailable { message: message() }, Exit::Unavailable);
         check(Error::EpochMoved { epoch: WriterEpoch(1), writer: WriterId::default() }, Exit::Unavailable);
         check(Error::Overtaken { saves: SaveNumber(1) }, Exit::Unavailable);
         check(Error::UploadIncomplete { chunks: 1 }, Exit::Unavailable);
-        check(Error::Unsafe { message: message() }, Exit::Refused);
+        check(Error::Unsafe { message: message() }, Exit::Rejected);
         check(Error::Invalid { message: message() }, Exit::Input);
-        check(Error::Damaged { message: message() }, Exit::Damaged);
-        check(io::Error::from(io::ErrorKind::BrokenPipe), Exit::Done);
+        check(Error::Damaged { message: message() }, Exit::Corrupt);
+        check(io::Error::from(io::ErrorKind::BrokenPipe), Exit::Success);
         check(io::Error::from(io::ErrorKind::NotFound), Exit::Failed);
         let refused = || io::Error::from(io::ErrorKind::AddrInUse);
         check(StartError::Listen { address: message(), error: refused() }, Exit::Input);
-        check(StartError::Condemned { path: "condemned".into(), reason: message() }, Exit::Damaged);
+        check(StartError::Condemned { path: "condemned".into(), reason: message() }, Exit::Corrupt);
         check(StartError::LogThread(refused()), Exit::Failed);
     }
 }

@@ -1,66 +1,37 @@
-//! Exit codes: one table, for the process and for `--help`.
+//! Exit codes. `ops/docs/cli.md` documents them in full.
 
 use std::process::ExitCode;
 
-/// Why the process ended. The numbers are part of the command line's contract: never reuse one.
+/// Process exit code. The numbers are a stable interface: never reuse one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// Done.
-    Done = 0,
-    /// It did not come out as it must.
+    /// The command succeeded.
+    Success = 0,
+    /// Any other failure.
     Failed = 1,
-    /// The command line cannot be understood.
+    /// The command line is invalid.
     Usage = 2,
-    /// A setting, a file or a value is wrong.
+    /// A setting, file or value is invalid. Not applied.
     Input = 3,
-    /// Refused by the rules or by a safety check.
-    Refused = 4,
-    /// Not applied.
+    /// Rejected by the state machine or a safety check. Not applied, and retrying will not help.
+    Rejected = 4,
+    /// The cluster is unavailable, or other writers kept conflicting. Not applied, and safe to retry.
     Unavailable = 5,
-    /// Nobody knows whether it was applied.
+    /// The outcome is unknown. The request may still be applied.
     Unknown = 6,
-    /// There is no such thing.
+    /// No such snapshot or shard.
     NotFound = 7,
-    /// Stored data is damaged or was removed while it was read.
-    Damaged = 8,
-    /// Stopped by Ctrl-C, SIGTERM or SIGHUP before it was done.
+    /// Stored data is corrupt, or was deleted during the read.
+    Corrupt = 8,
+    /// Interrupted by Ctrl-C, SIGTERM or SIGHUP.
     Interrupted = 130,
 }
 
-/// Every code with its meaning, for `--help`.
-pub const TABLE: &str = "\
-Exit codes:
-    0  done
-    1  failed: it did not come out as it must (the message says what differed)
-    2  the command line cannot be understood
-    3  a setting, a file or a value is wrong; it was not applied
-    4  refused by the rules or by a safety check; it was not applied, and trying again is no use
-    5  not taken in time, or others kept getting in between; it was not applied, try again
-    6  nobody knows whether it was applied, or still will be: run it again; for `journal append`,
-       deletions, `cluster remove` and `transfer-leader` see below first
-    7  there is no such snapshot or shard
-    8  stored data is damaged, or was removed while it was read
-  130  stopped by Ctrl-C; also by SIGTERM or SIGHUP, where work may take long: `demo`, `bench`,
-       `snapshot save` and `load`, `journal tail`, each `import` and `export`. Others end by it as any
-       program does (143 in a shell; 130 as the first process of a container). `node` and `dev` are
-       meant to be stopped so, and end with 0; `node` with 1 or 8 if its log or its tables
-       break meanwhile, `dev` with 130 if it waits for a reader of its output
-
-What ends with 6 may arrive late, also after a read has not shown it. Repeat `journal append` with
-`--after` and the highest number from before it, and a deletion with the number that its message
-names: by now there may be more to delete. A snapshot that was saved at that very number meanwhile
-goes too, unless `--until` spares it. A late `snapshot save` replaces nothing that was saved since,
-but may come after a deletion; a late `cluster remove` takes out a node that has got that id since.
-Without `--to`, `transfer-leader` would hand back what has moved: name each `--shard` that has not.
-Where a command was sent twice within one run, it tells what the last try found left to do.
-
-A journal that nobody has written to is an empty one, and removing a node that is not there does
-nothing: both end with 0.
-
-An import that stops at a line, with whatever code, may have stored what stands before it, and of
-other journals some of what follows; running it again stores nothing twice. A demo that does not
-come out well ends with 1, whatever the cause.";
+/// Footer of `cairn --help`.
+pub const HELP: &str = "\
+Exit codes: 0 ok, 1 failed, 2 usage, 3 bad input, 4 rejected, 5 unavailable,
+6 unknown outcome, 7 not found, 8 corrupt, 130 interrupted. See ops/docs/cli.md";
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
@@ -71,19 +42,19 @@ impl From<Exit> for ExitCode {
 /// An error that carries its exit code.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-pub struct Stop {
-    /// The code.
+pub struct ExitError {
+    /// The exit code.
     pub exit: Exit,
     message: String,
 }
 
-impl Stop {
-    /// An error with this code and message.
+impl ExitError {
+    /// Creates an error with the given exit code.
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self { exit, message: message.into() }
     }
 
-    /// Wrong input.
+    /// Creates an invalid-input error.
     pub fn input(message: impl Into<String>) -> Self {
         Self::new(Exit::Input, message)
     }

@@ -1,4 +1,4 @@
-//! The options that all commands share.
+//! Global command-line options.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -7,15 +7,16 @@ use clap::Args;
 
 use crate::output::Format;
 
-/// Where the nodes of `cairn dev` listen for clients.
+/// The client addresses of `cairn dev`.
 const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
 
 const DEFAULT_DEADLINE: &str = "30s";
 
-/// What all commands share.
+/// Options common to all commands.
+// `display_order` lists them after a subcommand's own options. Each help line must fit 80 columns.
 #[derive(Clone, Debug, Args)]
-pub struct Shared {
-    /// Client addresses of the cluster; one that answers is enough.
+pub struct GlobalOptions {
+    /// Nodes, comma-separated.
     #[arg(
         long,
         global = true,
@@ -23,11 +24,13 @@ pub struct Shared {
         value_delimiter = ',',
         value_parser = trimmed,
         default_value = DEFAULT_ENDPOINTS,
-        value_name = "HOST:PORT,..",
-        help_heading = "Common options"
+        value_name = "HOST:PORT",
+        hide_default_value = true,
+        hide_env_values = true,
+        display_order = 100
     )]
     pub endpoints: Vec<String>,
-    /// How results look: a table for people, JSON for programs.
+    /// Output format: table or json.
     #[arg(
         short,
         long,
@@ -36,11 +39,12 @@ pub struct Shared {
         value_enum,
         default_value_t,
         value_name = "FORMAT",
-        help_heading = "Common options"
+        hide_env = true,
+        hide_possible_values = true,
+        display_order = 101
     )]
     pub output: Format,
-    /// How long one request is tried again before its outcome is given up as unknown or unavailable. On a slow link raise it: one try
-    /// to send events or a snapshot has a sixth of it, and 5s at least.
+    /// Total time to retry a request.
     #[arg(
         long,
         global = true,
@@ -48,32 +52,33 @@ pub struct Shared {
         value_parser = humantime::parse_duration,
         default_value = DEFAULT_DEADLINE,
         value_name = "DURATION",
-        help_heading = "Common options"
+        hide_env = true,
+        display_order = 102
     )]
     pub deadline: Duration,
 }
 
-/// Lists are written with spaces, too. An endpoint is checked by who uses it.
-#[expect(clippy::unnecessary_wraps, reason = "so a parser of values is made")]
+/// Allows spaces around the commas in a list. Endpoints are validated where they are used.
+#[expect(clippy::unnecessary_wraps, reason = "clap value parsers must return a Result")]
 fn trimmed(endpoint: &str) -> Result<String, Infallible> {
     Ok(endpoint.trim().to_owned())
 }
 
-/// What `--deadline` is unless it is given.
+/// The default of `--deadline`.
 pub fn default_deadline() -> Duration {
     humantime::parse_duration(DEFAULT_DEADLINE).expect("it is a duration")
 }
 
-impl Shared {
-    /// The time of a step: this part of the deadline, and no less than of the default one.
+impl GlobalOptions {
+    /// Timeout for one step: the deadline divided by `part`. A deadline below the default counts as the default.
     pub fn part_of_deadline(&self, part: u32) -> Duration {
         self.deadline.max(default_deadline()) / part
     }
 
-    /// Where the cluster should be, for whoever does not find it there.
+    /// Describes the endpoints for connection errors, with a hint on how to change them.
     pub fn cluster(&self) -> String {
         format!(
-            "the cluster at {} (--endpoints or CAIRN_ENDPOINTS says where, `cairn dev` starts one)",
+            "the cluster at {} (set --endpoints or CAIRN_ENDPOINTS, or start one with `cairn dev`)",
             self.endpoints.join(", ")
         )
     }

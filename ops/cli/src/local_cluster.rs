@@ -1,10 +1,10 @@
-//! A cluster on this machine: its settings files, and its nodes as processes of this same binary.
+//! A local cluster whose nodes are child processes of this binary.
 //!
-//! `cairn dev`, `cairn demo` and the tests run real processes with real files, so that what they show is what a user gets.
+//! `cairn dev`, `cairn demo` and the tests use real processes and files, so that they behave like a deployment.
 //!
 //! Invariants
-//! - A node's process ends with the process that started it, also if that is killed.
-//! - A directory that holds a cluster is started again as that cluster; it never becomes another one.
+//! - A node exits with its parent process, even if the parent is killed.
+//! - A directory that holds a cluster always restarts as that same cluster.
 
 mod layout;
 mod process;
@@ -23,26 +23,26 @@ use layout::{Layout, NodeFiles};
 pub use process::NodeProcess;
 
 use crate::client::direct::NodeClient;
-use crate::exit::Stop;
+use crate::exit::ExitError;
 
-/// How long one question to a node may take.
-const ASK_DEADLINE: Duration = Duration::from_secs(2);
-/// How often a waiting question is repeated.
-const ASK_INTERVAL: Duration = Duration::from_millis(50);
-/// How many of a node's last log lines are shown when it fails.
+/// Timeout for one status request.
+const STATUS_DEADLINE: Duration = Duration::from_secs(2);
+/// Polling interval while waiting for readiness.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Number of trailing log lines shown when a node fails.
 const LOG_LINES_SHOWN: usize = 15;
 
-/// A directory for a cluster that ends with its command. `/tmp` is memory on many systems: nothing would be synced there, and every figure
-/// would be wrong. `/var/tmp` is on a disk; `TMPDIR` is somebody's choice.
+/// Creates a directory for a temporary cluster. Uses `TMPDIR` if set, and otherwise prefers `/var/tmp`. On many systems `/tmp` is
+/// a tmpfs, where fsync does nothing and measurements would be misleading.
 ///
 /// # Errors
-/// If there is no place for one.
+/// If no directory can be created.
 pub fn temporary_dir(prefix: &str) -> anyhow::Result<TempDir> {
     let mut dir = tempfile::Builder::new();
     dir.prefix(prefix);
     let is_chosen = std::env::var_os("TMPDIR").is_some();
     let on_disk = if is_chosen { None } else { dir.tempdir_in("/var/tmp").ok() };
-    on_disk.map_or_else(|| dir.tempdir(), Ok).context("make a temporary directory")
+    on_disk.map_or_else(|| dir.tempdir(), Ok).context("create a temporary directory")
 }
 
 /// A cluster whose nodes are child processes.
@@ -51,29 +51,29 @@ pub struct LocalCluster {
     nodes: Vec<LocalNode>,
 }
 
-/// One of its nodes.
+/// One node of a [`LocalCluster`].
 #[derive(Debug)]
 pub struct LocalNode {
     /// Its node id.
     pub node_id: u64,
-    /// Where clients reach it.
+    /// A client for this node.
     pub client: NodeClient,
-    /// Where operators reach it.
+    /// Address of the metrics and probe endpoints.
     pub http_address: String,
     files: NodeFiles,
     process: Option<NodeProcess>,
 }
 
 impl LocalCluster {
-    /// A cluster in a directory: the one that is there, or a new one. Nothing is started yet.
+    /// Opens the cluster in `dir`, or creates one. Does not start any node.
     ///
     /// # Errors
-    /// If the directory holds a cluster of another shape, or cannot be used.
+    /// If the directory is unusable, or holds a cluster with a different number of nodes or shards.
     pub fn open(dir: &Path, nodes: Option<usize>, shards: Option<u16>, ports: Ports) -> anyhow::Result<Self> {
         let layout = match Layout::read(dir)? {
             Some(layout) => {
                 let there = layout.nodes.len();
-                let holds = |what: String| Stop::input(format!("{} holds a cluster of {what}", dir.display()));
+                let holds = |what: String| ExitError::input(format!("{} holds a cluster of {what}", dir.display()));
                 ensure!(nodes.is_none_or(|nodes| nodes == there), holds(format!("{there} nodes")));
                 ensure!(shards.is_none_or(|shards| shards == layout.shards), holds(format!("{} shards", layout.shards)));
                 layout
@@ -84,54 +84,56 @@ impl LocalCluster {
         Ok(Self { nodes })
     }
 
-    /// The nodes, ascending by id.
+    /// The nodes, sorted by id.
     pub fn nodes(&self) -> &[LocalNode] {
         &self.nodes
     }
 
-    /// Where clients reach the nodes.
+    /// The nodes' client addresses.
     pub fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.client.address().to_owned()).collect()
     }
 
-    /// A node by its id.
+    /// Looks up a node by id.
     ///
     /// # Errors
-    /// If there is none.
+    /// If there is no such node.
     pub fn node(&mut self, node_id: u64) -> anyhow::Result<&mut LocalNode> {
         self.nodes.iter_mut().find(|node| node.node_id == node_id).with_context(|| format!("no local node {node_id}"))
     }
 
-    /// Starts every node that does not run.
+    /// Starts every node that is not running.
     ///
     /// # Errors
-    /// If an address is in use, by another cluster perhaps that would answer in this one's place; if a process cannot be started.
+    /// If a process cannot be started, or an address is in use. Another cluster on that address would respond in this one's
+    /// place.
     pub fn start(&mut self) -> anyhow::Result<()> {
         for node in self.nodes.iter().filter(|node| node.process.is_none()) {
             node.files
                 .addresses_are_free()
-                .context("a local cluster keeps the ports that it was made with; does it run already?")?;
+                .context("a local cluster keeps the ports it was created with; is it already running?")?;
         }
         self.nodes.iter_mut().try_for_each(LocalNode::start)
     }
 
-    /// Waits until every node is ready and every shard has a leader that all nodes name; returns what they say.
+    /// Waits until all nodes are ready and agree on every shard's leader. Returns their statuses.
     ///
     /// # Errors
-    /// If a node ended, or the deadline did.
+    /// If a node exits or the deadline expires.
     pub async fn ready(&mut self, deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {
-        self.ready_but_for(&[], deadline).await
+        self.ready_except(&[], deadline).await
     }
 
-    /// The same of those that were not removed, which may be read-only: deleting is the way out of that.
+    /// Like [`Self::ready`], but tolerates removed nodes and read-only nodes. A read-only cluster must stay up so that users can
+    /// delete data.
     ///
     /// # Errors
-    /// As [`Self::ready`].
+    /// See [`Self::ready`].
     pub async fn serving(&mut self, deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {
-        self.ready_but_for(&[NotReady::Removed, NotReady::ReadOnly], deadline).await
+        self.ready_except(&[NotReady::Removed, NotReady::ReadOnly], deadline).await
     }
 
-    async fn ready_but_for(&mut self, tolerated: &[NotReady], deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {
+    async fn ready_except(&mut self, tolerated: &[NotReady], deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {
         let end = Instant::now() + deadline;
         loop {
             let waiting = match self.statuses().await? {
@@ -144,15 +146,15 @@ impl LocalCluster {
             if Instant::now() >= end {
                 bail!("the cluster is not ready after {}: {waiting}", humantime::format_duration(deadline));
             }
-            tokio::time::sleep(ASK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Starts every node again that somebody has killed; says which.
+    /// Restarts every node that was killed and returns their ids.
     ///
     /// # Errors
     /// If a process cannot be started.
-    pub fn start_killed(&mut self) -> anyhow::Result<Vec<u64>> {
+    pub fn restart_killed(&mut self) -> anyhow::Result<Vec<u64>> {
         let mut started = Vec::new();
         for node in &mut self.nodes {
             let Some(process) = &mut node.process else { continue };
@@ -165,11 +167,11 @@ impl LocalCluster {
         Ok(started)
     }
 
-    /// What every node says of itself, or why one does not answer.
+    /// The status of every node. The inner error says which node did not respond, and why.
     async fn statuses(&mut self) -> anyhow::Result<Result<Vec<StatusResponse>, String>> {
         let mut statuses = Vec::new();
         for node in &mut self.nodes {
-            node.still_runs()?;
+            node.check_running()?;
             match node.client.status().await {
                 Ok(status) => statuses.push(status),
                 Err(error) => return Ok(Err(format!("node {}: {}", node.node_id, error))),
@@ -178,19 +180,19 @@ impl LocalCluster {
         Ok(Ok(statuses))
     }
 
-    /// An error if a node ended by itself.
+    /// Checks that no node has exited.
     ///
     /// # Errors
-    /// With how it ended and its last log lines.
-    pub fn still_run(&mut self) -> anyhow::Result<()> {
-        self.nodes.iter_mut().try_for_each(LocalNode::still_runs)
+    /// The exit status and last log lines of a node that has exited.
+    pub fn check_running(&mut self) -> anyhow::Result<()> {
+        self.nodes.iter_mut().try_for_each(LocalNode::check_running)
     }
 
-    /// Asks every node to stop and waits; what does not stop within the deadline is killed.
+    /// Sends SIGTERM to every node and waits. Kills nodes that are still running at the deadline.
     pub async fn stop(&mut self, deadline: Duration) {
         for node in &mut self.nodes {
             if let Some(process) = &mut node.process {
-                process.ask_to_stop();
+                process.terminate();
             }
         }
         let end = Instant::now() + deadline;
@@ -206,19 +208,19 @@ impl LocalNode {
     fn of(files: NodeFiles) -> anyhow::Result<Self> {
         Ok(Self {
             node_id: files.node_id,
-            client: NodeClient::new(&files.client_address, ASK_DEADLINE)?,
+            client: NodeClient::new(&files.client_address, STATUS_DEADLINE)?,
             http_address: files.http_address.clone(),
             files,
             process: None,
         })
     }
 
-    /// Where its log lines go.
+    /// Path of the node's log file.
     pub fn log(&self) -> &PathBuf {
         &self.files.log
     }
 
-    /// Starts it, unless it runs.
+    /// Starts the node unless it is running.
     ///
     /// # Errors
     /// If the process cannot be started.
@@ -229,29 +231,29 @@ impl LocalNode {
         Ok(())
     }
 
-    /// Kills it with SIGKILL and waits until it is gone.
+    /// Kills the node with SIGKILL and waits for it to exit.
     ///
     /// # Errors
-    /// If it does not run.
+    /// If it is not running.
     pub fn kill(&mut self) -> anyhow::Result<()> {
-        let mut process = self.process.take().with_context(|| format!("node {} does not run", self.node_id))?;
+        let mut process = self.process.take().with_context(|| format!("node {} is not running", self.node_id))?;
         process.kill()
     }
 
-    fn still_runs(&mut self) -> anyhow::Result<()> {
+    fn check_running(&mut self) -> anyhow::Result<()> {
         let Some(process) = &mut self.process else { return Ok(()) };
         if let Some(ended) = process.ended()? {
             self.process = None;
             let log = std::fs::read_to_string(&self.files.log).unwrap_or_default();
             let lines: Vec<_> = log.lines().collect();
             let last = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n  ");
-            bail!("node {} ended ({ended}); its last log lines, from {}:\n  {last}", self.node_id, self.files.log.display());
+            bail!("node {} exited ({ended}); last log lines from {}:\n  {last}", self.node_id, self.files.log.display());
         }
         Ok(())
     }
 }
 
-/// Whether all nodes are ready, but for these reasons, and all members name the same leader of every shard; else what is missing.
+/// Checks that all nodes are ready, apart from `tolerated` reasons, and that all members agree on every shard's leader.
 fn agreement(statuses: &[StatusResponse], tolerated: &[NotReady]) -> Result<(), String> {
     let is_tolerated = |reason: &String| tolerated.iter().any(|known| known.to_string() == *reason);
     if let Some(status) = statuses.iter().find(|status| !status.not_ready.iter().all(is_tolerated)) {
@@ -264,7 +266,7 @@ fn agreement(statuses: &[StatusResponse], tolerated: &[NotReady]) -> Result<(), 
         }
         for (shard, first) in status.shard_states.iter().zip(&members[0].shard_states) {
             if shard.leader == 0 || shard.leader != first.leader {
-                return Err(format!("node {}: shard {} has no settled leader", status.node_id, shard.shard));
+                return Err(format!("node {}: shard {} has no agreed leader", status.node_id, shard.shard));
             }
         }
     }

@@ -1,7 +1,7 @@
-//! Cairn's one binary: a node, a local cluster, and the operator's commands.
+//! The `cairn` binary: server, local cluster and admin commands.
 //!
-//! Where to start reading: `arguments` holds every command; each family of commands has a file of its name; `exit` has the table
-//! of exit codes. `import`, `lines` and `local` are shared: the demo uses the same code as the commands.
+//! Start with `arguments`, which lists the subcommands. Each has a module in `commands`, and `exit` defines the exit codes. The
+//! demo shares `jsonl` and `local_cluster` with the other commands.
 
 mod arguments;
 mod atomic_file;
@@ -25,38 +25,38 @@ use arguments::{Arguments, Command};
 fn main() -> ExitCode {
     let arguments = Arguments::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
     match start(&arguments) {
-        Ok(()) => exit::Exit::Done.into(),
+        Ok(()) => exit::Exit::Success.into(),
         Err(error) => {
-            // A command that has listened to signals has taken from them what they do by default.
-            let _watched = process::signals::exit_where_blocked();
+            // If the command installed signal handlers, signals no longer end the process, and printing the error may block.
+            let _watchdog = process::signals::exit_watchdog();
             error::report(&error).into()
         }
     }
 }
 
 fn start(arguments: &Arguments) -> anyhow::Result<()> {
-    // One thread: measured best for a node, whose work is many small steps that share state; the log and the tables have
-    // threads of their own.
+    // A single thread measured fastest for a node, whose work is many small steps on shared state. The WAL and the state store
+    // have their own threads.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
     let result = runtime.block_on(async {
         let running = Box::pin(run(arguments));
-        if arguments.command.goes_on_after_a_signal() { running.await } else { process::signals::until_killed(running).await }
+        if arguments.command.handles_signals() { running.await } else { process::signals::with_default_signals(running).await }
     });
-    // A blocked read of standard input must not hold up the end.
+    // A blocked read of standard input must not delay the exit.
     runtime.shutdown_background();
     result
 }
 
 async fn run(arguments: &Arguments) -> anyhow::Result<()> {
-    let shared = &arguments.shared;
+    let options = &arguments.options;
     match &arguments.command {
         Command::Demo(demo) => commands::demo::run(demo).await,
         Command::Dev(dev) => commands::dev::run(dev).await,
         Command::Node(node) => commands::node::run(node).await,
-        Command::Config(config) => commands::config::run(config, shared.output),
-        Command::Cluster(cluster) => commands::cluster::run(cluster, shared).await,
-        Command::Journal(journal) => commands::journal::run(journal, shared).await,
-        Command::Snapshot(snapshot) => commands::snapshot::run(snapshot, shared).await,
-        Command::Bench(bench) => process::signals::unless_stopped(commands::bench::run(bench, shared)).await,
+        Command::Config(config) => commands::config::run(config, options.output),
+        Command::Cluster(cluster) => commands::cluster::run(cluster, options).await,
+        Command::Journal(journal) => commands::journal::run(journal, options).await,
+        Command::Snapshot(snapshot) => commands::snapshot::run(snapshot, options).await,
+        Command::Bench(bench) => process::signals::interruptible(commands::bench::run(bench, options)).await,
     }
 }

@@ -1,6 +1,6 @@
-//! How results look: a table for people, or JSON with a stable schema for programs.
+//! Output formatting: tables, or JSON with a stable schema.
 //!
-//! Invariant: nothing that is shown to people moves the terminal's cursor or breaks a line, whoever stored it.
+//! Invariant: table output escapes control characters, so stored data cannot move the cursor or break a line.
 
 use std::io::Write;
 
@@ -8,34 +8,34 @@ use anyhow::Context;
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 
-/// How results look.
+/// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Human-readable tables.
     #[default]
     Table,
-    /// For programs: one document, or one object a line where results come one by one.
+    /// One JSON document, or one object per line for streams.
     Json,
 }
 
-/// A result that can be a row of a table.
+/// A result that can be shown as a table row.
 pub trait Row: Serialize {
-    /// The columns' names.
+    /// Column headers.
     const COLUMNS: &'static [&'static str];
 
-    /// The cells, one for each column.
+    /// One cell per column.
     fn cells(&self) -> Vec<String>;
 }
 
-/// A result of a stream: a line.
+/// A streamed result that is shown as one line.
 pub trait Item: Serialize {
-    /// The line for people.
+    /// The human-readable line.
     fn text(&self) -> String;
 }
 
-/// Each writes to standard output.
+/// All methods write to standard output.
 impl Format {
-    /// Several results, at once.
+    /// Prints a table or a JSON array.
     pub fn rows<R: Row>(self, rows: &[R]) -> anyhow::Result<()> {
         match self {
             Self::Json => self.json(&rows),
@@ -43,7 +43,7 @@ impl Format {
         }
     }
 
-    /// Several results of a stream: a table of their own for people, a line each for programs.
+    /// Prints one page of a stream, as a table or as one JSON object per line.
     pub fn page<R: Row>(self, rows: &[R]) -> anyhow::Result<()> {
         match self {
             Self::Json => rows.iter().try_for_each(json_line),
@@ -51,7 +51,7 @@ impl Format {
         }
     }
 
-    /// One result of a stream: a line.
+    /// Prints one streamed result on one line.
     pub fn item(self, item: &impl Item) -> anyhow::Result<()> {
         match self {
             Self::Json => json_line(item),
@@ -59,7 +59,7 @@ impl Format {
         }
     }
 
-    /// One result: names and values for people, an object for programs.
+    /// Prints one result, as name-value pairs or as a JSON object.
     pub fn record(self, record: &impl Serialize) -> anyhow::Result<()> {
         if self == Self::Json {
             return self.json(record);
@@ -67,7 +67,7 @@ impl Format {
         line(format_args!("{}", names_and_values(&serde_json::to_value(record)?)))
     }
 
-    /// A record for programs, lines for people.
+    /// Prints `record` in JSON format, and `lines` otherwise.
     pub fn record_or_lines(self, record: &impl Serialize, lines: &[String]) -> anyhow::Result<()> {
         match self {
             Self::Json => self.json(record),
@@ -84,23 +84,23 @@ fn json_line(document: &impl Serialize) -> anyhow::Result<()> {
     line(format_args!("{}", serde_json::to_string(document)?))
 }
 
-/// Writes a line to standard output, and says so if nobody reads it.
+/// Writes a line to standard output. Unlike `println!`, returns an error on a closed pipe.
 pub fn line(text: std::fmt::Arguments<'_>) -> anyhow::Result<()> {
     to_standard_output(|out| writeln!(out, "{text}"))
 }
 
-/// Writes to standard output at once. An error says where it comes from: a full disk would be taken for that of the cluster.
+/// Writes to standard output and flushes. The error context keeps a full local disk from being mistaken for a full cluster.
 pub fn to_standard_output(write: impl FnOnce(&mut dyn Write) -> std::io::Result<()>) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     write(&mut out).and_then(|()| out.flush()).context("write to standard output")
 }
 
-/// Writes a line to standard error. One that nobody takes changes neither what is done nor the exit code.
-pub fn remark(text: std::fmt::Arguments<'_>) {
+/// Writes a line to standard error. Write errors are ignored, so they affect neither the command nor its exit code.
+pub fn eprint_line(text: std::fmt::Arguments<'_>) {
     drop(writeln!(std::io::stderr(), "{text}"));
 }
 
-/// A value as people read it.
+/// Formats a JSON value for a table cell.
 pub fn plain(value: &serde_json::Value) -> String {
     match value {
         serde_json::Value::Null => "-".to_owned(),
@@ -124,7 +124,7 @@ fn table(columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Table {
     table
 }
 
-/// Text in which nothing moves the terminal's cursor: names and payloads come from anybody.
+/// Escapes control characters. Names and payloads are untrusted input.
 pub fn one_line(text: &str) -> String {
     text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
 }

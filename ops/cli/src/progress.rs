@@ -1,4 +1,4 @@
-//! Progress of long work, on standard error and only when a terminal is there.
+//! Progress bars on standard error. They are hidden unless it is a terminal.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -7,40 +7,40 @@ use cairn_client::{Journal, Transfer};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::watch;
 
-/// How often the bar is drawn at least.
+/// Maximum time between redraws.
 const TICK: Duration = Duration::from_millis(200);
 
-/// A bar that counts bytes.
+/// Template for a bar that counts bytes.
 const OF_BYTES: &str = "{prefix} {wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {msg}";
 
-/// A bar for work in so many steps. Every bar is hidden when standard error is not a terminal.
+/// A bar for `total` steps.
 pub fn bar(what: &'static str, total: u64) -> ProgressBar {
-    drawn(what, Some(total), "{prefix} {wide_bar} {human_pos}/{human_len} {per_sec} {msg}")
+    new_bar(what, Some(total), "{prefix} {wide_bar} {human_pos}/{human_len} {per_sec} {msg}")
 }
 
-/// For work whose end nobody knows: it shows what it is told, and for how long it goes on.
-pub fn of_unknown(what: &'static str) -> ProgressBar {
-    drawn(what, None, "{prefix} {spinner} {msg} {elapsed}")
+/// A spinner with a message and the elapsed time, for work of unknown length.
+pub fn spinner(what: &'static str) -> ProgressBar {
+    new_bar(what, None, "{prefix} {spinner} {msg} {elapsed}")
 }
 
-/// A bar for a file of this many bytes that is read.
+/// A bar for reading a file of `bytes` bytes.
 pub fn of_file(what: &'static str, bytes: u64) -> ProgressBar {
-    drawn(what, Some(bytes), OF_BYTES)
+    new_bar(what, Some(bytes), OF_BYTES)
 }
 
-/// Shows how far a large snapshot of a journal is, while it is saved or loaded through the journal that `work` gets.
+/// Shows the transfer progress of a large snapshot that `work` saves or loads through the journal passed to it.
 pub async fn of_snapshot<T>(what: &'static str, journal: Journal, work: impl AsyncFnOnce(Journal) -> T) -> T {
-    let (transfers, mut told) = watch::channel(Transfer::default());
+    let (transfers, mut updates) = watch::channel(Transfer::default());
     let mut work = std::pin::pin!(work(journal.with_transfers_told(transfers)));
     let mut bar: Option<ProgressBar> = None;
     let outcome = loop {
         tokio::select! {
             biased;
             outcome = &mut work => break outcome,
-            // Small ones come at once, and nothing is told of them.
-            Ok(()) = told.changed() => {
-                let Transfer { bytes, bytes_total } = *told.borrow_and_update();
-                bar.get_or_insert_with(|| drawn(what, Some(bytes_total), OF_BYTES)).set_position(bytes);
+            // Small snapshots fit in one message and report no progress.
+            Ok(()) = updates.changed() => {
+                let Transfer { bytes, bytes_total } = *updates.borrow_and_update();
+                bar.get_or_insert_with(|| new_bar(what, Some(bytes_total), OF_BYTES)).set_position(bytes);
             }
         }
     };
@@ -48,7 +48,7 @@ pub async fn of_snapshot<T>(what: &'static str, journal: Journal, work: impl Asy
     outcome
 }
 
-fn drawn(what: &'static str, total: Option<u64>, template: &str) -> ProgressBar {
+fn new_bar(what: &'static str, total: Option<u64>, template: &str) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }

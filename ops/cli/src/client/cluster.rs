@@ -1,4 +1,4 @@
-//! The client library, as the commands use it.
+//! Connects the commands to the cluster through the routing client.
 
 use std::time::Duration;
 
@@ -7,50 +7,47 @@ use cairn_client::{Builder, Cairn, Error, Write};
 use cairn_machine::{SequenceNumber, WriteReply, WriterId};
 use cairn_node::TelemetrySettings;
 
-use crate::global_options::Shared;
+use crate::global_options::GlobalOptions;
 use crate::jsonl::import::{InputWrite, Target};
-use crate::output::remark;
+use crate::output::eprint_line;
 use crate::process::logging;
 
-/// What the client library warns of: endpoints that are not of one cluster.
+/// Log filter that shows the client's warnings, such as endpoints from different clusters.
 const WARNINGS: &str = "off,cairn_client=warn";
-/// One try to send a request has this part of the deadline: by default as long as the client library gives it.
-const TRY_PART: u32 = 6;
-/// Whoever waits for longer is told for what.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// One attempt gets the deadline divided by this. With the default deadline, that equals the client's default attempt timeout.
+const ATTEMPT_DIVISOR: u32 = 6;
+/// A notice is printed if connecting takes longer than this.
+const CONNECT_NOTICE_DELAY: Duration = Duration::from_secs(2);
 
-/// Connects to the cluster. Until the deadline it may be about to start.
+/// Connects to the cluster. Retries until the deadline, because the cluster may still be starting.
 ///
 /// # Errors
-/// If no member answers.
-pub async fn connect(shared: &Shared) -> anyhow::Result<Cairn> {
-    connect_by(Cairn::builder(), shared).await
+/// If no member responds.
+pub async fn connect(options: &GlobalOptions) -> anyhow::Result<Cairn> {
+    connect_with(Cairn::builder(), options).await
 }
 
-/// The same for a command that may send megabytes in one request, which on a slow link takes longer than a try has.
+/// Like [`connect`], but scales the attempt timeout with the deadline, so that large requests can complete on a slow link.
 ///
 /// # Errors
-/// As [`connect`].
-pub async fn connect_to_send(shared: &Shared) -> anyhow::Result<Cairn> {
-    connect_by(Cairn::builder().attempt_timeout(shared.part_of_deadline(TRY_PART)), shared).await
+/// See [`connect`].
+pub async fn connect_for_upload(options: &GlobalOptions) -> anyhow::Result<Cairn> {
+    connect_with(Cairn::builder().attempt_timeout(options.part_of_deadline(ATTEMPT_DIVISOR)), options).await
 }
 
-async fn connect_by(builder: Builder, shared: &Shared) -> anyhow::Result<Cairn> {
+async fn connect_with(builder: Builder, options: &GlobalOptions) -> anyhow::Result<Cairn> {
     logging::to_standard_error(&TelemetrySettings { filter: WARNINGS.to_owned(), ..TelemetrySettings::default() })?;
-    let connecting = builder.endpoints(shared.endpoints.iter().cloned()).deadline(shared.deadline).connect();
+    let connecting = builder.endpoints(options.endpoints.iter().cloned()).deadline(options.deadline).connect();
     let mut connecting = std::pin::pin!(connecting);
-    let connected = match tokio::time::timeout(SILENCE_MAX, &mut connecting).await {
+    let connected = match tokio::time::timeout(CONNECT_NOTICE_DELAY, &mut connecting).await {
         Ok(connected) => connected,
         Err(_) => {
-            let deadline = humantime::format_duration(shared.deadline);
-            remark(format_args!(
-                "cairn: no member of {} has answered yet; it is waited for, for {deadline} in all",
-                shared.cluster()
-            ));
+            let deadline = humantime::format_duration(options.deadline);
+            eprint_line(format_args!("cairn: no response yet from {}; waiting up to {deadline} in total", options.cluster()));
             connecting.await
         }
     };
-    connected.with_context(|| format!("connect to {}", shared.cluster()))
+    connected.with_context(|| format!("connect to {}", options.cluster()))
 }
 
 impl Target for Cairn {

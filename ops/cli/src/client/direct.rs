@@ -1,7 +1,6 @@
-//! One given node, asked directly: its status, and what it has stored itself.
+//! A client for one specific node.
 //!
-//! The client library goes to whoever leads. Operators, and whoever wants proof that every replica holds the same, need an answer
-//! from this node and no other.
+//! The routing client follows the leader. Status queries and replica comparisons need the response of a particular node.
 
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use cairn_client::{Cairn, Error};
 
 use crate::client::source::Source;
 
-/// A node by its client address.
+/// A client for the node at one client address.
 #[derive(Clone, Debug)]
 pub struct NodeClient {
     address: String,
@@ -19,29 +18,29 @@ pub struct NodeClient {
 }
 
 impl NodeClient {
-    /// Names a node; the connection is made when it is needed, and again when it broke. `deadline` bounds each question.
+    /// Creates a client that connects lazily and reconnects as needed. `deadline` applies to each request.
     ///
     /// # Errors
-    /// If the address cannot be one.
+    /// If the address is invalid.
     pub fn new(address: &str, deadline: Duration) -> Result<Self, Error> {
         let cairn = Cairn::builder().endpoints([address]).deadline(deadline).build()?;
         Ok(Self { address: address.to_owned(), cairn })
     }
 
-    /// Its client address.
+    /// The node's client address.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// What the node knows of itself and of the cluster.
+    /// Fetches the node's status, including its view of the cluster.
     ///
     /// # Errors
-    /// The node's failure, or that it cannot be reached.
+    /// If the node is unreachable or returns an error.
     pub async fn status(&self) -> Result<StatusResponse, Error> {
         self.cairn.cluster().at(self.address.as_str()).status().await
     }
 
-    /// What it has stored.
+    /// A read source for this node's replicas.
     pub fn source(&self, freshness: Freshness) -> Source {
         Source::node(self.cairn.clone(), self.address.clone(), freshness)
     }

@@ -1,4 +1,4 @@
-//! `cairn bench`: load on a running cluster.
+//! `cairn bench`: generates load on a running cluster and reports throughput and latency.
 
 use std::future::Future;
 use std::io::Write;
@@ -18,76 +18,96 @@ use clap::{Args, ValueEnum};
 use crate::atomic_file;
 use crate::client::cluster::connect;
 use crate::client::direct::NodeClient;
-use crate::global_options::Shared;
-use crate::output::{Format, Row, remark};
+use crate::global_options::GlobalOptions;
+use crate::output::{Format, Row, eprint_line};
 
-/// How long a node may take to say what it uses: a node under full load answers late.
+/// Timeout for sampling a node's resource usage. A node under full load responds slowly.
 const GAUGE_DEADLINE: Duration = Duration::from_secs(10);
 
-/// `cairn bench ..`
+/// Footer of `cairn bench --help`.
+pub const HELP: &str = "\
+Suites: append, replay, highest, actors, all (those four), retention, queries,
+idle-actors.
+
+The events are deleted afterward. Empty journals named bench-* remain.";
+
+/// Arguments of `cairn bench`.
 #[derive(Debug, Args)]
 pub struct BenchArguments {
-    /// What is measured.
-    #[arg(long, value_enum, default_value_t)]
+    /// Suite to run.
+    #[arg(long, value_name = "SUITE", value_enum, default_value_t, hide_possible_values = true)]
     only: Only,
-    /// How long each point is measured.
-    #[arg(long, default_value_t = 10.0, value_parser = seconds)]
+    /// Duration of each measurement.
+    #[arg(long, value_name = "N", default_value_t = 10.0, value_parser = seconds)]
     seconds: f64,
-    /// How long each point is under load before it is measured; before its later turns, if it takes turns, 0.2 at most.
-    #[arg(long, default_value_t = 2.0, value_parser = seconds)]
+    /// Warm-up before each measurement.
+    #[arg(long, value_name = "N", default_value_t = 2.0, value_parser = seconds)]
     warm_up_seconds: f64,
-    /// One append point of your own instead: how many writers.
-    #[arg(long, value_name = "COUNT", conflicts_with = "only", value_parser = clap::value_parser!(u32).range(1..))]
+    /// Run a custom append workload with N writers.
+    #[arg(long, value_name = "N", conflicts_with = "only", value_parser = clap::value_parser!(u32).range(1..))]
     writers: Option<u32>,
-    /// Of your own point: payload of one event, in bytes.
-    #[arg(long, default_value_t = 256, requires = "writers", conflicts_with = "only", value_parser = within(0, ATOMIC_WRITE_BYTES_MAX))]
+    /// With --writers: bytes per event.
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 256,
+        requires = "writers",
+        conflicts_with = "only",
+        value_parser = within(0, ATOMIC_WRITE_BYTES_MAX)
+    )]
     payload_bytes: usize,
-    /// Of your own point: events in each atomic write.
-    #[arg(long, default_value_t = 1, requires = "writers", conflicts_with = "only", value_parser = within(1, ATOMIC_WRITE_EVENTS_MAX))]
+    /// With --writers: events per write.
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 1,
+        requires = "writers",
+        conflicts_with = "only",
+        value_parser = within(1, ATOMIC_WRITE_EVENTS_MAX)
+    )]
     batch: usize,
-    /// Of your own point: tags of each event, the same for all.
-    #[arg(long, default_value_t = 0, requires = "writers", conflicts_with = "only")]
+    /// With --writers: tags per event.
+    #[arg(long, value_name = "N", default_value_t = 0, requires = "writers", conflicts_with = "only")]
     tags: u8,
-    /// Leave the events that were written. Else they are deleted at the end of a whole run, which keeps the nodes busy for a while: a run
-    /// right after this one shows that.
+    /// Do not delete the events afterward.
     #[arg(long)]
     keep_events: bool,
-    /// Also write the report as JSON here; to standard output in place of the table.
+    /// Also write the report to FILE as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
 
-/// Takes a number between these, both inclusive.
+/// Parses a number in `min..=max`.
 fn within(min: u64, max: usize) -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(min..=max as u64)
 }
 
-/// What is measured.
+/// Benchmark suites. Keep [`HELP`] in sync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Only {
-    /// Appends, replays, reads of the highest number, and persistent actors.
+    /// The `Append`, `Replay`, `Highest` and `Actors` suites.
     #[default]
     All,
     /// Appends.
     Append,
     /// Replays.
     Replay,
-    /// Reads of the highest number.
+    /// Reads of the highest sequence number.
     Highest,
-    /// Persistent actors: persisting, in turns of half a second with as many of the client's own writers, and recovering.
+    /// Actor persistence, alternating every 500 ms with the same number of plain client writers, and actor recovery.
     Actors,
-    /// Persistent actors that take snapshots and delete behind them, beside as many that do not.
+    /// Actors with snapshot retention, compared with the same number without it.
     Retention,
-    /// Readers of many journals, by tag and by slices: catching up, and following writers.
+    /// Queries by tag and by slice, both catching up and tailing.
     Queries,
-    /// What 100,000 persistent actors that have nothing to do take of this process's memory.
+    /// Memory that 100,000 idle actors use in this process.
     IdleActors,
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(seconds) if (0.1..=86_400.0).contains(&seconds) => Ok(seconds),
-        _ => Err("not a number of seconds from 0.1 to 86400".to_owned()),
+        _ => Err("expected a number of seconds from 0.1 to 86400".to_owned()),
     }
 }
 
@@ -120,31 +140,31 @@ impl BenchArguments {
 /// Runs `cairn bench`.
 ///
 /// # Errors
-/// The first failure of the cluster.
-pub async fn run(arguments: &BenchArguments, shared: &Shared) -> anyhow::Result<()> {
-    // Before the first figure: a run takes minutes.
+/// The first error returned by the cluster.
+pub async fn run(arguments: &BenchArguments, options: &GlobalOptions) -> anyhow::Result<()> {
+    // Open the file first, so that a bad path fails before a run that takes minutes.
     let json = arguments.json.as_deref().map(atomic_file::open).transpose()?;
-    let cairn = connect(shared).await?;
-    let nodes = Nodes::find(shared).await?;
-    let report = cairn_bench::run(&cairn, &nodes, &arguments.plan(), &Telling).await?;
-    let told = tell(&report, json, shared);
-    // Also where nobody reads the figures any more.
+    let cairn = connect(options).await?;
+    let nodes = Nodes::find(options).await?;
+    let report = cairn_bench::run(&cairn, &nodes, &arguments.plan(), &ProgressLog).await?;
+    let printed = print_report(&report, json, options);
+    // Clean up even if printing the report failed.
     if !arguments.keep_events {
-        let journals = cairn_bench::delete_events(&cairn, &report.run).await.context("delete the events that were written")?;
-        remark(format_args!("the events of {journals} journal(s) are deleted"));
+        let journals = cairn_bench::delete_events(&cairn, &report.run).await.context("delete the benchmark's events")?;
+        eprint_line(format_args!("deleted the events of {journals} journal(s)"));
     }
-    told
+    printed
 }
 
-/// Gives the figures out; as JSON too where that is asked for, to a file or in place of the table.
-fn tell(report: &cairn_bench::Report, json: Option<Option<Destination>>, shared: &Shared) -> anyhow::Result<()> {
+/// Prints the report. `json` is `Some(Some(_))` to also write a JSON file, and `Some(None)` to print JSON instead of the table.
+fn print_report(report: &cairn_bench::Report, json: Option<Option<Destination>>, options: &GlobalOptions) -> anyhow::Result<()> {
     for ActorShare { point, of_same_events, of_bare_payload, standard_error } in &report.actor_shares {
-        remark(format_args!(
-            "{point}: {of_same_events:.3} of the client's rate with the same events, {of_bare_payload:.3} with bare ones \
-             (standard error {standard_error:.3})"
+        eprint_line(format_args!(
+            "{point}: {of_same_events:.3} of the plain client's rate with the same events, {of_bare_payload:.3} with bare \
+             payloads (standard error {standard_error:.3})"
         ));
     }
-    let output = if matches!(json, Some(None)) { Format::Json } else { shared.output };
+    let output = if matches!(json, Some(None)) { Format::Json } else { options.output };
     if let Some(mut json) = json.flatten() {
         json.write_all(&serde_json::to_vec_pretty(report)?).context("write the report as JSON")?;
         json.finish()?;
@@ -155,41 +175,41 @@ fn tell(report: &cairn_bench::Report, json: Option<Option<Destination>>, shared:
     }
 }
 
-/// Tells on standard error how it goes: a run takes minutes.
-struct Telling;
+/// Reports progress on standard error.
+struct ProgressLog;
 
-impl Observer for Telling {
+impl Observer for ProgressLog {
     fn named(&self, run: &str) {
-        remark(format_args!("run {run}; the events of one that is stopped, or fails, stay: `cairn journal ls {run}`"));
+        eprint_line(format_args!("run {run}; an interrupted or failed run leaves its events, see `cairn journal ls {run}`"));
     }
 
     fn begins(&self, points: &[Point], ordinal: usize, steps: usize) {
         let names: Vec<_> = points.iter().map(Point::to_string).collect();
-        remark(format_args!("[{}/{steps}] {} ..", ordinal + 1, names.join(",\n      in turns with ")));
+        eprint_line(format_args!("[{}/{steps}] {} ..", ordinal + 1, names.join(",\n      alternating with ")));
     }
 
     fn measured(&self, report: &PointReport) {
-        remark(format_args!(
+        eprint_line(format_args!(
             "      {:.0} events/s, p50 {} us, p99 {} us",
             report.events_per_second, report.latency.p50_micros, report.latency.p99_micros
         ));
         if let Some(bytes) = report.idle_actor_bytes {
-            remark(format_args!("      {bytes} bytes of memory for each idle actor"));
+            eprint_line(format_args!("      {bytes} bytes of memory per idle actor"));
         }
     }
 }
 
-/// The cluster's nodes, each asked itself.
+/// Direct clients for sampling each node's resource usage.
 struct Nodes(Vec<NodeClient>);
 
 impl Nodes {
-    async fn find(shared: &Shared) -> anyhow::Result<Self> {
+    async fn find(options: &GlobalOptions) -> anyhow::Result<Self> {
         let mut nodes = Vec::new();
-        // One that is down is left out: each point would wait for it twice, and read the others late.
-        for (node, answer) in crate::commands::cluster::members(shared).await? {
-            match answer {
+        // Skip unreachable nodes. Each measurement would wait for them twice and sample the others late.
+        for (node, response) in crate::commands::cluster::members(options).await? {
+            match response {
                 Ok(_) => nodes.push(NodeClient::new(&node.client_address, GAUGE_DEADLINE)?),
-                Err(error) => remark(format_args!("CPU and memory are without node {}: {error}", node.node_id)),
+                Err(error) => eprint_line(format_args!("CPU and memory figures exclude node {}: {error}", node.node_id)),
             }
         }
         Ok(Self(nodes))
@@ -199,9 +219,9 @@ impl Nodes {
 impl Gauge for Nodes {
     fn read(&self) -> Pin<Box<dyn Future<Output = Vec<NodeUsage>> + Send + '_>> {
         Box::pin(async {
-            let asked = futures::future::join_all(self.0.iter().map(NodeClient::status)).await;
-            let answered = asked.into_iter().filter_map(Result::ok);
-            answered
+            let responses = futures::future::join_all(self.0.iter().map(NodeClient::status)).await;
+            let statuses = responses.into_iter().filter_map(Result::ok);
+            statuses
                 .map(|status| NodeUsage {
                     node_id: status.node_id,
                     cpu_micros: status.cpu_micros,

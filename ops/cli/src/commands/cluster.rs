@@ -1,4 +1,4 @@
-//! `cairn cluster`: who is in the cluster, who leads, and changing that. Every safety check is in the server.
+//! `cairn cluster`: status, membership changes and leadership transfer. All safety checks run on the server.
 
 mod join_progress;
 mod status;
@@ -10,81 +10,92 @@ use cairn_machine::{NodeId, ShardId};
 use clap::Subcommand;
 
 use crate::client::cluster::connect;
-use crate::global_options::Shared;
+use crate::global_options::GlobalOptions;
 use crate::output::Format;
 use serde::Serialize;
 
-/// `cairn cluster ..`
+/// Footer of the help of `add` and `replace`.
+const JOIN_HELP: &str = "\
+The node joins as a learner, catches up and is promoted to voter. --deadline
+limits the time until the change starts; it may then take up to 15 minutes.
+Ctrl-C cancels the change unless it has started to change the set of voters.";
+
+/// Subcommands of `cairn cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Show every node and every shard, each node asked itself, for a second and a half at most, or a twentieth of a longer `--deadline`.
+    /// Show the status of every node and shard.
+    #[command(after_help = "--check requires that every node is a ready voter, every leader responds and\n\
+                            all endpoints belong to one cluster. Run it before stopping a node.")]
     Status {
-        /// Exit with code 5 unless every node is a ready voter, every shard's leader answers, and no endpoint is of another cluster: for a script that is about to stop a node.
+        /// Exit with code 5 unless the cluster is healthy.
         #[arg(long)]
         check: bool,
     },
-    /// Take a waiting node in (started with `--join`): it comes as a learner, catches up, and is promoted.
+    /// Add a node that was started with --join.
+    #[command(after_help = JOIN_HELP)]
     Add {
-        /// The waiting node's peer address.
-        #[arg(value_name = "PEER HOST:PORT")]
+        /// Peer address of the joining node (HOST:PORT).
+        #[arg(value_name = "PEER")]
         peer_address: String,
     },
-    /// Take a node out. Refused if the rest could not go on.
+    /// Remove a node, unless the cluster would lose its quorum.
     Remove {
-        /// Its node id.
+        /// Id of the node to remove.
         node_id: u64,
     },
-    /// Put a waiting node with a new identity in the place of a lost or wiped one.
+    /// Replace a lost or wiped node with one started with --join.
+    #[command(after_help = JOIN_HELP)]
     Replace {
-        /// The node id of the lost one.
+        /// Id of the node to replace.
         node_id: u64,
-        /// The waiting node's peer address.
-        #[arg(value_name = "PEER HOST:PORT")]
+        /// Peer address of the joining node (HOST:PORT), which needs a new id.
+        #[arg(value_name = "PEER")]
         peer_address: String,
     },
-    /// Hand leadership over. Leaders spread over the nodes again, a shard every two seconds, unless `raft.spread_leaders` is false.
+    /// Transfer shard leadership to another node.
+    #[command(after_help = "Leaders are rebalanced, one shard every 2 s, unless raft.spread_leaders = false.")]
     TransferLeader {
-        /// To whom [default: any other voter].
-        #[arg(long, value_name = "NODE ID")]
+        /// New leader [default: any other voter].
+        #[arg(long, value_name = "NODE_ID")]
         to: Option<u64>,
-        /// Of which shard [default: every shard that the target does not lead].
-        #[arg(long)]
+        /// Shard [default: all not led by the target].
+        #[arg(long, value_name = "N")]
         shard: Option<u16>,
     },
 }
 
-/// What a change of the cluster did.
+/// The steps that a cluster change performed.
 #[derive(Serialize)]
 struct Changed {
     steps: Vec<String>,
 }
 
-/// Runs `cairn cluster ..`
+/// Runs `cairn cluster`.
 ///
 /// # Errors
-/// The server's refusal, or that no node can be reached.
-pub async fn run(command: &ClusterCommand, shared: &Shared) -> anyhow::Result<()> {
+/// If the server rejects the change or no node is reachable.
+pub async fn run(command: &ClusterCommand, options: &GlobalOptions) -> anyhow::Result<()> {
     let steps = match command {
-        ClusterCommand::Status { check } => return status::run(*check, shared).await,
+        ClusterCommand::Status { check } => return status::run(*check, options).await,
         ClusterCommand::Add { peer_address } => {
-            let cluster = connected(shared).await?;
-            join_progress::shown_during("add", cluster.add(peer_address.as_str()), shared).await?
+            let cluster = connected(options).await?;
+            join_progress::show_during("add", cluster.add(peer_address.as_str()), options).await?
         }
-        ClusterCommand::Remove { node_id } => connected(shared).await?.remove(NodeId(*node_id)).await?,
+        ClusterCommand::Remove { node_id } => connected(options).await?.remove(NodeId(*node_id)).await?,
         ClusterCommand::Replace { node_id, peer_address } => {
-            let cluster = connected(shared).await?;
+            let cluster = connected(options).await?;
             let change = cluster.replace(NodeId(*node_id), peer_address.as_str());
-            join_progress::shown_during("replace", change, shared).await?
+            join_progress::show_during("replace", change, options).await?
         }
         ClusterCommand::TransferLeader { to, shard } => {
-            connected(shared).await?.transfer_leader(shard.map(ShardId), to.map(NodeId)).await?
+            connected(options).await?.transfer_leader(shard.map(ShardId), to.map(NodeId)).await?
         }
     };
-    show(shared.output, steps)
+    show(options.output, steps)
 }
 
-async fn connected(shared: &Shared) -> anyhow::Result<Cluster> {
-    Ok(connect(shared).await?.cluster())
+async fn connected(options: &GlobalOptions) -> anyhow::Result<Cluster> {
+    Ok(connect(options).await?.cluster())
 }
 
 fn show(output: Format, steps: Vec<String>) -> anyhow::Result<()> {

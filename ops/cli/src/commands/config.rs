@@ -1,4 +1,4 @@
-//! `cairn config`: the settings that a node would run with, and where each comes from.
+//! `cairn config`: prints a node's effective settings and their sources.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -7,41 +7,45 @@ use anyhow::anyhow;
 use cairn_node::Settings;
 use clap::{Args, Subcommand};
 
-use crate::exit::Stop;
+use crate::exit::ExitError;
 use crate::output::{Format, Row, line, plain};
 use crate::process::logging;
 use crate::settings::{self, Effective, Flag, Loaded, Problem, Sources};
 
-/// `cairn config ..`
+/// Footer of the help of the commands that load settings.
+pub const PRECEDENCE_HELP: &str = "\
+Flags override CAIRN_* variables, which override the file. The variable for
+listen.client is CAIRN_LISTEN__CLIENT. `cairn config default` lists all keys.";
+
+/// Subcommands of `cairn config`.
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Print every effective value with its source; name every wrong key or value with its line.
+    /// Validate settings and print each value with its source.
+    #[command(after_help = PRECEDENCE_HELP)]
     Check(SettingsArguments),
-    /// Print the commented file of all settings with their defaults.
+    /// Print the default settings file, with comments.
     Default,
 }
 
-/// Where a node's settings come from: a file, then `CAIRN_*` variables, then these flags.
-///
-/// The variable of `listen.client` is `CAIRN_LISTEN__CLIENT`.
+/// Flags that select or override a node's settings.
 #[derive(Debug, Args)]
 pub struct SettingsArguments {
-    /// The settings file (TOML).
-    #[arg(long, env = "CAIRN_CONFIG", value_name = "FILE")]
+    /// TOML settings file.
+    #[arg(long, env = "CAIRN_CONFIG", hide_env_values = true, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Where the node's files are.
+    /// Data directory.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Keep everything in memory, for tests: what was acknowledged is gone with the process.
+    /// Keep data in memory and lose it on exit (tests).
     #[arg(long, conflicts_with = "data_dir")]
     in_memory: bool,
-    /// Let the peer port listen where other machines reach it, although the cluster has no secret.
+    /// Allow a non-loopback peer port without a secret.
     #[arg(long)]
     insecure: bool,
-    /// Wait to be added to a running cluster instead of forming one.
+    /// Wait to be added to an existing cluster.
     #[arg(long)]
     join: bool,
-    /// Any other setting, by its key: --set listen.client=10.0.0.1:7101. Can be repeated.
+    /// Override a setting (repeatable).
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = key_value)]
     set: Vec<(String, String)>,
 }
@@ -49,40 +53,40 @@ pub struct SettingsArguments {
 fn key_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("not KEY=VALUE".to_owned()),
+        _ => Err("expected KEY=VALUE".to_owned()),
     }
 }
 
 impl SettingsArguments {
-    /// Reads all layers and checks every value.
+    /// Merges all layers and validates the result.
     ///
     /// # Errors
-    /// Everything that is wrong, a line each.
+    /// Lists every problem, one per line.
     pub fn load(&self) -> anyhow::Result<Loaded<Settings>> {
-        let loaded: Loaded<Settings> = settings::load(&self.sources()?).map_err(|problems| wrong(&problems))?;
+        let loaded: Loaded<Settings> = settings::load(&self.sources()?).map_err(|problems| invalid_settings(&problems))?;
         let found = [loaded.settings.validate(), loaded.settings.validate_reserve()].concat();
         let mut problems: Vec<_> = found
             .iter()
             .map(|problem| {
-                let told = loaded.problem(&problem.key, &problem.reason);
+                let located = loaded.problem(&problem.key, &problem.reason);
                 match problem.beside {
-                    // The key has its default, and does not go with what was set.
-                    Some(beside) if told.place.is_empty() => Problem { place: loaded.problem(beside, "").place, ..told },
-                    _ => told,
+                    // The key has its default value and conflicts with another key: point to that one.
+                    Some(beside) if located.place.is_empty() => Problem { place: loaded.problem(beside, "").place, ..located },
+                    _ => located,
                 }
             })
             .collect();
-        // Embedded in a test a node needs no folder; a process that has none would lose what it acknowledged, and nobody would know.
+        // An embedded node may omit the data directory. A server without one would silently lose acknowledged writes.
         match (&loaded.settings.data_dir, self.in_memory) {
-            (None, false) => problems.push(loaded.problem("data_dir", "not set: a node keeps its files there (--data-dir DIR)")),
-            (Some(_), true) => problems.push(loaded.problem("data_dir", "does not go with --in-memory")),
+            (None, false) => problems.push(loaded.problem("data_dir", "not set: specify a data directory (--data-dir DIR)")),
+            (Some(_), true) => problems.push(loaded.problem("data_dir", "cannot be used with --in-memory")),
             (None, true) | (Some(_), false) => {}
         }
-        // The node's library does not know how its process writes log lines.
+        // Logging is set up by the binary, so `cairn-node` cannot validate the filter.
         if let Err(error) = logging::filter(&loaded.settings.telemetry) {
             problems.push(loaded.problem("telemetry.filter", error.to_string()));
         }
-        if problems.is_empty() { Ok(loaded) } else { Err(wrong(&problems)) }
+        if problems.is_empty() { Ok(loaded) } else { Err(invalid_settings(&problems)) }
     }
 
     fn sources(&self) -> anyhow::Result<Sources> {
@@ -95,7 +99,7 @@ impl SettingsArguments {
             flags.push(Flag { key: key.to_owned(), value, name: name.to_owned() });
         };
         if let Some(dir) = &self.data_dir {
-            let text = dir.to_str().ok_or_else(|| anyhow!(Stop::input("--data-dir: the path is not UTF-8")))?;
+            let text = dir.to_str().ok_or_else(|| anyhow!(ExitError::input("--data-dir: the path is not UTF-8")))?;
             named("data_dir", toml::Value::String(text.to_owned()).to_string(), "--data-dir");
         }
         if self.insecure {
@@ -110,9 +114,9 @@ impl SettingsArguments {
     }
 }
 
-fn wrong(problems: &[Problem]) -> anyhow::Error {
+fn invalid_settings(problems: &[Problem]) -> anyhow::Error {
     let lines: Vec<_> = problems.iter().map(ToString::to_string).collect();
-    anyhow!(Stop::input(lines.join("\n")))
+    anyhow!(ExitError::input(lines.join("\n")))
 }
 
 impl Row for Effective {
@@ -123,10 +127,10 @@ impl Row for Effective {
     }
 }
 
-/// Runs `cairn config ..`.
+/// Runs `cairn config`.
 ///
 /// # Errors
-/// Everything that is wrong with the settings.
+/// Lists every invalid setting.
 pub fn run(command: &ConfigCommand, output: Format) -> anyhow::Result<()> {
     match command {
         ConfigCommand::Check(arguments) => output.rows(&arguments.load()?.effective()),
@@ -137,7 +141,7 @@ pub fn run(command: &ConfigCommand, output: Format) -> anyhow::Result<()> {
     }
 }
 
-/// The commented file of all settings.
+/// The commented default settings file.
 const DEFAULT_FILE: &str = include_str!("../../../config/cairn.toml");
 
 #[cfg(test)]
@@ -145,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_commented_default_file_sets_every_setting_to_its_default() {
+    fn default_file_sets_every_setting_to_its_default() {
         let table: toml::Table = toml::from_str(DEFAULT_FILE).expect("the file is TOML");
         let settings: Settings = toml::from_str(DEFAULT_FILE).expect("the file holds settings");
         assert_eq!(settings, Settings::default());
@@ -156,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn every_setting_of_the_default_file_has_a_comment_above_it() {
+    fn every_setting_in_the_default_file_has_a_comment() {
         let mut above = "";
         for text in DEFAULT_FILE.lines() {
             let setting = text.trim_start_matches("# ").split_once(" = ").is_some_and(|(key, _)| !key.contains(' '));
@@ -168,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_founders_of_the_default_file_need_only_be_uncommented() {
+    fn founders_example_is_valid_when_uncommented() {
         let (before, founder) = DEFAULT_FILE.split_once("# [[cluster.founders]]\n").expect("a section to uncomment");
         let text = format!("{before}[[cluster.founders]]\n{}", founder.replacen("# ", "", 3));
         let settings: Settings = toml::from_str(&text).expect("the file holds settings");
@@ -183,7 +187,7 @@ mod tests {
                     missing_from(inner, defaults, &format!("{at}{key}."), missing);
                 }
                 (Some(_), _) => {}
-                // A list of sections that is empty cannot be written beside those that a user adds.
+                // An explicit empty array would conflict with the `[[...]]` sections that a user adds.
                 (None, toml::Value::Array(none)) if none.is_empty() => {}
                 (None, _) => missing.push(format!("{at}{key}")),
             }

@@ -1,4 +1,4 @@
-//! `cairn dev`: a local cluster that stays until Ctrl-C.
+//! `cairn dev`: runs a local cluster until Ctrl-C.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,34 +12,34 @@ use crate::local_cluster::{LocalCluster, Ports, temporary_dir};
 use crate::output::line;
 use crate::process::signals;
 
-/// How long the cluster may take to become ready, with much data to read again.
+/// Time for the cluster to become ready, including the recovery of a large data directory.
 const READY_DEADLINE: Duration = Duration::from_secs(60);
-/// How long the nodes may take to stop before they are killed.
+/// Time for the nodes to shut down before they are killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(15);
-/// How often the nodes' processes are looked at.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the node processes are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// `cairn dev ..`
+/// Arguments of `cairn dev`.
 #[derive(Debug, Args)]
 pub struct DevArguments {
-    /// How many nodes [default: 3, or what the directory holds].
-    #[arg(long)]
+    /// Number of nodes in a new cluster [default: 3].
+    #[arg(long, value_name = "N")]
     nodes: Option<usize>,
-    /// Keep the data here, and come back with it; without it everything is gone at the end.
+    /// Keep the data here across runs.
     #[arg(long, value_name = "PATH")]
     dir: Option<PathBuf>,
-    /// Into how many shards the journals are spread [default: as of any new node, or what the directory holds].
-    #[arg(long)]
+    /// Number of shards in a new cluster.
+    #[arg(long, value_name = "N")]
     shards: Option<u16>,
-    /// Take any free ports instead of 7101, 7201, 7301 and those after them. A cluster that the directory holds keeps its own.
+    /// Use free ports instead of 7101, 7201, 7301, ..
     #[arg(long)]
     free_ports: bool,
 }
 
-/// Runs a cluster until a signal.
+/// Runs a local cluster until a stop signal arrives.
 ///
 /// # Errors
-/// If a node does not start, or ends by itself.
+/// If a node fails to start or exits unexpectedly.
 pub async fn run(arguments: &DevArguments) -> anyhow::Result<()> {
     let temporary = match &arguments.dir {
         Some(_) => None,
@@ -49,75 +49,75 @@ pub async fn run(arguments: &DevArguments) -> anyhow::Result<()> {
     let ports = if arguments.free_ports { Ports::Free } else { Ports::WellKnown };
     let mut cluster = LocalCluster::open(dir, arguments.nodes, arguments.shards, ports)?;
     let ended = {
-        // Nodes end with this process in any case. Their stop below is not watched: it may take longer.
-        let _watched = signals::exit_where_blocked()?;
+        // The nodes exit with this process in any case. The watchdog does not cover the shutdown below, which may take longer.
+        let _watchdog = signals::exit_watchdog()?;
         let mut signal = std::pin::pin!(signals::stop());
         tokio::select! {
             biased;
             result = &mut signal => result,
-            result = stay(&mut cluster, arguments.dir.is_some(), dir) => result,
+            result = supervise(&mut cluster, arguments.dir.is_some(), dir) => result,
         }
     };
     cluster.stop(STOP_DEADLINE).await;
     ended.map_err(|error| match temporary {
-        // A reader of what is said here that has enough is no failure.
-        Some(temporary) if error::exit_of(&error) != Exit::Done => {
+        // A closed pipe on standard output is not a failure.
+        Some(temporary) if error::exit_of(&error) != Exit::Success => {
             error.context(format!("the nodes' files are kept in {}", temporary.keep().display()))
         }
         _ => error,
     })
 }
 
-/// Starts the cluster, tells when it is ready, and then only returns if a node ended by itself. One that was killed is started again: trying
-/// that out is what a local cluster is for.
-async fn stay(cluster: &mut LocalCluster, lasting: bool, dir: &std::path::Path) -> anyhow::Result<()> {
+/// Starts the cluster and supervises it. Returns only on an error, such as a node that exits unexpectedly. Killed nodes are
+/// restarted, so that users can try out failover.
+async fn supervise(cluster: &mut LocalCluster, persistent: bool, dir: &std::path::Path) -> anyhow::Result<()> {
     cluster.start()?;
     let statuses = cluster.serving(READY_DEADLINE).await?;
     for status in statuses.iter().filter(|status| !status.not_ready.is_empty()) {
         line(format_args!("node {} is not ready: {}", status.node_id, status.not_ready.join(", ")))?;
     }
-    greet(cluster, statuses[0].shards, lasting, dir)?;
+    print_banner(cluster, statuses[0].shards, persistent, dir)?;
     loop {
-        tokio::time::sleep(LOOK_INTERVAL).await;
-        for node_id in cluster.start_killed()? {
-            // A script may have read the endpoints, and no more.
-            drop(line(format_args!("node {node_id} was killed; it is started again")));
+        tokio::time::sleep(POLL_INTERVAL).await;
+        for node_id in cluster.restart_killed()? {
+            // A script may have closed the pipe after reading the endpoints.
+            drop(line(format_args!("node {node_id} was killed; restarted it")));
         }
-        cluster.still_run()?;
+        cluster.check_running()?;
     }
 }
 
-const LAST_WORDS: &str = "  cairn cluster status
+const EXAMPLES: &str = "  cairn cluster status
   echo 'hello' | cairn journal append greetings
   cairn journal read greetings
   cairn bench --seconds 5
 Ctrl-C stops the cluster.";
 
-fn greet(cluster: &LocalCluster, shards: u32, lasting: bool, dir: &std::path::Path) -> anyhow::Result<()> {
+fn print_banner(cluster: &LocalCluster, shards: u32, persistent: bool, dir: &std::path::Path) -> anyhow::Result<()> {
     let endpoints = cluster.endpoints().join(",");
     line(format_args!("cairn: {} node(s), {shards} shard(s), ready", cluster.nodes().len()))?;
     for node in cluster.nodes() {
         line(format_args!(
-            "  node {}  clients {}  operators http://{}/metrics  log {}",
+            "  node {}  clients {}  metrics http://{}/metrics  log {}",
             node.node_id,
             node.client.address(),
             node.http_address,
             node.log().display()
         ))?;
     }
-    let kept = if lasting { "the data stays in" } else { "the data is gone at the end; it is in" };
+    let kept = if persistent { "data is kept in" } else { "data (deleted on exit) is in" };
     line(format_args!("{kept} {}", dir.display()))?;
-    line(format_args!("try next, in another terminal:"))?;
+    line(format_args!("try this in another terminal:"))?;
     if let Some(binary) = not_on_path() {
         line(format_args!("  alias cairn='{}'", binary.display()))?;
     }
     line(format_args!("  export CAIRN_ENDPOINTS={endpoints}"))?;
-    // Who has the endpoints may read no more.
-    drop(line(format_args!("{LAST_WORDS}")));
+    // A script may close the pipe after reading the endpoints.
+    drop(line(format_args!("{EXAMPLES}")));
     Ok(())
 }
 
-/// This binary, unless the shell finds it by its name.
+/// The path of this binary, unless `cairn` resolves to it through `PATH`.
 fn not_on_path() -> Option<PathBuf> {
     let binary = std::env::current_exe().ok()?;
     let folders = std::env::var_os("PATH").unwrap_or_default();
@@ -133,14 +133,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_a_node_said_that_ended_by_itself_is_kept() {
-        // Nodes are processes of this program, which is no node here: it ends at once.
+    async fn log_of_a_crashed_node_is_kept() {
+        // Nodes run the current executable. Here that is the test binary, which exits immediately.
         let arguments = DevArguments { nodes: Some(1), dir: None, shards: None, free_ports: true };
-        let text = error::text(&run(&arguments).await.expect_err("the node ends"));
-        let (_, rest) = text.split_once("kept in ").expect("it says where");
-        let (dir, rest) = rest.split_once(": ").expect("it says what happened");
-        assert!(rest.starts_with("node 1 ended"), "{text}");
+        let text = error::text(&run(&arguments).await.expect_err("the node exits"));
+        let (_, rest) = text.split_once("kept in ").expect("the error names the directory");
+        let (dir, rest) = rest.split_once(": ").expect("the error gives the cause");
+        assert!(rest.starts_with("node 1 exited"), "{text}");
         assert!(Path::new(dir).join("node-1.log").is_file(), "{text}");
-        std::fs::remove_dir_all(dir).expect("the directory is ours");
+        std::fs::remove_dir_all(dir).expect("the directory is writable");
     }
 }

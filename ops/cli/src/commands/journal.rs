@@ -1,4 +1,4 @@
-//! `cairn journal`: events of persistent actors, for operators.
+//! `cairn journal`: admin commands for events.
 
 mod append;
 mod import_export;
@@ -13,127 +13,124 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::client::cluster::connect;
-use crate::global_options::Shared;
+use crate::global_options::GlobalOptions;
 use crate::jsonl::export::Order;
 use crate::jsonl::format;
 use crate::output::Row;
 use crate::process::signals;
 
-/// Journals that are listed at a time. Each such table has columns as wide as its rows need.
+/// Journals per page of `ls`. Each page is printed as its own table, with its own column widths.
 const PAGE_JOURNALS: usize = 1_000;
 
-/// `cairn journal ..`
+/// Subcommands of `cairn journal`.
 #[derive(Debug, Subcommand)]
 pub enum JournalCommand {
-    /// Append events. Once one is stored, whoever wrote to the journal before is fenced.
+    /// Append events and fence the journal's previous writer.
+    #[command(after_help = "After exit code 6 the events may still be stored. Retry with --after set to the\n\
+                            highest sequence number from before the first attempt.")]
     Append(append::AppendArguments),
     /// Print stored events.
     Read(read::ReadArguments),
-    /// Print events as they come, until Ctrl-C.
+    /// Print stored and new events until Ctrl-C.
     Tail(read::TailArguments),
-    /// Print what is known of a journal: highest number, delete watermark, writer.
+    /// Print the highest sequence number, delete watermark and writer.
     Highest {
-        /// The persistence id.
+        /// Persistence id.
         persistence_id: String,
     },
-    /// Delete events up to a number, for every reader and for ever; the highest number stays.
+    /// Delete events up to a sequence number.
+    #[command(after_help = "A deletion cannot be undone. The highest sequence number is kept.")]
     DeleteTo {
-        /// The persistence id.
+        /// Persistence id.
         persistence_id: String,
-        /// The last number to delete, or `all` for everything there is now.
+        /// Last sequence number to delete, or `all`.
         #[arg(value_parser = delete_bound)]
         to: DeleteBound,
-        /// Give the space back: not even `read --deleted` finds the events again.
+        /// Remove the events and reclaim their space.
         #[arg(long)]
         permanent: bool,
     },
-    /// List journals by prefix of their persistence id.
+    /// List journals.
     Ls {
-        /// The prefix; all journals without it.
-        #[arg(default_value = "")]
+        /// Only persistence ids with this prefix.
+        #[arg(default_value = "", hide_default_value = true)]
         prefix: String,
-        /// How many at most.
-        #[arg(long)]
+        /// Maximum number of journals.
+        #[arg(long, value_name = "N")]
         limit: Option<usize>,
     },
-    /// Store events from JSON lines, atomic writes kept whole. Running it again stores nothing twice.
-    ///
-    /// An event that is new takes its journal over, as any new writer's does: an actor that runs there is refused at its next write, and
-    /// finds what was imported when it starts again. If it has written an event at one of the numbers before, the import stops there;
-    /// behind events with lower numbers it goes on, and names the journal.
-    ///
-    /// No deletion is taken back: what was stored before counts as stored, also if it has been deleted since. Where that was permanent, and
-    /// it cannot be told any more what was there, the journal is left as it is; the others are imported, and the exit code is 4.
-    #[command(after_long_help = format::FORMAT)]
+    /// Import events from a JSON Lines file.
+    #[command(after_help = format::FORMAT)]
     Import {
-        /// The file; `-` is standard input.
+        /// Input file, or `-` for standard input.
         file: PathBuf,
-        /// Requests in flight at most.
-        #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..))]
+        /// Maximum concurrent requests.
+        #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..))]
         in_flight: u16,
     },
-    /// Write events as JSON lines, which `import --help` explains. No backup by itself: snapshots, and journals whose events are all deleted, are for `snapshot export`.
-    ///
-    /// Neither has deleted events, also not those that `read --deleted` shows, nor the times, writers and positions of events.
+    /// Export events to a JSON Lines file.
+    #[command(after_help = "An export is not a backup. It omits deleted events and each event's timestamp,\n\
+                            writer and position. Run `cairn snapshot export` afterward for snapshots and\n\
+                            fully deleted journals. For the format, see `cairn journal import --help`.")]
     Export {
-        /// The file; `-` is standard output.
+        /// Output file, or `-` for standard output.
         #[arg(default_value = "-")]
         file: PathBuf,
-        /// Only journals whose persistence id begins so.
-        #[arg(long, default_value = "")]
+        /// Only persistence ids with this prefix.
+        #[arg(long, default_value = "", hide_default_value = true)]
         prefix: String,
-        /// In which order.
-        #[arg(long, value_enum, default_value_t)]
+        /// id, or position (commit order).
+        #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
         order: Order,
         #[command(flatten)]
         from: FromNode,
     },
 }
 
-/// Reading from one given node.
+/// Flags for reading from one specific node.
 #[derive(Clone, Debug, Args)]
 pub struct FromNode {
-    /// Read what this node has, instead of asking whoever leads.
+    /// Read from this node instead of the leader.
     #[arg(long, value_name = "HOST:PORT")]
     from_node: Option<String>,
-    /// Do not ask the leader how far the node must have come: whatever it has.
+    /// With --from-node: allow stale reads.
     #[arg(long, requires = "from_node")]
     local: bool,
 }
 
-/// Up to where events are deleted.
+/// Upper bound of a deletion.
 #[derive(Clone, Copy, Debug)]
 pub enum DeleteBound {
-    /// Everything there is now.
+    /// All current events.
     All,
-    /// Up to this number.
+    /// Up to and including this sequence number.
     To(u64),
 }
 
 fn delete_bound(text: &str) -> Result<DeleteBound, String> {
     match text {
         "all" => Ok(DeleteBound::All),
-        number => number.parse().map(DeleteBound::To).map_err(|error| format!("neither `all` nor a number: {error}")),
+        number => number.parse().map(DeleteBound::To).map_err(|error| format!("expected `all` or a sequence number: {error}")),
     }
 }
 
-/// Runs `cairn journal ..`
+/// Runs `cairn journal`.
 ///
 /// # Errors
-/// What the cluster refused, or why it could not answer.
-pub async fn run(command: &JournalCommand, shared: &Shared) -> anyhow::Result<()> {
+/// If the request is rejected or the cluster is unavailable.
+pub async fn run(command: &JournalCommand, options: &GlobalOptions) -> anyhow::Result<()> {
     match command {
-        JournalCommand::Append(arguments) => append::run(arguments, shared).await,
-        JournalCommand::Read(arguments) => read::read(arguments, shared).await,
-        JournalCommand::Tail(arguments) => signals::unless_stopped(read::tail(arguments, shared)).await,
-        JournalCommand::Highest { persistence_id } => highest(persistence_id, shared).await,
-        JournalCommand::DeleteTo { persistence_id, to, permanent } => delete_to(persistence_id, *to, *permanent, shared).await,
-        JournalCommand::Ls { prefix, limit } => list(prefix, *limit, shared).await,
+        JournalCommand::Append(arguments) => append::run(arguments, options).await,
+        JournalCommand::Read(arguments) => read::read(arguments, options).await,
+        JournalCommand::Tail(arguments) => signals::interruptible(read::tail(arguments, options)).await,
+        JournalCommand::Highest { persistence_id } => highest(persistence_id, options).await,
+        JournalCommand::DeleteTo { persistence_id, to, permanent } => delete_to(persistence_id, *to, *permanent, options).await,
+        JournalCommand::Ls { prefix, limit } => list(prefix, *limit, options).await,
         JournalCommand::Import { file, in_flight } => {
-            signals::unless_stopped(import_export::import_file(file, *in_flight, shared)).await
+            signals::interruptible(import_export::import_file(file, *in_flight, options)).await
         }
         JournalCommand::Export { file, prefix, order, from } => {
-            signals::unless_stopped(import_export::export_file(file, prefix, *order, from, shared)).await
+            signals::interruptible(import_export::export_file(file, prefix, *order, from, options)).await
         }
     }
 }
@@ -149,10 +146,10 @@ struct HighestView {
     snapshots_ever_saved: u64,
 }
 
-async fn highest(persistence_id: &str, shared: &Shared) -> anyhow::Result<()> {
-    let journal = connect(shared).await?.journal(persistence_id)?;
+async fn highest(persistence_id: &str, options: &GlobalOptions) -> anyhow::Result<()> {
+    let journal = connect(options).await?.journal(persistence_id)?;
     let known = journal.highest().await?;
-    shared.output.record(&HighestView {
+    options.output.record(&HighestView {
         persistence_id: persistence_id.to_owned(),
         highest: known.highest.0,
         deleted_to: known.deleted_to.0,
@@ -171,17 +168,17 @@ struct DeletedView {
     permanent: bool,
 }
 
-async fn delete_to(persistence_id: &str, to: DeleteBound, permanent: bool, shared: &Shared) -> anyhow::Result<()> {
-    let journal = connect(shared).await?.journal(persistence_id)?;
+async fn delete_to(persistence_id: &str, to: DeleteBound, permanent: bool, options: &GlobalOptions) -> anyhow::Result<()> {
+    let journal = connect(options).await?.journal(persistence_id)?;
     let deletion = if permanent { Deletion::Permanent } else { Deletion::Logical };
     let to = match to {
         DeleteBound::All => SequenceNumber::MAX,
         DeleteBound::To(number) => SequenceNumber(number),
     };
     let deleted = journal.delete_to(to, deletion).await?;
-    shared.output.record(&DeletedView {
+    options.output.record(&DeletedView {
         persistence_id: persistence_id.to_owned(),
-        // What an earlier deletion has taken beyond it may only be hidden.
+        // Events above `to` that an earlier request deleted may be only logically deleted.
         deleted_to: if permanent { deleted.deleted_to.min(to) } else { deleted.deleted_to }.0,
         highest: deleted.highest.0,
         permanent,
@@ -237,8 +234,8 @@ impl Row for JournalView {
     }
 }
 
-async fn list(prefix: &str, limit: Option<usize>, shared: &Shared) -> anyhow::Result<()> {
-    let cairn = connect(shared).await?;
+async fn list(prefix: &str, limit: Option<usize>, options: &GlobalOptions) -> anyhow::Result<()> {
+    let cairn = connect(options).await?;
     let mut journals = cairn.journals(prefix).first_page_of(limit.unwrap_or(PAGE_JOURNALS));
     let mut shown = 0;
     loop {
@@ -249,11 +246,11 @@ async fn list(prefix: &str, limit: Option<usize>, shared: &Shared) -> anyhow::Re
         {
             page.push(JournalView::of(journal));
         }
-        // Where there is none at all, the names of the columns say so.
+        // An empty result still prints the header.
         if page.is_empty() && shown > 0 {
             return Ok(());
         }
-        shared.output.page(&page)?;
+        options.output.page(&page)?;
         shown += page.len();
         if page.len() < PAGE_JOURNALS {
             return Ok(());

@@ -1,4 +1,4 @@
-//! `cairn node`: one node, until a signal or until a part of it breaks.
+//! `cairn node`: runs one node until a stop signal or a fatal error.
 
 use std::io::Read;
 
@@ -12,12 +12,12 @@ use crate::error;
 use crate::exit::Exit;
 use crate::process::{logging, rlimit, signals};
 
-/// `cairn node ..`
+/// Arguments of `cairn node`.
 #[derive(Debug, Args)]
 pub struct NodeArguments {
     #[command(flatten)]
     settings: SettingsArguments,
-    /// End in good order when standard input closes: for whoever starts nodes as child processes.
+    /// Shut down gracefully when standard input closes. Used when the node is a child process.
     #[arg(long, hide = true)]
     stop_with_parent: bool,
 }
@@ -25,60 +25,60 @@ pub struct NodeArguments {
 /// Runs a node.
 ///
 /// # Errors
-/// If it cannot start, or a part of it broke.
+/// If the node fails to start or hits a fatal error.
 pub async fn run(arguments: &NodeArguments) -> anyhow::Result<()> {
     let settings = arguments.settings.load()?.settings;
-    let _last_lines = logging::to_standard_error_without_waiting(&settings.telemetry)?;
+    let _flush_guard = logging::to_standard_error_non_blocking(&settings.telemetry)?;
     let ended = serve(settings, arguments.stop_with_parent).await;
-    signals::exit_soon(ended.as_ref().map_or_else(error::exit_of, |()| Exit::Done));
+    signals::exit_soon(ended.as_ref().map_or_else(error::exit_of, |()| Exit::Success));
     ended
 }
 
 async fn serve(settings: Settings, stop_with_parent: bool) -> anyhow::Result<()> {
     rlimit::raise_limit(settings.limits.connections_max);
     let node_id = settings.node.id;
-    let parts = Components::production(&settings).context("take what the node needs from the system")?;
+    let components = Components::production(&settings).context("initialize the node's components")?;
     let mut signalled = std::pin::pin!(signalled());
-    // A start may wait long for its peers, and can be given up anywhere.
+    // Startup may wait a long time for peers, and is safe to cancel at any point.
     let node = tokio::select! {
         biased;
         result = &mut signalled => return result,
-        started = Node::start(settings, parts) => started.with_context(|| format!("start node {node_id}"))?,
+        started = Node::start(settings, components) => started.with_context(|| format!("start node {node_id}"))?,
     };
     tokio::select! {
         biased;
         result = signalled => result?,
-        () = parent_gone(stop_with_parent) => tracing::info!("stopping, as the parent process is gone"),
+        () = parent_gone(stop_with_parent) => tracing::info!("stopping because the parent process exited"),
         failure = node.failed() => {
-            return Err(anyhow!(failure).context(format!("node {node_id} cannot go on")));
+            return Err(anyhow!(failure).context(format!("node {node_id} failed")));
         }
     }
     node.shutdown().await;
     node.failed()
         .now_or_never()
-        .map_or(Ok(()), |failure| Err(anyhow!(failure).context(format!("node {node_id} broke while it stopped"))))
+        .map_or(Ok(()), |failure| Err(anyhow!(failure).context(format!("node {node_id} failed during shutdown"))))
 }
 
 async fn signalled() -> anyhow::Result<()> {
     signals::stop().await.inspect(|()| tracing::info!("stopping on a signal"))
 }
 
-/// Returns when standard input closes, if asked to look.
-async fn parent_gone(look: bool) {
-    if !look {
+/// Returns when standard input closes. Never returns if `enabled` is false.
+async fn parent_gone(enabled: bool) {
+    if !enabled {
         return std::future::pending().await;
     }
-    let (gone, told) = tokio::sync::oneshot::channel();
-    // A read of standard input cannot be cancelled: on the runtime's own threads it would hold up the end of the process.
+    let (gone, closed) = tokio::sync::oneshot::channel();
+    // A read of standard input cannot be canceled. On a runtime thread it would block the process from exiting.
     let watch = std::thread::Builder::new().name("cairn-parent".to_owned()).spawn(move || {
         let mut byte = [0];
         while matches!(std::io::stdin().read(&mut byte), Ok(1..)) {}
         let _ = gone.send(());
     });
     match watch {
-        Ok(_) => drop(told.await),
+        Ok(_) => drop(closed.await),
         Err(error) => {
-            tracing::error!(%error, "watch the parent process");
+            tracing::error!(%error, "cannot watch the parent process");
             std::future::pending().await
         }
     }

@@ -1,4 +1,4 @@
-//! `cairn snapshot`: saved states of persistent actors, for operators.
+//! `cairn snapshot`: admin commands for actor snapshots.
 
 mod import_export;
 
@@ -15,109 +15,110 @@ use futures::FutureExt;
 use serde::Serialize;
 
 use crate::atomic_file;
-use crate::client::cluster::{connect, connect_to_send};
+use crate::client::cluster::{connect, connect_for_upload};
 use crate::commands::journal::FromNode;
-use crate::exit::{Exit, Stop};
-use crate::global_options::Shared;
+use crate::exit::{Exit, ExitError};
+use crate::global_options::GlobalOptions;
 use crate::output::{Row, to_standard_output};
 use crate::process::signals;
 use crate::progress;
 
-/// `cairn snapshot ..`
+/// Subcommands of `cairn snapshot`.
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save a snapshot, replacing one at the same number.
+    /// Save a snapshot, replacing any at the same sequence number.
     Save(SaveArguments),
-    /// Write the newest snapshot within bounds to a file.
+    /// Write the newest matching snapshot to a file.
     Load {
-        /// The persistence id.
+        /// Persistence id.
         persistence_id: String,
-        /// Where to write it; `-` is standard output.
+        /// Output file, or `-` for standard output.
         #[arg(default_value = "-")]
         file: PathBuf,
         #[command(flatten)]
         bounds: Bounds,
     },
-    /// List the snapshots within bounds.
+    /// List a journal's snapshots.
     Ls {
-        /// The persistence id.
+        /// Persistence id.
         persistence_id: String,
         #[command(flatten)]
         bounds: Bounds,
     },
-    /// Delete the snapshot at a number, or all within bounds.
+    /// Delete one snapshot, or all matching snapshots.
     Delete {
-        /// The persistence id.
+        /// Persistence id.
         persistence_id: String,
         #[command(flatten)]
         which: Which,
         #[command(flatten)]
         bounds: Bounds,
     },
-    /// Save snapshots from JSON lines, each in place of one at the same number. No actor or reader must run until it has ended well; running it again is safe, but brings back those that were deleted since.
-    #[command(after_long_help = import_export::FORMAT)]
+    /// Import snapshots from a JSON Lines file.
+    #[command(after_help = import_export::FORMAT)]
     Import {
-        /// The file; `-` is standard input.
+        /// Input file, or `-` for standard input.
         file: PathBuf,
     },
-    /// Write what `journal export` lacks, after it: all snapshots, and the numbers of journals whose events are all deleted. `import --help` explains the lines.
+    /// Export snapshots and fully deleted journals to a JSON Lines file.
+    #[command(after_help = "Run it after `cairn journal export`. See `import --help` for the format.")]
     Export {
-        /// The file; `-` is standard output.
+        /// Output file, or `-` for standard output.
         #[arg(default_value = "-")]
         file: PathBuf,
-        /// Only of journals whose persistence id begins so.
-        #[arg(long, default_value = "")]
+        /// Only persistence ids with this prefix.
+        #[arg(long, default_value = "", hide_default_value = true)]
         prefix: String,
         #[command(flatten)]
         from: FromNode,
     },
 }
 
-/// `cairn snapshot save ..`
+/// Arguments of `cairn snapshot save`.
 #[derive(Debug, Args)]
 pub struct SaveArguments {
-    /// The persistence id.
+    /// Persistence id.
     persistence_id: String,
-    /// The number of the last event that the snapshot covers.
+    /// Last event that the snapshot covers.
     sequence_number: u64,
-    /// Its bytes; `-` is standard input.
+    /// Input file, or `-` for standard input.
     file: PathBuf,
-    /// Kept as it is [default: the leader's clock, in milliseconds since 1970 UTC].
-    #[arg(long, allow_hyphen_values = true)]
+    /// Unix time in ms [default: the leader's clock].
+    #[arg(long, value_name = "MS", allow_hyphen_values = true)]
     timestamp: Option<i64>,
-    /// The id of the serializer in your actor system.
-    #[arg(long, default_value_t = 0, allow_hyphen_values = true)]
+    /// Serializer id.
+    #[arg(long, value_name = "ID", default_value_t = 0, allow_hyphen_values = true)]
     serializer_id: i32,
-    /// The serializer's manifest.
-    #[arg(long, default_value = "")]
+    /// Serializer manifest.
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     manifest: String,
 }
 
-/// Which snapshots, all bounds inclusive.
+/// Snapshot selection criteria. All bounds are inclusive.
 #[derive(Clone, Debug, Args)]
 pub struct Bounds {
-    /// The lowest sequence number.
-    #[arg(long, default_value_t = 0)]
+    /// Lowest sequence number.
+    #[arg(long, value_name = "N", default_value_t = 0)]
     from: u64,
-    /// The highest sequence number.
-    #[arg(long)]
+    /// Highest sequence number.
+    #[arg(long, value_name = "N")]
     to: Option<u64>,
-    /// The lowest timestamp.
-    #[arg(long, allow_hyphen_values = true)]
+    /// Earliest timestamp (Unix time in ms).
+    #[arg(long, value_name = "MS", allow_hyphen_values = true)]
     since: Option<i64>,
-    /// The highest timestamp.
-    #[arg(long, allow_hyphen_values = true)]
+    /// Latest timestamp (Unix time in ms).
+    #[arg(long, value_name = "MS", allow_hyphen_values = true)]
     until: Option<i64>,
 }
 
-/// What a deletion means: said aloud, so that nothing is deleted by leaving something out.
+/// Scope of a deletion. One flag is required, so that omitting a flag never deletes everything.
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct Which {
-    /// The snapshot at exactly this number.
-    #[arg(long, conflicts_with_all = ["from", "to", "since", "until"])]
+    /// Delete the snapshot at this sequence number.
+    #[arg(long, value_name = "N", conflicts_with_all = ["from", "to", "since", "until"])]
     number: Option<u64>,
-    /// All within the bounds.
+    /// Delete all snapshots within the bounds.
     #[arg(long)]
     all: bool,
 }
@@ -191,41 +192,44 @@ struct DeletedView {
     deleted: u64,
 }
 
-/// Runs `cairn snapshot ..`
+/// Runs `cairn snapshot`.
 ///
 /// # Errors
-/// What the cluster refused, or why it could not answer.
-pub async fn run(command: &SnapshotCommand, shared: &Shared) -> anyhow::Result<()> {
+/// If the request is rejected or the cluster is unavailable.
+pub async fn run(command: &SnapshotCommand, options: &GlobalOptions) -> anyhow::Result<()> {
     match command {
-        SnapshotCommand::Save(arguments) => or_withdraw(async |connected| save(arguments, shared, connected).await).await,
-        SnapshotCommand::Load { persistence_id, file, bounds } => {
-            signals::unless_stopped(load(persistence_id, file, bounds, shared)).await
+        SnapshotCommand::Save(arguments) => {
+            abort_uploads_on_error(async |connected| save(arguments, options, connected).await).await
         }
-        SnapshotCommand::Ls { persistence_id, bounds } => list(persistence_id, bounds, shared).await,
-        SnapshotCommand::Delete { persistence_id, which, bounds } => delete(persistence_id, which, bounds, shared).await,
+        SnapshotCommand::Load { persistence_id, file, bounds } => {
+            signals::interruptible(load(persistence_id, file, bounds, options)).await
+        }
+        SnapshotCommand::Ls { persistence_id, bounds } => list(persistence_id, bounds, options).await,
+        SnapshotCommand::Delete { persistence_id, which, bounds } => delete(persistence_id, which, bounds, options).await,
         SnapshotCommand::Import { file } => {
-            or_withdraw(async |connected| import_export::import_file(file, shared, connected).await).await
+            abort_uploads_on_error(async |connected| import_export::import_file(file, options, connected).await).await
         }
         SnapshotCommand::Export { file, prefix, from } => {
-            signals::unless_stopped(import_export::export_file(file, prefix, from, shared)).await
+            signals::interruptible(import_export::export_file(file, prefix, from, options)).await
         }
     }
 }
 
-/// Where saving is stopped, or fails, its chunks are withdrawn first, unless a signal gives that up, too. It leaves its client for that.
-async fn or_withdraw(saving: impl AsyncFnOnce(&mut Option<Cairn>) -> anyhow::Result<()>) -> anyhow::Result<()> {
+/// Runs `saving`. If it fails or is interrupted, waits until its chunked uploads are aborted; a further signal cancels that wait.
+/// `saving` stores its client in its argument for this purpose.
+async fn abort_uploads_on_error(saving: impl AsyncFnOnce(&mut Option<Cairn>) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let mut connected = None;
-    let saved = signals::unless_stopped(saving(&mut connected)).await;
+    let saved = signals::interruptible(saving(&mut connected)).await;
     if let (Some(cairn), Err(_)) = (connected, &saved) {
-        signals::unless_stopped(cairn.uploads_ended().map(Ok)).await?;
+        signals::interruptible(cairn.uploads_ended().map(Ok)).await?;
     }
     saved
 }
 
-async fn save(arguments: &SaveArguments, shared: &Shared, connected: &mut Option<Cairn>) -> anyhow::Result<()> {
+async fn save(arguments: &SaveArguments, options: &GlobalOptions, connected: &mut Option<Cairn>) -> anyhow::Result<()> {
     let bytes = read(&arguments.file)?;
     let bytes_total = bytes.len();
-    let journal = connected.insert(connect_to_send(shared).await?).journal(arguments.persistence_id.as_str())?;
+    let journal = connected.insert(connect_for_upload(options).await?).journal(arguments.persistence_id.as_str())?;
     let snapshot = NewSnapshot {
         sequence_number: SequenceNumber(arguments.sequence_number),
         payload: Payload { serializer_id: arguments.serializer_id, manifest: arguments.manifest.clone(), bytes: bytes.into() },
@@ -233,7 +237,7 @@ async fn save(arguments: &SaveArguments, shared: &Shared, connected: &mut Option
         timestamp: arguments.timestamp,
     };
     let saved = progress::of_snapshot("save", journal, async |journal| journal.save_snapshot(snapshot).await).await?;
-    shared.output.record(&SavedView {
+    options.output.record(&SavedView {
         persistence_id: arguments.persistence_id.clone(),
         sequence_number: arguments.sequence_number,
         timestamp: saved.timestamp,
@@ -242,43 +246,43 @@ async fn save(arguments: &SaveArguments, shared: &Shared, connected: &mut Option
     })
 }
 
-async fn load(persistence_id: &str, file: &Path, bounds: &Bounds, shared: &Shared) -> anyhow::Result<()> {
-    // Before the snapshot travels: it may be large.
+async fn load(persistence_id: &str, file: &Path, bounds: &Bounds, options: &GlobalOptions) -> anyhow::Result<()> {
+    // Open the file before downloading the snapshot, which may be large.
     let to = atomic_file::open(file)?;
-    let journal = connect(shared).await?.journal(persistence_id)?;
+    let journal = connect(options).await?.journal(persistence_id)?;
     let criteria = bounds.criteria();
     let loaded = progress::of_snapshot("load", journal, async |journal| journal.load_snapshot(criteria).await).await?;
     let Some(snapshot) = loaded else {
-        return Err(anyhow!(Stop::new(Exit::NotFound, format!("no snapshot of {persistence_id:?} is within the bounds"))));
+        return Err(anyhow!(ExitError::new(Exit::NotFound, format!("no snapshot of {persistence_id:?} matches the bounds"))));
     };
     let Some(mut to) = to else {
         return to_standard_output(|out| out.write_all(&snapshot.bytes));
     };
     to.write_all(&snapshot.bytes).with_context(|| format!("write {}", file.display()))?;
     to.finish()?;
-    shared.output.record(&SnapshotView::of(&snapshot.info))
+    options.output.record(&SnapshotView::of(&snapshot.info))
 }
 
-async fn list(persistence_id: &str, bounds: &Bounds, shared: &Shared) -> anyhow::Result<()> {
-    let journal = connect(shared).await?.journal(persistence_id)?;
+async fn list(persistence_id: &str, bounds: &Bounds, options: &GlobalOptions) -> anyhow::Result<()> {
+    let journal = connect(options).await?.journal(persistence_id)?;
     let snapshots = journal.snapshots(bounds.criteria()).await?;
     let views: Vec<_> = snapshots.iter().map(SnapshotView::of).collect();
-    shared.output.rows(&views)
+    options.output.rows(&views)
 }
 
-async fn delete(persistence_id: &str, which: &Which, bounds: &Bounds, shared: &Shared) -> anyhow::Result<()> {
-    let journal = connect(shared).await?.journal(persistence_id)?;
+async fn delete(persistence_id: &str, which: &Which, bounds: &Bounds, options: &GlobalOptions) -> anyhow::Result<()> {
+    let journal = connect(options).await?.journal(persistence_id)?;
     let deleted = match which.number {
         Some(number) => journal.delete_snapshot(SequenceNumber(number), None).await?,
         None => delete_existing(&journal, bounds.criteria()).await?,
     };
-    shared.output.record(&DeletedView { persistence_id: persistence_id.to_owned(), deleted })
+    options.output.record(&DeletedView { persistence_id: persistence_id.to_owned(), deleted })
 }
 
-/// Deletes the snapshots that are there now. An error names the last one's number: who tries again with that as a bound deletes no
-/// newer one.
+/// Deletes the snapshots that exist now. An error names the last one's sequence number, so that a retry with that bound does not
+/// delete newer snapshots.
 async fn delete_existing(journal: &Journal, criteria: Criteria) -> anyhow::Result<u64> {
-    // A listing does not wait for a save that the leader has taken in; this does.
+    // Unlike a listing, this read waits for saves that the leader has already admitted.
     journal.highest().await?;
     let Some(last) = journal.snapshots(criteria).await?.pop() else { return Ok(0) };
     let to = last.sequence_number;
@@ -286,15 +290,15 @@ async fn delete_existing(journal: &Journal, criteria: Criteria) -> anyhow::Resul
     deleted.with_context(|| format!("delete up to {to}"))
 }
 
-/// Stops behind what a snapshot may have: the input may be endless.
-fn read(file: &Path) -> Result<Vec<u8>, Stop> {
-    let failed = |error| Stop::input(format!("read {}: {error}", file.display()));
+/// Reads a snapshot file. Stops at the size limit, because the input may be endless.
+fn read(file: &Path) -> Result<Vec<u8>, ExitError> {
+    let failed = |error| ExitError::input(format!("read {}: {error}", file.display()));
     let input: Box<dyn Read> =
         if file == Path::new("-") { Box::new(std::io::stdin()) } else { Box::new(File::open(file).map_err(failed)?) };
     let mut bytes = Vec::new();
     if input.take(SNAPSHOT_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)? as u64 > SNAPSHOT_BYTES_MAX {
-        return Err(Stop::input(format!(
-            "{} has more than the {SNAPSHOT_BYTES_MAX} bytes that a snapshot may have",
+        return Err(ExitError::input(format!(
+            "{} exceeds the snapshot size limit of {SNAPSHOT_BYTES_MAX} bytes",
             file.display()
         )));
     }
@@ -310,21 +314,21 @@ mod tests {
     use crate::error;
 
     #[test]
-    fn an_endless_input_is_refused_as_too_large() {
-        let refused = read(Path::new("/dev/zero")).map(drop).expect_err("it has no end");
-        assert!(refused.to_string().contains("that a snapshot may have"), "{refused}");
+    fn endless_input_is_rejected_as_too_large() {
+        let refused = read(Path::new("/dev/zero")).map(drop).expect_err("the input is endless");
+        assert!(refused.to_string().contains("exceeds the snapshot size limit"), "{refused}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_deletion_of_all_whose_outcome_is_unknown_names_the_last_number() {
+    async fn unknown_outcome_of_delete_all_names_the_last_sequence_number() {
         let cluster = MemoryCairn::new();
-        let journal = cluster.client().journal("old").expect("a good id");
+        let journal = cluster.client().journal("old").expect("a valid id");
         for number in [7, 9] {
             let snapshot = NewSnapshot { sequence_number: SequenceNumber(number), ..NewSnapshot::default() };
             journal.save_snapshot(snapshot).await.expect("it is saved");
         }
         cluster.inject(|command| if matches!(command, Command::DeleteSnapshots(_)) { Fault::LoseAnswer } else { Fault::None });
-        let error = delete_existing(&journal, Criteria::LATEST).await.expect_err("no answer comes");
+        let error = delete_existing(&journal, Criteria::LATEST).await.expect_err("the response is lost");
         assert_eq!(error::exit_of(&error), Exit::Unknown);
         assert!(error::text(&error).starts_with("delete up to 9: "), "{error:#}");
     }

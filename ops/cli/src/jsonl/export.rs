@@ -1,13 +1,14 @@
-//! Export: stored events into lines.
+//! Event export to JSON Lines.
 //!
 //! Invariants
-//! - The lines of one atomic write follow one another, in either order, so that an export can be imported.
-//! - They are handed on together: an export whose source fails never ends within an atomic write, which an import would take for a whole one.
-//!   One that is stopped while a pipe takes nothing may end anywhere, which only its exit code tells.
-//! - Deletions do not end an export: what is deleted before its turn is left out, and [`Losses::lacking`] tells of it.
-//!   Where that leaves a hole behind events of a journal, it is among the [`Holes`].
-//! - No deletion leaves the beginning of an atomic write without its end.
-//! - A journal that has events all the while is in the export.
+//! - In both orders, the lines of an atomic write are adjacent, as the import requires.
+//! - They are also flushed together. If the source fails, the output never ends inside an atomic write, which an import would
+//!   treat as complete. An export that is interrupted while blocked on a pipe may end anywhere, and only its exit code shows
+//!   that.
+//! - Concurrent deletions do not fail an export. Events deleted before they are read are omitted and reported by
+//!   [`DeletionCounts::warning`]. If that leaves a hole after exported events, the journal is listed in [`Holes`].
+//! - A deletion never leaves the start of an atomic write in the export without its end.
+//! - A journal that has events throughout the export is included.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -20,29 +21,32 @@ use futures::TryStreamExt;
 use crate::client::source::{Range, Source};
 use crate::jsonl::format::Line;
 
-/// Replays opened ahead of the one that is written; each holds one message.
+/// Number of replays prefetched. Each buffers one message.
 const REPLAYS_AHEAD: usize = 8;
-/// Lines are handed on when this many bytes are there, and the atomic write that they end with is whole.
+/// The buffer is flushed at the first atomic write boundary after it reaches this size.
 const BUFFER_BYTES: usize = 256 * 1024;
 
-/// In which order events are written.
+/// Order of the exported events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Order {
     /// By persistence id (bytewise), then by sequence number.
     #[default]
     Id,
-    /// Shard by shard, in commit order; last come journals all of whose events gave way to newer ones meanwhile. Keeps all ids in memory.
+    /// Shard by shard, in commit order. Journals whose events were all superseded during the export come last. Keeps all
+    /// persistence ids in memory.
     Position,
 }
 
-/// Journals of which an export has some events that were deleted meanwhile, and lacks others: the journal was never so while it was exported. Each
-/// with the number up to which an import's events are to be deleted. By position a hole at the end is not known from what was written later.
+/// Journals for which a concurrent deletion left a hole: the export has some of the deleted events but not all, a state that
+/// never existed. The value is the sequence number to delete up to after an import.
+///
+/// In position order, a hole at the end of a journal cannot be distinguished from events written later.
 pub type Holes = BTreeMap<PersistenceId, SequenceNumber>;
 
-/// Writes the events of all journals with a prefix, and says how many they were.
+/// Writes the events of all journals that match `prefix` and returns their count.
 ///
 /// # Errors
-/// Why they cannot be read, or written.
+/// If reading or writing fails.
 pub async fn export(
     source: &Source,
     prefix: &str,
@@ -59,21 +63,21 @@ pub async fn export(
     writer.finish()
 }
 
-/// The journals with a prefix that have lost events.
+/// Counts of the journals that have deleted events.
 #[derive(Default)]
-pub struct Losses {
-    /// Those that have events or snapshots left.
-    cut: u64,
-    first_cut: Option<PersistenceId>,
-    /// Those of which nothing is left. An export lacks nothing of them, unless that has come about while it was made.
+pub struct DeletionCounts {
+    /// Journals that still have events or snapshots.
+    partial: u64,
+    first_partial: Option<PersistenceId>,
+    /// Fully deleted journals. These matter only if they were deleted during the export.
     gone: u64,
 }
 
-impl Losses {
-    /// As they are now.
+impl DeletionCounts {
+    /// Counts the journals that match `prefix`.
     ///
     /// # Errors
-    /// Why the journals cannot be listed.
+    /// If listing the journals fails.
     pub async fn of(source: &Source, prefix: &str) -> Result<Self, Error> {
         let (mut journals, mut losses) = (source.journals(prefix), Self::default());
         while let Some(Listing { persistence_id, known, snapshots, .. }) = journals.next().await? {
@@ -81,8 +85,8 @@ impl Losses {
                 continue;
             }
             if known.deleted_to < known.highest || snapshots > 0 {
-                losses.cut += 1;
-                losses.first_cut.get_or_insert(persistence_id);
+                losses.partial += 1;
+                losses.first_partial.get_or_insert(persistence_id);
             } else {
                 losses.gone += 1;
             }
@@ -90,20 +94,24 @@ impl Losses {
         Ok(losses)
     }
 
-    /// What an import of the export that was made since would lack, in words; none if nothing. The export is whole already: that this
-    /// cannot be found out is told, too, and is no failure.
-    pub async fn lacking(&self, source: &Source, prefix: &str) -> Option<String> {
+    /// Returns a warning about what is missing from an export that started after `self` was counted, if anything is. The export
+    /// is already complete, so a failed check is also only a warning.
+    pub async fn warning(&self, source: &Source, prefix: &str) -> Option<String> {
         let now = match Self::of(source, prefix).await {
             Ok(now) => now,
-            Err(error) => return Some(format!("whether journals lack events that are deleted is not known: {error}")),
+            Err(error) => return Some(format!("could not check for journals with deleted events: {error}")),
         };
-        let cut = now.first_cut.map(|first| {
-            let count = now.cut;
-            format!("{count} journal(s) lack events that are deleted, such as {first:?}; `cairn snapshot export` gives the snapshots that stand for them")
+        let partial = now.first_partial.map(|first| {
+            let count = now.partial;
+            format!(
+                "{count} journal(s) have deleted events that are not exported, such as {first:?}; run `cairn snapshot export` \
+             for the snapshots that cover them"
+            )
         });
         let gone = now.gone.saturating_sub(self.gone);
-        let gone = (gone > 0).then(|| format!("{gone} journal(s) were deleted whole meanwhile, and may be exported in part"));
-        cut.into_iter().chain(gone).reduce(|cut, gone| format!("{cut}; {gone}"))
+        let gone =
+            (gone > 0).then(|| format!("{gone} journal(s) were fully deleted during the export and may be partly exported"));
+        partial.into_iter().chain(gone).reduce(|partial, gone| format!("{partial}; {gone}"))
     }
 }
 
@@ -116,12 +124,12 @@ async fn by_id<W: Write, P: Fn(u64)>(
     let journals = source.journals(prefix).into_stream().map_ok(|journal| journal.persistence_id);
     let begin = |persistence_id: PersistenceId| async move {
         let mut events = Events::new(source, persistence_id);
-        // The first message of it is fetched here, before its turn comes.
+        // Prefetch the first message.
         let first = events.next().await?;
         Ok::<_, Error>((first, events))
     };
-    let mut begun = std::pin::pin!(journals.map_ok(begin).try_buffered(REPLAYS_AHEAD));
-    while let Some((first, events)) = begun.try_next().await? {
+    let mut started = std::pin::pin!(journals.map_ok(begin).try_buffered(REPLAYS_AHEAD));
+    while let Some((first, events)) = started.try_next().await? {
         if let Some(first) = first {
             events.write_from(first, writer, holes).await?;
         }
@@ -129,14 +137,14 @@ async fn by_id<W: Write, P: Fn(u64)>(
     Ok(())
 }
 
-/// The events of a journal, however many are deleted while they are read.
+/// A replay that resumes after concurrent deletions.
 struct Events<'a> {
     source: &'a Source,
     persistence_id: PersistenceId,
     replay: Replay,
-    /// The number after that of the last event.
+    /// The next sequence number to read.
     from: SequenceNumber,
-    /// Whether a deletion came between the last event and the one before it, or the end.
+    /// Whether the last call to `next` skipped deleted events.
     was_overtaken: bool,
 }
 
@@ -146,7 +154,7 @@ impl<'a> Events<'a> {
         Self { source, persistence_id, replay, from: Range::ALL.from, was_overtaken: false }
     }
 
-    /// Writes the event that was read first, and all behind it.
+    /// Writes `first` and all remaining events.
     async fn write_from<W: Write, P: Fn(u64)>(
         mut self,
         first: StoredEvent,
@@ -158,11 +166,11 @@ impl<'a> Events<'a> {
         loop {
             let next = self.next().await?;
             if self.was_overtaken {
-                // Nothing tells whether it had more events. Whole or not, it is deleted by now.
-                writer.take_back_last_write_of(&self.persistence_id);
+                // The last atomic write may be incomplete. It has been deleted in any case, so drop it.
+                writer.discard_last_write_of(&self.persistence_id);
                 if writer.count > lines_before {
-                    let goes_on_at = next.as_ref().map_or(self.from, |event| event.event.sequence_number);
-                    holes.insert(self.persistence_id.clone(), SequenceNumber(goes_on_at.0 - 1));
+                    let resumes_at = next.as_ref().map_or(self.from, |event| event.event.sequence_number);
+                    holes.insert(self.persistence_id.clone(), SequenceNumber(resumes_at.0 - 1));
                 }
             }
             let Some(event) = next else { return Ok(()) };
@@ -178,7 +186,8 @@ impl<'a> Events<'a> {
                     self.from = SequenceNumber(event.event.sequence_number.0 + 1);
                     return Ok(Some(event));
                 }
-                // A deletion was faster than the replay. The next one begins behind it, and ends so only by another deletion.
+                // A deletion overtook the replay. The new replay starts after the deleted range, so only another deletion can
+                // repeat this.
                 Err(Error::Gone { .. }) => {
                     self.was_overtaken = true;
                     self.replay = self.source.replay(&self.persistence_id, Range { from: self.from, ..Range::ALL });
@@ -189,26 +198,26 @@ impl<'a> Events<'a> {
     }
 }
 
-/// The numbers of one journal that an export by position has met.
+/// Tracks gaps in one journal's sequence numbers during an export by position.
 #[derive(Default)]
-struct Met {
+struct GapTracker {
     last: SequenceNumber,
-    /// The first and the last number that was left out between two events: by a deletion, or by the journal's writer.
-    left_out: Option<(SequenceNumber, SequenceNumber)>,
+    /// First and last sequence number missing between exported events, either deleted or skipped by the writer.
+    gap: Option<(SequenceNumber, SequenceNumber)>,
 }
 
-impl Met {
+impl GapTracker {
     fn note(&mut self, number: SequenceNumber) {
         let next = SequenceNumber(self.last.0 + 1);
         if self.last.0 > 0 && next < number {
-            self.left_out = Some((self.left_out.map_or(next, |(first, _)| first), SequenceNumber(number.0 - 1)));
+            self.gap = Some((self.gap.map_or(next, |(first, _)| first), SequenceNumber(number.0 - 1)));
         }
         self.last = number;
     }
 
-    /// As in [`Holes`], if numbers that were left out are deleted by now.
+    /// The value for [`Holes`], if any of the missing numbers is now deleted.
     fn hole(&self, deleted_to: SequenceNumber) -> Option<SequenceNumber> {
-        self.left_out.filter(|(first, _)| *first <= deleted_to).map(|(_, last)| last.min(deleted_to))
+        self.gap.filter(|(first, _)| *first <= deleted_to).map(|(_, last)| last.min(deleted_to))
     }
 }
 
@@ -218,7 +227,7 @@ async fn by_position<W: Write, P: Fn(u64)>(
     writer: &mut LineWriter<'_, W, P>,
     holes: &mut Holes,
 ) -> Result<()> {
-    let mut exported = BTreeMap::<PersistenceId, Met>::new();
+    let mut exported = BTreeMap::<PersistenceId, GapTracker>::new();
     for shard in 0..source.shards().await? {
         let mut events = source.shard(ShardId(shard));
         while let Some(event) = events.next().await? {
@@ -232,19 +241,19 @@ async fn by_position<W: Write, P: Fn(u64)>(
     overtaken(source, prefix, &exported, writer, holes).await
 }
 
-/// Sees to the journals whose events were deleted before their turn. Some have a hole. Of others the next events came behind the end of their
-/// shard, and are written now: so goes a durable state that changes meanwhile.
+/// Handles journals whose events were deleted before they were read. Records holes, and exports journals whose remaining events
+/// all lie past the end of the shard scan. A durable state that is updated during the export is such a journal.
 async fn overtaken<W: Write, P: Fn(u64)>(
     source: &Source,
     prefix: &str,
-    exported: &BTreeMap<PersistenceId, Met>,
+    exported: &BTreeMap<PersistenceId, GapTracker>,
     writer: &mut LineWriter<'_, W, P>,
     holes: &mut Holes,
 ) -> Result<()> {
     let mut journals = source.journals(prefix);
     while let Some(Listing { persistence_id, known, .. }) = journals.next().await? {
-        if let Some(met) = exported.get(&persistence_id) {
-            holes.extend(met.hole(known.deleted_to).map(|deleted_to| (persistence_id, deleted_to)));
+        if let Some(gaps) = exported.get(&persistence_id) {
+            holes.extend(gaps.hole(known.deleted_to).map(|deleted_to| (persistence_id, deleted_to)));
         } else if (1..known.highest.0).contains(&known.deleted_to.0) {
             let mut events = Events::new(source, persistence_id);
             if let Some(first) = events.next().await? {
@@ -263,13 +272,13 @@ struct LineWriter<'a, W, P> {
     progress: P,
 }
 
-/// The atomic write of the last line; all its lines are in the buffer.
+/// The atomic write of the most recent line. All its lines are still in the buffer.
 struct LastWrite {
     persistence_id: PersistenceId,
     first: SequenceNumber,
-    /// Of the buffer.
+    /// Buffer length before its first line.
     bytes_before: usize,
-    /// Of the whole export.
+    /// Number of exported lines before its first line.
     lines_before: u64,
 }
 
@@ -292,7 +301,7 @@ impl<'a, W: Write, P: Fn(u64)> LineWriter<'a, W, P> {
         Ok(())
     }
 
-    fn take_back_last_write_of(&mut self, persistence_id: &PersistenceId) {
+    fn discard_last_write_of(&mut self, persistence_id: &PersistenceId) {
         if let Some(last) = self.last.take_if(|last| last.persistence_id == *persistence_id) {
             self.buffer.truncate(last.bytes_before);
             self.count = last.lines_before;
@@ -322,7 +331,7 @@ mod tests {
 
     use super::*;
 
-    /// Keeps apart what is written at a time.
+    /// Records each write separately.
     #[derive(Default)]
     struct Pieces(Vec<Vec<u8>>);
 
@@ -338,49 +347,49 @@ mod tests {
     }
 
     #[test]
-    fn an_export_can_break_off_between_atomic_writes_alone() {
+    fn output_is_flushed_only_between_atomic_writes() {
         let payload = Payload { bytes: vec![0; BUFFER_BYTES / 4].into(), ..Payload::default() };
         let mut pieces = Pieces::default();
         let mut writer = LineWriter::new(&mut pieces, |_| {});
         for (persistence_id, write, events) in [("a", 1, 10), ("a", 11, 1), ("b", 11, 7), ("b", 18, 1)] {
             for number in write..write + events {
                 let event = Event { sequence_number: SequenceNumber(number), payload: payload.clone(), ..Event::default() };
-                let persistence_id = PersistenceId::new(persistence_id).expect("a good id");
-                writer.write(&Line { persistence_id, write: SequenceNumber(write), event }).expect("memory takes it");
+                let persistence_id = PersistenceId::new(persistence_id).expect("a valid id");
+                writer.write(&Line { persistence_id, write: SequenceNumber(write), event }).expect("writing to memory succeeds");
             }
         }
-        assert_eq!(writer.finish().expect("memory takes it"), 19);
+        assert_eq!(writer.finish().expect("writing to memory succeeds"), 19);
         let lines: Vec<_> = pieces.0.iter().map(|piece| piece.iter().filter(|&&byte| byte == b'\n').count()).collect();
         assert_eq!(lines, [10, 8, 1]);
     }
 
-    /// Changes journals before it takes the first lines.
-    struct Meddling<Change> {
+    /// A writer that runs `change` before accepting its first write.
+    struct ChangeOnFirstWrite<Change> {
         change: Option<Change>,
         lines: Vec<u8>,
     }
 
-    /// The lines of an export of a long journal and of others, which are changed when it has begun; and the numbers of its holes.
+    /// Exports while `change` runs at the first flush. Returns the lines and the sequence numbers of the holes.
     async fn exported_under(cluster: &MemoryCairn, order: Order, change: impl Future<Output = ()>) -> (Vec<Line>, Vec<u64>) {
-        let mut out = Meddling { change: Some(change), lines: Vec::new() };
+        let mut out = ChangeOnFirstWrite { change: Some(change), lines: Vec::new() };
         let mut holes = Holes::new();
         let events = export(&Source::cluster(cluster.client()), "", order, &mut out, &mut holes, |_| {})
             .await
-            .expect("a deletion is no failure");
+            .expect("a deletion does not fail the export");
         let text = String::from_utf8(out.lines).expect("lines are text");
         assert_eq!(text.lines().count() as u64, events);
-        let lines = text.lines().map(|line| Line::parse(line).expect("a good line"));
+        let lines = text.lines().map(|line| Line::parse(line).expect("a valid line"));
         (lines.collect(), holes.into_values().map(|number| number.0).collect())
     }
 
     async fn long_journal(cluster: &MemoryCairn) -> Journal {
-        let journal = cluster.client().journal("long").expect("a good id");
-        let mut writer = journal.claim().await.expect("nobody else is there");
+        let journal = cluster.client().journal("long").expect("a valid id");
+        let mut writer = journal.claim().await.expect("the claim succeeds");
         writer.write(vec![vec![vec![0_u8; 2_048].into()]; 1_000]).await.expect("they are stored");
         journal
     }
 
-    impl<Change: Future<Output = ()>> Write for Meddling<Change> {
+    impl<Change: Future<Output = ()>> Write for ChangeOnFirstWrite<Change> {
         fn write(&mut self, lines: &[u8]) -> std::io::Result<usize> {
             if let Some(change) = self.change.take() {
                 tokio::task::block_in_place(|| Handle::current().block_on(change));
@@ -394,14 +403,14 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn an_export_goes_on_behind_what_is_deleted_while_it_is_read_and_names_the_hole() {
+    async fn export_resumes_after_a_concurrent_deletion_and_reports_the_hole() {
         for order in [Order::Id, Order::Position] {
             let cluster = MemoryCairn::new();
             let journal = long_journal(&cluster).await;
-            // So that no more than the first message is here when events are deleted.
+            // Ensures that only the first message has arrived when the deletion runs.
             cluster.break_streams_after(Some(1));
             let deleting = async {
-                journal.delete_to(SequenceNumber(500), Deletion::Permanent).await.expect("it is answered");
+                journal.delete_to(SequenceNumber(500), Deletion::Permanent).await.expect("the deletion succeeds");
             };
             let (lines, holes) = exported_under(&cluster, order, deleting).await;
             let numbers: Vec<_> = lines.iter().map(|line| line.event.sequence_number.0).collect();
@@ -413,27 +422,27 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_were_left_out_between_events_are_a_hole_as_far_as_they_are_deleted() {
-        let mut met = Met::default();
+    fn gap_is_a_hole_only_as_far_as_it_is_deleted() {
+        let mut gaps = GapTracker::default();
         for number in [3, 4, 7, 8, 20] {
-            met.note(SequenceNumber(number));
+            gaps.note(SequenceNumber(number));
         }
-        let holes = [2, 4, 5, 10, 25].map(|deleted_to| met.hole(SequenceNumber(deleted_to)).map(|number| number.0));
+        let holes = [2, 4, 5, 10, 25].map(|deleted_to| gaps.hole(SequenceNumber(deleted_to)).map(|number| number.0));
         assert_eq!(holes, [None, None, Some(5), Some(10), Some(19)]);
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn an_export_has_nothing_of_an_atomic_write_whose_end_is_deleted_before_it_is_read() {
+    async fn export_omits_an_atomic_write_whose_end_was_deleted_before_it_was_read() {
         for (deleted_to, left) in [(1_001, vec![1, 1_002]), (1_002, vec![1])] {
             let cluster = MemoryCairn::new();
-            let mut writer = cluster.client().journal("a").expect("a good id").claim().await.expect("nobody else is there");
-            // Fills the buffer: it is handed on, and the deletion comes, when the long write begins.
+            let mut writer = cluster.client().journal("a").expect("a valid id").claim().await.expect("the claim succeeds");
+            // Fills the buffer, so that the flush, and with it the deletion, happens when the long write starts.
             writer.append(vec![0_u8; BUFFER_BYTES]).await.expect("it is stored");
             writer.append_all(vec![vec![0_u8; 2_048]; 1_000]).await.expect("they are stored");
             writer.append("last").await.expect("it is stored");
             cluster.break_streams_after(Some(1));
             let deleting = async {
-                writer.journal().delete_to(SequenceNumber(deleted_to), Deletion::Permanent).await.expect("it is answered");
+                writer.journal().delete_to(SequenceNumber(deleted_to), Deletion::Permanent).await.expect("the deletion succeeds");
             };
             let (lines, holes) = exported_under(&cluster, Order::Id, deleting).await;
             assert!(matches!(holes[..], [hole] if (1..=deleted_to).contains(&hole)), "{holes:?}");
@@ -442,16 +451,16 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn an_export_by_position_has_a_journal_whose_only_event_gives_way_to_the_next_meanwhile() {
+    async fn export_by_position_includes_a_journal_whose_only_event_is_superseded() {
         let cluster = MemoryCairn::new();
         long_journal(&cluster).await;
-        // In the shard of the long one, as their slices are neighbours.
-        let mut state = cluster.client().journal("lone").expect("a good id").claim().await.expect("nobody else is there");
+        // "lone" and "long" have adjacent slices, so they share a shard.
+        let mut state = cluster.client().journal("lone").expect("a valid id").claim().await.expect("the claim succeeds");
         state.append("old").await.expect("it is stored");
         cluster.break_streams_after(Some(1));
         let changing = async {
             state.append("new").await.expect("it is stored");
-            state.journal().delete_to(SequenceNumber(1), Deletion::Permanent).await.expect("it is answered");
+            state.journal().delete_to(SequenceNumber(1), Deletion::Permanent).await.expect("the deletion succeeds");
         };
         let (lines, holes) = exported_under(&cluster, Order::Position, changing).await;
         assert!(holes.is_empty(), "{holes:?}");
@@ -460,29 +469,37 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_export_tells_of_journals_that_lack_events_and_of_none_that_was_all_deleted_before_it() {
+    async fn export_warns_of_deleted_events_but_not_of_journals_deleted_earlier() {
         let cluster = MemoryCairn::new();
         let source = Source::cluster(cluster.client());
         for (persistence_id, deleted_to, has_snapshot) in [("gone", 2, false), ("long", 1, false), ("saved", 2, true)] {
-            let journal = cluster.client().journal(persistence_id).expect("a good id");
-            let mut writer = journal.claim().await.expect("nobody else is there");
+            let journal = cluster.client().journal(persistence_id).expect("a valid id");
+            let mut writer = journal.claim().await.expect("the claim succeeds");
             writer.append_all(["one", "two"]).await.expect("they are stored");
             if has_snapshot {
                 let snapshot = NewSnapshot { sequence_number: SequenceNumber(2), ..NewSnapshot::default() };
                 journal.save_snapshot(snapshot).await.expect("it is saved");
             }
-            journal.delete_to(SequenceNumber(deleted_to), Deletion::Permanent).await.expect("it is answered");
+            journal.delete_to(SequenceNumber(deleted_to), Deletion::Permanent).await.expect("the deletion succeeds");
         }
-        let before = Losses::of(&source, "").await.expect("they are listed");
-        let told = before.lacking(&source, "").await.expect("two of them do");
-        assert!(told.starts_with("2 journal(s) lack") && told.contains("long") && !told.contains("meanwhile"), "{told}");
-        assert_eq!(before.lacking(&source, "gone").await, None);
-        let long = cluster.client().journal("long").expect("a good id");
-        long.delete_to(SequenceNumber(2), Deletion::Permanent).await.expect("it is answered");
-        let told = before.lacking(&source, "").await.expect("its first events may be in the export");
-        assert!(told.starts_with("1 journal(s) lack") && told.contains("1 journal(s) were deleted whole"), "{told}");
+        let before = DeletionCounts::of(&source, "").await.expect("they are listed");
+        let message = before.warning(&source, "").await.expect("two journals have deleted events");
+        assert!(
+            message.starts_with("2 journal(s) have deleted")
+                && message.contains("long")
+                && !message.contains("during the export"),
+            "{message}"
+        );
+        assert_eq!(before.warning(&source, "gone").await, None);
+        let long = cluster.client().journal("long").expect("a valid id");
+        long.delete_to(SequenceNumber(2), Deletion::Permanent).await.expect("the deletion succeeds");
+        let message = before.warning(&source, "").await.expect("its first events may be in the export");
+        assert!(
+            message.starts_with("1 journal(s) have deleted") && message.contains("1 journal(s) were fully deleted"),
+            "{message}"
+        );
         cluster.stop(0);
-        let told = before.lacking(&source, "").await.expect("nobody answers");
-        assert!(told.contains("not known"), "{told}");
+        let message = before.warning(&source, "").await.expect("no node responds");
+        assert!(message.contains("could not check"), "{message}");
     }
 }

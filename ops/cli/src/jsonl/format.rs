@@ -1,13 +1,12 @@
-//! Events as JSON lines: what `cairn journal import` reads and `cairn journal export` writes.
+//! The JSON Lines event format of `cairn journal import` and `cairn journal export`.
 //!
-//! A line is one event. `timestamp_ms` and `event` together are its payload, kept as the text that they were, so that an export
-//! gives the same line byte for byte. An event that does not come from such a line (another serializer's bytes, tags, metadata)
-//! has `payload` instead, its bytes in base64.
+//! Each line is one event. `timestamp_ms` and `event` together form a payload that is stored verbatim, so that an export
+//! reproduces the line byte for byte. Any other payload is written as `payload`, with its bytes in base64.
 //!
 //! Invariants
-//! - Reading a written line gives the same event; writing a read line in canonical form (no spaces between fields, fields in
-//!   the order below) gives the same bytes.
-//! - What a line cannot express is an error of that line, never dropped.
+//! - Parsing a rendered line returns the same event. Rendering a parsed line returns the same bytes, if the line was in canonical
+//!   form: fields in the order below, with no spaces between them.
+//! - Content that the format cannot represent is an error. It is never dropped.
 
 use std::borrow::Cow;
 
@@ -20,36 +19,26 @@ use serde_json::value::RawValue;
 
 use crate::output::one_line;
 
-/// The serializer of a payload made from `timestamp_ms` and `event`. Persisted: never reuse.
+/// Serializer id of a payload built from `timestamp_ms` and `event`. Persisted: never reuse.
 pub const LINE_SERIALIZER_ID: i32 = 0;
-/// The manifest of a payload made from `timestamp_ms` and `event`. Persisted: never reuse.
+/// Manifest of a payload built from `timestamp_ms` and `event`. Persisted: never reuse.
 pub const LINE_MANIFEST: &str = "cairn.line.v1";
 
-/// What a line can hold, for `--help`.
-pub const FORMAT: &str = r#"A line is one event, a JSON object:
+/// Footer of `cairn journal import --help`.
+pub const FORMAT: &str = r#"Each line is one event, with either a serialized payload or free-form JSON:
 
 {"persistence_id":"a|1","sequence_number":1,"payload":{"serializer_id":4202,"manifest":"paid#1","base64":"eyJjZW50cyI6NX0="}}
 {"persistence_id":"b|1","sequence_number":1,"timestamp_ms":1388326658000,"event":{"cents":5}}
 
-  persistence_id    its journal
-  sequence_number   its number there; within a journal the numbers rise
-  write             the first number of the atomic write that it belongs to, whose lines follow one
-                    another [default: its own number]
-  payload           the event as your actors read it: in `base64` what their serializer writes, and the
-                    `serializer_id` and `manifest` by which they know it, as an export of theirs shows
-  timestamp_ms, event
-                    instead of `payload`: any JSON, kept to the letter. It is stored for serializer 0
-                    under the manifest `cairn.line.v1`, which no actor reads that was not told how
-  adapter_manifest  the event adapter's manifest [default: none]
-  metadata          a second payload [default: none]
-  tags              a list of texts [default: none]"#;
+Optional fields: write, adapter_manifest, metadata, tags. See ops/docs/cli.md.
+An import is safe to repeat. It fences current writers, so stop actors first."#;
 
-/// One event as a line tells it.
+/// One event line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
-    /// Its journal.
+    /// The journal.
     pub persistence_id: PersistenceId,
-    /// The first number of the atomic write that it belongs to.
+    /// First sequence number of the event's atomic write.
     pub write: SequenceNumber,
     /// The event.
     pub event: Event,
@@ -77,12 +66,12 @@ struct Text<'a> {
     tags: Vec<String>,
 }
 
-/// A field that is there, also if it is `null`.
+/// Deserializes a present field as `Some`, even if it is `null`.
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawValue>, D::Error> {
     <&RawValue>::deserialize(deserializer).map(Some)
 }
 
-/// The payload of a line: these two fields, in this order.
+/// The stored form of a free-form JSON payload. The field order matters.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct LinePayload<'a> {
@@ -92,7 +81,7 @@ struct LinePayload<'a> {
     event: &'a RawValue,
 }
 
-/// A payload in a line, its bytes in base64.
+/// A payload in a line, with its bytes in base64.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct PayloadText {
@@ -102,40 +91,40 @@ pub struct PayloadText {
     base64: String,
 }
 
-/// What is wrong with a line.
+/// Why a line is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum LineError {
-    /// It is not such a JSON object: why, and at which column.
+    /// Malformed JSON or wrong fields. The message includes the column.
     #[error("{0}")]
     Json(String),
-    /// A field cannot be used.
+    /// A field has an invalid value.
     #[error(transparent)]
     Invalid(#[from] cairn_machine::Invalid),
-    /// It has neither kind of payload, or both.
-    #[error("give either `timestamp_ms` and `event`, or `payload`")]
+    /// The line has both kinds of payload, or neither.
+    #[error("expected either `timestamp_ms` and `event`, or `payload`")]
     Payload,
-    /// The bytes of a payload are not base64.
+    /// A payload is not valid base64.
     #[error("{field}: not base64: {source}")]
     Base64 {
-        /// Which payload.
+        /// Name of the field.
         field: &'static str,
-        /// Where.
+        /// The decoding error.
         source: base64::DecodeError,
     },
 }
 
 impl From<serde_json::Error> for LineError {
-    /// Whoever reads lines of a file says which one it is: to its reader each is the first.
+    /// Drops serde's line number, which is always 1. The caller adds the line number in the file.
     fn from(error: serde_json::Error) -> Self {
         Self::Json(one_line(&error.to_string().replace(" at line 1 column ", " at column ")))
     }
 }
 
 impl Line {
-    /// Reads a line.
+    /// Parses a line.
     ///
     /// # Errors
-    /// [`LineError`] says what is wrong with it.
+    /// If the line is invalid.
     pub fn parse(text: &str) -> Result<Self, LineError> {
         let text: Text<'_> = serde_json::from_str(text)?;
         let payload = match (text.timestamp_ms, text.event, text.payload) {
@@ -158,12 +147,12 @@ impl Line {
         Ok(Self { persistence_id: PersistenceId::new(&*text.persistence_id)?, write, event })
     }
 
-    /// A stored event as a line tells it.
+    /// Converts a stored event to a line.
     pub fn of(persistence_id: &PersistenceId, stored: StoredEvent) -> Self {
         Self { persistence_id: persistence_id.clone(), write: stored.write_first, event: stored.event }
     }
 
-    /// Writes the line, with its end.
+    /// Appends the line to `out`, including the newline.
     pub fn render(&self, out: &mut Vec<u8>) {
         let event = &self.event;
         let line = line_payload(&event.payload);
@@ -178,12 +167,13 @@ impl Line {
             metadata: event.metadata.as_ref().map(PayloadText::encode),
             tags: event.tags.clone(),
         };
-        serde_json::to_writer(&mut *out, &text).expect("text keys into memory");
+        serde_json::to_writer(&mut *out, &text).expect("serializing string keys to memory cannot fail");
         out.push(b'\n');
     }
 }
 
-/// The payload's two fields, if a line made it: anybody may store other bytes under the same names.
+/// Returns the two fields if the payload round-trips as free-form JSON. Any client can store other bytes under the same
+/// serializer id and manifest.
 fn line_payload(payload: &Payload) -> Option<LinePayload<'_>> {
     if payload.serializer_id != LINE_SERIALIZER_ID || payload.manifest != LINE_MANIFEST {
         return None;
@@ -194,14 +184,16 @@ fn line_payload(payload: &Payload) -> Option<LinePayload<'_>> {
 }
 
 impl PayloadText {
+    /// Decodes the payload. `field` names it in errors.
+    ///
     /// # Errors
-    /// If the bytes of the payload in this field are not base64.
+    /// If the bytes are not valid base64.
     pub fn decode(self, field: &'static str) -> Result<Payload, LineError> {
         let bytes = BASE64_STANDARD.decode(self.base64).map_err(|source| LineError::Base64 { field, source })?;
         Ok(Payload { serializer_id: self.serializer_id, manifest: self.manifest, bytes: Bytes::from(bytes) })
     }
 
-    /// As a line has it.
+    /// Encodes a payload for a line.
     pub fn encode(payload: &Payload) -> Self {
         Self {
             serializer_id: payload.serializer_id,
@@ -223,18 +215,18 @@ mod tests {
         String::from_utf8(out).expect("JSON is text")
     }
 
-    fn survives(text: &str) {
-        let line = Line::parse(text).expect("a good line");
+    fn round_trips(text: &str) {
+        let line = Line::parse(text).expect("a valid line");
         assert_eq!(rendered(&line), format!("{text}\n"));
     }
 
     #[test]
-    fn the_help_names_every_field_and_its_lines_can_be_imported() {
+    fn help_names_every_field_and_its_examples_parse() {
         let mut commands = crate::arguments::Arguments::command();
         let import = commands.find_subcommand_mut("journal").and_then(|journal| journal.find_subcommand_mut("import"));
-        let help = import.expect("there is such a command").render_long_help().to_string();
+        let help = import.expect("the command exists").render_long_help().to_string();
         for text in [r#"{"colour":1}"#, r#"{"payload":{"colour":1}}"#] {
-            // It says which fields there are, each between two marks.
+            // serde's error lists the known fields in backticks.
             let error = Line::parse(text).expect_err("there is no such field").to_string();
             let fields: Vec<_> = error.split('`').skip(1).step_by(2).filter(|field| *field != "colour").collect();
             assert!(fields.len() >= 3 && fields.iter().all(|field| help.contains(field)), "{fields:?} in {help}");
@@ -244,28 +236,28 @@ mod tests {
     }
 
     #[test]
-    fn every_line_of_the_sample_comes_back_byte_for_byte() {
+    fn every_sample_line_round_trips() {
         let sample = include_str!("../../data/sample.jsonl");
         assert!(sample.lines().count() > 4_000);
         for line in sample.lines() {
-            survives(line);
+            round_trips(line);
         }
     }
 
     #[test]
-    fn numbers_and_escapes_of_the_payload_are_kept_as_they_are() {
-        survives(
+    fn payload_numbers_and_escapes_are_preserved() {
+        round_trips(
             r#"{"persistence_id":"a","sequence_number":1,"write":1,"timestamp_ms":1.50e3,"event":{"b": 1,"a":"\u00e9\/", "n":123456789012345678901234567890}}"#,
         );
-        survives(r#"{"persistence_id":"a\"\u0000é","sequence_number":7,"write":5,"timestamp_ms":-1,"event":null}"#);
+        round_trips(r#"{"persistence_id":"a\"\u0000é","sequence_number":7,"write":5,"timestamp_ms":-1,"event":null}"#);
     }
 
     #[test]
-    fn bytes_that_are_no_line_are_kept_in_base64() {
+    fn other_payloads_round_trip_as_base64() {
         let payload = Payload { serializer_id: -7, manifest: "M".to_owned(), bytes: Bytes::from_static(&[0, 255, 10]) };
         for (manifest, bytes) in [("M", &b"\0\xff\n"[..]), (LINE_MANIFEST, b"{\"timestamp_ms\":1}"), (LINE_MANIFEST, b"{")] {
             let line = Line {
-                persistence_id: PersistenceId::new("p").expect("a good id"),
+                persistence_id: PersistenceId::new("p").expect("a valid id"),
                 write: SequenceNumber(3),
                 event: Event {
                     sequence_number: SequenceNumber(4),
@@ -275,19 +267,19 @@ mod tests {
                     tags: vec!["blue".to_owned(), "red".to_owned()],
                 },
             };
-            assert_eq!(Line::parse(&rendered(&line)).expect("a good line"), line);
+            assert_eq!(Line::parse(&rendered(&line)).expect("a valid line"), line);
         }
     }
 
     #[test]
-    fn a_payload_with_spaces_between_its_fields_is_kept_in_base64() {
+    fn payload_with_spaces_between_fields_uses_base64() {
         let bytes = Bytes::from_static(b"{\"timestamp_ms\":1, \"event\":2}");
         let payload = Payload { serializer_id: LINE_SERIALIZER_ID, manifest: LINE_MANIFEST.to_owned(), bytes };
         assert!(line_payload(&payload).is_none());
     }
 
     #[test]
-    fn a_wrong_line_says_what_is_wrong() {
+    fn invalid_line_reports_the_cause() {
         for (text, expected) in [
             (r#"{"persistence_id":"a"}"#, "sequence_number"),
             (r#"{"persistence_id":"a","sequence_number":1,"timestamp_ms":1,"event":1,"colour":1}"#, "colour"),
@@ -304,8 +296,8 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_an_unknown_field_moves_no_cursor() {
-        let told = Line::parse(r#"{"\u001b[2J\nforged":1}"#).expect_err("there is no such field").to_string();
-        assert!(told.contains("forged") && !told.contains(char::is_control), "{told:?}");
+    fn unknown_field_name_is_escaped() {
+        let message = Line::parse(r#"{"\u001b[2J\nforged":1}"#).expect_err("there is no such field").to_string();
+        assert!(message.contains("forged") && !message.contains(char::is_control), "{message:?}");
     }
 }

@@ -1,13 +1,15 @@
-//! Import: atomic writes from lines into journals, ordered in each, many journals at once.
+//! Idempotent event import: ordered within each journal, concurrent across journals.
 //!
 //! Invariants
 //! - A journal has at most one request in flight, so a later write never overtakes an earlier one.
-//! - Every atomic write carries the numbers that it would carry in another run, and one of a few writers that all runs share, so that an
-//!   import that was stopped is run again from the start and stores each event once.
-//! - Every request says after which number its new writes come, so that none is stored behind one that was refused.
-//! - A write whose numbers are deleted permanently cannot be compared with what was stored. Its journal is left, the others go on, and the
-//!   import fails at its end: else one that was stopped could never be finished once an actor has deleted events.
-//! - What is read ahead is bounded in count, and with what is in flight in bytes. Beside it there is a small entry for each journal that the input has named.
+//! - All runs use the same sequence numbers and the same small set of writer ids. An interrupted import can therefore be repeated
+//!   from the start and stores each event once.
+//! - Every request carries the expected highest sequence number, so nothing is stored after a rejected write.
+//! - A write whose sequence numbers were permanently deleted cannot be compared with what was stored. Its journal is skipped, the
+//!   others continue, and the import fails at the end. Otherwise an interrupted import could never finish once an actor had
+//!   deleted events.
+//! - Read-ahead is bounded by count, and together with requests in flight by bytes. The only other state is a small entry per
+//!   journal.
 
 mod input;
 mod input_lines;
@@ -24,22 +26,22 @@ use tokio::io::AsyncBufRead;
 pub use input::{InputError, InputWrite, InputWrites};
 pub use input_lines::InputLines;
 
-/// How the writers of every import are called: always the same, so that a second run is the same writes again. Persisted: never change.
+/// Base name of the import's writer ids. It is fixed, so that a second run repeats the same writes. Persisted: never change.
 const WRITER: &str = "cairn-import";
-/// How many there are. A journal refuses the former writers that it remembers: of one more at least one is none of them.
+/// Number of writer ids. A journal rejects the former writers that it remembers, so one more than that is always enough.
 const WRITERS: usize = FORMER_WRITERS_MAX + 1;
-/// Memory of atomic writes that are read ahead or in flight, in bytes; one more may come on top.
+/// Memory limit for atomic writes that are read ahead or in flight. It can be exceeded by one write.
 const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// Bytes of atomic writes in one request; a single one may be larger.
+/// Target size of a request. A single atomic write may exceed it.
 const REQUEST_BYTES_TARGET: usize = 256 * 1024;
 
-/// Where the writes go.
+/// Destination of the imported writes.
 pub trait Target {
-    /// Why a write has no answer.
+    /// Error of a write that got no reply.
     type Error: std::error::Error + Send + Sync + 'static;
 
-    /// Stores the atomic writes of one journal in the name of `writer`, those that are new if its highest number is `after`, and tries
-    /// again until the outcome is known or a deadline ends.
+    /// Stores atomic writes of one journal as `writer`. New writes are stored only if the highest sequence number is `after`.
+    /// Retries until the outcome is known or a deadline expires.
     fn write(
         &self,
         writer: WriterId,
@@ -48,32 +50,33 @@ pub trait Target {
     ) -> impl Future<Output = Result<WriteReply, Self::Error>>;
 }
 
-/// Sees an import go on, and may slow it down.
+/// Observes an import and can limit its rate.
 pub trait Observer {
-    /// Waits until the next request may be sent. Dropping the wait takes nothing.
+    /// Waits until the next request may be sent. Must be cancel-safe.
     fn ready(&self) -> impl Future<Output = ()>;
-    /// A request with these atomic writes is about to be sent.
+    /// Called before a request is sent.
     fn sent(&self, writes: &[InputWrite]);
-    /// A request was acknowledged: every atomic write is stored.
+    /// Called when all atomic writes of a request are stored.
     fn acknowledged(&self, writes: Vec<InputWrite>, reply: &WriteReply);
-    /// The import goes on behind events in a journal that are not of its input: two histories, if its input is of another cluster.
-    fn joins(&self, _: &PersistenceId) {}
-    /// A request ended without being acknowledged.
+    /// Called when the import appends after events that are not in its input. If the input comes from another cluster, the
+    /// journal now mixes two histories.
+    fn foreign_events(&self, _: &PersistenceId) {}
+    /// Called when a request fails.
     fn failed(&self, writes: &[InputWrite]);
 }
 
-/// How much at a time.
+/// Concurrency limits of an import.
 #[derive(Clone, Copy, Debug)]
-pub struct Pace {
-    /// Requests in flight at most.
+pub struct ImportLimits {
+    /// Maximum number of requests in flight.
     pub requests_in_flight_max: usize,
-    /// Atomic writes in one request at most.
+    /// Maximum number of atomic writes per request.
     pub writes_per_request_max: usize,
-    /// Atomic writes read ahead at most: how far the order of the file may be left for the sake of many journals at once.
+    /// Maximum number of atomic writes read ahead. Bounds how far the import departs from file order to keep many journals busy.
     pub writes_ahead_max: usize,
 }
 
-/// What was imported.
+/// Totals of an import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Imported {
     /// Events stored, by this run or an earlier one.
@@ -85,47 +88,47 @@ pub struct Imported {
 /// Why an import stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError<E: std::error::Error + 'static> {
-    /// The input is wrong.
+    /// The input is invalid.
     #[error(transparent)]
     Input(#[from] InputError),
-    /// The rules refused an atomic write.
-    #[error("atomic write {first} of {persistence_id:?}, from line {line} on, is refused: {refusal}")]
+    /// The state machine rejected an atomic write.
+    #[error("atomic write {first} of {persistence_id:?}, starting at line {line}, was rejected: {refusal}")]
     Refused {
-        /// Its first line, from 1.
+        /// Its first line (1-based).
         line: u64,
         /// Its journal.
         persistence_id: PersistenceId,
-        /// Its first number.
+        /// Its first sequence number.
         first: SequenceNumber,
-        /// Why.
+        /// The reason.
         refusal: RefusalText,
     },
-    /// Journals were left, and all others are imported.
+    /// Some journals were skipped. All others were imported.
     #[error(
-        "{journals} journal(s) are left as they are, such as {persistence_id:?} from line {line} on: events at these numbers are deleted \
-         permanently, so that it is not known whether they were the same; all other journals are imported"
+        "skipped {journals} journal(s), such as {persistence_id:?} starting at line {line}: the events at these sequence \
+         numbers were permanently deleted and cannot be compared with the input; all other journals were imported"
     )]
-    Left {
-        /// How many.
+    Skipped {
+        /// Number of skipped journals.
         journals: usize,
-        /// The first line that was left, from 1.
+        /// The first skipped line (1-based).
         line: u64,
-        /// Its journal.
+        /// That line's journal.
         persistence_id: PersistenceId,
     },
-    /// A write has no answer.
-    #[error("write {persistence_id:?}, from line {line} on")]
+    /// A write got no reply.
+    #[error("write {persistence_id:?}, starting at line {line}")]
     Write {
-        /// The first line of the request, from 1.
+        /// The first line of the request (1-based).
         line: u64,
         /// Its journal.
         persistence_id: PersistenceId,
-        /// Why.
+        /// The target's error.
         source: E,
     },
 }
 
-/// A refusal in words.
+/// Displays a [`Refusal`].
 #[derive(Debug)]
 pub struct RefusalText(Box<Refusal>);
 
@@ -135,16 +138,16 @@ impl std::fmt::Display for RefusalText {
     }
 }
 
-/// Imports everything.
+/// Imports all writes of `input`.
 ///
 /// # Errors
-/// The first thing that went wrong, after every request in flight has been answered; a wrong line when the atomic writes
-/// before it are stored, but for the last one, to which it may belong. Running it again is safe.
+/// The first error, returned once all requests in flight have completed. On an invalid line, the atomic writes before it are
+/// stored, except the last one, which the line may belong to. The import is safe to repeat.
 pub async fn import<R, T, O>(
     mut input: InputWrites<R>,
     target: &T,
     observer: &O,
-    pace: Pace,
+    limits: ImportLimits,
 ) -> Result<Imported, ImportError<T::Error>>
 where
     R: AsyncBufRead + Unpin,
@@ -155,20 +158,20 @@ where
     let mut in_flight = FuturesUnordered::new();
     let mut imported = Imported::default();
     let mut stopped: Option<ImportError<T::Error>> = None;
-    // How the input has ended, once it has.
+    // Set once the input has ended or failed.
     let mut ended: Option<Result<(), InputError>> = None;
     loop {
-        let may_send = stopped.is_none() && !queues.ready.is_empty() && in_flight.len() < pace.requests_in_flight_max;
-        let may_read = stopped.is_none() && ended.is_none() && queues.have_room(pace.writes_ahead_max);
+        let may_send = stopped.is_none() && !queues.ready.is_empty() && in_flight.len() < limits.requests_in_flight_max;
+        let may_read = stopped.is_none() && ended.is_none() && queues.has_capacity(limits.writes_ahead_max);
         tokio::select! {
             biased;
-            Some(answered) = in_flight.next(), if !in_flight.is_empty() => {
-                let (writes, known, result): (Vec<InputWrite>, Known, Result<WriteReply, _>) = answered;
+            Some(completed) = in_flight.next(), if !in_flight.is_empty() => {
+                let (writes, known, result): (Vec<InputWrite>, JournalState, Result<WriteReply, _>) = completed;
                 queues.finish(&writes, known);
-                match settle(writes, result, observer, &mut imported) {
+                match record_outcome(writes, result, observer, &mut imported) {
                     Ok(()) => {}
                     Err(ImportError::Refused { line, persistence_id, refusal, .. }) if *refusal.0 == Refusal::Forgotten => {
-                        queues.leave(persistence_id, line);
+                        queues.skip(persistence_id, line);
                     }
                     Err(error) => {
                         stopped.get_or_insert(error);
@@ -176,14 +179,14 @@ where
                 }
             }
             () = observer.ready(), if may_send => {
-                let (known, writes) = queues.take(pace.writes_per_request_max);
+                let (known, writes) = queues.take(limits.writes_per_request_max);
                 observer.sent(&writes);
                 in_flight.push(send(target, observer, known, writes));
             }
             next = input.next(), if may_read => match next {
                 Ok(Some(write)) => queues.put(write),
-                // A part of that atomic write may be among what waits.
-                Err(error @ InputError::Apart { .. }) => {
+                // Stop sending: part of that atomic write may still be queued.
+                Err(error @ InputError::NotAdjacent { .. }) => {
                     stopped.get_or_insert(error.into());
                 }
                 end => ended = Some(end.map(drop)),
@@ -191,46 +194,48 @@ where
             else => break,
         }
     }
-    let journals = queues.left.len();
-    let first_left = queues.left.into_iter().min_by_key(|(_, line)| *line);
+    let journals = queues.skipped.len();
+    let first_skipped = queues.skipped.into_iter().min_by_key(|(_, line)| *line);
     stopped
         .or(ended.and_then(Result::err).map(ImportError::from))
-        .or(first_left.map(|(persistence_id, line)| ImportError::Left { journals, line, persistence_id }))
+        .or(first_skipped.map(|(persistence_id, line)| ImportError::Skipped { journals, line, persistence_id }))
         .map_or(Ok(imported), Err)
 }
 
-/// What this run knows of a journal.
+/// Per-journal state of this run.
 #[derive(Clone, Copy, Debug, Default)]
-struct Known {
-    /// Its highest number, once the run was told.
+struct JournalState {
+    /// Highest sequence number, once a reply has reported it.
     highest: Option<SequenceNumber>,
-    /// Which of the import's writers its events are sent by, from 0.
+    /// Index of the writer id in use.
     writer: usize,
-    /// The last number of the input's last write that is stored.
+    /// Last sequence number of the input that is known to be stored.
     last: Option<SequenceNumber>,
-    /// Whether it was said that the import goes on behind events of others.
-    is_joined: bool,
+    /// Whether the observer was already notified of foreign events.
+    reported_foreign: bool,
 }
 
-impl Known {
-    /// Says once that the import goes on behind events of others.
-    fn join(&mut self, persistence_id: &PersistenceId, observer: &impl Observer) {
-        if !std::mem::replace(&mut self.is_joined, true) {
-            observer.joins(persistence_id);
+impl JournalState {
+    /// Notifies the observer of foreign events, once per journal.
+    fn report_foreign(&mut self, persistence_id: &PersistenceId, observer: &impl Observer) {
+        if !std::mem::replace(&mut self.reported_foreign, true) {
+            observer.foreign_events(persistence_id);
         }
     }
 
-    /// Takes note of what is stored. Others may have written into a gap of the input, which a run that has not met them finds out only here.
+    /// Records stored writes. This is also the only way to detect foreign events that an earlier writer put into a gap of the
+    /// input.
     fn note_stored(&mut self, writes: &[InputWrite], outcomes: &[WriteOutcome], observer: &impl Observer) {
         for (write, outcome) in writes.iter().zip(outcomes) {
             let WriteOutcome::Stored { previous, .. } = outcome else { return };
-            let is_behind_others = match self.last.replace(write.atomic_write.last()) {
+            let follows_foreign = match self.last.replace(write.atomic_write.last()) {
                 Some(last) => last < *previous,
-                // Who has written it is not told: an earlier import of other data, perhaps. The next file of the same data leaves no number out.
+                // The previous event's writer is unknown and may be an import of other data. The next file of the same data would
+                // leave no gap.
                 None => previous.0 > 0 && previous.0 + 1 < write.atomic_write.first().0,
             };
-            if is_behind_others {
-                self.join(&write.persistence_id, observer);
+            if follows_foreign {
+                self.report_foreign(&write.persistence_id, observer);
             }
         }
     }
@@ -241,13 +246,13 @@ fn writer(ordinal: usize) -> WriterId {
     WriterId::new(name).expect("short ASCII")
 }
 
-/// Sends a request, and what is refused of it once more where that may help. The answer is to all of it.
+/// Sends a request and retries its rejected writes where that can help. The returned reply covers all writes.
 async fn send<T: Target>(
     target: &T,
     observer: &impl Observer,
-    mut known: Known,
+    mut known: JournalState,
     writes: Vec<InputWrite>,
-) -> (Vec<InputWrite>, Known, Result<WriteReply, T::Error>) {
+) -> (Vec<InputWrite>, JournalState, Result<WriteReply, T::Error>) {
     let mut outcomes = Vec::with_capacity(writes.len());
     let mut writers_left = WRITERS;
     loop {
@@ -262,20 +267,21 @@ async fn send<T: Target>(
         if stored > 0 {
             writers_left = WRITERS;
         }
-        let is_sent_again = match reply.outcomes.get(stored) {
-            // The journal was not empty, or an earlier run's last writes came late.
+        let should_retry = match reply.outcomes.get(stored) {
+            // The journal was not empty, or an earlier run's last writes arrived late.
             Some(WriteOutcome::Refused(Refusal::Conflict { writer, .. }))
                 if rest[stored].atomic_write.first() > reply.highest =>
             {
                 let is_of_import = writer.as_str().starts_with(WRITER);
-                let goes_on = reply.highest > after && (known.highest.is_none() || is_of_import);
-                // Who has only claimed the journal is named, too.
-                if goes_on && !is_of_import && known.last != Some(reply.highest) {
-                    known.join(&rest[0].persistence_id, observer);
+                let continues = reply.highest > after && (known.highest.is_none() || is_of_import);
+                // The conflict also names a writer that has only claimed the journal.
+                if continues && !is_of_import && known.last != Some(reply.highest) {
+                    known.report_foreign(&rest[0].persistence_id, observer);
                 }
-                goes_on
+                continues
             }
-            // Somebody else has had the journal since, and an earlier run may have gone on by another writer: so does this one.
+            // Another writer has claimed the journal since, and an earlier run may have continued under the next writer id. Try
+            // that one.
             Some(WriteOutcome::Refused(Refusal::Conflict { .. } | Refusal::Fenced { .. })) => {
                 known.writer = (known.writer + 1) % WRITERS;
                 writers_left -= 1;
@@ -283,11 +289,12 @@ async fn send<T: Target>(
             }
             _ => false,
         };
-        // Whoever fenced this run may have stored something, behind which none of its writes belongs: the next try meets a conflict there.
+        // The writer that fenced this run may have stored events. Keep the old number, so that the retry conflicts instead of
+        // appending after them.
         if !matches!(reply.outcomes.get(stored), Some(WriteOutcome::Refused(Refusal::Fenced { .. }))) {
             known.highest = Some(reply.highest);
         }
-        if !is_sent_again {
+        if !should_retry {
             outcomes.extend(reply.outcomes);
             return (writes, known, Ok(WriteReply { outcomes, ..reply }));
         }
@@ -295,7 +302,7 @@ async fn send<T: Target>(
     }
 }
 
-fn settle<E: std::error::Error + 'static>(
+fn record_outcome<E: std::error::Error + 'static>(
     writes: Vec<InputWrite>,
     result: Result<WriteReply, E>,
     observer: &impl Observer,
@@ -326,17 +333,17 @@ fn settle<E: std::error::Error + 'static>(
     Ok(())
 }
 
-/// What was read and not yet sent, journal by journal.
+/// Per-journal queues of writes that were read but not yet sent.
 #[derive(Default)]
 struct Queues {
     journals: HashMap<PersistenceId, Queue>,
-    /// Journals that have something to send and nothing in flight, by the line of what they send next: the file's order is kept
-    /// as far as it can be, so that no journal is left for the end, where it would be sent alone.
+    /// Journals with queued writes and no request in flight, keyed by their next line. Following file order avoids leaving one
+    /// journal for the end, where it would be sent without concurrency.
     ready: BTreeMap<u64, PersistenceId>,
-    /// Journals of which nothing is sent any more, and from which line on.
-    left: HashMap<PersistenceId, u64>,
+    /// Skipped journals, with the first skipped line.
+    skipped: HashMap<PersistenceId, u64>,
     writes: usize,
-    /// Memory of those, and of all in flight.
+    /// Memory used by queued and in-flight writes.
     bytes: usize,
 }
 
@@ -344,16 +351,16 @@ struct Queues {
 struct Queue {
     waiting: VecDeque<InputWrite>,
     in_flight: bool,
-    known: Known,
+    known: JournalState,
 }
 
 impl Queues {
-    fn have_room(&self, writes_max: usize) -> bool {
+    fn has_capacity(&self, writes_max: usize) -> bool {
         self.writes < writes_max && self.bytes < HELD_BYTES_MAX
     }
 
     fn put(&mut self, write: InputWrite) {
-        if self.left.contains_key(&write.persistence_id) {
+        if self.skipped.contains_key(&write.persistence_id) {
             return;
         }
         self.writes += 1;
@@ -365,10 +372,10 @@ impl Queues {
         queue.waiting.push_back(write);
     }
 
-    /// The next request: what is known of its journal, and its atomic writes.
-    fn take(&mut self, writes_max: usize) -> (Known, Vec<InputWrite>) {
-        let (_, persistence_id) = self.ready.pop_first().expect("asked only if a journal is ready");
-        let queue = self.journals.get_mut(&persistence_id).expect("what is ready has a queue");
+    /// Dequeues the next request and returns it with its journal's state.
+    fn take(&mut self, writes_max: usize) -> (JournalState, Vec<InputWrite>) {
+        let (_, persistence_id) = self.ready.pop_first().expect("a journal is ready");
+        let queue = self.journals.get_mut(&persistence_id).expect("a ready journal has a queue");
         let mut writes = Vec::new();
         let mut bytes = 0;
         while let Some(next) = queue.waiting.front() {
@@ -384,29 +391,29 @@ impl Queues {
         (queue.known, writes)
     }
 
-    /// A request has ended, and this is known of its journal now.
-    fn finish(&mut self, writes: &[InputWrite], known: Known) {
+    /// Records the completion of a request and the journal's new state.
+    fn finish(&mut self, writes: &[InputWrite], known: JournalState) {
         self.bytes -= writes.iter().map(InputWrite::memory_bytes).sum::<usize>();
         let Some(write) = writes.first() else { return };
-        let queue = self.journals.get_mut(&write.persistence_id).expect("what was sent has a queue");
+        let queue = self.journals.get_mut(&write.persistence_id).expect("a journal in flight has a queue");
         queue.in_flight = false;
         queue.known = known;
         if let Some(next) = queue.waiting.front() {
             self.ready.insert(next.line, write.persistence_id.clone());
         } else {
-            // The queue stays until the end, and may have held thousands.
+            // Free the buffer. The entry lives until the import ends and may have held thousands of writes.
             queue.waiting = VecDeque::new();
         }
     }
 
-    /// Drops what a journal has waiting, and what comes for it. It has no request in flight.
-    fn leave(&mut self, persistence_id: PersistenceId, line: u64) {
+    /// Drops a journal's queued and future writes. It must have no request in flight.
+    fn skip(&mut self, persistence_id: PersistenceId, line: u64) {
         for write in self.journals.remove(&persistence_id).into_iter().flat_map(|queue| queue.waiting) {
             self.ready.remove(&write.line);
             self.writes -= 1;
             self.bytes -= write.memory_bytes();
         }
-        self.left.insert(persistence_id, line);
+        self.skipped.insert(persistence_id, line);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Where an export goes, of events or of snapshots.
+//! Output of an event or snapshot export.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
@@ -9,26 +9,26 @@ use indicatif::ProgressBar;
 
 use crate::progress;
 
-/// Runs an export to the destination of this file, or without one to standard output, and shows meanwhile how many of `what` it has told of.
-/// Gives its outcome where that is to be printed: not behind its own lines.
+/// Runs `export` into `to`, or into standard output if that is `None`, and shows a running count of `what`. Returns the result
+/// only for a file, so that no summary is mixed into the exported lines.
 ///
 /// # Errors
-/// Those of the export, or why the file cannot be finished.
+/// If the export fails or the file cannot be finalized.
 pub async fn write<T>(
     to: Option<Destination>,
     file: &Path,
     what: &str,
     export: impl AsyncFnOnce(&mut dyn Write, &dyn Fn(u64)) -> Result<T>,
 ) -> Result<Option<T>> {
-    // Lines that come on a terminal show by themselves how it goes on.
-    let bar = if to.is_none() && io::stdout().is_terminal() { ProgressBar::hidden() } else { progress::of_unknown("export") };
-    let told = async |out: &mut dyn Write| {
+    // Lines printed to a terminal already show progress.
+    let bar = if to.is_none() && io::stdout().is_terminal() { ProgressBar::hidden() } else { progress::spinner("export") };
+    let run = async |out: &mut dyn Write| {
         let outcome = export(out, &|count| bar.set_message(format!("{count} {what}"))).await;
         bar.finish_and_clear();
         outcome
     };
-    let Some(mut out) = to else { return told(&mut io::stdout()).await.map(|_| None).context("export to standard output") };
-    let outcome = told(&mut out).await.with_context(|| format!("export to {}", file.display()))?;
+    let Some(mut out) = to else { return run(&mut io::stdout()).await.map(|_| None).context("export to standard output") };
+    let outcome = run(&mut out).await.with_context(|| format!("export to {}", file.display()))?;
     out.finish()?;
     Ok(Some(outcome))
 }

@@ -1,7 +1,7 @@
-//! The files of a cluster on this machine.
+//! Directory layout of a local cluster.
 //!
-//! `cluster.json` says what the cluster is made of; `node-N.toml` are its nodes' settings, as a person would write them;
-//! `node-N/` their data; `node-N.log` what they say.
+//! `cluster.json` describes the cluster. Node N has its settings in `node-N.toml`, its data in `node-N/` and its log in
+//! `node-N.log`.
 
 use std::fmt::Write;
 use std::net::TcpListener;
@@ -12,61 +12,60 @@ use cairn_machine::limits::SHARDS_MAX;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::exit::Stop;
+use crate::exit::ExitError;
 
-/// Says what the cluster in a directory is made of.
+/// Name of the file that describes the cluster.
 pub const CLUSTER_FILE: &str = "cluster.json";
-/// By this the settings that are made here are known.
+/// Marker that identifies generated settings files.
 const HEADING: &str = " of a cluster on this machine.";
-/// More nodes than this make no sense on one machine, and their ports would meet.
+/// More nodes are not useful on one machine, and their ports would collide.
 const NODES_MAX: usize = 9;
 
-/// Which ports the nodes get.
+/// How ports are assigned.
 #[derive(Clone, Copy, Debug)]
 pub enum Ports {
-    /// 7101, 7102, .. for clients, 7201, .. for peers, 7301, .. for operators.
+    /// 7101 and up for clients, 7201 and up for peers, 7301 and up for HTTP.
     WellKnown,
-    /// Any that are free now.
+    /// Any ports that are currently free.
     Free,
 }
 
-/// What a cluster on this machine is made of.
+/// Description of a local cluster, stored in [`CLUSTER_FILE`].
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Layout {
-    /// The cluster's id.
     cluster_id: Uuid,
-    /// Its number of shards.
+    /// Number of shards.
     pub shards: u16,
-    /// Its nodes, ascending by id.
+    /// The nodes, sorted by id.
     pub nodes: Vec<NodeFiles>,
 }
 
-/// Where one node is.
+/// Addresses and paths of one node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeFiles {
-    /// Its id.
+    /// Node id.
     pub node_id: u64,
-    /// Where clients reach it.
+    /// Address for clients.
     pub client_address: String,
-    /// Where its peers reach it.
+    /// Address for peers.
     pub peer_address: String,
-    /// Where operators reach it.
+    /// Address for metrics and probes.
     pub http_address: String,
-    /// Its settings file.
+    /// Settings file.
     #[serde(skip)]
     pub settings: PathBuf,
-    /// Where its data are.
+    /// Data directory.
     #[serde(skip)]
     pub data_dir: PathBuf,
-    /// Where its log lines go.
+    /// Log file.
     #[serde(skip)]
     pub log: PathBuf,
 }
 
 impl Layout {
-    /// The cluster that a directory holds; none if it holds none.
+    /// Reads the layout in `dir`. Returns `None` if there is no cluster.
     pub fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
         let path = dir.join(CLUSTER_FILE);
         if !path.exists() {
@@ -78,9 +77,12 @@ impl Layout {
         Ok(Some(layout))
     }
 
-    /// Lays out a new cluster in a directory.
+    /// Creates the files of a new cluster in `dir`.
     pub fn create(dir: &Path, nodes: usize, shards: Option<u16>, ports: Ports) -> anyhow::Result<Self> {
-        ensure!((1..=NODES_MAX).contains(&nodes), Stop::input(format!("from 1 to {NODES_MAX} nodes, not {nodes}")));
+        ensure!(
+            (1..=NODES_MAX).contains(&nodes),
+            ExitError::input(format!("the number of nodes must be from 1 to {NODES_MAX}, not {nodes}"))
+        );
         let nodes = match ports {
             Ports::WellKnown => well_known(nodes),
             Ports::Free => free(nodes)?,
@@ -89,18 +91,21 @@ impl Layout {
     }
 
     fn create_of(dir: &Path, nodes: Vec<NodeFiles>, shards: u16) -> anyhow::Result<Self> {
-        // All that is wrong is told before anything is written: what stands in the directory is kept from then on.
+        // Validate everything before writing, because later runs reuse whatever is in the directory.
         let good = shards.is_power_of_two() && shards <= SHARDS_MAX;
-        ensure!(good, Stop::input(format!("a power of two from 1 to {SHARDS_MAX} shards, not {shards}")));
+        ensure!(
+            good,
+            ExitError::input(format!("the number of shards must be a power of two from 1 to {SHARDS_MAX}, not {shards}"))
+        );
         for node in &nodes {
-            node.addresses_are_free().context("take other ports with --free-ports")?;
+            node.addresses_are_free().context("choose other ports with --free-ports")?;
         }
-        std::fs::create_dir_all(dir).map_err(|error| Stop::input(format!("create {}: {error}", dir.display())))?;
+        std::fs::create_dir_all(dir).map_err(|error| ExitError::input(format!("create {}: {error}", dir.display())))?;
         let mut layout = Self { cluster_id: Uuid::new_v4(), shards, nodes };
         layout.place(dir)?;
-        if let Some(path) = layout.nodes.iter().find_map(NodeFiles::taken_place) {
-            bail!(Stop::input(format!(
-                "{} is there already, and was not made for such a cluster: take another directory",
+        if let Some(path) = layout.nodes.iter().find_map(NodeFiles::conflicting_path) {
+            bail!(ExitError::input(format!(
+                "{} already exists and does not belong to a local cluster: choose another directory",
                 path.display()
             )));
         }
@@ -108,7 +113,7 @@ impl Layout {
             let text = layout.settings(node)?;
             std::fs::write(&node.settings, text).with_context(|| format!("write {}", node.settings.display()))?;
         }
-        // Last, so that a cluster is there with all of its files or not at all.
+        // Written last, so that its presence means that all other files exist.
         let path = dir.join(CLUSTER_FILE);
         std::fs::write(&path, serde_json::to_vec_pretty(&layout)?).with_context(|| format!("write {}", path.display()))?;
         Ok(layout)
@@ -147,8 +152,8 @@ impl Layout {
 }
 
 impl NodeFiles {
-    /// What is somebody else's where this node's files are to be. Settings that are left of a cluster that was never whole are not.
-    fn taken_place(&self) -> Option<&Path> {
+    /// A foreign file at one of this node's paths. Generated settings left by an incomplete creation do not count.
+    fn conflicting_path(&self) -> Option<&Path> {
         let are_ours = || std::fs::read_to_string(&self.settings).is_ok_and(|text| text.is_empty() || text.contains(HEADING));
         if self.settings.exists() && !are_ours() {
             return Some(&self.settings);
@@ -156,10 +161,10 @@ impl NodeFiles {
         [&self.data_dir, &self.log].into_iter().map(PathBuf::as_path).find(|path| path.exists())
     }
 
-    /// An error if something listens already where this node is to.
+    /// Fails if one of the node's addresses is in use.
     pub fn addresses_are_free(&self) -> anyhow::Result<()> {
         for address in [&self.client_address, &self.peer_address, &self.http_address] {
-            TcpListener::bind(address).with_context(|| format!("node {} cannot listen at {address}", self.node_id))?;
+            TcpListener::bind(address).with_context(|| format!("node {} cannot listen on {address}", self.node_id))?;
         }
         Ok(())
     }
@@ -192,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_that_cannot_be_leaves_nothing_behind_that_would_stand_in_the_way_of_the_next() {
+    fn failed_creation_leaves_nothing_behind() {
         let temporary = tempfile::tempdir().expect("a temporary directory");
         let dir = temporary.path().join("cluster");
         let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -204,22 +209,22 @@ mod tests {
             Layout::create(&dir, 3, Some(shards), Ports::Free).expect_err("no such number of shards");
         }
         assert!(!dir.exists());
-        Layout::create(&dir, 3, Some(4), Ports::Free).expect("nothing stands in the way");
-        assert_eq!(Layout::read(&dir).expect("it is whole").expect("it is there").shards, 4);
+        Layout::create(&dir, 3, Some(4), Ports::Free).expect("there is no conflict");
+        assert_eq!(Layout::read(&dir).expect("the layout is valid").expect("it exists").shards, 4);
     }
 
     #[test]
-    fn a_new_cluster_takes_the_place_of_nothing_but_of_settings_that_were_made_for_one() {
+    fn new_cluster_overwrites_only_generated_settings() {
         for name in ["node-2.toml", "node-2", "node-2.log"] {
             let dir = tempfile::tempdir().expect("a temporary directory");
-            std::fs::write(dir.path().join(name), "mine").expect("the directory is ours");
-            let error = Layout::create(dir.path(), 3, None, Ports::Free).expect_err("it is in the way");
+            std::fs::write(dir.path().join(name), "mine").expect("the directory is writable");
+            let error = Layout::create(dir.path(), 3, None, Ports::Free).expect_err("the file conflicts");
             assert!(error.to_string().contains(name), "{error}");
             assert_eq!(std::fs::read_dir(dir.path()).expect("lists").count(), 1);
-            std::fs::remove_file(dir.path().join(name)).expect("it is there");
-            Layout::create(dir.path(), 3, None, Ports::Free).expect("nothing is in the way");
-            std::fs::remove_file(dir.path().join(CLUSTER_FILE)).expect("it is there");
-            Layout::create(dir.path(), 3, None, Ports::Free).expect("the one before was never whole");
+            std::fs::remove_file(dir.path().join(name)).expect("it exists");
+            Layout::create(dir.path(), 3, None, Ports::Free).expect("there is no conflict");
+            std::fs::remove_file(dir.path().join(CLUSTER_FILE)).expect("it exists");
+            Layout::create(dir.path(), 3, None, Ports::Free).expect("the previous creation was incomplete");
         }
     }
 }

@@ -13,13 +13,13 @@ use tokio::time::Instant;
 
 use super::layout::NodeFiles;
 
-/// The hidden flag that ties a node's life to its standard input.
+/// Hidden flag that makes a node stop when its standard input closes.
 pub const STOP_WITH_PARENT: &str = "--stop-with-parent";
 
-/// How often an ending process is looked at.
+/// Polling interval while waiting for a process to exit.
 const WAIT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// As it was called when the first node started: once a build has replaced it, the system names a file that is not there.
+/// Cached when the first node starts. After a rebuild replaces the binary, `current_exe` returns a path that does not exist.
 static BINARY: LazyLock<std::io::Result<PathBuf>> = LazyLock::new(std::env::current_exe);
 
 /// A running node. Dropping it kills it.
@@ -29,16 +29,16 @@ pub struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// Starts a node of this same binary.
+    /// Starts a node using this binary.
     ///
     /// # Errors
-    /// If the process cannot be started, or its log cannot be written.
+    /// If the process cannot be started or its log file cannot be opened.
     pub fn start(files: &NodeFiles) -> anyhow::Result<Self> {
         let binary = BINARY.as_ref().map_err(|error| anyhow!("find this binary: {error}"))?;
         let log = OpenOptions::new().create(true).append(true).open(&files.log);
         let log = log.with_context(|| format!("open the log {}", files.log.display()))?;
         let mut command = Command::new(binary);
-        // Variables would change every node in the same way: their settings stand in their files alone.
+        // `CAIRN_*` variables would apply to every node alike, so only the settings files are used.
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(|name| name.starts_with(crate::settings::VARIABLE_PREFIX)) {
                 command.env_remove(name);
@@ -47,56 +47,56 @@ impl NodeProcess {
         let child = command
             .args(["node", STOP_WITH_PARENT, "--config"])
             .arg(&files.settings)
-            // The settings say where the data were at first: the whole directory may have been moved or copied since.
+            // Override the path in the settings, because the directory may have been moved or copied.
             .arg("--data-dir")
             .arg(&files.data_dir)
-            // Ctrl-C in a terminal goes to a whole process group: the nodes are stopped in good order instead.
+            // Ctrl-C signals the whole process group. A separate group lets the parent shut the nodes down gracefully.
             .process_group(0)
-            // The pipe's other end closes when this process ends in any way.
+            // The write end closes however this process exits.
             .stdin(Stdio::piped())
-            .stdout(log.try_clone().context("share the log")?)
+            .stdout(log.try_clone().context("duplicate the log file descriptor")?)
             .stderr(log)
             .spawn()
             .with_context(|| format!("start {}", binary.display()))?;
         Ok(Self { child })
     }
 
-    /// Kills it with SIGKILL and waits until it is gone.
+    /// Kills the process with SIGKILL and waits for it to exit.
     ///
     /// # Errors
-    /// If the system refuses.
+    /// If a system call fails.
     pub fn kill(&mut self) -> anyhow::Result<()> {
         self.child.kill().context("kill a node")?;
         self.child.wait().context("wait for a killed node")?;
         Ok(())
     }
 
-    /// How it ended; none while it runs.
+    /// The exit status, or `None` while the process is running.
     ///
     /// # Errors
-    /// If the system does not say.
+    /// If polling the process fails.
     pub fn ended(&mut self) -> anyhow::Result<Option<ExitStatus>> {
-        self.child.try_wait().context("look at a node's process")
+        self.child.try_wait().context("poll a node's process")
     }
 
-    /// Whether somebody ended it: by SIGKILL, or by a signal on which it stops in good order.
+    /// Whether the process was ended by SIGKILL, or shut down gracefully after a signal.
     ///
     /// # Errors
-    /// If the system does not say.
+    /// If polling the process fails.
     pub fn was_killed(&mut self) -> anyhow::Result<bool> {
         Ok(self.ended()?.is_some_and(|status| status.success() || status.signal() == Some(Signal::KILL.as_raw())))
     }
 
-    /// Sends it SIGTERM.
-    pub fn ask_to_stop(&mut self) {
+    /// Sends SIGTERM.
+    pub fn terminate(&mut self) {
         let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
         if let (Some(pid), Ok(None)) = (pid, self.child.try_wait()) {
-            // It may just have ended by itself, which is what is wanted.
+            // Ignore the error: the process may have just exited.
             let _ = kill_process(pid, Signal::TERM);
         }
     }
 
-    /// Waits until it ended; kills it at the end of the wait.
+    /// Waits for the process to exit, and kills it at `end`.
     pub async fn wait_until(&mut self, end: Instant) {
         while let Ok(None) = self.child.try_wait() {
             if Instant::now() >= end {

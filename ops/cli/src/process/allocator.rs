@@ -1,41 +1,42 @@
-//! The program's allocator: mimalloc.
+//! Global allocator: mimalloc, with eager collection of large blocks.
 //!
-//! A write is a few dozen small blocks that live for one round to a quorum. With a thousand writers glibc spent an eighth of all time on
-//! its lists of free ones, which lie all over memory; mimalloc hands out neighbours. `Cargo.toml` takes its second version, and has it not
-//! ask for huge pages: else nodes hold far more memory (decision 35).
+//! A write allocates a few dozen small blocks that live for one quorum round trip. With 1,000 writers, glibc spent an eighth of
+//! the CPU time on its scattered free lists, whereas mimalloc returns adjacent blocks. `Cargo.toml` selects mimalloc v2 without
+//! transparent huge pages, because nodes otherwise use far more memory.
 //!
-//! A large block that another thread has freed is taken back by its own thread only at every hundredth allocation that finds no block ready.
-//! A thread that reads hands each of its buffers on, so it would hold a hundred, megabytes each, and fill memory that is in no cache. Here
-//! a thread takes them back by bytes.
+//! mimalloc reclaims a large block freed by another thread only on every 100th slow-path allocation of the owning thread. A
+//! reader thread passes all its buffers to other threads, so it would retain 100 multi-megabyte blocks and keep writing to
+//! uncached memory. This wrapper collects by allocated bytes instead.
 //!
-//! Freed memory goes back to the system after a while, unless a thread has taken it for its own by then: that one keeps it, used or not. The
-//! threads of a node begin just when it has read its log, in blocks of a segment each. So huge blocks go back at once.
+//! Freed memory returns to the OS after a delay, unless a thread claims it first and then keeps it, used or not. A node starts
+//! its threads right after reading the WAL in segment-sized blocks, so huge blocks are returned to the OS immediately.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 
 use mimalloc::MiMalloc;
 
-/// Smaller blocks are not counted, in bytes: a hundred pages of them are little.
+/// Smaller allocations are not counted, because 100 pages of them use little memory.
 const LARGE_BYTES: usize = 16 * 1024;
-/// A thread takes back what others have freed each time that it has asked for so many bytes in large blocks.
+/// A thread collects each time it has allocated this many bytes in large blocks.
 const COLLECT_EACH_BYTES: usize = 1024 * 1024;
-/// A block of so many bytes goes back to the system when it is freed: a segment of the usual size, and twice the largest message.
+/// Blocks of this size or more return to the OS when freed. Equals the default segment size, and twice the largest message.
 const HUGE_BYTES: usize = 16 * 1024 * 1024;
 
 #[global_allocator]
 static ALLOCATOR: Collecting = Collecting;
 
 thread_local! {
-    /// Since the thread collected last. It needs no memory and no destructor, so an allocator may use it.
-    static ASKED_BYTES: Cell<usize> = const { Cell::new(0) };
+    /// Bytes in large blocks since this thread last collected. Needs no allocation and no destructor, so the allocator can use
+    /// it.
+    static ALLOCATED_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
-/// See the module.
+/// mimalloc with the collection policy described in the module documentation.
 struct Collecting;
 
-#[expect(unsafe_code, reason = "an allocator cannot be written without")]
-// SAFETY: every call goes to mimalloc as it came, under the contract that its caller keeps.
+#[expect(unsafe_code, reason = "GlobalAlloc is an unsafe trait")]
+// SAFETY: every call is forwarded unchanged to mimalloc, and the caller upholds the `GlobalAlloc` contract.
 unsafe impl GlobalAlloc for Collecting {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -73,19 +74,19 @@ fn collect_before(bytes: usize) {
 
 #[cold]
 fn count_large(bytes: usize) {
-    ASKED_BYTES.set(ASKED_BYTES.get().saturating_add(bytes));
-    if ASKED_BYTES.get() >= COLLECT_EACH_BYTES {
-        ASKED_BYTES.set(0);
+    ALLOCATED_BYTES.set(ALLOCATED_BYTES.get().saturating_add(bytes));
+    if ALLOCATED_BYTES.get() >= COLLECT_EACH_BYTES {
+        ALLOCATED_BYTES.set(0);
         collect(false);
     }
 }
 
-/// Takes back what other threads have freed; with `gives_back`, all that is free goes to the system now.
+/// Reclaims blocks freed by other threads. With `purge`, also returns all free memory to the OS.
 #[cold]
 #[expect(unsafe_code, reason = "the safe crate does not offer this call")]
-fn collect(gives_back: bool) {
-    // SAFETY: it may be called at any time from outside of mimalloc, and touches only blocks that were freed.
-    unsafe { libmimalloc_sys::mi_collect(gives_back) };
+fn collect(purge: bool) {
+    // SAFETY: `mi_collect` may be called at any time from outside mimalloc, and touches only freed blocks.
+    unsafe { libmimalloc_sys::mi_collect(purge) };
 }
 
 #[cfg(test)]
@@ -95,12 +96,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_blocks_that_another_thread_has_freed_are_used_again_soon() {
+    fn large_blocks_freed_by_another_thread_are_reused_promptly() {
         let (blocks, handed_on) = std::sync::mpsc::sync_channel::<Vec<u8>>(0);
         let places: BTreeSet<usize> = std::thread::scope(|scope| {
             scope.spawn(move || (0..200).try_for_each(|_| blocks.send(Vec::with_capacity(COLLECT_EACH_BYTES))));
             handed_on.iter().map(|block| block.as_ptr().addr()).collect()
         });
-        assert!(places.len() <= 20, "{} places for two blocks at a time", places.len());
+        assert!(places.len() <= 20, "{} distinct addresses for two live blocks", places.len());
     }
 }

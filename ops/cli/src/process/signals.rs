@@ -1,4 +1,4 @@
-//! The signals that end a process in good order.
+//! Signal handling and graceful shutdown.
 
 use std::future::Future;
 use std::time::Duration;
@@ -6,67 +6,68 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use tokio::sync::oneshot;
 
-use crate::exit::{Exit, Stop};
+use crate::exit::{Exit, ExitError};
 
-/// How long work may take to come to a place where it can be dropped.
-const NOTICE_MAX: Duration = Duration::from_secs(2);
-/// How long a process that is done may take to say so.
-const LAST_WORDS_MAX: Duration = Duration::from_secs(5);
+/// Time after a signal for work to reach an await point where it can be canceled.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for a finished process to write its final output.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns when somebody asks the process to stop: Ctrl-C, SIGTERM, or a terminal that is closed.
+/// Waits for Ctrl-C, SIGTERM or SIGHUP.
 ///
 /// # Errors
-/// If the system does not let us listen.
+/// If the signal handlers cannot be installed.
 pub async fn stop() -> anyhow::Result<()> {
-    cairn_bench::asked_to_stop().await.context("listen to signals")
+    cairn_bench::asked_to_stop().await.context("install signal handlers")
 }
 
-/// Does work until it is done or somebody asks the process to stop. Then the work is dropped where it waits, so that it can clear away
-/// what it has begun, which a process that a signal kills cannot.
+/// Runs `work` until it completes or a stop signal arrives. On a signal the future is dropped, so that its destructors can clean
+/// up.
 ///
 /// # Errors
-/// Those of the work, and [`Exit::Interrupted`] if it was stopped.
-pub async fn unless_stopped<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+/// The error of `work`, or [`Exit::Interrupted`].
+pub async fn interruptible<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let mut work = std::pin::pin!(work);
-    let _watched = exit_where_blocked()?;
+    let _watchdog = exit_watchdog()?;
     tokio::select! {
         biased;
-        result = stop() => result.and(Err(anyhow!(Stop::new(Exit::Interrupted, "stopped")))),
+        result = stop() => result.and(Err(anyhow!(ExitError::new(Exit::Interrupted, "interrupted")))),
         result = &mut work => result,
     }
 }
 
-/// Does work that a signal ends as it does any program, unless that listens itself. The first process of a container is spared what a signal
-/// does by default: it has to listen.
+/// Runs `work` with default signal handling, unless it installs its own. PID 1 in a container has no default signal actions, so
+/// there it runs under [`interruptible`].
 ///
 /// # Errors
-/// As [`unless_stopped`].
-pub async fn until_killed<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    if std::process::id() == 1 { unless_stopped(work).await } else { work.await }
+/// See [`interruptible`].
+pub async fn with_default_signals<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    if std::process::id() == 1 { interruptible(work).await } else { work.await }
 }
 
-/// Ends the process in a while, if it has not ended by then: its last words may wait for a reader that never comes, and a supervisor for its end.
+/// Forces the process to exit after [`EXIT_TIMEOUT`]. Its final output may block on a full pipe while a supervisor waits for it
+/// to exit.
 pub fn exit_soon(exit: Exit) {
-    #[expect(clippy::disallowed_methods, reason = "no runtime is left by then")]
+    #[expect(clippy::disallowed_methods, reason = "the runtime has already stopped")]
     let end = move || {
-        std::thread::sleep(LAST_WORDS_MAX);
+        std::thread::sleep(EXIT_TIMEOUT);
         std::process::exit(exit as i32)
     };
-    // Without it the process ends as any other does.
+    // If the thread cannot be spawned, the process exits normally.
     drop(std::thread::Builder::new().name("cairn-exit".to_owned()).spawn(end));
 }
 
-/// Ends the process a while after a signal, unless what this gives is dropped before. The runtime's only thread hears of none while it
-/// writes to a pipe that nobody reads.
+/// Starts a watchdog that exits the process [`CANCEL_TIMEOUT`] after a signal, unless the returned guard is dropped first. The
+/// runtime's only thread cannot handle signals while it is blocked writing to a full pipe.
 ///
 /// # Errors
-/// If the system gives no thread.
-pub fn exit_where_blocked() -> anyhow::Result<oneshot::Sender<()>> {
+/// If the thread cannot be spawned.
+pub fn exit_watchdog() -> anyhow::Result<oneshot::Sender<()>> {
     let (watched, noticed) = oneshot::channel();
     let watch = async {
         let overdue = async {
             stop().await?;
-            tokio::time::sleep(NOTICE_MAX).await;
+            tokio::time::sleep(CANCEL_TIMEOUT).await;
             anyhow::Ok(())
         };
         tokio::select! {

@@ -7,7 +7,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::Problem;
 
-/// A file that was read, and parses as TOML.
+/// A parsed TOML settings file.
 #[derive(Debug)]
 pub struct SettingsFile {
     path: PathBuf,
@@ -25,24 +25,25 @@ impl SettingsFile {
             Err(error) => {
                 let line = error.span().map(|span| line_at(&text, span.start));
                 let place = line.map_or_else(|| path.display().to_string(), |line| format!("{}:{line}", path.display()));
-                // A text without its quotes is shown in the reader's words; a secret is shown to nobody.
-                let told = line.and_then(|line| text.lines().nth(line - 1)).is_some_and(|line| !line.contains("secret"));
-                let message = if told || error.message() == "duplicate key" {
+                // The parser's message may quote the value, so suppress it on a line that may hold a secret.
+                let is_safe_to_quote =
+                    line.and_then(|line| text.lines().nth(line - 1)).is_some_and(|line| !line.contains("secret"));
+                let message = if is_safe_to_quote || error.message() == "duplicate key" {
                     error.message()
                 } else {
-                    "cannot be read; is a quote missing?"
+                    "invalid TOML; is a quote missing?"
                 };
                 Err(Problem { place, key: String::new(), message: message.to_owned() })
             }
         }
     }
 
-    /// What it holds.
+    /// The parsed content.
     pub fn table(&self) -> &toml::Table {
         &self.table
     }
 
-    /// The line of a key, from 1; none if the file does not mention it. A key may lead into lists by the elements' indices.
+    /// The line of a dotted key (1-based), or `None` if the file does not have it. Array elements are addressed by index.
     pub fn line(&self, key: &str) -> Option<usize> {
         let root = DeTable::parse(&self.text).ok()?;
         let mut names = key.split('.');
@@ -71,7 +72,7 @@ impl SettingsFile {
         offset.map(|offset| line_at(&self.text, offset))
     }
 
-    /// The file, and the line of a key or of the nearest section around it that the file mentions.
+    /// Formats `path:line` for a key, or for its nearest enclosing section in the file.
     pub fn place(&self, key: &str) -> String {
         let mut key = Some(key);
         while let Some(name) = key {

@@ -6,7 +6,7 @@ use serde_json::Value;
 /// One effective value.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Effective {
-    /// The key, its sections parted by dots.
+    /// The dotted key.
     pub key: String,
     /// The value.
     pub value: Value,
@@ -14,7 +14,7 @@ pub struct Effective {
     pub source: String,
 }
 
-/// Flattens settings into values, asking for the source of each.
+/// Flattens `settings` into dotted keys and looks up the source of each.
 pub fn effective(settings: &impl Serialize, source: impl Fn(&str) -> String) -> Vec<Effective> {
     let tree = serde_json::to_value(settings).expect("settings are plain data with text keys");
     let mut all = Vec::new();

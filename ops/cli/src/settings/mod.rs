@@ -1,11 +1,11 @@
-//! A node's settings in layers: defaults, then a TOML file, then `CAIRN_*` variables, then flags.
+//! Layered settings: defaults, then a TOML file, then `CAIRN_*` variables, then flags.
 //!
-//! An operator must be able to ask where a value comes from, and a wrong key or value must be named with the place where it
-//! stands. So each layer keeps its source, and the file keeps the line of every key.
+//! Operators need to know where a value comes from and where an invalid one is set. Each layer therefore tracks its source, and
+//! the file tracks the line of every key.
 //!
 //! Invariants
-//! - A key that no layer's reader knows is a problem, never ignored.
-//! - Every problem names a place: a line of the file, a variable, or a flag.
+//! - An unknown key is an error. It is never ignored.
+//! - Every problem names its location: a line of the file, a variable or a flag.
 
 mod file;
 mod listing;
@@ -27,36 +27,36 @@ use variables::{VariableLayer, variable};
 
 const FLAGS: &str = "flags";
 
-/// Where the values come from.
+/// The inputs of all layers.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     /// The TOML file, if there is one.
     pub file: Option<PathBuf>,
-    /// The process's environment, names with values; what does not begin with `CAIRN_` is passed over.
+    /// Environment variables as name-value pairs. Names without the `CAIRN_` prefix are ignored.
     pub variables: Vec<(String, String)>,
-    /// Keys with their values as they were given on the command line; the value is read like one in the file.
+    /// Overrides from the command line.
     pub flags: Vec<Flag>,
 }
 
 /// One value given on the command line.
 #[derive(Clone, Debug)]
 pub struct Flag {
-    /// The key, its sections parted by dots.
+    /// The dotted key.
     pub key: String,
-    /// The value, as TOML; what is not TOML is a string.
+    /// The value in TOML syntax. Anything that does not parse is treated as a string.
     pub value: String,
-    /// How the flag is called, for messages.
+    /// The flag's name, for messages.
     pub name: String,
 }
 
-/// A wrong key or value.
+/// An invalid key or value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     /// The line of the file, the variable or the flag; empty if the value is missing or the default.
     pub place: String,
-    /// The key, its sections parted by dots; empty if the file as a whole cannot be read.
+    /// The dotted key. Empty if the file as a whole is unreadable.
     pub key: String,
-    /// What is wrong.
+    /// Description of the problem.
     pub message: String,
 }
 
@@ -79,10 +79,10 @@ pub struct Loaded<S> {
     places: Places,
 }
 
-/// Reads all layers into one value.
+/// Merges all layers.
 ///
 /// # Errors
-/// Everything that is wrong, as far as it can be told at once.
+/// As many problems as can be found in one pass.
 pub fn load<S: Serialize + DeserializeOwned + Default>(sources: &Sources) -> Result<Loaded<S>, Vec<Problem>> {
     let mut figment = Figment::from(Serialized::defaults(S::default()));
     let mut file = None;
@@ -102,7 +102,7 @@ pub fn load<S: Serialize + DeserializeOwned + Default>(sources: &Sources) -> Res
     }
 }
 
-/// Takes out what stands at a path; false if nothing does.
+/// Removes the value at `path`. Returns false if there is none.
 fn remove(value: &mut Value, path: &[String]) -> bool {
     match (value, path) {
         (Value::Dict(_, dict), [name]) => dict.remove(name).is_some(),
@@ -116,20 +116,20 @@ fn remove(value: &mut Value, path: &[String]) -> bool {
 }
 
 impl<S: Serialize> Loaded<S> {
-    /// A problem with the value of a key, found by whoever understands it.
+    /// Creates a problem for `key`, with the location where its value was set.
     pub fn problem(&self, key: &str, message: impl Into<String>) -> Problem {
-        // Whoever finds it may name an element of a list by `[index]`.
+        // Validators address array elements as `[index]`.
         let path = key.replace('[', ".").replace(']', "");
         Problem { place: self.places.of(&path).unwrap_or_default(), key: key.to_owned(), message: message.into() }
     }
 
-    /// Every value with its key and source, in the order of the keys.
+    /// Every value with its key and source, sorted by key.
     pub fn effective(&self) -> Vec<Effective> {
         listing::effective(&self.settings, |key| self.places.of(key).unwrap_or_else(|| "default".to_owned()))
     }
 }
 
-/// Knows where each value stands.
+/// Maps keys to the location of their values.
 #[derive(Debug)]
 struct Places {
     figment: Figment,
@@ -138,17 +138,17 @@ struct Places {
 }
 
 impl Places {
-    /// Where the effective value of a key stands; none if it is the default.
+    /// The location of a key's effective value, or `None` if it is the default.
     fn of(&self, key: &str) -> Option<String> {
         let mut sourced = key;
         let metadata = loop {
             if let Some(metadata) = self.figment.find_metadata(sourced) {
                 break metadata;
             }
-            // An element of a list has no source of its own in figment: its list has.
+            // figment tracks the source of an array, not of its elements.
             sourced = sourced.rsplit_once('.')?.0;
         };
-        // In the file the element still has a line of its own.
+        // In the file, each element has its own line.
         let is_file = self.file.is_some() && metadata.source.as_ref().and_then(|source| source.file_path()).is_some();
         self.in_layer(metadata, if is_file { key } else { sourced })
     }
@@ -163,7 +163,7 @@ impl Places {
         (metadata.name == VariableLayer::NAME).then(|| variable(key))
     }
 
-    /// Where a key is mentioned although nobody knows it.
+    /// The location of an unknown key.
     fn of_unknown(&self, key: &str) -> String {
         let below = format!("{key}.");
         if let Some(flag) = self.flag(key).or_else(|| self.flags.iter().rev().find(|flag| flag.key.starts_with(&below))) {
@@ -179,7 +179,7 @@ impl Places {
         self.flags.iter().rev().find(|flag| flag.key == key || key.starts_with(&format!("{}.", flag.key)))
     }
 
-    /// Everything that does not fit the settings. They tell of the first thing alone: so that is taken out, and the rest is read again.
+    /// Collects all deserialization errors. serde stops at the first, so this removes the offending value and tries again.
     fn problems<S: DeserializeOwned>(&self, first: figment::Error) -> Vec<Problem> {
         let mut problems: Vec<Problem> = Vec::new();
         let mut values = self.figment.extract::<Value>().ok();
@@ -192,7 +192,8 @@ impl Places {
                 problems.push(problem);
             }
             found = values.as_mut().and_then(|values| {
-                // An element of a list that lacks something cannot be read: then the whole list goes, as the others would change their places.
+                // If an array element is incomplete, remove the whole array. Removing only the element would shift the other
+                // indices.
                 let list = path.iter().position(|name| name.parse::<usize>().is_ok());
                 let is_out = (is_new && remove(values, &path)) || list.is_some_and(|list| remove(values, &path[..list]));
                 if is_out { values.deserialize::<S>().err() } else { None }
@@ -202,7 +203,7 @@ impl Places {
     }
 
     fn problem(&self, error: figment::Error) -> Problem {
-        // An unknown key is the end of the path, a missing one is not in it.
+        // The error's path ends with an unknown key, but does not include a missing one.
         let unknown = matches!(&error.kind, Kind::UnknownField(name, _) if error.path.last() == Some(name));
         let path = &error.path[..error.path.len() - usize::from(unknown)];
         let parents = path.join(".");
@@ -210,7 +211,7 @@ impl Places {
         match &error.kind {
             Kind::UnknownField(name, expected) => {
                 let key = join(name);
-                let message = format!("unknown key; known here: {}", expected.join(", "));
+                let message = format!("unknown key; expected one of: {}", expected.join(", "));
                 Problem { place: self.of_unknown(&key), key, message }
             }
             Kind::MissingField(name) => {

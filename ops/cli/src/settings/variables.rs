@@ -1,18 +1,18 @@
-//! The layer of environment variables: which of them set something, and which only share the prefix.
+//! The environment variable layer.
 //!
-//! Kubernetes tells every container of a namespace about its services by variables that begin with the service's name. Where a service is
-//! called `cairn`, a node would find settings there that nobody made, and refuse to start.
+//! Kubernetes injects variables named after each service into every container of a namespace. With a service called `cairn`,
+//! these share the prefix and must be ignored, or the node would reject them as unknown settings.
 
 use figment::value::{Dict, Map, Value};
 use figment::{Metadata, Profile, Provider};
 
-/// What every variable that sets something starts with; sections and keys are parted by two underscores.
+/// Prefix of all settings variables. Two underscores separate sections and keys.
 pub const VARIABLE_PREFIX: &str = "CAIRN_";
 
-/// Variables with the prefix that the command line reads itself.
-const OF_THE_COMMAND_LINE: &[&str] = &["config", "endpoints", "output", "deadline"];
+/// Variables with the prefix that belong to command-line options.
+const CLI_VARIABLES: &[&str] = &["config", "endpoints", "output", "deadline"];
 
-/// The variables that set something.
+/// figment provider for `CAIRN_*` variables.
 pub(super) struct VariableLayer<'a>(pub &'a [(String, String)]);
 
 impl VariableLayer<'_> {
@@ -35,16 +35,16 @@ impl Provider for VariableLayer<'_> {
     }
 }
 
-/// What a variable says. Escapes are read as those of a flag: figment 0.10 finds them by counting characters as bytes, so that behind an
-/// umlaut it drops some, or panics and prints the text, which may be the secret.
+/// Parses a variable's value. Values with escapes use the flag parser, because figment 0.10 confuses character and byte offsets.
+/// After a non-ASCII character it drops text, or panics and prints the value, which may be the secret.
 fn value_of(text: &str) -> Value {
     if text.contains('\\') {
-        return Value::serialize(super::flag_value(text)).expect("TOML has no value that figment lacks");
+        return Value::serialize(super::flag_value(text)).expect("figment can represent every TOML value");
     }
-    text.parse().expect("what is nothing else is a string")
+    text.parse().expect("parsing falls back to a string")
 }
 
-/// Puts the sections of one variable beside those of the others.
+/// Deep-merges `from` into `into`.
 fn merge(into: &mut Dict, from: Dict) {
     for (key, value) in from {
         match (into.get_mut(&key), value) {
@@ -56,22 +56,22 @@ fn merge(into: &mut Dict, from: Dict) {
     }
 }
 
-/// The variable that sets a key.
+/// The name of the variable for a key.
 pub(super) fn variable(key: &str) -> String {
     format!("{VARIABLE_PREFIX}{}", key.replace('.', "__").to_uppercase())
 }
 
-/// The key that a variable sets, its sections parted by dots; none if it sets nothing.
+/// The dotted key that a variable sets, or `None` if it is not a setting.
 fn key_of(name: &str) -> Option<String> {
     let rest = name.strip_prefix(VARIABLE_PREFIX)?.to_lowercase();
-    let is_setting = !OF_THE_COMMAND_LINE.contains(&rest.as_str()) && !is_of_kubernetes(&rest);
+    let is_setting = !CLI_VARIABLES.contains(&rest.as_str()) && !is_kubernetes_variable(&rest);
     is_setting.then(|| rest.replace("__", "."))
 }
 
-/// Whether Kubernetes made a variable for a service whose name begins with ours: `.._SERVICE_HOST`, `.._SERVICE_PORT[_<NAME>]`, `.._PORT`, and
-/// `.._PORT_<NUMBER>_<PROTOCOL>[_PROTO|_PORT|_ADDR]`. No key that stands in no section is so called.
-fn is_of_kubernetes(rest: &str) -> bool {
-    // As if the service's name stood before it, which may be the prefix alone.
+/// Whether the name matches a Kubernetes service variable: `.._SERVICE_HOST`, `.._SERVICE_PORT[_<NAME>]`, `.._PORT` or
+/// `.._PORT_<NUMBER>_<PROTOCOL>[_PROTO|_PORT|_ADDR]`. No top-level setting has such a name.
+fn is_kubernetes_variable(rest: &str) -> bool {
+    // Restore the separator, because the service name may be just the prefix.
     let rest = format!("_{rest}");
     let of_a_port = |(_, port): (&str, &str)| port.split_once('_').is_some_and(|(number, _)| number.parse::<u16>().is_ok());
     !rest.contains("__")
@@ -86,14 +86,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_variable_sets_the_key_that_it_is_named_for() {
+    fn variable_names_map_to_keys() {
         assert_eq!(key_of("CAIRN_LIMITS__REPLAYS_MAX").as_deref(), Some("limits.replays_max"));
         assert_eq!(key_of("CAIRN_INSECURE").as_deref(), Some("insecure"));
         assert_eq!(variable("limits.replays_max"), "CAIRN_LIMITS__REPLAYS_MAX");
     }
 
     #[test]
-    fn what_kubernetes_tells_about_a_service_sets_nothing() {
+    fn kubernetes_service_variables_are_ignored() {
         for name in [
             "CAIRN_SERVICE_HOST",
             "CAIRN_SERVICE_PORT",
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_with_one_underscore_too_few_is_still_a_key() {
+    fn variable_with_a_single_underscore_is_still_a_key() {
         assert_eq!(key_of("CAIRN_LISTEN_CLIENT").as_deref(), Some("listen_client"));
         assert_eq!(key_of("CAIRN_LISTEN__PORT").as_deref(), Some("listen.port"));
     }

@@ -1,8 +1,7 @@
-//! The main job, end to end, with processes that are killed: what was imported is exported byte for byte, each event once, from
-//! every node.
+//! End-to-end acceptance test: although processes are killed, every node exports each imported event exactly once, byte for byte.
 //!
-//! Runs on the built-in sample, and beside it an atomic write as large as the largest of its source; `CAIRN_ACCEPTANCE_FILE` names another
-//! file of JSON lines to run it on.
+//! Runs on the built-in sample, plus one atomic write as large as the largest in the sample's source. Set `CAIRN_ACCEPTANCE_FILE`
+//! to use another JSON Lines file.
 
 use std::io::Write;
 use std::process::{Child, Stdio};
@@ -10,38 +9,38 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::support::{Cluster, Ended, now, pause, read_to_end, wait_for};
+use crate::support::{Cluster, RunResult, now, pause, read_to_end, wait_for};
 
-/// How long the import is stretched to at least, so that both kills come while lines are written.
+/// Minimum duration of the import, so that both kills happen while it is writing.
 const IMPORT_TIME: Duration = Duration::from_secs(8);
-/// Events of the large atomic write: as many as the largest commit of the history that the sample is taken from has in one folder.
+/// Size of the large atomic write: the most files that one commit in the sample's source history changes in one directory.
 const LARGE_WRITE_EVENTS: u64 = 4_151;
-/// A leader is killed when the first of these is stored, and started again when the second is, which is beyond what the import had before.
+/// A leader is killed at the first stage of each pair and restarted at the second, which requires events fed after the kill.
 const KILLS: [[Stage; 2]; 2] = [
     [Stage { fed: 0.17, stored: 0.1 }, Stage { fed: 0.3, stored: 0.2 }],
     [Stage { fed: 0.87, stored: 0.8 }, Stage { fed: 0.97, stored: 0.9 }],
 ];
-/// Behind which share of the sample's lines the large atomic write comes: between the kills.
-const LARGE_WRITE_BEHIND: f64 = 0.6;
-/// How often lines are handed to the import.
+/// Position of the large atomic write, as a fraction of the sample. It falls between the kills.
+const LARGE_WRITE_AFTER: f64 = 0.6;
+/// How often lines are fed to the import.
 const FEED_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How far an import may come, and how far it must, as shares of all events. More is fed: an atomic write waits for its end.
+/// Fractions of all events to feed and to wait for. `fed` is higher because an atomic write is sent only once it is complete.
 struct Stage {
     fed: f64,
     stored: f64,
 }
 
 #[test]
-fn every_imported_event_is_exported_once_though_two_leaders_and_then_all_nodes_are_killed() {
+fn each_event_is_exported_once_after_killing_two_leaders_and_then_all_nodes() {
     let text = match std::env::var_os("CAIRN_ACCEPTANCE_FILE") {
-        Some(path) => std::fs::read_to_string(&path).expect("the file is there"),
+        Some(path) => std::fs::read_to_string(&path).expect("the file exists"),
         None => with_a_large_write(include_str!("../../data/sample.jsonl")),
     };
     let total = text.lines().count() as u64;
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("cluster");
-    // Laid out by `cairn dev`, then run as single nodes, so that each can be killed.
+    // `cairn dev` creates the files. The nodes then run as separate processes, so that each can be killed.
     let endpoints = Cluster::lay_out(&dir, &[]);
     let mut cluster = Cluster::nodes_of(&dir, &endpoints, 3);
     cluster.ready();
@@ -54,7 +53,10 @@ fn every_imported_event_is_exported_once_though_two_leaders_and_then_all_nodes_a
         allowed.store(bytes(before.fed), Ordering::SeqCst);
         wait_for_position(&cluster, &mut import, events(before.stored));
         let leader = leader_of_most(&cluster);
-        assert!(import.try_wait().expect("it is our child").is_none(), "the import still runs when a leader is killed");
+        assert!(
+            import.try_wait().expect("wait for the child process").is_none(),
+            "the import still runs when a leader is killed"
+        );
         allowed.store(bytes(without.fed), Ordering::SeqCst);
         cluster.kill_node(leader);
         wait_for_position(&cluster, &mut import, events(without.stored));
@@ -62,7 +64,7 @@ fn every_imported_event_is_exported_once_though_two_leaders_and_then_all_nodes_a
         cluster.ready();
     }
     allowed.store(text.len(), Ordering::SeqCst);
-    let imported: Ended = import.wait_with_output().expect("it is our child").into();
+    let imported: RunResult = import.wait_with_output().expect("wait for the child process").into();
     let imported = imported.json();
     assert_eq!(imported["events"].as_u64(), Some(total));
     exported_from_every_node(&cluster, &text);
@@ -73,14 +75,14 @@ fn every_imported_event_is_exported_once_though_two_leaders_and_then_all_nodes_a
     exported_from_every_node(&cluster, &text);
 }
 
-/// The same lines, and one large atomic write among them.
+/// Inserts one large atomic write into the sample.
 fn with_a_large_write(sample: &str) -> String {
     let lines: Vec<&str> = sample.lines().collect();
     let begins_a_write = |line: &&str| {
         let read: serde_json::Value = serde_json::from_str(line).expect("a line is JSON");
         read["write"] == read["sequence_number"]
     };
-    let least = (lines.len() as f64 * LARGE_WRITE_BEHIND) as usize;
+    let least = (lines.len() as f64 * LARGE_WRITE_AFTER) as usize;
     let at = least + lines[least..].iter().position(begins_a_write).expect("a write begins there");
     let (before, after) = lines.split_at(at);
     let line = |number: u64| {
@@ -94,7 +96,7 @@ fn with_a_large_write(sample: &str) -> String {
     all.flat_map(|line| [line, "\n"]).collect()
 }
 
-/// An import that gets its lines little by little, as far as is allowed, in bytes.
+/// Spawns an import and feeds it gradually, up to `allowed` bytes.
 fn spawn_import(cluster: &Cluster, text: &str, allowed: Arc<AtomicUsize>) -> Child {
     let mut import = cluster
         .command(&["-o", "json", "journal", "import", "-"])
@@ -107,11 +109,11 @@ fn spawn_import(cluster: &Cluster, text: &str, allowed: Arc<AtomicUsize>) -> Chi
     let text = text.to_owned();
     std::thread::Builder::new()
         .spawn(move || {
-            let (begun, mut sent) = (now(), 0);
+            let (started, mut sent) = (now(), 0);
             while sent < text.len() {
-                let due = (now() - begun).as_secs_f64() / IMPORT_TIME.as_secs_f64() * text.len() as f64;
+                let due = (now() - started).as_secs_f64() / IMPORT_TIME.as_secs_f64() * text.len() as f64;
                 let end = (due as usize).min(allowed.load(Ordering::SeqCst)).clamp(sent, text.len());
-                // An import that failed reads no more; its exit code tells.
+                // A failed import stops reading. Its exit code reports the failure.
                 if pipe.write_all(&text.as_bytes()[sent..end]).is_err() {
                     return;
                 }
@@ -123,10 +125,10 @@ fn spawn_import(cluster: &Cluster, text: &str, allowed: Arc<AtomicUsize>) -> Chi
     import
 }
 
-/// Waits until so many events are stored.
+/// Waits until `events` events are stored.
 fn wait_for_position(cluster: &Cluster, import: &mut Child, events: u64) {
     wait_for(&format!("{events} events are stored"), || {
-        if let Some(ended) = import.try_wait().expect("it is our child") {
+        if let Some(ended) = import.try_wait().expect("wait for the child process") {
             let said = import.stderr.take().map(read_to_end);
             assert!(ended.success(), "the import failed: {said:?}");
         }

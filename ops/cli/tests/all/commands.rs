@@ -1,4 +1,4 @@
-//! The operator's commands against a real cluster of three processes.
+//! Admin commands against a real cluster of child processes.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
@@ -13,7 +13,7 @@ fn first_lines(text: &str, count: usize) -> String {
     text.lines().take(count).flat_map(|line| [line, "\n"]).collect()
 }
 
-/// The lines in the order of an export.
+/// Sorts lines into export order.
 fn sorted(text: &str) -> String {
     let key = |line: &&str| {
         let read: serde_json::Value = serde_json::from_str(line).expect("a line is JSON");
@@ -25,7 +25,7 @@ fn sorted(text: &str) -> String {
 }
 
 #[test]
-fn events_are_appended_read_deleted_and_never_numbered_again() {
+fn events_are_appended_read_and_deleted_without_reusing_numbers() {
     let cluster = Cluster::start();
     let appended = cluster.run(&["-o", "json", "journal", "append", "order-1", "one", "two", "--tag", "blue"]).json();
     assert_eq!((appended["first"].as_u64(), appended["last"].as_u64()), (Some(1), Some(2)));
@@ -52,7 +52,7 @@ fn events_are_appended_read_deleted_and_never_numbered_again() {
         let refused = cluster.run_with_input(&[&["journal", "append", "order-1"], arguments].concat(), lines.as_bytes());
         assert_eq!(refused.code, 3, "{arguments:?}: {refused:?}");
     }
-    assert_eq!(epoch(), epoch_before, "what is refused fences nobody");
+    assert_eq!(epoch(), epoch_before, "a rejected append does not fence the writer");
 
     let deleted = cluster.run(&["-o", "json", "journal", "delete-to", "order-1", "2"]).json();
     assert_eq!((deleted["deleted_to"].as_u64(), deleted["highest"].as_u64()), (Some(2), Some(4)));
@@ -60,9 +60,9 @@ fn events_are_appended_read_deleted_and_never_numbered_again() {
     let with_deleted = cluster.run(&["journal", "read", "order-1", "--deleted"]).ok();
     assert_eq!(with_deleted.lines().filter(|line| line.contains("DELETED")).count(), 2, "{with_deleted}");
     let exported = cluster.run(&["journal", "export"]);
-    assert!(exported.err.contains("1 journal(s) lack") && exported.err.contains("order-1"), "{exported:?}");
+    assert!(exported.err.contains("1 journal(s) have deleted events") && exported.err.contains("order-1"), "{exported:?}");
     let erased = cluster.run(&["-o", "json", "journal", "delete-to", "order-1", "1", "--permanent"]).json();
-    assert_eq!(erased["deleted_to"], 1, "the second one is only hidden");
+    assert_eq!(erased["deleted_to"], 1, "event 2 is only logically deleted");
 
     cluster.run(&["journal", "delete-to", "order-1", "all", "--permanent"]).ok();
     assert_eq!(cluster.run(&["journal", "read", "order-1", "--deleted"]).ok(), "");
@@ -77,33 +77,33 @@ fn events_are_appended_read_deleted_and_never_numbered_again() {
 }
 
 #[test]
-fn an_import_is_exported_byte_for_byte_from_every_node_and_again_after_a_restart_elsewhere() {
+fn import_round_trips_on_every_node_and_after_moving_the_directory() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("cluster");
     let text = first_lines(include_str!("../../data/sample.jsonl"), 800);
     let file = temporary.path().join("events.jsonl");
-    std::fs::write(&file, &text).expect("the directory is ours");
+    std::fs::write(&file, &text).expect("the directory is writable");
     let file = file.to_str().expect("a temporary path is text");
 
     let cluster = Cluster::dev(&dir, &["--shards", "2"]);
     let imported = cluster.run(&["-o", "json", "journal", "import", file]).json();
     assert_eq!(imported["events"].as_u64(), Some(800));
-    // The same again is the same writes: nothing is stored twice.
+    // A repeated import stores no duplicates.
     cluster.run_with_input(&["journal", "import", "-"], text.as_bytes()).ok();
     exported_everywhere(&cluster, &text);
     let to = temporary.path().join("exported.jsonl");
     let exported = cluster.run(&["-o", "json", "journal", "export", to.to_str().expect("a temporary path is text")]).json();
     assert_eq!(exported["events"].as_u64(), Some(800));
-    assert!(std::fs::read_to_string(&to).expect("it is there") == sorted(&text));
+    assert!(std::fs::read_to_string(&to).expect("it exists") == sorted(&text));
     let by_position = cluster.run(&["journal", "export", "--order", "position"]).ok();
     assert_eq!(sorted(&by_position), sorted(&text));
 
     assert_eq!(cluster.stop(), 0);
     let moved = temporary.path().join("moved");
-    std::fs::rename(&dir, &moved).expect("the directory is ours");
+    std::fs::rename(&dir, &moved).expect("the directory is writable");
     let cluster = Cluster::dev(&moved, &[]);
     exported_everywhere(&cluster, &text);
-    assert!(!dir.exists(), "nothing is begun anew where it was");
+    assert!(!dir.exists(), "the old directory is not recreated");
 
     let missing = cluster.run(&["journal", "import", "/nowhere/events.jsonl"]);
     assert_eq!(missing.code, 3, "{missing:?}");
@@ -112,7 +112,7 @@ fn an_import_is_exported_byte_for_byte_from_every_node_and_again_after_a_restart
     assert!(wrong.err.contains("line 1"), "{}", wrong.err);
     let first = text.lines().next().expect("there are lines").replace("README", "readme");
     let refused = cluster.run_with_input(&["journal", "import", "-"], first.as_bytes());
-    assert_eq!(refused.code, 4, "another event at a number that is taken: {refused:?}");
+    assert_eq!(refused.code, 4, "a different event at an existing sequence number: {refused:?}");
     exported_everywhere(&cluster, &text);
 }
 
@@ -125,7 +125,7 @@ fn exported_everywhere(cluster: &Cluster, text: &str) {
 }
 
 #[test]
-fn a_tail_shows_what_is_there_and_what_comes() {
+fn tail_prints_existing_and_new_events() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::dev(temporary.path(), &["--shards", "1"]);
     for (journal, which) in [("t", &["t"][..]), ("u", &["--shard", "0", "--after", "2"])] {
@@ -137,14 +137,14 @@ fn a_tail_shows_what_is_there_and_what_comes() {
         cluster.run(&["journal", "append", journal, "two"]).ok();
         assert!(next().ends_with("two"));
         support::send(&tail, Signal::INT);
-        assert_eq!(tail.wait().expect("it is our child").code(), Some(130));
+        assert_eq!(tail.wait().expect("wait for the child process").code(), Some(130));
     }
     let beyond = cluster.run(&["journal", "tail", "--shard", "0", "--after", "9999"]);
     assert_eq!(beyond.code, 3, "{beyond:?}");
 }
 
 #[test]
-fn an_option_that_would_be_passed_over_is_refused() {
+fn option_that_would_be_ignored_is_rejected() {
     for wrong in ["journal tail t --after 2", "journal tail --shard 0 --from 2", "bench --only highest --batch 5"] {
         let ended = support::run(&Vec::from_iter(wrong.split(' ')));
         assert!(ended.code == 2 && ended.err.contains("cannot be used with"), "{ended:?}");
@@ -152,37 +152,37 @@ fn an_option_that_would_be_passed_over_is_refused() {
 }
 
 #[test]
-fn what_is_written_to_standard_output_by_its_name_is_appended_as_the_shell_wants_and_stands_alone() {
+fn output_to_dev_stdout_appends_and_has_no_summary() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::dev(&temporary.path().join("cluster"), &["--nodes", "1"]);
     cluster.run_with_input(&["snapshot", "save", "s", "7", "-"], b"state").ok();
     let log = temporary.path().join("log");
-    std::fs::write(&log, "before ").expect("the directory is ours");
-    let appended = std::fs::File::options().append(true).open(&log).expect("it is there");
+    std::fs::write(&log, "before ").expect("the directory is writable");
+    let appended = std::fs::File::options().append(true).open(&log).expect("it exists");
     let loaded = cluster.command(&["snapshot", "load", "s", "/dev/stdout"]).stdout(appended).status();
     assert!(loaded.expect("the binary runs").success());
-    assert_eq!(std::fs::read_to_string(&log).expect("it is there"), "before state");
+    assert_eq!(std::fs::read_to_string(&log).expect("it exists"), "before state");
 }
 
 #[test]
-fn an_append_whose_receipt_cannot_be_printed_says_that_it_is_stored() {
+fn append_reports_stored_events_when_stdout_fails() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::dev(temporary.path(), &["--nodes", "1"]);
-    let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
+    let full = std::fs::File::options().write(true).open("/dev/full").expect("/dev/full exists");
     let ended = cluster.command(&["journal", "append", "a", "paid"]).stdout(full).output().expect("the binary runs");
     assert!(String::from_utf8_lossy(&ended.stderr).contains("events 1 to 1 are stored"), "{ended:?}");
 }
 
 #[test]
-fn an_export_warns_of_deleted_events_whatever_becomes_of_its_receipt_and_takes_any_name() {
+fn export_warns_even_if_stdout_fails_and_accepts_non_utf8_paths() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::dev(&temporary.path().join("cluster"), &["--nodes", "1"]);
     cluster.run(&["journal", "append", "a", "one", "two"]).ok();
     cluster.run(&["journal", "delete-to", "a", "1"]).ok();
-    let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
+    let full = std::fs::File::options().write(true).open("/dev/full").expect("/dev/full exists");
     let ended = cluster.command(&["journal", "export"]).arg(temporary.path().join("events")).stdout(full).output();
-    let said = String::from_utf8(ended.expect("the binary runs").stderr).expect("it is text");
-    assert!(said.contains("lack events") && said.contains("write to standard output"), "{said}");
+    let stderr = String::from_utf8(ended.expect("the binary runs").stderr).expect("it is text");
+    assert!(stderr.contains("have deleted events") && stderr.contains("write to standard output"), "{stderr}");
     for what in ["journal", "snapshot"] {
         let file = temporary.path().join(OsStr::from_bytes(b"caf\xe9")).with_extension(what);
         let ended = cluster.command(&[what, "export"]).arg(&file).output().expect("the binary runs");
@@ -192,21 +192,21 @@ fn an_export_warns_of_deleted_events_whatever_becomes_of_its_receipt_and_takes_a
 
 #[cfg(target_os = "linux")]
 #[test]
-fn an_export_has_the_access_list_of_the_file_before_it_and_none_of_its_folder() {
+fn export_keeps_the_acl_of_the_replaced_file_and_ignores_the_default_acl() {
     use rustix::fs::{XattrFlags, getxattr, setxattr};
     const ACCESS_LIST: &str = "system.posix_acl_access";
-    // Version 2; then tag, rights and id for the owner, one other user who reads, the group, the mask, and anybody.
+    // Version 2, then tag, permissions and id for the owner, one user with read access, the group, the mask and others.
     let entries = [(0x01, 6, u32::MAX), (0x02, 4, 5_001), (0x04, 0, u32::MAX), (0x10, 4, u32::MAX), (0x20, 0, u32::MAX)];
     let words = entries.into_iter().flat_map(|(tag, rights, id)| [rights << 16 | tag, id]);
     let list: Vec<u8> = std::iter::once(2).chain(words).flat_map(u32::to_le_bytes).collect();
     let [data, dir] = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
     let files = ["listed", "plain"].map(|name| dir.path().join(name));
-    files.iter().for_each(|file| std::fs::write(file, "before").expect("the directory is ours"));
+    files.iter().for_each(|file| std::fs::write(file, "before").expect("the directory is writable"));
     match setxattr(&files[0], ACCESS_LIST, &list, XattrFlags::empty()) {
         Err(rustix::io::Errno::NOTSUP) => return support::skip("the file system has no access control lists"),
-        set => set.expect("the file is ours"),
+        set => set.expect("the file is writable"),
     }
-    setxattr(dir.path(), "system.posix_acl_default", &list, XattrFlags::empty()).expect("the directory is ours");
+    setxattr(dir.path(), "system.posix_acl_default", &list, XattrFlags::empty()).expect("the directory is writable");
     let cluster = Cluster::dev(&data.path().join("cluster"), &["--nodes", "1"]);
     let lists = files.map(|file| {
         let ended = cluster.command(&["journal", "export"]).arg(&file).output().expect("the binary runs");
@@ -229,12 +229,12 @@ fn snapshots_are_saved_loaded_listed_and_deleted() {
     assert_eq!(listed[1]["timestamp"].as_i64(), Some(123));
 
     let loaded = cluster.command(&["snapshot", "load", "s"]).output().expect("the binary runs");
-    assert!(loaded.stdout == large, "the latest comes back byte for byte");
+    assert!(loaded.stdout == large, "the newest snapshot round-trips");
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("snapshot").to_str().expect("a temporary path is text").to_owned();
     let save = ["snapshot", "save", "t", "1", &file, "--deadline", "5m"];
     for (what, arguments) in [("load", &["snapshot", "load", "s", &file][..]), ("save", &save)] {
-        // Without a terminal nothing is drawn, which all others here see.
+        // The other commands in this test show that nothing is drawn without a terminal.
         let Some(shown) = cluster.run_on_terminal(arguments) else { break };
         assert!(shown.code == 0 && shown.out.contains(&format!("{what} ")) && shown.out.contains("/64.00 MiB"), "{shown:?}");
     }
@@ -242,9 +242,9 @@ fn snapshots_are_saved_loaded_listed_and_deleted() {
     assert_eq!(cluster.run(&["snapshot", "load", "s", "--to", "6"]).code, 7);
 
     let both = cluster.run(&["snapshot", "delete", "s", "--number", "9", "--from", "20"]);
-    assert_eq!(both.code, 2, "bounds that would mean nothing: {both:?}");
+    assert_eq!(both.code, 2, "bounds conflict with --number: {both:?}");
     let above = cluster.run_with_input(&["snapshot", "save", "s", "9223372036854775808", "-"], b"x");
-    assert_eq!(above.code, 3, "saved at no other number than was said: {above:?}");
+    assert_eq!(above.code, 3, "an out-of-range number is not clamped: {above:?}");
     cluster.run(&["snapshot", "delete", "s", "--number", "9"]).ok();
     assert_eq!(cluster.run(&["snapshot", "load", "s"]).ok(), "small");
     cluster.run(&["snapshot", "delete", "s", "--all"]).ok();
@@ -252,7 +252,7 @@ fn snapshots_are_saved_loaded_listed_and_deleted() {
 }
 
 #[test]
-fn the_status_shows_every_node_and_leadership_is_handed_over() {
+fn status_shows_every_node_and_leadership_is_transferred() {
     let cluster = Cluster::start();
     let status = cluster.ready();
     assert_eq!(status["nodes"].as_array().map(Vec::len), Some(3));
@@ -268,7 +268,7 @@ fn the_status_shows_every_node_and_leadership_is_handed_over() {
     let refused = cluster.run(&["cluster", "transfer-leader", "--shard", "0", "--to", "99"]);
     assert_eq!(refused.code, 4, "{refused:?}");
     assert_eq!(cluster.run(&["cluster", "transfer-leader", "--to", "0"]).code, 3);
-    // As the table of exit codes has it.
+    // These exit codes are documented in `ops/docs/cli.md`.
     cluster.run(&["cluster", "remove", "99"]).ok();
     assert_eq!(cluster.run(&["journal", "read", "nobody"]).ok(), "");
     assert_eq!(cluster.run(&["journal", "tail", "--shard", "63"]).code, 7);
@@ -281,24 +281,24 @@ fn the_status_shows_every_node_and_leadership_is_handed_over() {
 }
 
 #[test]
-fn endpoints_that_are_not_of_one_cluster_are_warned_of_and_fail_a_check() {
+fn endpoints_of_different_clusters_cause_a_warning_and_fail_the_check() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let clusters = ["one", "two"].map(|name| Cluster::dev(&temporary.path().join(name), &["--nodes", "1"]));
     let both = clusters.each_ref().map(|cluster| cluster.endpoints.as_str()).join(",");
-    // Whoever answers too late is not waited for.
-    support::wait_for("both have answered", || {
+    // The client does not wait for late responses, so retry until both arrive in time.
+    support::wait_for("both clusters respond", || {
         let listed = clusters[0].run(&["--endpoints", &both, "journal", "ls"]);
-        assert_eq!(listed.code, 0, "it goes on with one of them: {listed:?}");
+        assert_eq!(listed.code, 0, "the command uses one of the clusters: {listed:?}");
         listed.err.contains("a node of another cluster answered").then_some(())
     });
     let check = |endpoints: &str| clusters[0].run(&["--endpoints", endpoints, "cluster", "status", "--check"]);
-    support::wait_for("the first is whole", || (check(&clusters[0].endpoints).code == 0).then_some(()));
-    let checked = support::wait_for("both have answered", || Some(check(&both)).filter(|checked| checked.code != 0));
-    assert!(checked.code == 5 && checked.err.contains("not of one cluster"), "{checked:?}");
+    support::wait_for("the first cluster is healthy", || (check(&clusters[0].endpoints).code == 0).then_some(()));
+    let checked = support::wait_for("both clusters respond", || Some(check(&both)).filter(|checked| checked.code != 0));
+    assert!(checked.code == 5 && checked.err.contains("belong to different clusters"), "{checked:?}");
 }
 
 #[test]
-fn a_check_asks_a_silent_endpoint_once() {
+fn check_connects_to_an_unresponsive_endpoint_once() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::dev(&temporary.path().join("cluster"), &["--nodes", "1"]);
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -309,7 +309,7 @@ fn a_check_asks_a_silent_endpoint_once() {
 }
 
 #[test]
-fn endpoints_may_have_spaces_and_a_wrong_one_is_told_while_those_before_it_answer() {
+fn endpoints_allow_spaces_and_an_invalid_one_is_always_reported() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::dev(&temporary.path().join("cluster"), &["--nodes", "1"]);
     let status = |endpoints: String| cluster.run(&["--endpoints", &endpoints, "cluster", "status"]);
@@ -319,18 +319,18 @@ fn endpoints_may_have_spaces_and_a_wrong_one_is_told_while_those_before_it_answe
 }
 
 #[test]
-fn nodes_end_with_the_process_that_started_them() {
+fn nodes_exit_with_their_parent() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::dev(&temporary.path().join("cluster"), &["--nodes", "1"]);
     let address = cluster.endpoints.clone();
     assert!(std::net::TcpStream::connect(&address).is_ok(), "the node listens");
-    // Dropped: killed with SIGKILL, which leaves no time for anything.
+    // Dropping the cluster sends SIGKILL, so the parent cannot clean up.
     drop(cluster);
-    support::wait_for("the node is gone too", || std::net::TcpStream::connect(&address).is_err().then_some(()));
+    support::wait_for("the node exits too", || std::net::TcpStream::connect(&address).is_err().then_some(()));
 }
 
 #[test]
-fn a_load_is_measured_in_events_latency_and_what_the_nodes_use() {
+fn bench_reports_throughput_latency_and_node_usage() {
     let cluster = Cluster::start();
     let bench = ["-o", "json", "bench", "--seconds", "2", "--warm-up-seconds", "0.2"];
     let report = cluster.run(&[&bench[..], &["--writers", "4", "--batch", "3", "--payload-bytes", "64"]].concat()).json();
@@ -342,14 +342,14 @@ fn a_load_is_measured_in_events_latency_and_what_the_nodes_use() {
     assert!(point["nodes_cpu_seconds"].as_f64() > Some(0.0), "{point}");
     assert!(point["nodes_memory_bytes"].as_u64() > Some(0), "{point}");
     let highest = cluster.run(&[&bench[..], &["--only", "highest"]].concat());
-    let told = highest.err.lines().next().unwrap_or_default().to_owned();
+    let first_line = highest.err.lines().next().unwrap_or_default().to_owned();
     let report = highest.json();
     assert!(report["points"][0]["operations"].as_u64() > Some(0), "{report}");
-    assert!(told.contains(report["run"].as_str().expect("a name")), "whoever stops a run knows its name: {told}");
+    assert!(first_line.contains(report["run"].as_str().expect("a name")), "the first line names the run: {first_line}");
     let report = cluster.run(&[&bench[..], &["--only", "actors"]].concat()).json();
     for (place, kind) in [(0, "append"), (2, "append_encoded")] {
         let point = &report["points"][place]["point"];
-        assert_eq!((&point["kind"], &point["writers"]), (&kind.into(), &1024.into()), "what the actors are held against");
+        assert_eq!((&point["kind"], &point["writers"]), (&kind.into(), &1024.into()), "the baseline for the actors");
     }
     assert!(report["actor_shares"][1]["of_same_events"].as_f64() > Some(0.0), "{report}");
     let persist = &report["points"][4];
@@ -369,7 +369,7 @@ fn a_load_is_measured_in_events_latency_and_what_the_nodes_use() {
 }
 
 #[test]
-fn a_reader_that_has_enough_is_no_failure() {
+fn closed_pipe_is_not_a_failure() {
     let cluster = Cluster::start();
     let large = "x".repeat(100_000);
     let lines = vec![large.as_str(); 20].join("\n");
@@ -380,14 +380,14 @@ fn a_reader_that_has_enough_is_no_failure() {
         .stderr(Stdio::piped())
         .spawn()
         .expect("the binary runs");
-    // More than a pipe holds is still to come when it is closed.
+    // The output exceeds the pipe's capacity, so a write fails after the close.
     drop(read.stdout.take());
-    let said = support::read_to_end(read.stderr.take().expect("a pipe"));
-    assert_eq!((read.wait().expect("it is our child").code(), said.as_str()), (Some(0), ""));
+    let stderr = support::read_to_end(read.stderr.take().expect("a pipe"));
+    assert_eq!((read.wait().expect("wait for the child process").code(), stderr.as_str()), (Some(0), ""));
 }
 
 #[test]
-fn a_lone_survivor_gives_the_snapshots_and_the_numbers_that_stand_for_its_deleted_events() {
+fn sole_survivor_exports_snapshots_and_deleted_journals() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let endpoints = Cluster::lay_out(temporary.path(), &[]);
     let mut lost = Cluster::nodes_of(temporary.path(), &endpoints, 3);
@@ -397,7 +397,7 @@ fn a_lone_survivor_gives_the_snapshots_and_the_numbers_that_stand_for_its_delete
     lost.run(&["journal", "append", "order-2", "one", "two"]).ok();
     lost.run(&["journal", "delete-to", "order-2", "all"]).ok();
     let survivor = endpoints.split(',').next().expect("there are three");
-    // Behind such a read it has all of that.
+    // After a linearizable read, the survivor has applied everything above.
     lost.run(&["journal", "export", "--from-node", survivor]).ok();
     lost.kill_node(2);
     lost.kill_node(3);
@@ -416,12 +416,12 @@ fn a_lone_survivor_gives_the_snapshots_and_the_numbers_that_stand_for_its_delete
 }
 
 #[test]
-fn nothing_is_appended_below_a_snapshot() {
+fn append_below_a_snapshot_is_rejected() {
     let cluster = Cluster::start();
     cluster.run(&["journal", "append", "order", "one"]).ok();
     for (snapshot, code) in [("1", 0), ("9", 4)] {
         cluster.run_with_input(&["snapshot", "save", "order", snapshot, "-"], b"state").ok();
         let appended = cluster.run(&["journal", "append", "order", "next"]);
-        assert_eq!((appended.code, appended.err.contains("a snapshot stands at 9")), (code, code == 4), "{appended:?}");
+        assert_eq!((appended.code, appended.err.contains("a snapshot exists at 9")), (code, code == 4), "{appended:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! `cairn config check` and the exit codes, as a user sees them. No cluster is needed.
+//! `cairn config check`, help output and exit codes. These tests need no cluster.
 
 use std::io::Write;
 use std::path::Path;
@@ -9,7 +9,7 @@ use crate::support::{self, cairn, run};
 
 fn write(dir: &Path, text: &str) -> String {
     let path = dir.join("node.toml");
-    std::fs::write(&path, text).expect("the directory is ours");
+    std::fs::write(&path, text).expect("the directory is writable");
     path.to_str().expect("a temporary path is text").to_owned()
 }
 
@@ -23,7 +23,7 @@ client_address = '127.0.0.1:7101'
 ";
 
 #[test]
-fn an_unknown_key_is_named_with_its_line_and_ends_with_code_3() {
+fn unknown_key_is_reported_with_its_line_and_exits_with_3() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), &format!("{GOOD}[listen]\nclinet = '127.0.0.1:1'\n"));
     let ended = run(&["config", "check", "--config", &file]);
@@ -34,7 +34,7 @@ fn an_unknown_key_is_named_with_its_line_and_ends_with_code_3() {
 }
 
 #[test]
-fn a_node_does_not_start_with_a_wrong_value_and_names_its_line() {
+fn node_rejects_an_invalid_value_and_reports_its_line() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), &format!("{GOOD}[listen]\npeer = '0.0.0.0:7201'\n"));
     let ended = run(&["node", "--config", &file]);
@@ -45,7 +45,7 @@ fn a_node_does_not_start_with_a_wrong_value_and_names_its_line() {
 }
 
 #[test]
-fn every_wrong_value_is_named_at_once() {
+fn all_invalid_values_are_reported_together() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), "[node]\nid = 0\n[raft]\nelection_timeout_ms_min = 1\n[telemetry]\nfilter = 'a=b=c'\n");
     let ended = run(&["config", "check", "--config", &file]);
@@ -62,37 +62,37 @@ fn every_wrong_value_is_named_at_once() {
 }
 
 #[test]
-fn a_level_that_would_silence_the_log_and_a_reserve_that_holds_no_two_segments_are_refused() {
+fn unknown_log_level_and_reserve_below_two_segments_are_rejected() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), &format!("{GOOD}[storage]\nsegment_bytes = 1073741824\n[telemetry]\nfilter = 'warning'\n"));
     let ended = run(&["config", "check", "--in-memory", "--config", &file]);
-    for expected in ["at least twice storage.segment_bytes", "\"warning\" is none of the levels"] {
+    for expected in ["at least twice storage.segment_bytes", "\"warning\" is not a log level"] {
         assert!(ended.code == 3 && ended.err.contains(expected), "{expected}: {ended:?}");
     }
 }
 
 #[test]
-fn a_wrong_variable_is_named() {
-    let ended: support::Ended =
+fn invalid_variable_is_reported() {
+    let ended: support::RunResult =
         cairn().args(["config", "check"]).env("CAIRN_LIMITS__REPLAYS_MAX", "many").output().expect("the binary runs").into();
     assert_eq!(ended.code, 3, "{ended:?}");
     assert!(ended.err.contains("CAIRN_LIMITS__REPLAYS_MAX: limits.replays_max: "), "{}", ended.err);
 }
 
 #[test]
-fn a_wrong_variable_for_other_commands_stops_none_that_does_not_heed_it() {
+fn invalid_variable_is_ignored_by_commands_that_do_not_use_it() {
     let code = |line: &[&str], variable| cairn().args(line).env(variable, "").output().expect("the binary runs").status.code();
     let dir = tempfile::tempdir().expect("a temporary directory");
     assert_eq!(code(&["config", "check", "--in-memory", "--config", &write(dir.path(), GOOD)], "CAIRN_DEADLINE"), Some(0));
-    assert_eq!(code(&["node", "--config", "/no/such/file"], "CAIRN_OUTPUT"), Some(3), "it has come as far as its settings");
+    assert_eq!(code(&["node", "--config", "/no/such/file"], "CAIRN_OUTPUT"), Some(3), "it got as far as loading settings");
     assert_eq!(code(&["cluster", "status"], "CAIRN_DEADLINE"), Some(2));
 }
 
 #[test]
-fn flags_win_over_variables_and_variables_over_the_file() {
+fn flags_override_variables_and_variables_override_the_file() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), &format!("{GOOD}[limits]\nreplays_max = 1\nfollows_max = 1\nconnections_max = 1\n"));
-    let ended: support::Ended = cairn()
+    let ended: support::RunResult = cairn()
         .args(["-o", "json", "config", "check", "--in-memory", "--config", &file, "--set", "limits.replays_max=3", "--insecure"])
         .env("CAIRN_LIMITS__REPLAYS_MAX", "2")
         .env("CAIRN_LIMITS__FOLLOWS_MAX", "2")
@@ -101,7 +101,7 @@ fn flags_win_over_variables_and_variables_over_the_file() {
         .into();
     let values = ended.json();
     let check = |key: &str, value: serde_json::Value, source: &str| {
-        let found = values.as_array().expect("a list").iter().find(|each| each["key"] == key).expect("every key is there");
+        let found = values.as_array().expect("a list").iter().find(|each| each["key"] == key).expect("every key is listed");
         assert_eq!(found["value"], value, "{key}");
         let text = found["source"].as_str().expect("a source is text");
         assert!(text.ends_with(source), "{key}: {text}");
@@ -115,10 +115,10 @@ fn flags_win_over_variables_and_variables_over_the_file() {
 }
 
 #[test]
-fn a_secret_is_taken_from_a_variable_and_shown_to_nobody() {
+fn secret_is_read_from_a_variable_and_never_printed() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), GOOD);
-    let check = |secret: &str| -> support::Ended {
+    let check = |secret: &str| -> support::RunResult {
         let mut command = cairn();
         command.args(["config", "check", "--in-memory", "--config", &file]).env("CAIRN_CLUSTER__SECRET", secret);
         command.output().expect("the binary runs").into()
@@ -130,12 +130,12 @@ fn a_secret_is_taken_from_a_variable_and_shown_to_nobody() {
     assert_eq!(short.code, 3, "{short:?}");
     assert!(short.err.contains("CAIRN_CLUSTER__SECRET: cluster.secret: "), "{}", short.err);
     assert!(!short.err.contains("guessed soon"), "{}", short.err);
-    // Without quotes it is a number.
+    // Without quotes, it parses as a number.
     let number = check("1234567890123456");
     assert_eq!(number.code, 3, "{number:?}");
     assert!(number.err.contains("CAIRN_CLUSTER__SECRET: cluster.secret: must be a text in quotes"), "{}", number.err);
     assert!(!number.err.contains("1234567890"), "{}", number.err);
-    // Too long for a number, which the reader of the file itself refuses.
+    // Too long for an integer, so the TOML parser itself rejects it.
     let file = write(dir.path(), &format!("{GOOD}[cluster.more]\nsecret = 12345678901234567890123456789012345678901234567890\n"));
     let long = run(&["config", "check", "--config", &file]);
     assert_eq!(long.code, 3, "{long:?}");
@@ -146,7 +146,7 @@ fn a_secret_is_taken_from_a_variable_and_shown_to_nobody() {
 }
 
 #[test]
-fn the_default_file_is_printed_and_is_accepted_but_for_what_must_be_chosen() {
+fn default_file_is_valid_except_for_required_settings() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), &run(&["config", "default"]).ok());
     let ended = run(&["config", "check", "--config", &file]);
@@ -157,20 +157,20 @@ fn the_default_file_is_printed_and_is_accepted_but_for_what_must_be_chosen() {
     }
 }
 
-/// For a node that nobody needs to find.
+/// Ephemeral ports, for a node that no client connects to.
 const PORTS: &str = "[listen]\nclient = '127.0.0.1:0'\npeer = '127.0.0.1:0'\nhttp = '127.0.0.1:0'\n";
 
-/// What a node says that ends as soon as it has started.
+/// Log lines of a node that stops immediately after starting.
 fn log_lines(arguments: &[&str], variables: &[(&str, &str)]) -> Vec<String> {
     let mut node = cairn();
     node.args(["node", "--stop-with-parent"]).args(arguments).envs(variables.iter().copied());
-    let ended = support::Ended::from(node.output().expect("the binary runs"));
+    let ended = support::RunResult::from(node.output().expect("the binary runs"));
     assert_eq!(ended.code, 0, "{ended:?}");
     ended.err.lines().map(str::to_owned).collect()
 }
 
 #[test]
-fn by_setting_or_variable_a_log_line_is_one_json_object_with_level_target_message_and_fields() {
+fn json_log_format_is_enabled_by_setting_or_variable() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let in_memory = |file: &str, variables: &[(&str, &str)]| log_lines(&["--in-memory", "--config", file], variables);
     let by_variable = in_memory(&write(dir.path(), &format!("{GOOD}{PORTS}")), &[("CAIRN_TELEMETRY__FORMAT", "json")]);
@@ -186,7 +186,7 @@ fn by_setting_or_variable_a_log_line_is_one_json_object_with_level_target_messag
                 started = Some(line);
             }
         }
-        let started = started.unwrap_or_else(|| panic!("it says that it has started: {lines:?}"));
+        let started = started.unwrap_or_else(|| panic!("no start message in: {lines:?}"));
         assert_eq!((&started["level"], &started["target"]), (&"INFO".into(), &"cairn_node::node".into()));
         assert_eq!(started["fields"]["node"], "1");
     }
@@ -195,18 +195,21 @@ fn by_setting_or_variable_a_log_line_is_one_json_object_with_level_target_messag
 }
 
 #[test]
-fn each_start_names_the_damaged_tables_that_take_room_and_says_when_they_can_go() {
+fn startup_logs_quarantined_state_stores_and_when_to_delete_them() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), &format!("{GOOD}{PORTS}"));
     let data_dir = dir.path().join("data");
-    std::fs::create_dir_all(data_dir.join("tables.damaged-2")).expect("the directory is ours");
+    std::fs::create_dir_all(data_dir.join("tables.damaged-2")).expect("the directory is writable");
     let lines = log_lines(&["--config", &file, "--data-dir", data_dir.to_str().expect("a temporary path is text")], &[]);
-    let told: Vec<_> = lines.iter().filter(|line| line.contains("tables.damaged-")).collect();
-    assert!(matches!(told[..], [line] if line.contains("damaged-2") && line.contains("once this node is ready")), "{lines:?}");
+    let matching: Vec<_> = lines.iter().filter(|line| line.contains("tables.damaged-")).collect();
+    assert!(
+        matches!(matching[..], [line] if line.contains("damaged-2") && line.contains("once this node is ready")),
+        "{lines:?}"
+    );
 }
 
 #[test]
-fn a_node_keeps_files_unless_it_is_told_to_keep_none() {
+fn node_requires_either_a_data_dir_or_in_memory() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), GOOD);
     let neither = run(&["node", "--config", &file]);
@@ -219,7 +222,7 @@ fn a_node_keeps_files_unless_it_is_told_to_keep_none() {
 }
 
 #[test]
-fn a_command_line_that_cannot_be_understood_ends_with_code_2() {
+fn invalid_command_line_exits_with_2() {
     assert_eq!(run(&["journal", "frobnicate"]).code, 2);
     assert_eq!(run(&["journal", "read"]).code, 2);
     assert_eq!(run(&["--deadline", "soon", "journal", "ls"]).code, 2);
@@ -227,18 +230,18 @@ fn a_command_line_that_cannot_be_understood_ends_with_code_2() {
     for (flag, value) in [("--batch", "0"), ("--batch", "4294967295"), ("--payload-bytes", "18446744073709551615")] {
         assert_eq!(run(&["bench", "--writers", "1", flag, value]).code, 2, "{flag} {value}");
     }
-    // How far a shard goes is the leader's to say.
+    // Only the leader can determine where a shard ends.
     assert_eq!(run(&["journal", "export", "--from-node", "127.0.0.1:1", "--local", "--order", "position"]).code, 2);
 }
 
 #[test]
-fn a_demo_that_fails_before_it_has_nodes_names_no_files() {
+fn demo_that_fails_before_creating_nodes_names_no_files() {
     let ended = run(&["demo", "--shards", "3"]);
     assert_eq!(ended.code, 1, "{ended:?}");
     assert!(ended.err.contains("demo: failed: ") && ended.err.contains("power of two"), "{}", ended.err);
 }
 
-/// Every command that writes a file, from a cluster at an address.
+/// Every command that writes an output file, pointed at `address`.
 fn writing(file: &str, address: &str) -> [Vec<String>; 3] {
     let export = ["journal", "export", file, "--from-node", address];
     let (report, load) = (["bench", "--json", file], ["snapshot", "load", "a", file]);
@@ -246,44 +249,44 @@ fn writing(file: &str, address: &str) -> [Vec<String>; 3] {
 }
 
 #[test]
-fn a_command_that_fails_or_is_stopped_leaves_the_file_as_it_was() {
-    // Whoever connects waits.
+fn failed_or_interrupted_command_leaves_the_output_file_unchanged() {
+    // A listener that never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let silent = (silent.local_addr().expect("it is bound").to_string(), silent);
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), "an earlier one");
-    let files = || std::fs::read_dir(dir.path()).expect("it is there").count();
+    let files = || std::fs::read_dir(dir.path()).expect("it exists").count();
     let left_alone = |command: &[String]| {
-        assert_eq!(std::fs::read_to_string(&file).expect("it is there"), "an earlier one", "{command:?}");
+        assert_eq!(std::fs::read_to_string(&file).expect("it exists"), "an earlier one", "{command:?}");
         assert_eq!(files(), 1, "{command:?}: nothing else is left behind");
     };
     for command in writing(&file, "127.0.0.1:1") {
-        let ended: support::Ended =
+        let ended: support::RunResult =
             cairn().args(&command).args(["--deadline", "300ms"]).output().expect("the binary runs").into();
         assert_eq!(ended.code, 5, "{command:?}: {ended:?}");
         left_alone(&command);
     }
     for command in writing(&file, &silent.0) {
         let mut running = support::Process(cairn().args(&command).spawn().expect("the binary runs"));
-        support::wait_for("the new file is begun", || (files() == 2).then_some(()));
+        support::wait_for("the temporary file is created", || (files() == 2).then_some(()));
         support::send(&running.0, Signal::TERM);
-        assert_eq!(running.0.wait().expect("it is our child").code(), Some(130), "{command:?}");
+        assert_eq!(running.0.wait().expect("wait for the child process").code(), Some(130), "{command:?}");
         left_alone(&command);
     }
 }
 
 #[test]
-fn a_file_that_cannot_be_written_is_told_before_anything_is_asked() {
+fn unwritable_file_is_reported_before_connecting() {
     let export = ["--endpoints", "127.0.0.1:1", "journal", "export", "/nowhere/file"].map(str::to_owned).to_vec();
     for command in writing("/nowhere/file", "127.0.0.1:1").into_iter().chain([export]) {
-        let ended: support::Ended = cairn().args(&command).output().expect("the binary runs").into();
+        let ended: support::RunResult = cairn().args(&command).output().expect("the binary runs").into();
         assert_eq!(ended.code, 3, "{command:?}: {ended:?}");
         assert!(ended.err.contains("/nowhere/file"), "{}", ended.err);
     }
 }
 
 #[test]
-fn what_is_asked_for_events_and_is_no_node_is_named() {
+fn from_node_address_that_is_not_a_node_is_reported() {
     let other = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = other.local_addr().expect("it is bound").to_string();
     let greeting = std::thread::Builder::new().spawn(move || {
@@ -291,7 +294,7 @@ fn what_is_asked_for_events_and_is_no_node_is_named() {
             let mut caller = caller?;
             caller.write_all(b"220 ready for mail\r\n").map(|()| caller)
         };
-        // Nobody is sent away.
+        // Collecting the connections keeps them open.
         other.incoming().map(greet).collect::<Vec<_>>()
     });
     greeting.expect("a thread");
@@ -303,7 +306,7 @@ fn what_is_asked_for_events_and_is_no_node_is_named() {
 }
 
 #[test]
-fn a_file_that_cannot_be_read_is_told_before_anything_is_asked() {
+fn unreadable_file_is_reported_before_connecting() {
     for command in [&["journal", "import", "/nowhere/file"][..], &["snapshot", "save", "a", "1", "/nowhere/file"]] {
         let ended = run(&[&["--endpoints", "127.0.0.1:1"][..], command].concat());
         assert_eq!(ended.code, 3, "{command:?}: {ended:?}");
@@ -312,38 +315,69 @@ fn a_file_that_cannot_be_read_is_told_before_anything_is_asked() {
 }
 
 #[test]
-fn wrong_input_ends_with_code_3_and_leaves_nothing_behind() {
+fn invalid_input_exits_with_3_and_leaves_nothing_behind() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let cluster = dir.path().join("cluster").to_str().expect("a temporary path is text").to_owned();
     for wrong in [["--nodes", "0"], ["--nodes", "10"], ["--shards", "3"]] {
         let ended = run(&[&["dev", "--free-ports", "--dir", &cluster][..], &wrong].concat());
         assert_eq!(ended.code, 3, "{wrong:?}: {ended:?}");
     }
-    assert_eq!(std::fs::read_dir(dir.path()).expect("it is there").count(), 0);
+    assert_eq!(std::fs::read_dir(dir.path()).expect("it exists").count(), 0);
     let bytes = dir.path().join("bytes");
-    std::fs::write(&bytes, b"\xff\n").expect("the directory is ours");
-    let input = std::fs::File::open(&bytes).expect("it is there");
-    let ended: support::Ended = cairn().args(["journal", "append", "a"]).stdin(input).output().expect("the binary runs").into();
+    std::fs::write(&bytes, b"\xff\n").expect("the directory is writable");
+    let input = std::fs::File::open(&bytes).expect("it exists");
+    let ended: support::RunResult =
+        cairn().args(["journal", "append", "a"]).stdin(input).output().expect("the binary runs").into();
     assert_eq!(ended.code, 3, "{ended:?}");
     assert!(ended.err.contains("--base64"), "{}", ended.err);
 }
 
+/// Terminal rows that `text` takes at 80 columns.
+fn rows(text: &str) -> usize {
+    text.lines().map(|line| line.chars().count().div_ceil(80).max(1)).sum()
+}
+
 #[test]
-fn help_holds_the_table_of_exit_codes() {
+fn help_of_every_command_fits_one_screen() {
+    let mut pending: Vec<Vec<String>> = vec![Vec::new()];
+    let mut checked = 0;
+    while let Some(command) = pending.pop() {
+        let [short, long] = ["-h", "--help"].map(|flag| {
+            support::RunResult::from(cairn().args(&command).arg(flag).env("COLUMNS", "80").output().expect("the binary runs"))
+                .ok()
+        });
+        assert!(rows(&short) <= 24 && rows(&long) <= 24, "{command:?}:\n{short}\n{long}");
+        let listed = long.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+        for line in listed {
+            assert!(!line.starts_with("   "), "{command:?}: a subcommand's summary wraps:\n{long}");
+            let name = line.split_whitespace().next().expect("the line names a subcommand");
+            if name != "help" {
+                pending.push(command.iter().cloned().chain([name.to_owned()]).collect());
+            }
+        }
+        checked += 1;
+    }
+    assert!(checked >= 30, "only {checked} commands were found");
+}
+
+#[test]
+fn help_lists_the_exit_codes() {
     let help = run(&["--help"]).ok();
-    for code in ["0  done", "1  failed", "2  ", "3  ", "4  ", "5  ", "6  ", "7  ", "8  ", "130  "] {
+    let codes =
+        "0 ok, 1 failed, 2 usage, 3 bad input, 4 rejected, 5 unavailable, 6 unknown, 7 not found, 8 corrupt, 130 interrupted";
+    for code in codes.split(", ") {
         assert!(help.contains(code), "{code}: {help}");
     }
 }
 
 #[test]
-fn help_says_what_an_export_lacks_and_how_long_a_leader_stays() {
-    assert!(run(&["journal", "export", "--help"]).ok().contains("No backup"));
+fn help_warns_that_an_export_is_not_a_backup_and_that_leaders_are_rebalanced() {
+    assert!(run(&["journal", "export", "--help"]).ok().contains("not a backup"));
     assert!(run(&["cluster", "transfer-leader", "--help"]).ok().contains("raft.spread_leaders"));
 }
 
 #[test]
-fn a_cluster_that_is_not_there_ends_with_code_5_and_is_told_on_standard_error_alone() {
+fn unreachable_cluster_exits_with_5_and_writes_only_to_stderr() {
     for command in [&["cluster", "status"][..], &["journal", "highest", "a"], &["journal", "append", "a", "b"]] {
         let mut arguments = vec!["--endpoints", "127.0.0.1:1", "--deadline", "300ms"];
         arguments.extend(command);
@@ -355,11 +389,11 @@ fn a_cluster_that_is_not_there_ends_with_code_5_and_is_told_on_standard_error_al
 }
 
 #[test]
-fn an_import_that_has_reached_no_cluster_does_not_say_that_it_can_be_continued() {
+fn import_that_never_connected_does_not_suggest_resuming() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), "");
     for family in ["journal", "snapshot"] {
         let ended = run(&["--endpoints", "127.0.0.1:1", "--deadline", "300ms", family, "import", &file]);
-        assert!(ended.code == 5 && !ended.err.contains("continues"), "{family}: {ended:?}");
+        assert!(ended.code == 5 && !ended.err.contains("to resume"), "{family}: {ended:?}");
     }
 }

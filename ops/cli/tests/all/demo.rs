@@ -1,15 +1,15 @@
-//! `cairn demo` as its users run it: from any directory, with nothing set up.
+//! `cairn demo` as users run it: from any directory, with no setup.
 
 use crate::support;
 
 #[test]
-fn the_demo_ends_with_its_summary_and_code_0() {
+fn demo_prints_its_summary_and_exits_with_0() {
     let elsewhere = tempfile::tempdir().expect("a temporary directory");
     let mut demo = support::cairn();
     demo.arg("demo").current_dir(elsewhere.path()).env_remove("TMPDIR");
-    let ended: support::Ended = demo.output().expect("the binary runs").into();
+    let ended: support::RunResult = demo.output().expect("the binary runs").into();
     assert_eq!(ended.code, 0, "{ended:?}");
-    let last = ended.out.lines().last().expect("the demo says something");
+    let last = ended.out.lines().last().expect("the demo prints output");
     let words: Vec<_> = last.split(' ').collect();
     assert_eq!(words[..2], ["demo:", "ok:"], "{last}");
     let events: u64 = words[2].parse().expect("a number of events");
@@ -17,18 +17,18 @@ fn the_demo_ends_with_its_summary_and_code_0() {
     assert_eq!(last, format!("demo: ok: {events} events acknowledged, 0 lost, 2 leaders killed, longest gap {gap} ms"));
     assert_eq!(events, include_str!("../../data/sample.jsonl").lines().count() as u64);
     assert!(ended.out.contains("killed node"), "progress is shown: {}", ended.out);
-    // Where this cannot be written to, the demo goes elsewhere too.
+    // If `/var/tmp` is not writable, the demo falls back to another directory.
     if tempfile::tempdir_in("/var/tmp").is_ok() {
-        assert!(ended.out.contains("files in /var/tmp/cairn-demo-"), "what is synced is on a disk: {}", ended.out);
+        assert!(ended.out.contains("files in /var/tmp/cairn-demo-"), "the files are on a real disk: {}", ended.out);
     }
 }
 
 #[test]
-fn a_demo_that_fails_ends_with_code_1_whatever_the_cause_and_says_it() {
+fn failed_demo_exits_with_1_and_reports_the_cause() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let file = temporary.path().join("wrong.jsonl");
-    std::fs::write(&file, "{}\n").expect("the directory is ours");
-    let ended: support::Ended = support::cairn()
+    std::fs::write(&file, "{}\n").expect("the directory is writable");
+    let ended: support::RunResult = support::cairn()
         .args(["demo", "--dir"])
         .arg(temporary.path().join("cluster"))
         .arg("--file")
@@ -37,11 +37,11 @@ fn a_demo_that_fails_ends_with_code_1_whatever_the_cause_and_says_it() {
         .output()
         .expect("the binary runs")
         .into();
-    // By itself a wrong line would be code 3.
+    // Outside the demo, an invalid line exits with 3.
     assert_eq!(ended.code, 1, "{ended:?}");
     assert!(ended.err.contains("demo: failed") && ended.err.contains("line 1"), "{}", ended.err);
     let mut left: Vec<_> =
-        std::fs::read_dir(temporary.path()).expect("it is there").map(|entry| entry.expect("a name").file_name()).collect();
+        std::fs::read_dir(temporary.path()).expect("it exists").map(|entry| entry.expect("a name").file_name()).collect();
     left.sort();
-    assert_eq!(left, ["cluster", "wrong.jsonl"], "nothing lies elsewhere");
+    assert_eq!(left, ["cluster", "wrong.jsonl"], "no other files are left behind");
 }

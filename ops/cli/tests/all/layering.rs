@@ -1,10 +1,9 @@
-//! Holds the table of who may import whom, which stands in ARCHITECTURE.md, against `cargo metadata`, so that the rule is readable and not
-//! folklore; and what is pinned against the lock file.
+//! Checks the crate dependency table in ARCHITECTURE.md against `cargo metadata`, and the pinned versions against the lock file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
-/// A library that only one of our crates may import.
+/// Libraries that only one workspace crate may depend on.
 const ONE_IMPORTER: &[(&str, &str)] = &[
     ("openraft", "cairn-raft"),
     ("openraft-rt-tokio", "cairn-raft"),
@@ -15,10 +14,10 @@ const ONE_IMPORTER: &[(&str, &str)] = &[
     ("ractor", "cairn-ractor"),
 ];
 
-/// What the rules never import: anything asynchronous, random or stored.
+/// The state machine must not depend on anything that provides async, randomness or I/O.
 const NEVER_IN_MACHINE: &[&str] = &["tokio", "futures", "rand", "tonic", "async-trait"];
 
-/// Each crate, and what of ours the table lets it import (normal dependencies).
+/// The workspace crates that the table allows as normal dependencies of each crate.
 fn may_import() -> BTreeMap<&'static str, BTreeSet<String>> {
     let rows = include_str!("../../../../ARCHITECTURE.md").lines().filter_map(|line| line.split_once(" imports: "));
     let row = |(row, imported): (&'static str, &'static str)| {
@@ -72,23 +71,26 @@ fn every_crate_imports_only_what_the_table_allows() {
 }
 
 #[test]
-fn engines_are_imported_by_their_one_owner() {
+fn each_engine_is_imported_by_one_crate() {
     for (name, dependencies) in normal_dependencies() {
         for (library, owner) in ONE_IMPORTER {
-            assert!(name == *owner || !dependencies.contains(*library), "{name} imports {library}, which is {owner}'s alone");
+            assert!(
+                name == *owner || !dependencies.contains(*library),
+                "{name} imports {library}, which only {owner} may import"
+            );
         }
     }
 }
 
 #[test]
-fn the_rules_import_nothing_asynchronous() {
+fn state_machine_imports_nothing_asynchronous() {
     let found = normal_dependencies();
     let excess: Vec<_> = NEVER_IN_MACHINE.iter().filter(|name| found["cairn-machine"].contains(**name)).collect();
     assert!(excess.is_empty(), "cairn-machine may not import {excess:?}");
 }
 
 #[test]
-fn every_part_of_consensus_and_engine_is_pinned_so_that_no_later_one_comes_where_there_is_no_lock_file() {
+fn raft_and_storage_engine_crates_are_pinned_to_exact_versions() {
     let (dependencies, lock) = (dependencies(), include_str!("../../../../Cargo.lock"));
     let lock: toml::Table = toml::from_str(lock).expect("a lock file is TOML");
     let packages = lock["package"].as_array().expect("package is a list");

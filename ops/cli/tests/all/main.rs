@@ -1,5 +1,5 @@
-//! The tests of the binary and its commands, in one program: each further one would compile and link what is below it anew. What stands
-//! beside this folder says why.
+//! Integration tests of the binary, in one test program to save compile and link time. `tests/processes` is separate, and its
+//! header says why.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -8,8 +8,8 @@ mod acceptance;
 mod commands;
 mod config;
 mod demo;
+mod directory_sync;
 mod layering;
 mod membership;
 mod moved_actors;
-mod surroundings;
-mod synced_names;
+mod signals_and_pipes;

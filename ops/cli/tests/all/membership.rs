@@ -1,4 +1,4 @@
-//! Nodes that come and go, by the operator's commands, with real processes.
+//! Membership changes through the admin commands, with real processes.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use crate::support::{Cluster, Process, cairn, now, send, wait_for};
 
-/// A node that waits to be taken in: its peer address and its process.
+/// Starts a node with `--join`. Returns its client address, peer address and process.
 fn waiting_node(cluster: &Cluster, dir: &Path, node_id: u64) -> (String, String, Process) {
     let ports = cairn_bench::free_ports(3).expect("free ports");
     let [client, peer, http] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", ports[index]));
@@ -20,8 +20,8 @@ fn waiting_node(cluster: &Cluster, dir: &Path, node_id: u64) -> (String, String,
         layout["cluster_id"],
         layout["shards"],
     );
-    std::fs::write(&file, text).expect("the directory is ours");
-    let log = std::fs::File::create(dir.join(format!("joins-{node_id}.log"))).expect("the directory is ours");
+    std::fs::write(&file, text).expect("the directory is writable");
+    let log = std::fs::File::create(dir.join(format!("joins-{node_id}.log"))).expect("the directory is writable");
     let child = cairn().args(["node", "--join", "--config"]).arg(&file).stderr(log).spawn().expect("the binary runs");
     (client, peer, Process(child))
 }
@@ -32,7 +32,7 @@ fn voters(status: &serde_json::Value) -> Vec<u64> {
 }
 
 #[test]
-fn a_node_is_added_serves_everything_and_is_put_in_the_place_of_a_lost_one() {
+fn nodes_are_added_replaced_and_removed_without_data_loss() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path();
     let endpoints = Cluster::lay_out(&dir.join("cluster"), &["--shards", "2"]);
@@ -43,15 +43,15 @@ fn a_node_is_added_serves_everything_and_is_put_in_the_place_of_a_lost_one() {
     let expected = cluster.run(&["journal", "export"]).ok();
 
     let (client, peer, _four) = waiting_node(&cluster, dir, 4);
-    let of_nobody = cluster.run(&["journal", "export", "--from-node", &client, "--local"]);
+    let of_non_member = cluster.run(&["journal", "export", "--from-node", &client, "--local"]);
     assert!(
-        of_nobody.code == 5 && of_nobody.err.contains("part of no cluster"),
-        "it would look like an empty one: {of_nobody:?}"
+        of_non_member.code == 5 && of_non_member.err.contains("not a cluster member"),
+        "the export would look like an empty cluster: {of_non_member:?}"
     );
-    wait_for("the waiting node is taken in", || {
+    wait_for("the joining node is added", || {
         let add = ["--deadline", "20s", "cluster", "add", &peer];
         let shown = cluster.run_on_terminal(&add);
-        assert!(shown.as_ref().is_none_or(|shown| shown.out.contains("add ")), "a bar: {shown:?}");
+        assert!(shown.as_ref().is_none_or(|shown| shown.out.contains("add ")), "no progress bar: {shown:?}");
         (shown.unwrap_or_else(|| cluster.run(&add)).code == 0).then_some(())
     });
     let status = cluster.ready();
@@ -59,7 +59,7 @@ fn a_node_is_added_serves_everything_and_is_put_in_the_place_of_a_lost_one() {
     let client = status["nodes"][3]["client_address"].as_str().expect("an address").to_owned();
     assert!(cluster.run(&["journal", "export", "--from-node", &client]).ok() == expected, "node 4 has everything");
 
-    // Node 3 is lost with its disk: a new one with a new identity comes in its place.
+    // Node 3 loses its disk and is replaced by a node with a new id.
     cluster.kill_node(3);
     std::fs::remove_dir_all(cluster.dir.join("node-3")).expect("the node is dead");
     let (_, peer, _five) = waiting_node(&cluster, dir, 5);
@@ -72,77 +72,77 @@ fn a_node_is_added_serves_everything_and_is_put_in_the_place_of_a_lost_one() {
     assert!(cluster.run(&["journal", "export", "--from-node", &client]).ok() == expected, "node 5 has everything");
 
     cluster.run(&["cluster", "remove", "4"]).ok();
-    assert_eq!(voters(&cluster.status().expect("the cluster answers")), [1, 2, 5]);
+    assert_eq!(voters(&cluster.status().expect("the cluster responds")), [1, 2, 5]);
     cluster.run(&["journal", "append", "after", "all that"]).ok();
     cluster.run(&["journal", "delete-to", "after", "all"]).ok();
-    assert!(cluster.run(&["journal", "export"]).ok() == expected, "nothing was lost on the way");
+    assert!(cluster.run(&["journal", "export"]).ok() == expected, "no events were lost");
 }
 
 #[test]
-fn changes_and_the_status_get_past_a_first_endpoint_that_hangs_or_was_removed() {
+fn commands_skip_a_first_endpoint_that_is_stalled_or_removed() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let endpoints = Cluster::lay_out(temporary.path(), &[]);
     let cluster = Cluster::nodes_of(temporary.path(), &endpoints, 3);
     cluster.ready();
-    // Less than the first endpoint would hold a command up.
+    // The deadline is shorter than the delay that the first endpoint would cause.
     let is_quick = |change: &[&str]| (cluster.run(&[&["--deadline", "4s", "cluster"], change].concat()).code == 0).then_some(());
     cluster.signal(1, Signal::STOP);
-    wait_for("another node hands over", || is_quick(&["transfer-leader", "--to", "2"]));
-    let begun = now();
+    wait_for("another node transfers leadership", || is_quick(&["transfer-leader", "--to", "2"]));
+    let started = now();
     cluster.run(&["--deadline", "120s", "cluster", "status"]).ok();
-    assert!(now() - begun < Duration::from_secs(30), "the status has waited for the first endpoint");
+    assert!(now() - started < Duration::from_secs(30), "the status waited for the first endpoint");
 
-    // While it is away, so that it does not hear of it.
+    // Remove the node while it is paused, so that it misses the change.
     let others = endpoints.split_once(',').expect("there are three").1;
-    wait_for("it is removed", || (cluster.run(&["--endpoints", others, "cluster", "remove", "1"]).code == 0).then_some(()));
+    wait_for("node 1 is removed", || (cluster.run(&["--endpoints", others, "cluster", "remove", "1"]).code == 0).then_some(()));
     cluster.signal(1, Signal::CONT);
-    wait_for("another node says that nothing is to do", || is_quick(&["remove", "1"]));
+    wait_for("another node reports that there is nothing to do", || is_quick(&["remove", "1"]));
     let removed = endpoints.split_once(',').expect("there are three").0;
     let read = ["journal", "read", "a", "--from-node", removed, "--local"];
-    wait_for("who reads there is told", || cluster.run(&read).err.contains("has no vote").then_some(()));
-    assert_eq!(voters(&cluster.status().expect("the cluster answers")), [2, 3]);
+    wait_for("a local read prints a warning", || cluster.run(&read).err.contains("is not a voter").then_some(()));
+    assert_eq!(voters(&cluster.status().expect("the cluster responds")), [2, 3]);
 }
 
 #[test]
-fn a_node_that_has_another_secret_is_left_out_and_its_log_says_why() {
+fn node_with_a_different_secret_is_excluded_and_logs_why() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("cluster");
-    let mut cluster = Cluster::at_rest(&dir, &Cluster::lay_out(&dir, &[]), 3);
-    let know = |cluster: &Cluster, node: usize, secret: &str| {
+    let mut cluster = Cluster::not_started(&dir, &Cluster::lay_out(&dir, &[]), 3);
+    let set_secret = |cluster: &Cluster, node: usize, secret: &str| {
         let settings = cluster.settings_file(node);
         let text = std::fs::read_to_string(&settings).expect("dev wrote it");
         let others = text.lines().filter(|line| !line.starts_with("secret = ")).collect::<Vec<_>>().join("\n");
         let text = others.replace("[cluster]", &format!("[cluster]\nsecret = \"{secret}\""));
-        std::fs::write(&settings, text).expect("the directory is ours");
+        std::fs::write(&settings, text).expect("the directory is writable");
     };
     let right = "known to the nodes alone";
     for (node, secret) in [(1, right), (2, right), (3, "known to the nodes a lone")] {
-        know(&cluster, node, secret);
+        set_secret(&cluster, node, secret);
         cluster.start_node(node);
     }
-    wait_for("the node hears it", || cluster.log(3).contains("another secret").then_some(()));
+    wait_for("the node logs the mismatch", || cluster.log(3).contains("another secret").then_some(()));
     assert_eq!(cluster.run(&["journal", "append", "a", "goes on without it"]).code, 0);
 
     cluster.stop_node(3);
-    know(&cluster, 3, right);
+    set_secret(&cluster, 3, right);
     cluster.start_node(3);
     cluster.ready();
 }
 
 #[test]
-fn a_load_is_measured_without_a_node_that_is_down() {
+fn bench_runs_while_a_node_is_down() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let endpoints = Cluster::lay_out(temporary.path(), &[]);
     let mut cluster = Cluster::nodes_of(temporary.path(), &endpoints, 3);
     cluster.ready();
     cluster.kill_node(3);
     let ended = cluster.run(&["-o", "json", "bench", "--writers", "1", "--seconds", "2", "--warm-up-seconds", "0.2"]);
-    assert!(ended.err.contains("CPU and memory are without node 3"), "{ended:?}");
+    assert!(ended.err.contains("CPU and memory figures exclude node 3"), "{ended:?}");
     assert!(ended.json()["points"][0]["nodes_cpu_seconds"].as_f64() > Some(0.0));
 }
 
 #[test]
-fn dev_comes_back_with_a_cluster_from_which_a_node_was_removed() {
+fn dev_restarts_a_cluster_with_a_removed_node() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::dev(&dir.path().join("cluster"), &["--shards", "1"]);
     cluster.run(&["cluster", "remove", "3"]).ok();
@@ -151,18 +151,18 @@ fn dev_comes_back_with_a_cluster_from_which_a_node_was_removed() {
 }
 
 #[test]
-fn a_check_fails_where_the_only_founder_was_wiped_and_is_born_again_whoever_is_asked_first_and_whoever_reads() {
+fn check_fails_after_a_wiped_sole_initial_member_bootstraps_again() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("cluster");
     let founder = Cluster::lay_out(&dir, &["--nodes", "1"]);
     let mut cluster = Cluster::nodes_of(&dir, &founder, 1);
     cluster.ready();
     let (added, peer, process) = waiting_node(&cluster, temporary.path(), 2);
-    wait_for("the waiting node is taken in", || (cluster.run(&["cluster", "add", &peer]).code == 0).then_some(()));
+    wait_for("the joining node is added", || (cluster.run(&["cluster", "add", &peer]).code == 0).then_some(()));
     let check = ["cluster", "status", "--check"];
-    wait_for("the cluster is whole", || (cluster.run(&check).code == 0).then_some(()));
+    wait_for("the cluster is healthy", || (cluster.run(&check).code == 0).then_some(()));
 
-    // A call of it would tell the founder that there is a cluster already.
+    // Pause node 2, because an RPC from it would show node 1 that the cluster already exists.
     send(&process.0, Signal::STOP);
     cluster.kill_node(1);
     std::fs::remove_dir_all(dir.join("node-1")).expect("the node is dead");
@@ -171,8 +171,8 @@ fn a_check_fails_where_the_only_founder_was_wiped_and_is_born_again_whoever_is_a
     send(&process.0, Signal::CONT);
     for endpoints in [format!("{founder},{added}"), format!("{added},{founder}")] {
         cluster.endpoints = endpoints;
-        wait_for("it is told", || {
-            Some(cluster.run(&check)).filter(|told| told.code == 5 && told.err.contains("another data directory"))
+        wait_for("the check reports it", || {
+            Some(cluster.run(&check)).filter(|result| result.code == 5 && result.err.contains("another data directory"))
         });
     }
     let (_, unread) = std::io::pipe().expect("a pipe");

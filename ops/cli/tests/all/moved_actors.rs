@@ -1,4 +1,4 @@
-//! Persistent actors whose journals and snapshots were taken to another cluster by export and import.
+//! Persistent actors whose journals and snapshots are moved to another cluster by export and import.
 
 #[expect(dead_code, reason = "the book's account does more than is needed here")]
 #[path = "../../../../client/actor/src/book/account.rs"]
@@ -13,16 +13,16 @@ use cairn_client::Cairn;
 
 use crate::support::Cluster;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starts an account that deletes the events behind its snapshots, pays in so many cents one by one, and stops it. Gives the last balance.
+/// Starts an account with snapshot retention, deposits `cents` one at a time and stops it. Returns the final balance.
 async fn deposit(cluster: &Cluster, name: &str, cents: u64) -> u64 {
     let system = ActorSystem::new(Cairn::connect(cluster.endpoints.split(',')).await.expect("connects"));
     let kind = account::kind().retention(Retention::snapshot_every(4, 1).deleting_events());
-    let (actor, mut balance) = (system.spawn(&kind, name).expect("a good name"), 0);
+    let (actor, mut balance) = (system.spawn(&kind, name).expect("a valid name"), 0);
     for _ in 0..cents {
-        let answer = actor.ask(PATIENCE, |reply_to| Command::Deposit { cents: 1, reply_to }).await;
-        balance = answer.expect("it answers").expect("it is open");
+        let answer = actor.ask(TIMEOUT, |reply_to| Command::Deposit { cents: 1, reply_to }).await;
+        balance = answer.expect("it responds").expect("it is open");
     }
     actor.stop();
     actor.stopped().await;
@@ -30,20 +30,20 @@ async fn deposit(cluster: &Cluster, name: &str, cents: u64) -> u64 {
 }
 
 #[tokio::test]
-async fn an_actor_goes_on_in_another_cluster_with_the_state_that_its_deleted_events_had_made() {
+async fn actor_with_deleted_events_recovers_its_state_in_another_cluster() {
     let (old, new) = (Cluster::start(), Cluster::start());
     for name in ["trimmed", "emptied"] {
-        // A stop waits for the cycle of retention.
+        // Stopping waits for the retention cycle.
         deposit(&old, name, 4).await;
         deposit(&old, name, 4).await;
     }
     deposit(&old, "trimmed", 2).await;
     old.run(&["journal", "delete-to", "emptied", "all", "--permanent"]).ok();
     let events = old.run(&["journal", "export"]).ok();
-    assert_eq!(events.lines().count(), 6, "the first four of the one are gone, and all of the other");
+    assert_eq!(events.lines().count(), 6, "`trimmed` lost its first four events and `emptied` lost all");
     new.run_with_input(&["journal", "import", "-"], events.as_bytes()).ok();
     new.run_with_input(&["snapshot", "import", "-"], old.run(&["snapshot", "export"]).ok().as_bytes()).ok();
-    // The second incarnation finds what the first one has stored there.
+    // The second incarnation recovers what the first one stored in the new cluster.
     for more in 1..=2 {
         assert_eq!((deposit(&new, "trimmed", 1).await, deposit(&new, "emptied", 1).await), (10 + more, 8 + more));
     }

@@ -1,6 +1,7 @@
-//! A process that is killed inside a flush into fjall. The simulation cuts flushes of the engine in memory alone: fjall has its files to itself.
+//! Crash test for a flush into fjall. The simulation can only interrupt flushes of the in-memory engine, because fjall does its
+//! own file I/O.
 //!
-//! The test starts its own program again, which flushes, under a tracer that kills it as it enters a write, a sync or a rename.
+//! The test runs its own binary again under strace, which kills it on entry to a write, fsync or rename.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
@@ -17,11 +18,11 @@ use cairn_storage::{Engine, EntryId, FjallEngine, FjallSettings, MemoryDisk, Mem
 use rustix::process::Signal;
 
 use crate::support::traces_or_skips;
-use crate::{one_thread, take_turns};
+use crate::{one_thread, serialize_tests};
 
-/// The variable that tells the program that is started again where to flush.
+/// Environment variable that gives the child process its directory.
 const FLUSH_IN: &str = "FLUSH_OF_THE_TEST_IN";
-/// As strace names them.
+/// System calls to interrupt, in strace syntax.
 const CALLS: [&str; 3] = ["write", "fsync", "/^rename"];
 const JOURNALS: u64 = 4;
 const TAG: &str = "red";
@@ -30,7 +31,7 @@ fn name(journal: u64) -> PersistenceId {
     PersistenceId::new(format!("journal-{journal}")).expect("a name")
 }
 
-/// The commands of a log index: an event for each journal, from a few bytes to some that go to a file of values; and the first event of one goes.
+/// The batch for a log index: one event per journal, from a few bytes to blob size, and a deletion in one journal.
 fn batch(index: u64) -> Batch {
     let writer = WriterId::new("writer").expect("a name");
     let write = |journal: u64| {
@@ -44,7 +45,7 @@ fn batch(index: u64) -> Batch {
     Batch { moment: Timestamp(1), commands: (0..JOURNALS).map(write).chain([Command::DeleteTo(delete)]).collect() }
 }
 
-/// What tables answer.
+/// The observable content of a state store.
 #[derive(Debug, PartialEq)]
 struct Content {
     state: (Option<EntryId>, u128),
@@ -53,11 +54,11 @@ struct Content {
     tagged: PositionsPage,
 }
 
-/// Opens tables, applies what they lack up to a log index, and flushes that; gives what they hold then.
+/// Opens a state store, applies entries up to `to_index`, flushes, and returns the content.
 fn advance(engine: impl Engine + 'static, to_index: u64) -> Content {
     one_thread().block_on(async {
         let tables = ShardStore::open(Arc::new(engine), ShardId(0), Arc::new(InlineBlocking), None, StoreSettings::default());
-        let tables = tables.await.expect("they open");
+        let tables = tables.await.expect("the store opens");
         for index in tables.applied().map_or(1, |applied| applied.index + 1)..=to_index {
             tables.apply(EntryId { term: 1, leader: 1, index }, Some(&batch(index)), None).await.expect("it is applied");
         }
@@ -76,9 +77,9 @@ fn fjall(dir: &Path) -> FjallEngine {
     FjallEngine::open(&dir.join("tables"), FjallSettings::default()).expect("it opens")
 }
 
-/// Lets another process flush the second entry; it is killed if it comes to so many of these calls.
+/// Flushes the second entry in a child process, which is killed if it makes `call` `count` times.
 fn flush_elsewhere(dir: &Path, call: &str, count: usize) -> ExitStatus {
-    let test = std::thread::current().name().expect("that of its test").to_owned();
+    let test = std::thread::current().name().expect("the thread is named after the test").to_owned();
     let mut traced = Process::new("strace");
     traced.args([
         "-f",
@@ -95,11 +96,11 @@ fn flush_elsewhere(dir: &Path, call: &str, count: usize) -> ExitStatus {
 }
 
 #[test]
-fn a_flush_that_is_killed_at_any_call_leaves_the_state_before_or_after_it_and_the_tables_go_on() {
+fn flush_killed_at_any_system_call_is_atomic_and_recoverable() {
     if let Some(dir) = std::env::var_os(FLUSH_IN) {
         return drop(advance(fjall(dir.as_ref()), 2));
     }
-    let _turn = take_turns();
+    let _serial = serialize_tests();
     if !traces_or_skips() {
         return;
     }
@@ -108,13 +109,14 @@ fn a_flush_that_is_killed_at_any_call_leaves_the_state_before_or_after_it_and_th
     let mut cuts_too_late = 0;
     for call in CALLS {
         for count in 1.. {
-            // In memory where that is offered: a kill loses nothing that was not synced, and the syncs of a disk take eight times as long as all else.
+            // Prefer tmpfs. A kill does not lose unsynced data, and on a disk the fsyncs take eight times as long as everything
+            // else.
             let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a temporary directory");
             advance(fjall(dir.path()), 1);
             let ended = flush_elsewhere(dir.path(), call, count);
             let found = advance(fjall(dir.path()), 0);
             if ended.success() {
-                assert!(count > 1 && found == after, "{call} is called, and a flush that is not cut is whole");
+                assert!(count > 1 && found == after, "{call} is called, and an uninterrupted flush completes");
                 println!("{call}: {} cuts", count - 1);
                 break;
             }
@@ -125,5 +127,5 @@ fn a_flush_that_is_killed_at_any_call_leaves_the_state_before_or_after_it_and_th
             assert_eq!(advance(fjall(dir.path()), 0), later, "{call} {count}");
         }
     }
-    assert!(cuts_too_late > 0, "the last calls of a flush come when it counts");
+    assert!(cuts_too_late > 0, "some kills come after the flush has taken effect");
 }

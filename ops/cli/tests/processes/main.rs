@@ -1,8 +1,8 @@
-//! What no simulated world has: real processes that are killed, stopped and asked to stop, real disks that fail and fill up. Clients do
-//! what they do in the simulation, and are judged by the same properties. A program of its own, so that no other test keeps the machine
-//! busy meanwhile: time-outs are real.
+//! Fault tests that the simulation cannot run: real processes that are killed, paused and stopped, and real disks that fail or
+//! fill up. They use the simulation's clients and property checks. Timeouts are real, so this is a separate test program that
+//! does not compete with other tests for CPU.
 //!
-//! A test that needs a privilege or a tool that is not there is skipped, and counted: see [`support::skip`].
+//! A test that lacks a privilege or a tool is skipped and recorded: see [`support::skip`].
 
 mod cut_flush;
 #[path = "../support/mod.rs"]
@@ -23,26 +23,26 @@ use tempfile::TempDir;
 
 const MIB: u64 = 1024 * 1024;
 
-/// One cluster at a time: the machine is small, and time-outs are real.
-fn take_turns() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+/// Serializes the tests, because timeouts are real and the machine may be small.
+fn serialize_tests() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Where a cluster lives. If the test fails it stays, with what the nodes said: no seed brings a failure back.
-struct Folder(Option<TempDir>);
+/// A cluster's directory. It is kept, with the logs, if the test fails, because no seed can reproduce the failure.
+struct ClusterDir(Option<TempDir>);
 
-impl Folder {
+impl ClusterDir {
     fn new() -> Self {
         Self(Some(tempfile::tempdir().expect("a temporary directory")))
     }
 
     fn cluster(&self) -> PathBuf {
-        self.0.as_ref().expect("it is there until it is dropped").path().join("cluster")
+        self.0.as_ref().expect("it is set until drop").path().join("cluster")
     }
 }
 
-impl Drop for Folder {
+impl Drop for ClusterDir {
     fn drop(&mut self) {
         if std::thread::panicking()
             && let Some(folder) = self.0.take()
@@ -52,19 +52,19 @@ impl Drop for Folder {
     }
 }
 
-/// Three nodes as processes of their own in `dir`, laid out and not started.
+/// Creates the files of a three-node cluster in `dir` without leaving it running.
 fn laid_out(dir: &Path) -> Cluster {
     let endpoints = Cluster::lay_out(dir, &["--shards", "2"]);
-    Cluster::at_rest(dir, &endpoints, 3)
+    Cluster::not_started(dir, &endpoints, 3)
 }
 
 fn one_thread() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
 }
 
-/// The simulation's clients at work on a cluster of processes.
+/// The simulation's clients, running against a cluster of processes.
 struct Load {
-    /// Where everything that they were told is written if some of it is wrong.
+    /// Where the history is written if a check fails.
     history: PathBuf,
     outside: Arc<Outside>,
     running: std::thread::JoinHandle<()>,
@@ -81,72 +81,72 @@ impl Load {
         Self { history: cluster.dir.join("history.txt"), outside, running: running.expect("a thread") }
     }
 
-    /// Waits until so many more operations are acknowledged.
-    fn goes_on(&self, more: usize) {
+    /// Waits until `more` further operations are acknowledged.
+    fn wait_for_progress(&self, more: usize) {
         let goal = self.outside.told().acknowledged + more;
         wait_for("clients are served", || (self.outside.told().acknowledged >= goal).then_some(()));
     }
 
-    /// Stops the clients and judges everything that they were told.
+    /// Stops the clients and checks their history.
     fn judge(self, acknowledged_min: usize) {
         let told = self.outside.told();
-        assert!(told.acknowledged >= acknowledged_min, "too little was acknowledged to judge: {told:?}");
+        assert!(told.acknowledged >= acknowledged_min, "too few acknowledged operations to check: {told:?}");
         self.outside.until().stop();
         wait_for("every operation ends", || self.running.is_finished().then_some(()));
         self.running.join().expect("no client panics");
         if let Err(broken) = one_thread().block_on(self.outside.judge()) {
-            std::fs::write(&self.history, history_lines(&self.outside.history())).expect("the directory is ours");
+            std::fs::write(&self.history, history_lines(&self.outside.history())).expect("the directory is writable");
             panic!("{broken}");
         }
-        println!("judged: {:?}", self.outside.told());
+        println!("checked: {:?}", self.outside.told());
     }
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_though_nodes_are_killed_and_stopped_and_all_die_at_once() {
-    let _turn = take_turns();
-    let folder = Folder::new();
+fn no_acknowledged_write_is_lost_when_nodes_are_killed_or_paused() {
+    let _serial = serialize_tests();
+    let folder = ClusterDir::new();
     let mut cluster = laid_out(&folder.cluster());
     (1..=3).for_each(|node| cluster.start_node(node));
     cluster.ready();
     let load = Load::start(&cluster, 1);
     for node in [1, 2, 3] {
-        load.goes_on(50);
+        load.wait_for_progress(50);
         cluster.kill_node(node);
-        load.goes_on(50);
+        load.wait_for_progress(50);
         cluster.start_node(node);
         cluster.ready();
-        // Long enough that another leader is elected, which this node does not know when it goes on.
+        // Pause long enough for a new leader to be elected, so that this node resumes with a stale view.
         cluster.signal(node, Signal::STOP);
         pause(Duration::from_secs(2));
-        load.goes_on(50);
+        load.wait_for_progress(50);
         cluster.signal(node, Signal::CONT);
         cluster.ready();
     }
     cluster.kill_all();
     (1..=3).for_each(|node| cluster.start_node(node));
     cluster.ready();
-    load.goes_on(50);
+    load.wait_for_progress(50);
     load.judge(200);
 }
 
 #[test]
-fn a_node_that_is_asked_to_stop_hands_over_first_and_no_client_sees_an_error() {
-    /// Less than an election takes here, 4.5 s and more, and far more than the few syncs of a hand-over on a slow disk.
+fn graceful_stop_transfers_leadership_without_client_errors() {
+    /// Shorter than an election here (at least 4.5 s), and much longer than the few fsyncs of a transfer on a slow disk.
     const GAP_MAX: Duration = Duration::from_secs(3);
-    let _turn = take_turns();
-    let folder = Folder::new();
+    let _serial = serialize_tests();
+    let folder = ClusterDir::new();
     let mut cluster = laid_out(&folder.cluster());
     start_with(&mut cluster, "[raft]\nelection_timeout_ms_min = 2000\nelection_timeout_ms_max = 2500\n");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
     let over = Arc::new(AtomicBool::new(false));
     let endpoints: Vec<String> = cluster.endpoints.split(',').map(str::to_owned).collect();
-    let cairn = runtime.block_on(Cairn::builder().endpoints(endpoints).connect()).expect("the cluster answers");
+    let cairn = runtime.block_on(Cairn::builder().endpoints(endpoints).connect()).expect("the cluster responds");
     let writers: Vec<_> = (0..16).map(|number| runtime.spawn(write_until(cairn.clone(), number, Arc::clone(&over)))).collect();
     for node in [1, 2, 3] {
         pause(Duration::from_millis(500));
-        assert_eq!(cluster.stop_node(node), Some(0), "node {node} ends well");
-        // Or it would lead again before anybody has waited too long.
+        assert_eq!(cluster.stop_node(node), Some(0), "node {node} exits cleanly");
+        // Otherwise the node could lead again before any client had waited too long.
         pause(GAP_MAX);
         cluster.start_node(node);
         cluster.ready();
@@ -165,7 +165,7 @@ fn a_node_that_is_asked_to_stop_hands_over_first_and_no_client_sees_an_error() {
     );
 }
 
-/// Writes one event after the other, none of which may fail; how many, and the longest time without an answer.
+/// Appends events one at a time, and none may fail. Returns their count and the longest latency.
 async fn write_until(cairn: Cairn, number: usize, over: Arc<AtomicBool>) -> (u64, Duration) {
     let journal = cairn.journal(format!("writer-{number}")).expect("a name");
     let mut writer = journal.claim().await.expect("a claim");
@@ -180,36 +180,36 @@ async fn write_until(cairn: Cairn, number: usize, over: Arc<AtomicBool>) -> (u64
 }
 
 #[test]
-fn a_sync_that_fails_ends_the_node_and_nothing_acknowledged_is_lost() {
-    let _turn = take_turns();
+fn failed_fsync_stops_the_node_without_losing_acknowledged_writes() {
+    let _serial = serialize_tests();
     if !traces_or_skips() {
         return;
     }
-    let folder = Folder::new();
+    let folder = ClusterDir::new();
     let mut cluster = laid_out(&folder.cluster());
     for node in [1, 2] {
         cluster.start_node(node);
     }
-    // Only those of the log: the 200th of a thread fails, and if the node went on the next one would say that all is well.
+    // Only the WAL uses fdatasync. A thread's 200th call fails, and the next would succeed if the node kept running.
     let inject = ["strace", "-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=200"];
     cluster.start_node_under(3, &inject);
     cluster.ready();
     let load = Load::start(&cluster, 2);
-    let code = wait_for("the node ends", || cluster.ended(3));
-    assert_ne!(code, Some(0), "it is a failure");
-    let said = cluster.log(3);
-    assert!(said.contains("the log broke"), "{said}");
-    load.goes_on(50);
+    let code = wait_for("the node exits", || cluster.ended(3));
+    assert_ne!(code, Some(0), "the node must exit with an error");
+    let log = cluster.log(3);
+    assert!(log.contains("the log broke"), "{log}");
+    load.wait_for_progress(50);
     cluster.start_node(3);
     cluster.ready();
-    load.goes_on(50);
+    load.wait_for_progress(50);
     load.judge(100);
 }
 
 #[test]
-fn full_disks_make_the_cluster_read_only_and_it_clears_by_itself() {
-    let _turn = take_turns();
-    let folder = Folder::new();
+fn full_disks_make_the_cluster_read_only_until_space_is_freed() {
+    let _serial = serialize_tests();
+    let folder = ClusterDir::new();
     let mut cluster = laid_out(&folder.cluster());
     let Some(mounts) = Mounts::over(&cluster.dir, 512 * MIB) else {
         return skip(NO_MOUNT);
@@ -217,8 +217,8 @@ fn full_disks_make_the_cluster_read_only_and_it_clears_by_itself() {
     let marks = "[disk]\nread_only_below_bytes = 100663296\nwritable_above_bytes = 134217728\ncheck_interval_ms = 100\n";
     start_with(&mut cluster, marks);
     let load = Load::start(&cluster, 3);
-    load.goes_on(100);
-    // Snapshots: events of a journal that the clients do not know would be strange to those who follow a shard.
+    load.wait_for_progress(100);
+    // Use snapshots, because events in a journal unknown to the clients would fail the checks of shard subscribers.
     let save = |cluster: &Cluster, number: &str| {
         cluster.run_with_input(&["snapshot", "save", "witness", number, "-", "--deadline", "20s"], b"a witness")
     };
@@ -228,49 +228,51 @@ fn full_disks_make_the_cluster_read_only_and_it_clears_by_itself() {
         let says_so = |(node, state): &(u64, String)| *node == filled as u64 && state.starts_with("read_only");
         wait_for("the node is read-only", || states(&cluster)?.iter().any(says_so).then_some(()));
         if filled == 1 {
-            load.goes_on(50);
+            load.wait_for_progress(50);
         }
     }
     let refused = save(&cluster, "2");
     assert!(refused.code != 0 && refused.err.contains("read-only"), "{refused:?}");
-    assert_eq!(cluster.run(&["snapshot", "load", "witness"]).ok(), "a witness", "reads go on");
+    assert_eq!(cluster.run(&["snapshot", "load", "witness"]).ok(), "a witness", "reads continue");
     cluster.run(&["snapshot", "delete", "witness", "--number", "1"]).ok();
     for freed in [1, 2, 3] {
         mounts.empty(freed);
     }
     cluster.ready();
     save(&cluster, "3").ok();
-    load.goes_on(50);
+    load.wait_for_progress(50);
     load.judge(100);
     drop(cluster);
     drop(mounts);
 }
 
 #[test]
-fn the_demo_says_at_once_that_a_disk_is_too_small() {
-    let folder = Folder::new();
-    (1..=3).for_each(|node| std::fs::create_dir_all(folder.cluster().join(format!("node-{node}"))).expect("the folder is ours"));
+fn demo_rejects_a_small_disk_immediately() {
+    let folder = ClusterDir::new();
+    (1..=3).for_each(|node| {
+        std::fs::create_dir_all(folder.cluster().join(format!("node-{node}"))).expect("the directory is writable")
+    });
     let Some(mounts) = Mounts::over(&folder.cluster(), 256 * MIB) else {
         return skip(NO_MOUNT);
     };
     let dir = mounts.dirs[0].join("new");
     let ended = support::run(&["demo", "--dir", dir.to_str().expect("a plain name")]);
-    assert!(ended.code == 1 && ended.err.contains("256.0 MiB are free") && !dir.exists(), "{ended:?}");
+    assert!(ended.code == 1 && ended.err.contains("256.0 MiB free") && !dir.exists(), "{ended:?}");
 }
 
 #[test]
-fn a_log_on_a_disk_of_its_own_makes_its_node_read_only_when_that_is_nearly_full() {
-    let _turn = take_turns();
-    let folder = Folder::new();
+fn nearly_full_wal_disk_makes_its_node_read_only() {
+    let _serial = serialize_tests();
+    let folder = ClusterDir::new();
     let mut cluster = laid_out(&folder.cluster());
     let small = folder.cluster().join("small");
-    (1..=3).for_each(|node| std::fs::create_dir_all(small.join(format!("node-{node}"))).expect("the folder is ours"));
+    (1..=3).for_each(|node| std::fs::create_dir_all(small.join(format!("node-{node}"))).expect("the directory is writable"));
     let Some(mounts) = Mounts::over(&small, 128 * MIB) else {
         return skip(NO_MOUNT);
     };
     let log = cluster.dir.join("node-1/log");
     assert!(Command::new("mv").arg(&log).arg(&mounts.dirs[0]).status().expect("it runs").success());
-    std::os::unix::fs::symlink(mounts.dirs[0].join("log"), log).expect("the folder is ours");
+    std::os::unix::fs::symlink(mounts.dirs[0].join("log"), log).expect("the directory is writable");
     (1..=3).for_each(|node| cluster.start_node(node));
     let says_so = |(node, state): &(u64, String)| *node == 1 && state.starts_with("read_only");
     wait_for("the node is read-only", || states(&cluster)?.iter().any(says_so).then_some(()));
@@ -278,78 +280,78 @@ fn a_log_on_a_disk_of_its_own_makes_its_node_read_only_when_that_is_nearly_full(
     drop(mounts);
 }
 
-/// Nothing is kept free here, so that somebody else can take the last byte: then the system itself refuses what a node writes.
+/// The reserve is disabled, so that another file can take the last byte and the node's writes fail with ENOSPC.
 #[test]
-fn nodes_end_when_their_disks_are_full_to_the_last_byte_and_go_on_once_there_is_room() {
-    let _turn = take_turns();
-    let folder = Folder::new();
+fn nodes_exit_on_enospc_and_recover_once_space_is_freed() {
+    let _serial = serialize_tests();
+    let folder = ClusterDir::new();
     let mut cluster = laid_out(&folder.cluster());
     let Some(mounts) = Mounts::over(&cluster.dir, 128 * MIB) else {
         return skip(NO_MOUNT);
     };
     let no_marks = "[disk]\nread_only_below_bytes = 0\nwritable_above_bytes = 0\n";
-    // Written to the tables soon.
+    // A small memtable forces early flushes.
     let small = "[storage]\nsegment_bytes = 8388608\nmemtable_bytes = 65536\n";
     start_with(&mut cluster, &format!("{no_marks}\n{small}"));
     let load = Load::start(&cluster, 4);
-    load.goes_on(100);
+    load.wait_for_progress(100);
     for filled in [1, 2] {
         mounts.fill_up(filled);
-        ends_for_want_of_room(&mut cluster, filled);
+        exits_with_enospc(&mut cluster, filled);
         if filled == 1 {
-            load.goes_on(50);
+            load.wait_for_progress(50);
         }
     }
-    // As a supervisor does, who knows nothing of disks. What the life before has said does not count for this one.
-    std::fs::rename(cluster.log_file(1), cluster.dir.join("node-1.before.log")).expect("the directory is ours");
+    // Restart on the full disk, as a supervisor would. Move the old log aside, so that only new lines are checked.
+    std::fs::rename(cluster.log_file(1), cluster.dir.join("node-1.before.log")).expect("the directory is writable");
     cluster.start_node(1);
-    ends_for_want_of_room(&mut cluster, 1);
+    exits_with_enospc(&mut cluster, 1);
     for freed in [1, 2] {
         mounts.empty(freed);
         cluster.start_node(freed);
     }
     cluster.ready();
-    load.goes_on(50);
+    load.wait_for_progress(50);
     load.judge(100);
     drop(cluster);
     drop(mounts);
 }
 
-/// Waits until a node ends, which must say why.
-fn ends_for_want_of_room(cluster: &mut Cluster, node: usize) {
-    let code = wait_for("the node ends", || cluster.ended(node));
-    assert_ne!(code, Some(0), "it is a failure");
+/// Waits until a node exits, and checks that it logged ENOSPC.
+fn exits_with_enospc(cluster: &mut Cluster, node: usize) {
+    let code = wait_for("the node exits", || cluster.ended(node));
+    assert_ne!(code, Some(0), "the node must exit with an error");
     let log = cluster.log(node);
     assert!(log.contains("No space left on device"), "{log}");
 }
 
 const NO_MOUNT: &str = "a small file system cannot be mounted here";
 
-/// Starts all nodes with settings that `dev` did not write.
+/// Starts all nodes with `settings` appended to their files.
 fn start_with(cluster: &mut Cluster, settings: &str) {
     for node in 1..=3 {
         let file = cluster.settings_file(node);
         let text = std::fs::read_to_string(&file).expect("dev wrote it");
-        std::fs::write(&file, format!("{text}\n{settings}")).expect("the directory is ours");
+        std::fs::write(&file, format!("{text}\n{settings}")).expect("the directory is writable");
         cluster.start_node(node);
     }
     cluster.ready();
 }
 
-/// Each node that says what state it is in.
+/// The id and state of each node.
 fn states(cluster: &Cluster) -> Option<BTreeSet<(u64, String)>> {
     let status = cluster.status()?;
     let nodes = status["nodes"].as_array().expect("nodes is a list");
     Some(nodes.iter().filter_map(|node| Some((node["node_id"].as_u64()?, node["state"].as_str()?.to_owned()))).collect())
 }
 
-/// Small file systems in memory in the place of the data directories.
+/// Small tmpfs mounts over the data directories.
 struct Mounts {
     dirs: Vec<PathBuf>,
 }
 
 impl Mounts {
-    /// None if this may not be done here.
+    /// Returns `None` if mounting is not permitted.
     fn over(cluster: &Path, bytes: u64) -> Option<Self> {
         let mut mounts = Self { dirs: Vec::new() };
         for node in 1..=3 {
@@ -367,19 +369,19 @@ impl Mounts {
         self.dirs[node - 1].join("somebody-else")
     }
 
-    /// Somebody else takes all but so many bytes.
+    /// Fills the node's disk until `bytes_left` bytes are free.
     fn fill(&self, node: usize, bytes_left: u64) {
         let filler = self.filler(node);
-        let free = rustix::fs::statvfs(filler.parent().expect("a directory")).expect("it is there");
+        let free = rustix::fs::statvfs(filler.parent().expect("a directory")).expect("it exists");
         let bytes = (free.f_bavail * free.f_frsize).saturating_sub(bytes_left);
-        let file = std::fs::File::create(filler).expect("there is room");
-        rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, bytes).expect("there is room");
+        let file = std::fs::File::create(filler).expect("there is free space");
+        rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, bytes).expect("there is free space");
     }
 
-    /// Somebody else takes all that there is.
+    /// Fills the node's disk completely.
     fn fill_up(&self, node: usize) {
-        let mut file = std::fs::File::create(self.filler(node)).expect("there is room for a name");
-        let full = std::io::copy(&mut std::io::repeat(0), &mut file).expect_err("it has an end");
+        let mut file = std::fs::File::create(self.filler(node)).expect("the file can be created");
+        let full = std::io::copy(&mut std::io::repeat(0), &mut file).expect_err("the disk fills up");
         assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
     }
 
@@ -391,7 +393,7 @@ impl Mounts {
 impl Drop for Mounts {
     fn drop(&mut self) {
         for dir in &self.dirs {
-            // Lazily: a node that a failed test left behind may still be in it.
+            // Lazy unmount, because a node left by a failed test may still be using it.
             let _ = Command::new("umount").arg("-l").arg(dir).status();
         }
     }

@@ -1,4 +1,4 @@
-//! Runs the binary as a user does, and clusters of it.
+//! Test helpers that run the binary, alone or as a cluster.
 
 #![allow(dead_code, reason = "each test binary uses a part of this")]
 
@@ -12,18 +12,18 @@ use cairn_bench::KeptPorts;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-/// How long anything may take before a test gives up.
+/// Timeout for any wait in a test.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// So many last lines of each node's log are shown with a test that fails, behind its errors.
+/// Number of trailing log lines per node that a failed test prints, after the node's errors.
 const LAST_LINES: usize = 6;
 
-/// The binary, without any variable that would change what it does.
+/// A command for the binary, with all `CAIRN_*` variables removed.
 pub fn cairn() -> Command {
     without_settings(env!("CARGO_BIN_EXE_cairn"))
 }
 
-/// A program that may run the binary.
+/// A command for `program`, with all `CAIRN_*` variables removed.
 fn without_settings(program: &str) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
@@ -35,15 +35,15 @@ fn without_settings(program: &str) -> Command {
     command
 }
 
-/// How a run ended.
+/// Exit code and output of a run.
 #[derive(Debug)]
-pub struct Ended {
+pub struct RunResult {
     pub code: i32,
     pub out: String,
     pub err: String,
 }
 
-impl From<Output> for Ended {
+impl From<Output> for RunResult {
     fn from(output: Output) -> Self {
         Self {
             code: output.status.code().unwrap_or(-1),
@@ -53,32 +53,32 @@ impl From<Output> for Ended {
     }
 }
 
-impl Ended {
-    /// The output, of a run that must have gone well.
+impl RunResult {
+    /// Asserts success and returns standard output.
     pub fn ok(self) -> String {
         assert_eq!(self.code, 0, "{self:?}");
         self.out
     }
 
-    /// The output as JSON.
+    /// Asserts success and parses standard output as JSON.
     pub fn json(self) -> serde_json::Value {
         let out = self.ok();
         serde_json::from_str(&out).unwrap_or_else(|error| panic!("{error}: {out}"))
     }
 }
 
-/// Runs to the end.
-pub fn run(arguments: &[&str]) -> Ended {
+/// Runs the binary to completion.
+pub fn run(arguments: &[&str]) -> RunResult {
     cairn().args(arguments).output().expect("the binary runs").into()
 }
 
-/// Sends a signal to a process that nobody has waited for yet.
+/// Sends a signal to a child that has not been reaped.
 pub fn send(child: &Child, signal: Signal) {
-    let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).expect("a process has a number");
-    kill_process(pid, signal).expect("it is our child");
+    let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).expect("a valid pid");
+    kill_process(pid, signal).expect("wait for the child process");
 }
 
-/// A process that ends with the test.
+/// A child process that is killed on drop.
 pub struct Process(pub Child);
 
 impl Drop for Process {
@@ -88,7 +88,7 @@ impl Drop for Process {
     }
 }
 
-/// A cluster made by `cairn dev`, or its nodes one by one.
+/// A cluster that runs under `cairn dev`, or as individual node processes.
 pub struct Cluster {
     pub dir: PathBuf,
     pub endpoints: String,
@@ -98,7 +98,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Three nodes in a directory of their own.
+    /// Starts three nodes in a temporary directory.
     pub fn start() -> Self {
         let temporary = tempfile::tempdir().expect("a temporary directory");
         let dir = temporary.path().join("cluster");
@@ -107,7 +107,7 @@ impl Cluster {
         cluster
     }
 
-    /// `cairn dev` in a directory.
+    /// Starts `cairn dev` in `dir`.
     pub fn dev(dir: &Path, more: &[&str]) -> Self {
         let mut dev = cairn()
             .args(["dev", "--free-ports", "--dir"])
@@ -118,26 +118,25 @@ impl Cluster {
             .expect("the binary runs");
         let mut lines = BufReader::new(dev.stdout.take().expect("a pipe")).lines();
         let mut endpoints = String::new();
-        let mut said = Vec::new();
+        let mut printed = Vec::new();
         for line in lines.by_ref() {
             let line = line.expect("output is text");
             if let Some((_, list)) = line.split_once("CAIRN_ENDPOINTS=") {
                 endpoints = list.to_owned();
             }
             let last = line.contains("Ctrl-C");
-            said.push(line);
+            printed.push(line);
             if last {
                 break;
             }
         }
-        assert!(!endpoints.is_empty(), "dev names its endpoints: {said:?}");
+        assert!(!endpoints.is_empty(), "dev names its endpoints: {printed:?}");
         let cluster = Self { dir: dir.to_owned(), endpoints, dev: Some(dev), nodes: Vec::new(), _temporary: None };
         cluster.keep_ports();
         cluster
     }
 
-    /// Keeps its ports from the clusters of other tests, until all tests have ended: its nodes may be started, and killed, long after
-    /// `cairn dev` has let go of them.
+    /// Reserves the cluster's ports until all tests end, because its nodes may restart long after `cairn dev` has released them.
     fn keep_ports(&self) {
         static KEPT: Mutex<Vec<KeptPorts>> = Mutex::new(Vec::new());
         let layout = self.layout();
@@ -148,25 +147,25 @@ impl Cluster {
         KEPT.lock().expect("no one panics while holding it").push(kept);
     }
 
-    /// What `cairn dev` has made it of.
+    /// The content of `cluster.json`.
     pub fn layout(&self) -> serde_json::Value {
-        let layout = std::fs::read(self.dir.join("cluster.json")).expect("dev has laid out a cluster");
+        let layout = std::fs::read(self.dir.join("cluster.json")).expect("dev has created a cluster");
         serde_json::from_slice(&layout).expect("the layout is JSON")
     }
 
-    /// Where a node's settings are.
+    /// Path of a node's settings file.
     pub fn settings_file(&self, node: usize) -> PathBuf {
         self.dir.join(format!("node-{node}.toml"))
     }
 
-    /// Where a node writes what it says.
+    /// Path of a node's log file.
     pub fn log_file(&self, node: usize) -> PathBuf {
         self.dir.join(format!("node-{node}.log"))
     }
 
-    /// What a node has said so far, in all its lives.
+    /// A node's log so far, across restarts.
     pub fn log(&self, node: usize) -> String {
-        // The node may be in the middle of a character.
+        // The file may end in the middle of a UTF-8 sequence.
         String::from_utf8_lossy(&std::fs::read(self.log_file(node)).expect("it has a log")).into_owned()
     }
 
@@ -175,7 +174,7 @@ impl Cluster {
         self.dev.as_ref().expect("it runs")
     }
 
-    /// Has `cairn dev` lay out a cluster and stop in good order; gives its endpoints.
+    /// Creates a cluster with `cairn dev`, stops it and returns its endpoints.
     pub fn lay_out(dir: &Path, more: &[&str]) -> String {
         let laid_out = Self::dev(dir, more);
         let endpoints = laid_out.endpoints.clone();
@@ -183,15 +182,15 @@ impl Cluster {
         endpoints
     }
 
-    /// The nodes of a cluster that was laid out before, as processes of their own.
+    /// Starts the nodes of an existing cluster as individual processes.
     pub fn nodes_of(dir: &Path, endpoints: &str, count: usize) -> Self {
-        let mut cluster = Self::at_rest(dir, endpoints, count);
+        let mut cluster = Self::not_started(dir, endpoints, count);
         (1..=count).for_each(|node| cluster.start_node(node));
         cluster
     }
 
-    /// The same, none of them started.
-    pub fn at_rest(dir: &Path, endpoints: &str, count: usize) -> Self {
+    /// Like [`Self::nodes_of`], but starts no node.
+    pub fn not_started(dir: &Path, endpoints: &str, count: usize) -> Self {
         Self {
             dir: dir.to_owned(),
             endpoints: endpoints.to_owned(),
@@ -207,7 +206,8 @@ impl Cluster {
 
     /// Starts a node as the child of another program.
     pub fn start_node_under(&mut self, node: usize, program: &[&str]) {
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log_file(node)).expect("the directory is ours");
+        let log =
+            std::fs::OpenOptions::new().create(true).append(true).open(self.log_file(node)).expect("the directory is writable");
         let mut command = cairn();
         if let [program, arguments @ ..] = program {
             let binary = command.get_program().to_owned();
@@ -222,41 +222,41 @@ impl Cluster {
         send(self.nodes[node - 1].as_ref().expect("the node runs"), signal);
     }
 
-    /// SIGTERM, and with which code the node ended.
+    /// Sends SIGTERM and returns the node's exit code.
     pub fn stop_node(&mut self, node: usize) -> Option<i32> {
         self.signal(node, Signal::TERM);
         let mut child = self.nodes[node - 1].take().expect("the node runs");
-        child.wait().expect("it is our child").code()
+        child.wait().expect("wait for the child process").code()
     }
 
-    /// With which code a node ended by itself; none as long as it runs.
+    /// The exit code of a node that has exited, or `None` while it is running.
     pub fn ended(&mut self, node: usize) -> Option<Option<i32>> {
-        let ended = self.nodes[node - 1].as_mut()?.try_wait().expect("it is our child")?;
+        let ended = self.nodes[node - 1].as_mut()?.try_wait().expect("wait for the child process")?;
         self.nodes[node - 1] = None;
         Some(ended.code())
     }
 
-    /// SIGKILL.
+    /// Kills a node with SIGKILL.
     pub fn kill_node(&mut self, node: usize) {
         let mut child = self.nodes[node - 1].take().expect("the node runs");
-        child.kill().expect("it is our child");
-        child.wait().expect("it is our child");
+        child.kill().expect("wait for the child process");
+        child.wait().expect("wait for the child process");
     }
 
-    /// SIGKILL to every node, before anybody waits for one of them.
+    /// Sends SIGKILL to all nodes before waiting for any of them.
     pub fn kill_all(&mut self) {
         let mut killed: Vec<Child> = self.nodes.iter_mut().filter_map(Option::take).collect();
-        killed.iter_mut().for_each(|child| child.kill().expect("it is our child"));
+        killed.iter_mut().for_each(|child| child.kill().expect("wait for the child process"));
         for child in &mut killed {
-            child.wait().expect("it is our child");
+            child.wait().expect("wait for the child process");
         }
     }
 
-    /// SIGTERM to `cairn dev`, and how it ended.
+    /// Sends SIGTERM to `cairn dev` and returns its exit code.
     pub fn stop(mut self) -> i32 {
         let mut dev = self.dev.take().expect("a cluster of `cairn dev`");
         send(&dev, Signal::TERM);
-        dev.wait().expect("it is our child").code().unwrap_or(-1)
+        dev.wait().expect("wait for the child process").code().unwrap_or(-1)
     }
 
     /// A command against this cluster.
@@ -267,12 +267,12 @@ impl Cluster {
     }
 
     /// Runs a command against this cluster.
-    pub fn run(&self, arguments: &[&str]) -> Ended {
+    pub fn run(&self, arguments: &[&str]) -> RunResult {
         self.command(arguments).output().expect("the binary runs").into()
     }
 
-    /// What a person sees of a command, on a terminal; none if there is nothing here that makes one.
-    pub fn run_on_terminal(&self, arguments: &[&str]) -> Option<Ended> {
+    /// Runs a command on a pseudo-terminal. Returns `None` if `script` is not installed.
+    pub fn run_on_terminal(&self, arguments: &[&str]) -> Option<RunResult> {
         let command = self.command(arguments);
         let words = std::iter::once(command.get_program()).chain(command.get_args());
         let line: Vec<_> = words.map(|word| format!("'{}'", word.to_str().expect("text"))).collect();
@@ -286,7 +286,7 @@ impl Cluster {
     }
 
     /// Runs a command with this standard input.
-    pub fn run_with_input(&self, arguments: &[&str], input: &[u8]) -> Ended {
+    pub fn run_with_input(&self, arguments: &[&str], input: &[u8]) -> RunResult {
         let mut child = self
             .command(arguments)
             .stdin(Stdio::piped())
@@ -300,12 +300,12 @@ impl Cluster {
             // A command that fails early does not read to the end.
             let _ = pipe.write_all(&input);
         });
-        let output = child.wait_with_output().expect("it is our child");
+        let output = child.wait_with_output().expect("wait for the child process");
         feeding.expect("a thread").join().expect("it only writes");
         output.into()
     }
 
-    /// What the cluster says of itself.
+    /// The cluster status as JSON, or `None` if the command fails.
     pub fn status(&self) -> Option<serde_json::Value> {
         let ended = self.run(&["-o", "json", "cluster", "status"]);
         (ended.code == 0).then(|| serde_json::from_str(&ended.out).expect("the status is JSON"))
@@ -321,15 +321,15 @@ impl Cluster {
         })
     }
 
-    /// What became of the nodes, for a test that has failed: their directory goes with it.
-    fn tell_of_nodes(&mut self) {
+    /// Prints the nodes' state and logs for a failed test, before their directory is deleted.
+    fn dump_nodes(&mut self) {
         for node in 1.. {
             let Ok(log) = std::fs::read_to_string(self.log_file(node)) else { break };
             let ended = self.nodes.get_mut(node - 1).and_then(Option::as_mut).and_then(|child| child.try_wait().ok()?);
-            eprintln!("node {node}{}:", ended.map(|status| format!(", ended by itself with {status}")).unwrap_or_default());
+            eprintln!("node {node}{}:", ended.map(|status| format!(", exited with {status}")).unwrap_or_default());
             let lines: Vec<_> = log.lines().collect();
             let (earlier, last) = lines.split_at(lines.len().saturating_sub(LAST_LINES));
-            // What a panic says is in the line behind its place.
+            // A panic's message is on the line after its location.
             let is_error =
                 |at: &usize| earlier[*at].contains("ERROR") || earlier[at.saturating_sub(1)..=*at].concat().contains("panicked");
             let errors = (0..earlier.len()).filter(is_error).map(|at| &earlier[at]);
@@ -344,9 +344,9 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.tell_of_nodes();
+            self.dump_nodes();
         }
-        // Killed hard: the nodes of `cairn dev` must end with it.
+        // The nodes of `cairn dev` must exit with it even after SIGKILL.
         for child in self.dev.iter_mut().chain(self.nodes.iter_mut().flatten()) {
             let _ = child.kill();
             let _ = child.wait();
@@ -354,57 +354,57 @@ impl Drop for Cluster {
     }
 }
 
-/// Waits until something is there.
+/// Polls until `poll` returns a value. Panics after [`DEADLINE`].
 #[track_caller]
-pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let begun = now();
+pub fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let started = now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
-        assert!(now() - begun < DEADLINE, "not within {DEADLINE:?}: {what}");
+        assert!(now() - started < DEADLINE, "timed out after {DEADLINE:?} waiting until {what}");
         pause(Duration::from_millis(20));
     }
 }
 
-/// The time since some moment.
-#[expect(clippy::disallowed_methods, reason = "a test of processes lives in real time")]
+/// Monotonic time since the first call.
+#[expect(clippy::disallowed_methods, reason = "process tests run in real time")]
 pub fn now() -> Duration {
     use std::sync::OnceLock;
     use std::time::Instant;
-    static BEGUN: OnceLock<Instant> = OnceLock::new();
-    BEGUN.get_or_init(Instant::now).elapsed()
+    static STARTED: OnceLock<Instant> = OnceLock::new();
+    STARTED.get_or_init(Instant::now).elapsed()
 }
 
-/// Lets other processes go on.
-#[expect(clippy::disallowed_methods, reason = "a test of processes lives in real time")]
+/// Sleeps for `time`.
+#[expect(clippy::disallowed_methods, reason = "process tests run in real time")]
 pub fn pause(time: Duration) {
     std::thread::sleep(time);
 }
 
-/// Says that a test cannot be made here; where `SKIPPED_TESTS_FILE` names a file, there too.
+/// Reports a skipped test on standard error, and in the file named by `SKIPPED_TESTS_FILE` if that is set.
 pub fn skip(why: &str) {
     let line = format!("{}: {why}\n", std::thread::current().name().unwrap_or("a test"));
-    // What a test that passes prints by a macro is not seen.
+    // Write directly, because the harness captures `eprintln!` output of passing tests.
     std::io::stderr().write_all(format!("skipped: {line}").as_bytes()).expect("standard error can be written");
     let Some(file) = std::env::var_os("SKIPPED_TESTS_FILE") else { return };
     let mut file = std::fs::OpenOptions::new().create(true).append(true).open(file).expect("the file can be written");
     file.write_all(line.as_bytes()).expect("the file can be written");
 }
 
-/// Reads what a child writes until it ends.
+/// Reads a child's output until EOF.
 pub fn read_to_end(mut pipe: impl Read) -> String {
     let mut text = String::new();
     pipe.read_to_string(&mut text).expect("output is text");
     text
 }
 
-/// Whether system calls can be traced here; else the test is [skipped](skip).
+/// Whether strace works here. If not, reports the test as [skipped](skip).
 pub fn traces_or_skips() -> bool {
     let traced = Command::new("strace").args(["-e", "trace=none", "true"]).stderr(Stdio::null()).status();
     let traces = traced.is_ok_and(|status| status.success());
     if !traces {
-        skip("strace is not there, or may not trace");
+        skip("strace is missing or not permitted to trace");
     }
     traces
 }

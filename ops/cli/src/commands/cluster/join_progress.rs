@@ -1,62 +1,61 @@
-//! How far a new node is that `cairn cluster add` or `replace` waits for: it must first have what the others have.
+//! Progress bar for a joining node that catches up during `cairn cluster add` or `replace`.
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::time::Duration;
 
 use super::status::{self, ShardView};
-use crate::global_options::Shared;
+use crate::global_options::GlobalOptions;
 use crate::progress;
 
-/// Between two looks.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Shows it on a terminal while `change` runs.
-pub async fn shown_during<T>(what: &'static str, change: impl Future<Output = T>, shared: &Shared) -> T {
+/// Runs `change` and shows its progress if standard error is a terminal.
+pub async fn show_during<T>(what: &'static str, change: impl Future<Output = T>, options: &GlobalOptions) -> T {
     if !std::io::stderr().is_terminal() {
         return change.await;
     }
-    let before = status::shards(shared).await;
+    let before = status::shards(options).await;
     let old = voters_of_all(&before);
     let bar = progress::bar(what, before.len() as u64);
-    let looking = async {
+    let polling = async {
         loop {
-            tokio::time::sleep(LOOK_INTERVAL).await;
-            let arrived = Arrived::of(&status::shards(shared).await, &old);
-            bar.set_position(arrived.shards);
-            bar.set_message(format!("{} entries to go", arrived.entries_to_go));
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let joining = JoinProgress::of(&status::shards(options).await, &old);
+            bar.set_position(joining.shards);
+            bar.set_message(format!("{} entries behind", joining.entries_behind));
         }
     };
     let outcome = tokio::select! {
         biased;
         outcome = change => outcome,
-        () = looking => unreachable!("it looks for ever"),
+        () = polling => unreachable!("the polling loop never ends"),
     };
     bar.finish_and_clear();
     outcome
 }
 
-/// Who votes in every shard: not those who are on their way.
+/// The nodes that vote in every shard, which excludes joining nodes.
 fn voters_of_all(shards: &[ShardView]) -> BTreeSet<u64> {
     let votes_in_all = |id: &u64| shards.iter().all(|shard| shard.voters.contains(id));
     shards.first().into_iter().flat_map(|shard| &shard.voters).copied().filter(votes_in_all).collect()
 }
 
-/// What is seen of the nodes that are on their way.
+/// Progress of the joining nodes.
 #[derive(Debug, PartialEq, Eq)]
-struct Arrived {
-    /// Shards in which one of them votes.
+struct JoinProgress {
+    /// Number of shards in which a joining node is a voter.
     shards: u64,
-    /// Entries that they lack, over all shards.
-    entries_to_go: u64,
+    /// Their total lag over all shards, in entries.
+    entries_behind: u64,
 }
 
-impl Arrived {
+impl JoinProgress {
     fn of(shards: &[ShardView], old: &BTreeSet<u64>) -> Self {
         let lags = shards.iter().flat_map(|shard| &shard.lags).filter(|lag| !old.contains(&lag.node_id));
         Self {
             shards: shards.iter().filter(|shard| shard.voters.iter().any(|id| !old.contains(id))).count() as u64,
-            entries_to_go: lags.map(|lag| lag.entries).sum(),
+            entries_behind: lags.map(|lag| lag.entries).sum(),
         }
     }
 }
@@ -74,11 +73,11 @@ mod tests {
     }
 
     #[test]
-    fn a_new_node_has_arrived_where_it_votes_and_lacks_what_it_lags() {
+    fn progress_counts_promoted_shards_and_lag_of_joining_nodes() {
         let before = [shard(&[1, 2, 3, 4], &[]), shard(&[1, 2, 3], &[])];
         let old = voters_of_all(&before);
-        assert_eq!(old, BTreeSet::from([1, 2, 3]), "node 4 was on its way already");
+        assert_eq!(old, BTreeSet::from([1, 2, 3]), "node 4 was already joining");
         let now = [shard(&[1, 2, 3, 4], &[(2, 7), (4, 5)]), shard(&[1, 2, 3], &[(4, 1_000), (3, 1)])];
-        assert_eq!(Arrived::of(&now, &old), Arrived { shards: 1, entries_to_go: 1_005 });
+        assert_eq!(JoinProgress::of(&now, &old), JoinProgress { shards: 1, entries_behind: 1_005 });
     }
 }

@@ -1,4 +1,4 @@
-//! Killing a leader in the middle of the work, and the pace that makes the moment.
+//! Kills a leader while writes are in flight, and rate-limits the import to make that moment reproducible.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,46 +9,45 @@ use cairn_api::v1::StatusResponse;
 use cairn_machine::ShardId;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::narrator::Narrator;
 use super::record::Record;
+use super::reporter::Reporter;
 use super::{EVENTS_WHILE_DEAD_MIN, IN_FLIGHT_MIN, READY_DEADLINE};
 use crate::local_cluster::LocalCluster;
 
-/// Writes a second while everything is well: slow enough to be watched, and to leave work for the second kill.
+/// Normal write rate: slow enough to watch, and to leave events for the second kill.
 const WRITES_PER_SECOND: u64 = 400;
-/// Writes a second while a node comes back.
+/// Write rate while a node restarts.
 const WRITES_PER_SECOND_SLOW: u64 = 100;
-/// So long at most: work must be left for the next kill.
+/// Writes pause after this long at the slow rate, to leave events for the next kill.
 const SLOW_TIME_MAX: Duration = Duration::from_secs(2);
-/// How often writes are let through.
-const PACE_INTERVAL: Duration = Duration::from_millis(10);
-/// Writes let through at once just before a kill.
+/// How often permits are issued.
+const TICK_INTERVAL: Duration = Duration::from_millis(10);
+/// Number of writes released just before a kill.
 const BURST: usize = 192;
-/// Writes in flight that the killer waits for: some are answered before the signal arrives.
+/// Number of writes in flight to wait for. It exceeds the minimum because some complete before the signal is sent.
 const IN_FLIGHT_WANTED: usize = 40;
-/// Writes of the burst that are answered before the kill.
-const BURST_ANSWERED: usize = 8;
-/// Bursts tried: a fast cluster may have answered one before anybody sees that it is under way.
+/// Number of the burst's writes that must be acknowledged before the kill.
+const BURST_ACKNOWLEDGED: usize = 8;
+/// Maximum number of bursts. A fast cluster may complete a burst before it is observed.
 const BURSTS_MAX: usize = 6;
-/// Turns that other tasks get to write what was sent.
-const TURNS_TO_WRITE: usize = 8;
-/// How long one try may take.
+/// Number of yields that let the client's tasks write requests to the socket.
+const SEND_YIELDS: usize = 8;
+/// Timeout for one burst.
 const BURST_DEADLINE: Duration = Duration::from_secs(10);
-/// How long the others may take to go on without the victim.
-const TAKE_OVER_DEADLINE: Duration = Duration::from_secs(30);
-/// Writes that may go and were not taken: more pile up only to become a burst.
+/// Time for the remaining nodes to fail over and make progress.
+const FAILOVER_DEADLINE: Duration = Duration::from_secs(30);
+/// Cap on unused permits, which would otherwise accumulate into a burst.
 const PERMITS_MAX: usize = 64;
 
-/// One kill, as it went.
+/// Report of one kill.
 #[derive(Debug)]
 pub struct Kill {
-    /// Whom.
     node_id: u64,
     /// The shards that it led.
     shards: Vec<ShardId>,
-    /// Writes in flight at that moment.
+    /// Writes in flight at the time of the kill.
     in_flight: usize,
-    /// Of these, on its shards.
+    /// The subset of `in_flight` on the shards that it led.
     in_flight_led: usize,
     /// Events acknowledged between the kill and the restart.
     events_while_dead: u64,
@@ -61,8 +60,8 @@ impl std::fmt::Display for Kill {
         let shards: Vec<_> = self.shards.iter().map(ToString::to_string).collect();
         write!(
             f,
-            "node {}, leader of shard(s) {}, with {} writes in flight ({} of them there); {} events acknowledged before its \
-             restart; longest gap on its shards {} ms",
+            "node {}, leader of shard(s) {}, with {} writes in flight ({} on those shards); {} events acknowledged before \
+             its restart; longest gap on its shards {} ms",
             self.node_id,
             shards.join(", "),
             self.in_flight,
@@ -73,19 +72,19 @@ impl std::fmt::Display for Kill {
     }
 }
 
-/// Lets writes through at a rate.
-pub struct Pacer {
+/// Rate limiter for the import's writes.
+pub struct RateLimiter {
     writes_per_second: AtomicU64,
 }
 
-impl Default for Pacer {
+impl Default for RateLimiter {
     fn default() -> Self {
         Self { writes_per_second: AtomicU64::new(WRITES_PER_SECOND) }
     }
 }
 
-impl Pacer {
-    /// Lets everything through from now on.
+impl RateLimiter {
+    /// Removes the rate limit.
     pub fn open(&self) {
         self.writes_per_second.store(u64::MAX, Ordering::Relaxed);
     }
@@ -100,123 +99,123 @@ impl Pacer {
         std::future::pending().await
     }
 
-    /// Does it until it is dropped.
+    /// Issues permits until the future is dropped.
     pub async fn run(&self, record: &Record) {
-        let mut ticks = tokio::time::interval(PACE_INTERVAL);
+        let mut ticks = tokio::time::interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut credit = 0;
         loop {
             ticks.tick().await;
-            let room = PERMITS_MAX.saturating_sub(record.waiting_permits());
+            let capacity = PERMITS_MAX.saturating_sub(record.available_permits());
             let rate = self.writes_per_second.load(Ordering::Relaxed);
-            credit = (u128::from(rate) * PACE_INTERVAL.as_millis() + credit).min(PERMITS_MAX as u128 * 1_000);
-            let permits = usize::try_from(credit / 1_000).unwrap_or(room).min(room);
+            credit = (u128::from(rate) * TICK_INTERVAL.as_millis() + credit).min(PERMITS_MAX as u128 * 1_000);
+            let permits = usize::try_from(credit / 1_000).unwrap_or(capacity).min(capacity);
             credit %= 1_000;
-            record.let_through(permits);
+            record.add_permits(permits);
         }
     }
 }
 
-/// Kills the node that leads most, waits until the others have gone on, and restarts it.
+/// Kills the node that leads the most shards, waits for failover and progress, and restarts it.
 pub async fn kill_a_leader(
     cluster: &mut LocalCluster,
     record: &Record,
-    pacer: &Pacer,
-    narrator: &Narrator,
+    limiter: &RateLimiter,
+    reporter: &Reporter,
 ) -> anyhow::Result<Kill> {
-    // Leaders may be changing places, and work must be left for the kill.
-    pacer.set(0);
+    // Pause while leaders settle, so that events remain for the kill.
+    limiter.set(0);
     let (node_id, shards) = victim(cluster).await?;
-    pacer.set(WRITES_PER_SECOND);
-    record.measure_gaps();
-    fill_the_wire(record, &shards).await?;
-    // Nothing is awaited from here to the signal, so no answer is taken in between: what is in flight here is in flight there.
-    let (in_flight, in_flight_led) = (record.in_flight_everywhere(), record.in_flight(&shards));
-    // Of many shards some get no event at all.
+    limiter.set(WRITES_PER_SECOND);
+    record.reset_gaps();
+    send_burst(record, &shards).await?;
+    // There is no await between here and the signal, so the counts are exact at the time of the kill.
+    let (in_flight, in_flight_led) = (record.in_flight_total(), record.in_flight(&shards));
+    // With many shards, some receive no events.
     let written: Vec<_> = shards.iter().copied().filter(|shard| record.in_flight(&[*shard]) > 0).collect();
     let events_before = record.events();
     cluster.node(node_id)?.kill()?;
-    let begun = Instant::now();
+    let started = Instant::now();
     ensure!(in_flight >= IN_FLIGHT_MIN, "only {in_flight} writes were in flight at the kill");
-    narrator
+    reporter
         .say(format_args!("killed node {node_id} with SIGKILL: it led {} shard(s), {in_flight} writes in flight", shards.len()));
-    record.count_acknowledgements();
-    let gone_on = async {
+    record.reset_acknowledgements();
+    let failover = async {
         record.until(|record| record.events() - events_before >= EVENTS_WHILE_DEAD_MIN).await;
-        // However long an election takes, work must be left for the next kill.
-        pacer.set(0);
+        // Pause during the election, so that events remain for the next kill.
+        limiter.set(0);
         record.until(|record| record.all_acknowledged(&written)).await;
-        // Such an answer may have left the victim before it died.
+        // Those acknowledgments may have been sent by the victim before it died.
         until_replaced(cluster, node_id).await;
     };
-    tokio::time::timeout(TAKE_OVER_DEADLINE, gone_on).await.with_context(|| {
+    tokio::time::timeout(FAILOVER_DEADLINE, failover).await.with_context(|| {
         let events = record.events() - events_before;
         format!(
-            "the others have not gone on without node {node_id}: {events} events were acknowledged in {}",
-            humantime::format_duration(TAKE_OVER_DEADLINE)
+            "the cluster did not fail over from node {node_id}: {events} events were acknowledged in {}",
+            humantime::format_duration(FAILOVER_DEADLINE)
         )
     })?;
     let events_while_dead = record.events() - events_before;
     cluster.node(node_id)?.start()?;
-    pacer.set(WRITES_PER_SECOND_SLOW);
-    narrator.say(format_args!(
+    limiter.set(WRITES_PER_SECOND_SLOW);
+    reporter.say(format_args!(
         "restarted node {node_id} after {} ms; {events_while_dead} events were acknowledged without it",
-        begun.elapsed().as_millis()
+        started.elapsed().as_millis()
     ));
     tokio::select! {
         biased;
         ready = cluster.ready(READY_DEADLINE) => drop(ready?),
-        never = pacer.halt_after(SLOW_TIME_MAX) => match never {},
+        never = limiter.halt_after(SLOW_TIME_MAX) => match never {},
     }
-    pacer.set(WRITES_PER_SECOND);
+    limiter.set(WRITES_PER_SECOND);
     let gap = record.gap_longest(&shards);
-    narrator.say(format_args!("node {node_id} is back; longest gap on its shards {} ms", gap.as_millis()));
+    reporter.say(format_args!("node {node_id} is back; longest gap on its shards {} ms", gap.as_millis()));
     Ok(Kill { node_id, shards, in_flight, in_flight_led, events_while_dead, gap })
 }
 
-/// Waits until another node says that others lead every shard.
+/// Waits until a surviving node reports a leader other than `victim` for every shard.
 async fn until_replaced(cluster: &LocalCluster, victim: u64) {
-    let other = cluster.nodes().iter().find(|node| node.node_id != victim).expect("there are three");
+    let other = cluster.nodes().iter().find(|node| node.node_id != victim).expect("the cluster has three nodes");
     let is_replaced = |status: StatusResponse| status.shard_states.iter().all(|shard| ![0, victim].contains(&shard.leader));
     while !other.client.status().await.is_ok_and(is_replaced) {
-        tokio::time::sleep(PACE_INTERVAL).await;
+        tokio::time::sleep(TICK_INTERVAL).await;
     }
 }
 
-/// Lets many writes go at once, and returns when enough of them are on the wire and not answered.
+/// Releases a burst of writes and returns once enough of them are in flight.
 ///
-/// The right moment lasts a few milliseconds, and all answers may come in one message: a burst that was answered before it was seen is
-/// followed by another one at once, while there is still work for it.
-async fn fill_the_wire(record: &Record, shards: &[ShardId]) -> anyhow::Result<()> {
-    let too_few = || format!("only {} writes are in flight at once, too few for a kill", record.in_flight_everywhere());
+/// That state lasts a few milliseconds, and all responses may arrive in one message. If a burst completes before it is observed,
+/// another follows immediately.
+async fn send_burst(record: &Record, shards: &[ShardId]) -> anyhow::Result<()> {
+    let too_few = || format!("only {} writes are in flight, too few for a kill", record.in_flight_total());
     for _ in 0..BURSTS_MAX {
-        record.count_acknowledgements();
-        let sent_before = record.in_flight_everywhere();
-        record.let_through(BURST);
+        record.reset_acknowledgements();
+        let sent_before = record.in_flight_total();
+        record.add_permits(BURST);
         let is_enough = |record: &Record| {
-            record.acknowledged() >= sent_before + BURST_ANSWERED
-                && record.in_flight_everywhere() >= IN_FLIGHT_WANTED
+            record.acknowledged() >= sent_before + BURST_ACKNOWLEDGED
+                && record.in_flight_total() >= IN_FLIGHT_WANTED
                 && record.in_flight(shards) > 0
         };
-        // From here on no more than the wanted number of the burst can be on the wire.
+        // Too few writes of this burst remain to exceed the target.
         let is_missed = |record: &Record| record.acknowledged() >= sent_before + BURST - IN_FLIGHT_WANTED;
         let seen = record.until(|record| is_enough(record) || is_missed(record));
         tokio::time::timeout(BURST_DEADLINE, seen).await.with_context(too_few)?;
         if !is_enough(record) {
             continue;
         }
-        // What was only handed to the client just now is written by its own tasks.
-        for _ in 0..TURNS_TO_WRITE {
+        // Let the client's tasks send the requests that were just submitted.
+        for _ in 0..SEND_YIELDS {
             tokio::task::yield_now().await;
         }
-        if record.in_flight_everywhere() >= IN_FLIGHT_MIN && record.in_flight(shards) > 0 {
+        if record.in_flight_total() >= IN_FLIGHT_MIN && record.in_flight(shards) > 0 {
             return Ok(());
         }
     }
     bail!(too_few())
 }
 
-/// The node that leads most shards, with these shards.
+/// The node that leads the most shards, and those shards.
 async fn victim(cluster: &mut LocalCluster) -> anyhow::Result<(u64, Vec<ShardId>)> {
     let statuses = cluster.ready(READY_DEADLINE).await?;
     let shards = &statuses[0].shard_states;
@@ -243,18 +242,18 @@ mod tests {
             metadata: None,
             tags: Vec::new(),
         };
-        let atomic_write = AtomicWrite::new(std::slice::from_ref(&event)).expect("is legal");
-        let persistence_id = PersistenceId::new(format!("account-{number}")).expect("is legal");
+        let atomic_write = AtomicWrite::new(std::slice::from_ref(&event)).expect("is valid");
+        let persistence_id = PersistenceId::new(format!("account-{number}")).expect("is valid");
         vec![InputWrite { persistence_id, line: 1, events: vec![event], atomic_write }]
     }
 
     #[tokio::test]
-    async fn a_burst_that_was_answered_before_it_was_seen_is_followed_by_another_at_once() {
+    async fn missed_burst_is_retried_immediately() {
         let record = Record::new(1);
         let reply = WriteReply { highest: SequenceNumber(1), check: None, outcomes: Vec::new() };
-        // All of a burst is answered without a pause; of the next one only so many that the rest is what is waited for.
+        // The first burst completes without yielding. The second completes only partly, which leaves enough in flight.
         let cluster = async {
-            for answered in [BURST, BURST_ANSWERED] {
+            for answered in [BURST, BURST_ACKNOWLEDGED] {
                 for number in 0..BURST {
                     record.ready().await;
                     record.sent(&write(number));
@@ -266,12 +265,12 @@ mod tests {
             }
             std::future::pending::<()>().await;
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         tokio::select! {
-            filled = fill_the_wire(&record, &[ShardId(0)]) => filled.expect("the second burst is there"),
-            () = cluster => unreachable!("it goes on for ever"),
+            filled = send_burst(&record, &[ShardId(0)]) => filled.expect("the second burst is observed"),
+            () = cluster => unreachable!("the future never completes"),
         }
-        assert_eq!(record.in_flight_everywhere(), BURST - BURST_ANSWERED);
-        assert!(begun.elapsed() < BURST_DEADLINE, "nobody waited for a deadline");
+        assert_eq!(record.in_flight_total(), BURST - BURST_ACKNOWLEDGED);
+        assert!(started.elapsed() < BURST_DEADLINE, "the retry did not wait for the timeout");
     }
 }

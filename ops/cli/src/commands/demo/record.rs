@@ -1,4 +1,4 @@
-//! What the import sent and what was acknowledged, and when: what the demo compares and reports.
+//! Records the import's requests and acknowledgments, for the demo's verification and report.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,23 +10,23 @@ use tokio::time::Instant;
 
 use crate::jsonl::import::{InputWrite, Observer};
 
-/// An event that was acknowledged, as it must be read back.
+/// An acknowledged event, as it must be read back.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acknowledged {
     /// The event.
     pub event: Event,
-    /// The first number of its atomic write.
+    /// First sequence number of its atomic write.
     pub write_first: SequenceNumber,
-    /// Its position, as the acknowledgement told it.
+    /// The position in the acknowledgment.
     pub position: u64,
-    /// Its time, as the acknowledgement told it.
+    /// The timestamp in the acknowledgment.
     pub timestamp: Timestamp,
 }
 
 /// Every journal with its acknowledged events, in order.
 pub type Journals = BTreeMap<PersistenceId, Vec<Acknowledged>>;
 
-/// Watches an import; also the gate through which its requests go.
+/// Observes an import and gates its requests with permits.
 pub struct Record {
     shards: u16,
     state: Mutex<State>,
@@ -40,30 +40,30 @@ struct State {
     shards: Vec<ShardWatch>,
 }
 
-/// How one shard answers.
+/// Request statistics of one shard.
 #[derive(Clone, Copy, Debug, Default)]
 struct ShardWatch {
     in_flight: usize,
-    /// Since when somebody waits without any acknowledgement on this shard.
+    /// Start of the current period with requests in flight but no acknowledgment.
     waiting_since: Option<Instant>,
     gap_longest: Duration,
     acknowledged: usize,
 }
 
 impl Record {
-    /// A record of nothing yet, with a closed gate.
+    /// Creates an empty record with no permits.
     pub fn new(shards: u16) -> Self {
         let state = State { journals: Journals::new(), events: 0, shards: vec![ShardWatch::default(); usize::from(shards)] };
         Self { shards, state: Mutex::new(state), permits: Semaphore::new(0), changed: Notify::new() }
     }
 
-    /// Lets this many more requests through.
-    pub fn let_through(&self, requests: usize) {
+    /// Adds permits for `requests` more requests.
+    pub fn add_permits(&self, requests: usize) {
         self.permits.add_permits(requests);
     }
 
-    /// Requests that may go and did not go yet.
-    pub fn waiting_permits(&self) -> usize {
+    /// Number of unused permits.
+    pub fn available_permits(&self) -> usize {
         self.permits.available_permits()
     }
 
@@ -72,32 +72,32 @@ impl Record {
         self.state().events
     }
 
-    /// Writes sent and not yet answered, on the given shards.
+    /// Number of writes in flight on the given shards.
     pub fn in_flight(&self, shards: &[ShardId]) -> usize {
         let state = self.state();
         shards.iter().map(|shard| state.shards[usize::from(shard.0)].in_flight).sum()
     }
 
-    /// Writes sent and not yet answered, on all shards.
-    pub fn in_flight_everywhere(&self) -> usize {
+    /// Number of writes in flight on all shards.
+    pub fn in_flight_total(&self) -> usize {
         self.state().shards.iter().map(|shard| shard.in_flight).sum()
     }
 
-    /// Begins to measure gaps anew. One that is open is measured from where it began.
-    pub fn measure_gaps(&self) {
+    /// Resets the longest gaps. A gap in progress is still measured from its start.
+    pub fn reset_gaps(&self) {
         for shard in &mut self.state().shards {
             shard.gap_longest = Duration::ZERO;
         }
     }
 
-    /// Begins to count acknowledgements anew.
-    pub fn count_acknowledgements(&self) {
+    /// Resets the acknowledgment counters.
+    pub fn reset_acknowledgements(&self) {
         for shard in &mut self.state().shards {
             shard.acknowledged = 0;
         }
     }
 
-    /// The longest time since then in which somebody waited on one of these shards and nothing was acknowledged there.
+    /// The longest time since the last reset that one of `shards` had requests in flight but no acknowledgment.
     pub fn gap_longest(&self, shards: &[ShardId]) -> Duration {
         let now = Instant::now();
         let state = self.state();
@@ -108,29 +108,29 @@ impl Record {
         shards.iter().map(gap).max().unwrap_or_default()
     }
 
-    /// Writes acknowledged since they are counted.
+    /// Number of writes acknowledged since the last reset.
     pub fn acknowledged(&self) -> usize {
         self.state().shards.iter().map(|shard| shard.acknowledged).sum()
     }
 
-    /// Whether each of these shards acknowledged something since they are counted.
+    /// Whether each of `shards` has acknowledged a write since the last reset.
     pub fn all_acknowledged(&self, shards: &[ShardId]) -> bool {
         let state = self.state();
         shards.iter().all(|shard| state.shards[usize::from(shard.0)].acknowledged > 0)
     }
 
-    /// Waits until something holds; it is looked at after every change.
-    pub async fn until(&self, holds: impl Fn(&Self) -> bool) {
+    /// Waits until `condition` returns true. It is evaluated after every change.
+    pub async fn until(&self, condition: impl Fn(&Self) -> bool) {
         loop {
             let changed = self.changed.notified();
-            if holds(self) {
+            if condition(self) {
                 return;
             }
             changed.await;
         }
     }
 
-    /// Everything acknowledged.
+    /// Returns all acknowledged events.
     pub fn into_journals(self) -> Journals {
         self.state.into_inner().unwrap_or_else(PoisonError::into_inner).journals
     }
@@ -143,8 +143,8 @@ impl Record {
         usize::from(Slice::of(persistence_id).shard(self.shards).0)
     }
 
-    /// One request less in flight on a shard.
-    fn answered(&self, state: &mut State, writes: &[InputWrite], acknowledged: bool) {
+    /// Records the completion of one request.
+    fn complete(&self, state: &mut State, writes: &[InputWrite], acknowledged: bool) {
         let Some(write) = writes.first() else { return };
         let now = Instant::now();
         let watch = &mut state.shards[self.shard_of(&write.persistence_id)];
@@ -161,7 +161,7 @@ impl Record {
 
 impl Observer for Record {
     async fn ready(&self) {
-        self.permits.acquire().await.expect("the gate is never taken away").forget();
+        self.permits.acquire().await.expect("the semaphore is never closed").forget();
     }
 
     fn sent(&self, writes: &[InputWrite]) {
@@ -176,7 +176,7 @@ impl Observer for Record {
 
     fn acknowledged(&self, writes: Vec<InputWrite>, reply: &WriteReply) {
         let mut state = self.state();
-        self.answered(&mut state, &writes, true);
+        self.complete(&mut state, &writes, true);
         for (write, outcome) in writes.into_iter().zip(&reply.outcomes) {
             let WriteOutcome::Stored { position, timestamp, .. } = outcome else { continue };
             let write_first = write.atomic_write.first();
@@ -195,7 +195,7 @@ impl Observer for Record {
 
     fn failed(&self, writes: &[InputWrite]) {
         let mut state = self.state();
-        self.answered(&mut state, writes, false);
+        self.complete(&mut state, writes, false);
         drop(state);
         self.changed.notify_waiters();
     }

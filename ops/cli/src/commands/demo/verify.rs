@@ -1,4 +1,4 @@
-//! Reads everything back from one node and compares it with what was acknowledged.
+//! Verification: reads all journals from one node and compares them with what was acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -11,25 +11,25 @@ use super::record::{Acknowledged, Journals};
 use crate::client::direct::NodeClient;
 use crate::client::source::Range;
 
-/// Journals read at the same time.
+/// Maximum number of concurrent replays.
 const REPLAYS_MAX: usize = 16;
-/// Differences reported at most; one is enough to fail.
+/// Maximum number of differences reported. One is enough to fail.
 const DIFFERENCES_MAX: usize = 10;
 
-/// What a node has that it must not, or lacks.
+/// Descriptions of missing, extra or altered data.
 pub type Differences = Vec<String>;
 
-/// Compares one node's journals, as its own replica holds them, with what was acknowledged.
+/// Compares one node's replicas with what was acknowledged.
 ///
 /// # Errors
-/// If the node cannot be read.
+/// If reading from the node fails.
 pub async fn compare_node(node: &NodeClient, expected: &Journals, progress: impl Fn(u64)) -> Result<Differences, Error> {
     let mut differences = compare_listing(node, expected).await?;
     let progress = &progress;
     let mut found = futures::stream::iter(expected)
         .map(|(persistence_id, journal)| async move {
             let highest = journal.last().map_or(0, |last| last.event.sequence_number.0);
-            // From this node's replica, as soon as it has come that far: the leader is not asked.
+            // Read this node's replica once it has caught up, without contacting the leader.
             let freshness = Freshness::AtLeast(highest);
             let events = node.source(freshness).replay(persistence_id, Range::ALL).collect_all().await?;
             progress(events.len() as u64);
@@ -43,7 +43,7 @@ pub async fn compare_node(node: &NodeClient, expected: &Journals, progress: impl
     Ok(differences)
 }
 
-/// Each journal is there, with its highest number, and no other.
+/// Checks that the node lists exactly the expected journals, with the expected highest sequence numbers.
 async fn compare_listing(node: &NodeClient, expected: &Journals) -> Result<Differences, Error> {
     let journals = node.source(Freshness::Strong).journals("").collect_all().await?;
     let found: BTreeMap<_, _> = journals.iter().map(|journal| (&journal.persistence_id, journal.known.highest)).collect();
@@ -64,7 +64,7 @@ async fn compare_listing(node: &NodeClient, expected: &Journals) -> Result<Diffe
     Ok(differences)
 }
 
-/// The same events, each once, in order, with the same payload, atomic write, position and time.
+/// Checks that each event appears once, in order, with the expected payload, atomic write, position and timestamp.
 fn compare_journal(persistence_id: &PersistenceId, expected: &[Acknowledged], found: &[StoredEvent]) -> Differences {
     let mut differences = Differences::new();
     if expected.len() != found.len() {
@@ -74,7 +74,7 @@ fn compare_journal(persistence_id: &PersistenceId, expected: &[Acknowledged], fo
         let number = expected.event.sequence_number;
         let mut differs = |what: String| differences.push(format!("journal {persistence_id:?}, event {number}: {what}"));
         if found.event.sequence_number != number {
-            differs(format!("event {} is in its place", found.event.sequence_number));
+            differs(format!("found event {} instead", found.event.sequence_number));
             break;
         }
         if found.event != expected.event {
@@ -116,7 +116,7 @@ mod tests {
             deleted: false,
         };
         let found = expected.iter().map(stored).collect();
-        (PersistenceId::new("a").expect("a good id"), expected, found)
+        (PersistenceId::new("a").expect("a valid id"), expected, found)
     }
 
     fn differs(change: impl FnOnce(&mut Vec<StoredEvent>), words: &str) {
@@ -127,13 +127,13 @@ mod tests {
     }
 
     #[test]
-    fn every_difference_is_seen() {
+    fn every_kind_of_difference_is_detected() {
         let (id, expected, found) = journal();
         assert_eq!(compare_journal(&id, &expected, &found), Differences::new());
         differs(|found| drop(found.pop()), "3 events instead of 4");
-        differs(|found| drop(found.remove(1)), "event 3 is in its place");
-        differs(|found| found.insert(1, found[0].clone()), "event 1 is in its place");
-        differs(|found| found.swap(1, 2), "event 3 is in its place");
+        differs(|found| drop(found.remove(1)), "found event 3 instead");
+        differs(|found| found.insert(1, found[0].clone()), "found event 1 instead");
+        differs(|found| found.swap(1, 2), "found event 3 instead");
         differs(|found| found[2].event.payload.bytes = b"x".as_slice().into(), "its content differs");
         differs(|found| found[2].write_first = SequenceNumber(3), "atomic write 3 instead of 1");
         differs(|found| found[3].position = Position(99), "position 99");

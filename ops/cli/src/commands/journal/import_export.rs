@@ -11,19 +11,19 @@ use serde::Serialize;
 
 use super::FromNode;
 use crate::atomic_file;
-use crate::client::cluster::connect_to_send;
+use crate::client::cluster::connect_for_upload;
 use crate::client::source::Source;
-use crate::exit::{Exit, Stop};
-use crate::global_options::Shared;
-use crate::jsonl::export::{Holes, Losses, Order, export};
-use crate::jsonl::import::{InputWrite, InputWrites, Observer, Pace, import};
+use crate::exit::{Exit, ExitError};
+use crate::global_options::GlobalOptions;
+use crate::jsonl::export::{DeletionCounts, Holes, Order, export};
+use crate::jsonl::import::{ImportLimits, InputWrite, InputWrites, Observer, import};
 use crate::jsonl::{input_file, output_file};
-use crate::output::remark;
+use crate::output::eprint_line;
 use crate::progress;
 
-/// Atomic writes in one request at most.
+/// Maximum number of atomic writes per request.
 const WRITES_PER_REQUEST_MAX: usize = 64;
-/// Atomic writes read ahead at most.
+/// Maximum number of atomic writes read ahead.
 const WRITES_AHEAD_MAX: usize = 8_192;
 
 #[derive(Serialize)]
@@ -38,7 +38,7 @@ struct ExportedView {
     file: String,
 }
 
-/// Tells what is stored; sends as fast as the cluster takes it.
+/// Import observer that shows progress and does not limit the rate.
 struct Bar {
     bar: ProgressBar,
     events: Cell<u64>,
@@ -61,10 +61,11 @@ impl Observer for Bar {
         self.bar.set_message(format!("{events} events"));
     }
 
-    fn joins(&self, persistence_id: &PersistenceId) {
+    fn foreign_events(&self, persistence_id: &PersistenceId) {
         self.bar.suspend(|| {
-            remark(format_args!(
-                "cairn: {persistence_id:?} has had events that are not in this input: the imported ones go behind those"
+            eprint_line(format_args!(
+                "cairn: {persistence_id:?} already has events that are not in this input; the imported events are \
+                 appended after them"
             ))
         });
     }
@@ -75,43 +76,49 @@ impl Observer for Bar {
 /// Runs `cairn journal import`.
 ///
 /// # Errors
-/// The first line that is wrong or refused, or why the cluster could not answer. Running it again is safe.
-pub async fn import_file(file: &Path, in_flight: u16, shared: &Shared) -> anyhow::Result<()> {
-    // First, as the cluster may be waited for.
+/// The first invalid or rejected line, or the reason why the cluster is unavailable. The import is safe to repeat.
+pub async fn import_file(file: &Path, in_flight: u16, options: &GlobalOptions) -> anyhow::Result<()> {
+    // Open the file first, because connecting may take until the deadline.
     let (input, bar) = input_file::open(file).await?;
-    let cairn = connect_to_send(shared).await.inspect_err(|_| bar.finish_and_clear())?;
-    let pace = Pace {
+    let cairn = connect_for_upload(options).await.inspect_err(|_| bar.finish_and_clear())?;
+    let limits = ImportLimits {
         requests_in_flight_max: usize::from(in_flight),
         writes_per_request_max: WRITES_PER_REQUEST_MAX,
         writes_ahead_max: WRITES_AHEAD_MAX,
     };
     let bar = Bar::new(bar);
-    let imported = import(InputWrites::new(input), &cairn, &bar, pace).await;
+    let imported = import(InputWrites::new(input), &cairn, &bar, limits).await;
     bar.bar.finish_and_clear();
     let imported = imported.map_err(|error| input_file::stopped(file, error))?;
-    shared.output.record(&ImportedView { events: imported.events, atomic_writes: imported.atomic_writes })
+    options.output.record(&ImportedView { events: imported.events, atomic_writes: imported.atomic_writes })
 }
 
 /// Runs `cairn journal export`.
 ///
 /// # Errors
-/// Why the events cannot be read or written.
-pub async fn export_file(file: &Path, prefix: &str, order: Order, from: &FromNode, shared: &Shared) -> anyhow::Result<()> {
+/// If reading the events or writing the file fails.
+pub async fn export_file(
+    file: &Path,
+    prefix: &str,
+    order: Order,
+    from: &FromNode,
+    options: &GlobalOptions,
+) -> anyhow::Result<()> {
     if from.local && order == Order::Position {
-        // Up to where a shard is followed is the leader's to say.
-        return Err(anyhow!(Stop::new(Exit::Usage, "--local cannot be used with --order position, which asks the leader")));
+        // Only the leader can determine where a shard currently ends.
+        return Err(anyhow!(ExitError::new(Exit::Usage, "--local cannot be used with --order position, which needs the leader")));
     }
-    // First, as the cluster may be waited for.
+    // Open the file first, because connecting may take until the deadline.
     let to = atomic_file::open(file)?;
-    let source = from.source(shared).await?;
+    let source = from.source(options).await?;
     let events = export_and_warn(&source, prefix, order, to, file).await?;
     let Some(events) = events else { return Ok(()) };
-    shared.output.record(&ExportedView { events, file: file.display().to_string() })
+    options.output.record(&ExportedView { events, file: file.display().to_string() })
 }
 
-/// Exports, and says what the export lacks; gives how many events it has where that is to be printed.
+/// Exports and warns about missing events. Returns the event count if a summary should be printed.
 ///
-/// Nothing is waited for once the file is there: a signal would say that it is not, and take the warnings.
+/// Nothing is awaited once the file is in place. A signal at that point would report a failed export and lose the warnings.
 async fn export_and_warn(
     source: &Source,
     prefix: &str,
@@ -119,25 +126,26 @@ async fn export_and_warn(
     to: Option<Destination>,
     file: &Path,
 ) -> anyhow::Result<Option<u64>> {
-    let bar = progress::of_unknown("list the journals");
-    let before = Losses::of(source, prefix).await;
+    let bar = progress::spinner("list the journals");
+    let before = DeletionCounts::of(source, prefix).await;
     bar.finish_and_clear();
     let before = before.context("list the journals")?;
-    let (mut holes, mut lacking) = (Holes::new(), None);
-    let exported = output_file::write(to, file, "events", async |mut out, told| {
-        let events = export(source, prefix, order, &mut out, &mut holes, told).await?;
-        lacking = before.lacking(source, prefix).await;
+    let (mut holes, mut warning) = (Holes::new(), None);
+    let exported = output_file::write(to, file, "events", async |mut out, on_progress| {
+        let events = export(source, prefix, order, &mut out, &mut holes, on_progress).await?;
+        warning = before.warning(source, prefix).await;
         Ok(events)
     });
     let events = exported.await?;
-    // Before the result: where nobody reads that the command ends with it.
+    // Warn before printing the summary, because a closed pipe ends the command there.
     for (persistence_id, deleted_to) in holes {
-        remark(format_args!(
-            "cairn: {persistence_id:?} is exported with a hole, as events were deleted meanwhile: after the import delete its events up to {deleted_to}"
+        eprint_line(format_args!(
+            "cairn: {persistence_id:?} was exported with a hole because events were deleted during the export; after the \
+             import, delete its events up to {deleted_to}"
         ));
     }
-    if let Some(lacking) = lacking {
-        remark(format_args!("cairn: {lacking}"));
+    if let Some(warning) = warning {
+        eprint_line(format_args!("cairn: {warning}"));
     }
     Ok(events)
 }
@@ -153,13 +161,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_export_cannot_be_stopped_any_more_once_its_file_is_there() {
-        let (cairn, dir) = (MemoryCairn::new().client(), tempfile::tempdir().expect("a temporary folder"));
-        let mut writer = cairn.journal("trimmed").expect("a good id").claim().await.expect("nobody else is there");
+    async fn export_cannot_be_interrupted_once_its_file_exists() {
+        let (cairn, dir) = (MemoryCairn::new().client(), tempfile::tempdir().expect("a temporary directory"));
+        let mut writer = cairn.journal("trimmed").expect("a valid id").claim().await.expect("the claim succeeds");
         writer.append_all(["one", "two"]).await.expect("they are stored");
-        writer.journal().delete_to(SequenceNumber(1), Deletion::Permanent).await.expect("it is answered");
+        writer.journal().delete_to(SequenceNumber(1), Deletion::Permanent).await.expect("the deletion succeeds");
         let (source, file) = (Source::cluster(cairn), dir.path().join("events.jsonl"));
-        let to = atomic_file::open(&file).expect("it can be written");
+        let to = atomic_file::open(&file).expect("the file is writable");
         let mut exporting = pin!(export_and_warn(&source, "", Order::Id, to, &file));
         let watched = poll_fn(|context| {
             let polled = exporting.as_mut().poll(context);

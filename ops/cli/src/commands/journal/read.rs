@@ -12,60 +12,60 @@ use super::view::EventView;
 use crate::client::cluster::connect;
 use crate::client::direct::NodeClient;
 use crate::client::source::{Range, Source};
-use crate::exit::{Exit, Stop};
-use crate::global_options::Shared;
-use crate::output::remark;
+use crate::exit::{Exit, ExitError};
+use crate::global_options::GlobalOptions;
+use crate::output::eprint_line;
 
-/// `cairn journal read ..`
+/// Arguments of `cairn journal read`.
 #[derive(Debug, Args)]
 pub struct ReadArguments {
-    /// The persistence id.
+    /// Persistence id.
     persistence_id: String,
-    /// The first number.
-    #[arg(long, default_value_t = 1)]
+    /// First sequence number.
+    #[arg(long, value_name = "N", default_value_t = 1)]
     from: u64,
-    /// The last number [default: the last there is].
-    #[arg(long)]
+    /// Last sequence number [default: the highest].
+    #[arg(long, value_name = "N")]
     to: Option<u64>,
-    /// How many events at most.
-    #[arg(long)]
+    /// Maximum number of events.
+    #[arg(long, value_name = "N")]
     max: Option<usize>,
-    /// Logically deleted events too, marked as such.
+    /// Include logically deleted events.
     #[arg(long)]
     deleted: bool,
     #[command(flatten)]
     node: FromNode,
 }
 
-/// `cairn journal tail ..`
+/// Arguments of `cairn journal tail`.
 #[derive(Debug, Args)]
 pub struct TailArguments {
-    /// The persistence id.
+    /// Persistence id.
     #[arg(required_unless_present = "shard", conflicts_with = "shard")]
     persistence_id: Option<String>,
-    /// The first number.
-    #[arg(long, default_value_t = 1, conflicts_with = "shard")]
+    /// First sequence number.
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "shard")]
     from: u64,
-    /// Follow all journals of this shard instead, in commit order.
-    #[arg(long)]
+    /// Tail a whole shard instead, in commit order.
+    #[arg(long, value_name = "N")]
     shard: Option<u16>,
-    /// Of a shard: resume after this position.
-    #[arg(long, default_value_t = 0, conflicts_with = "persistence_id")]
+    /// With --shard: start after this.
+    #[arg(long, value_name = "POSITION", default_value_t = 0, conflicts_with = "persistence_id")]
     after: u64,
 }
 
 impl FromNode {
-    /// Where to read.
-    pub async fn source(&self, shared: &Shared) -> anyhow::Result<Source> {
-        let Some(address) = &self.from_node else { return Ok(Source::cluster(connect(shared).await?)) };
-        let node = NodeClient::new(address, shared.deadline)?;
-        // If it is none, this says so best.
+    /// Connects to the read source that the flags select.
+    pub async fn source(&self, options: &GlobalOptions) -> anyhow::Result<Source> {
+        let Some(address) = &self.from_node else { return Ok(Source::cluster(connect(options).await?)) };
+        let node = NodeClient::new(address, options.deadline)?;
+        // A status request gives the clearest error if the address is not a Cairn node.
         let status = node.status().await?;
         if status.nodes.is_empty() {
-            let reason = format!("{address} is part of no cluster yet, and holds no journals");
-            return Err(anyhow!(Stop::new(Exit::Unavailable, reason)));
+            let reason = format!("{address} is not a cluster member yet and has no journals");
+            return Err(anyhow!(ExitError::new(Exit::Unavailable, reason)));
         }
-        // One that was removed while it was away has not applied that, and knows it from the others.
+        // A node that was removed while it was down has not applied the removal. It learns of it from its peers.
         let says = |reason: NotReady| status.not_ready.contains(&reason.to_string());
         let has_left =
             |shard| says(NotReady::Removed) || u16::try_from(shard).is_ok_and(|shard| says(NotReady::Leaving(ShardId(shard))));
@@ -73,8 +73,8 @@ impl FromNode {
             status.shard_states.iter().filter(|shard| !shard.voters.contains(&status.node_id) || has_left(shard.shard));
         let without_vote: Vec<_> = without_vote.map(|shard| shard.shard.to_string()).collect();
         if self.local && !without_vote.is_empty() {
-            remark(format_args!(
-                "{address} has no vote in shard {}: it may hold little of that, or nothing",
+            eprint_line(format_args!(
+                "{address} is not a voter in shard {}: its data for that shard may be incomplete or missing",
                 without_vote.join(", ")
             ));
         }
@@ -85,10 +85,10 @@ impl FromNode {
 /// Runs `cairn journal read`.
 ///
 /// # Errors
-/// Why the journal cannot be read.
-pub async fn read(arguments: &ReadArguments, shared: &Shared) -> anyhow::Result<()> {
+/// If reading the journal fails.
+pub async fn read(arguments: &ReadArguments, options: &GlobalOptions) -> anyhow::Result<()> {
     let persistence_id = PersistenceId::new(&arguments.persistence_id)?;
-    let source = arguments.node.source(shared).await?;
+    let source = arguments.node.source(options).await?;
     let range = Range {
         from: number("--from", arguments.from)?,
         to: arguments.to.map_or(Ok(SequenceNumber::MAX), |to| number("--to", to))?,
@@ -96,7 +96,7 @@ pub async fn read(arguments: &ReadArguments, shared: &Shared) -> anyhow::Result<
     };
     let mut events = source.replay(&persistence_id, range).take(arguments.max.unwrap_or(usize::MAX));
     while let Some(event) = events.try_next().await? {
-        shared.output.item(&EventView::of(&persistence_id, event))?;
+        options.output.item(&EventView::of(&persistence_id, event))?;
     }
     Ok(())
 }
@@ -104,21 +104,21 @@ pub async fn read(arguments: &ReadArguments, shared: &Shared) -> anyhow::Result<
 /// Runs `cairn journal tail`.
 ///
 /// # Errors
-/// Why the journal cannot be followed.
-pub async fn tail(arguments: &TailArguments, shared: &Shared) -> anyhow::Result<()> {
-    let cairn = connect(shared).await?;
+/// If the subscription fails.
+pub async fn tail(arguments: &TailArguments, options: &GlobalOptions) -> anyhow::Result<()> {
+    let cairn = connect(options).await?;
     match (&arguments.persistence_id, arguments.shard) {
         (Some(persistence_id), _) => {
             let journal = cairn.journal(persistence_id.as_str())?;
             let mut events = journal.follow(arguments.from);
             while let Some(event) = events.next().await? {
-                shared.output.item(&EventView::of(journal.persistence_id(), event))?;
+                options.output.item(&EventView::of(journal.persistence_id(), event))?;
             }
         }
         (None, Some(shard)) => {
             let mut events = cairn.follow_shard(ShardId(shard), Position(arguments.after)).start();
             while let Some(event) = events.next().await? {
-                shared.output.item(&EventView::of(&event.persistence_id, event.stored))?;
+                options.output.item(&EventView::of(&event.persistence_id, event.stored))?;
             }
         }
         (None, None) => {}
@@ -128,7 +128,7 @@ pub async fn tail(arguments: &TailArguments, shared: &Shared) -> anyhow::Result<
 
 fn number(name: &str, number: u64) -> anyhow::Result<SequenceNumber> {
     if number > SequenceNumber::MAX.0 {
-        return Err(anyhow!(Stop::input(format!("{name}: {number} is above {}", SequenceNumber::MAX))));
+        return Err(anyhow!(ExitError::input(format!("{name}: {number} exceeds the maximum of {}", SequenceNumber::MAX))));
     }
     Ok(SequenceNumber(number))
 }

@@ -1,4 +1,4 @@
-//! An event as people and programs see it.
+//! Text and JSON output of an event.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -7,15 +7,15 @@ use serde::Serialize;
 
 use crate::output::Item;
 
-/// One stored event. The fields are part of the command line's contract.
+/// One stored event. The field names are a stable interface.
 #[derive(Clone, Debug, Serialize)]
 pub struct EventView {
     persistence_id: String,
     sequence_number: u64,
-    /// The first number of its atomic write.
+    /// First sequence number of its atomic write.
     write: u64,
     position: u64,
-    /// When it was stored: RFC 3339, UTC.
+    /// Time of storage, in RFC 3339 and UTC.
     stored: String,
     stored_micros: i64,
     writer: String,
@@ -29,7 +29,7 @@ pub struct EventView {
     tags: Vec<String>,
 }
 
-/// A serialised value: as text if it is text, else in base64.
+/// A serialized value, shown as text if it is valid UTF-8 and as base64 otherwise.
 #[derive(Clone, Debug, Serialize)]
 pub struct PayloadView {
     serializer_id: i32,
@@ -47,7 +47,7 @@ enum Data {
 }
 
 impl EventView {
-    /// How an event of a journal looks.
+    /// Converts a stored event for output.
     pub fn of(persistence_id: &PersistenceId, stored: StoredEvent) -> Self {
         let event = stored.event;
         Self {
@@ -98,7 +98,7 @@ impl Item for EventView {
     }
 }
 
-/// A time as RFC 3339, UTC.
+/// Formats a timestamp as RFC 3339 in UTC.
 pub fn time(timestamp: Timestamp) -> String {
     jiff::Timestamp::from_microsecond(timestamp.0).map_or_else(|_| timestamp.to_string(), |time| time.to_string())
 }
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_told_in_utc() {
+    fn time_is_formatted_in_utc() {
         assert_eq!(time(Timestamp(1_388_326_658_000_001)), "2013-12-29T14:17:38.000001Z");
     }
 }

@@ -1,12 +1,13 @@
-//! `cairn snapshot export` and `import`: snapshots as JSON lines. With those of the events they bring back actors that delete behind their snapshots.
+//! `cairn snapshot export` and `import`: snapshots as JSON Lines. Actors that delete events covered by their snapshots need this
+//! file in addition to the event export.
 //!
-//! A journal whose events are all deleted has a line here too, as it has none there: its numbers must not be given again.
+//! A fully deleted journal has no line in the event export. It gets one here, so that its sequence numbers are not reused.
 //!
 //! Invariants
-//! - Of a journal that has snapshots all the while one at least is exported: the newest when its turn comes.
-//! - No line of events is taken for a snapshot, nor the other way round: `timestamp` must be here, and must not be there.
-//! - An import deletes no event but its own.
-//! - A wrong line is told when all before it are saved.
+//! - If a journal has snapshots throughout the export, at least one is exported: the newest at the time the journal is read.
+//! - Event lines and snapshot lines cannot be confused: `timestamp` is required here and rejected there.
+//! - An import deletes only its own placeholder events.
+//! - An invalid line is reported after all earlier lines are saved.
 
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
@@ -21,41 +22,32 @@ use tokio::io::AsyncBufRead;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::atomic_file;
-use crate::client::cluster::connect_to_send;
+use crate::client::cluster::connect_for_upload;
 use crate::client::source::Source;
 use crate::commands::journal::FromNode;
-use crate::global_options::Shared;
+use crate::global_options::GlobalOptions;
 use crate::jsonl::format::{LineError, PayloadText};
 use crate::jsonl::import::{InputError, InputLines};
 use crate::jsonl::{input_file, output_file};
-use crate::output::remark;
+use crate::output::eprint_line;
 
-/// What a line holds, for `--help`.
-pub(super) const FORMAT: &str = r#"A line is one snapshot, a JSON object:
+/// Footer of `cairn snapshot import --help`.
+pub(super) const FORMAT: &str = r#"Each line is a snapshot (`metadata` is optional) or a fully deleted journal:
 
 {"persistence_id":"a|1","sequence_number":100,"timestamp":1388326658000,"payload":{"serializer_id":4202,"manifest":"state#1","base64":"eyJjZW50cyI6NX0="}}
+{"persistence_id":"b|1","deleted_to":100}
 
-  persistence_id    its journal
-  sequence_number   the number of the last event that it covers
-  timestamp         kept as it is
-  payload           in `base64` what the actor's serializer writes, and the `serializer_id` and
-                    `manifest` by which the actor knows it
-  metadata          a second payload [default: none]
+Do not start actors or readers until the import succeeds. It is safe to repeat,
+but restores snapshots that were deleted since. See ops/docs/cli.md."#;
 
-A journal whose events are all deleted has a line with its highest number. The import stores one event under that number and deletes
-it for good, unless the journal has had events there. Where a signal or an outage ends the import in between, that
-empty event stays until it is run again:
-
-{"persistence_id":"b|1","deleted_to":100}"#;
-
-/// Who writes the event that brings an emptied journal to its number: always the same, so that a second run is the same write again.
+/// Writer id of the placeholder event for a fully deleted journal. It is fixed, so that a second run repeats the same write.
 const WRITER: &str = "cairn-import-emptied";
 
-/// Saves at the same time, at most.
+/// Maximum number of concurrent saves.
 const SAVES_IN_FLIGHT_MAX: usize = 32;
-/// Their bytes; one that is larger goes alone.
+/// Maximum total size of concurrent saves. A larger snapshot is saved alone.
 const SAVED_AT_ONCE_BYTES_MAX: u32 = 32 * 1024 * 1024;
-/// Longest line in bytes: the largest snapshot in base64, with room for all else.
+/// Maximum line length in bytes: the largest snapshot in base64, plus a margin for the other fields.
 const LINE_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX / 2 * 3;
 
 #[derive(Deserialize, Serialize)]
@@ -76,13 +68,13 @@ struct EmptiedText {
     deleted_to: u64,
 }
 
-/// What a line says of its journal.
-enum Told {
+/// The content of one line.
+enum ParsedLine {
     Snapshot(NewSnapshot),
     EmptiedTo(SequenceNumber),
 }
 
-/// Of lines.
+/// Line counts by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 struct Counts {
     snapshots: u64,
@@ -97,16 +89,16 @@ struct ExportedView {
 }
 
 /// Runs `cairn snapshot export`.
-pub(super) async fn export_file(file: &Path, prefix: &str, from: &FromNode, shared: &Shared) -> anyhow::Result<()> {
-    // First, as the cluster may be waited for.
+pub(super) async fn export_file(file: &Path, prefix: &str, from: &FromNode, options: &GlobalOptions) -> anyhow::Result<()> {
+    // Open the file first, because connecting may take until the deadline.
     let to = atomic_file::open(file)?;
-    let source = from.source(shared).await?;
-    let exported = output_file::write(to, file, "snapshots", async |out, told| export(&source, prefix, out, told).await);
+    let source = from.source(options).await?;
+    let exported = output_file::write(to, file, "snapshots", async |out, parsed| export(&source, prefix, out, parsed).await);
     let Some(counts) = exported.await? else { return Ok(()) };
-    shared.output.record(&ExportedView { counts, file: file.display().to_string() })
+    options.output.record(&ExportedView { counts, file: file.display().to_string() })
 }
 
-/// Writes the snapshots of all journals with a prefix, of each the newest first.
+/// Writes the snapshots of all journals that match `prefix`, newest first within each journal.
 async fn export(source: &Source, prefix: &str, out: impl Write, progress: impl Fn(u64)) -> anyhow::Result<Counts> {
     let (mut journals, mut out, mut counts) = (source.journals(prefix), BufWriter::new(out), Counts::default());
     while let Some(listing) = journals.next().await? {
@@ -126,7 +118,8 @@ async fn export_journal(
 ) -> anyhow::Result<()> {
     let load = |sequence_number_max| journal.load_snapshot(Criteria { sequence_number_max, ..Criteria::LATEST });
     let mut next = if listing.snapshots > 0 { load(SequenceNumber::MAX).await? } else { None };
-    // Its snapshots have gone, and perhaps its events with them: without a line, those that were exported before would pass for all of its past.
+    // The snapshots were deleted since the listing, and perhaps the events too. Without a `deleted_to` line, the events exported
+    // earlier would be mistaken for the journal's full history.
     let known =
         if listing.snapshots > 0 && next.is_none() { journal.highest_acknowledged().await? } else { listing.known.clone() };
     if known.highest.0 > 0 && known.deleted_to >= known.highest {
@@ -136,7 +129,7 @@ async fn export_journal(
         )?;
         counts.emptied_journals += 1;
     }
-    // One at a time: a load that was begun ahead would pass its deadline while others are written.
+    // Load one at a time: a prefetched load could time out while earlier snapshots are written.
     while let Some(snapshot) = next.take() {
         let below = snapshot.info.sequence_number.0.checked_sub(1);
         write_line(out, &Text::from(snapshot))?;
@@ -167,34 +160,34 @@ impl From<Snapshot> for Text {
     }
 }
 
-/// Runs `cairn snapshot import`; leaves its client in `connected`.
-pub(super) async fn import_file(file: &Path, shared: &Shared, connected: &mut Option<Cairn>) -> anyhow::Result<()> {
-    // First, as the cluster may be waited for.
+/// Runs `cairn snapshot import`. Stores the client in `connected`, so that the caller can wait for aborted uploads.
+pub(super) async fn import_file(file: &Path, options: &GlobalOptions, connected: &mut Option<Cairn>) -> anyhow::Result<()> {
+    // Open the file first, because connecting may take until the deadline.
     let (input, bar) = input_file::open(file).await?;
-    let cairn = connected.insert(connect_to_send(shared).await.inspect_err(|_| bar.finish_and_clear())?);
+    let cairn = connected.insert(connect_for_upload(options).await.inspect_err(|_| bar.finish_and_clear())?);
     let imported = import(input, cairn).await;
     bar.finish_and_clear();
-    shared.output.record(&imported.map_err(|error| input_file::stopped(file, error))?)
+    options.output.record(&imported.map_err(|error| input_file::stopped(file, error))?)
 }
 
-/// Stores what each line tells.
+/// Imports every line of `input`.
 async fn import(input: impl AsyncBufRead + Unpin, cairn: &Cairn) -> anyhow::Result<Counts> {
-    let room = &Semaphore::new(SAVED_AT_ONCE_BYTES_MAX as usize);
+    let budget = &Semaphore::new(SAVED_AT_ONCE_BYTES_MAX as usize);
     let admitted = stream::try_unfold(InputLines::new(input, LINE_BYTES_MAX), |mut lines| async move {
         let Some((line, text)) = lines.next().await? else { return anyhow::Ok(None) };
-        let (persistence_id, told) = parse(&text).map_err(|source| InputError::Line { line, source })?;
+        let (persistence_id, parsed) = parse(&text).map_err(|source| InputError::Line { line, source })?;
         drop(text);
-        let bytes = if let Told::Snapshot(snapshot) = &told { snapshot.payload.bytes.len() } else { 0 };
-        let permit = room.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX).min(SAVED_AT_ONCE_BYTES_MAX)).await;
-        Ok(Some(((line, persistence_id, told, permit.expect("it is never closed")), lines)))
+        let bytes = if let ParsedLine::Snapshot(snapshot) = &parsed { snapshot.payload.bytes.len() } else { 0 };
+        let permit = budget.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX).min(SAVED_AT_ONCE_BYTES_MAX)).await;
+        Ok(Some(((line, persistence_id, parsed, permit.expect("it is never closed")), lines)))
     });
     let failed = Notify::new();
     let stored = admitted.take_until(failed.notified()).map(|admitted| async move {
-        let (line, persistence_id, told, _permit) = admitted?;
-        let is_snapshot = matches!(told, Told::Snapshot(_));
-        let stored = match told {
-            Told::Snapshot(snapshot) => cairn.journal_of(persistence_id.clone()).save_snapshot(snapshot).await.map(drop),
-            Told::EmptiedTo(number) => empty_to(cairn, persistence_id.clone(), number).await,
+        let (line, persistence_id, parsed, _permit) = admitted?;
+        let is_snapshot = matches!(parsed, ParsedLine::Snapshot(_));
+        let stored = match parsed {
+            ParsedLine::Snapshot(snapshot) => cairn.journal_of(persistence_id.clone()).save_snapshot(snapshot).await.map(drop),
+            ParsedLine::EmptiedTo(number) => empty_to(cairn, persistence_id.clone(), number).await,
         };
         stored.map(|()| is_snapshot).with_context(|| format!("store line {line}, of {persistence_id:?}"))
     });
@@ -204,13 +197,14 @@ async fn import(input: impl AsyncBufRead + Unpin, cairn: &Cairn) -> anyhow::Resu
     };
     let mut stored = std::pin::pin!(stored.buffered(SAVES_IN_FLIGHT_MAX).fuse());
     let counts = stored.by_ref().try_fold(Counts::default(), count).await;
-    // What is under way behind a failure comes to its end: an emptied journal has an event in between.
+    // After a failure, finish the lines in flight. Canceling one could leave a placeholder event behind.
     failed.notify_one();
     stored.count().await;
     counts
 }
 
-/// Brings a journal that has never had an event to a highest number. Any other refuses the write, and stays as it is.
+/// Sets an empty journal's highest sequence number by writing a placeholder event and deleting it. A journal that has ever had
+/// other events rejects the write and is left unchanged.
 async fn empty_to(cairn: &Cairn, persistence_id: PersistenceId, sequence_number: SequenceNumber) -> Result<(), Error> {
     let atomic_writes = vec![vec![Event { sequence_number, ..Event::default() }]];
     let (writer, after) = (WriterId::new(WRITER)?, Some(SequenceNumber(0)));
@@ -219,17 +213,18 @@ async fn empty_to(cairn: &Cairn, persistence_id: PersistenceId, sequence_number:
     if let [WriteOutcome::Stored { .. }] = reply.outcomes[..] {
         cairn.journal_of(write.persistence_id).delete_to(sequence_number, Deletion::Permanent).await?;
     } else if reply.highest <= sequence_number {
-        remark(format_args!(
-            "cairn: {:?} has had events here and stays as it is, with the highest number {}; where it was exported all up to {sequence_number} are deleted",
+        eprint_line(format_args!(
+            "cairn: {:?} already has a history in this cluster (highest sequence number {}) and is left unchanged; in the \
+             source, all events up to {sequence_number} are deleted",
             write.persistence_id, reply.highest
         ));
     }
     Ok(())
 }
 
-fn parse(line: &[u8]) -> Result<(PersistenceId, Told), LineError> {
+fn parse(line: &[u8]) -> Result<(PersistenceId, ParsedLine), LineError> {
     if let Ok(EmptiedText { persistence_id, deleted_to }) = serde_json::from_slice(line) {
-        return Ok((PersistenceId::new(&*persistence_id)?, Told::EmptiedTo(SequenceNumber(deleted_to))));
+        return Ok((PersistenceId::new(&*persistence_id)?, ParsedLine::EmptiedTo(SequenceNumber(deleted_to))));
     }
     let text: Text = serde_json::from_slice(line)?;
     let snapshot = NewSnapshot {
@@ -238,7 +233,7 @@ fn parse(line: &[u8]) -> Result<(PersistenceId, Told), LineError> {
         metadata: text.metadata.map(|metadata| metadata.decode("metadata")).transpose()?,
         timestamp: Some(text.timestamp),
     };
-    Ok((PersistenceId::new(&*text.persistence_id)?, Told::Snapshot(snapshot)))
+    Ok((PersistenceId::new(&*text.persistence_id)?, ParsedLine::Snapshot(snapshot)))
 }
 
 #[cfg(test)]
@@ -253,7 +248,7 @@ mod tests {
     use crate::jsonl::format::Line;
 
     fn example() -> &'static str {
-        FORMAT.lines().find(|line| line.starts_with('{')).expect("the help has one")
+        FORMAT.lines().find(|line| line.starts_with('{')).expect("the help has an example")
     }
 
     async fn exported(cairn: &Cairn, prefix: &str) -> Vec<u8> {
@@ -263,7 +258,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_snapshot_comes_to_another_cluster_as_it_was_saved_however_often_it_is_imported() {
+    async fn snapshots_survive_export_and_repeated_import() {
         let (from, to) = (MemoryCairn::new().client(), MemoryCairn::new().client());
         let payload = |bytes| Payload { serializer_id: 7, manifest: "state#1".to_owned(), bytes: vec![1; bytes].into() };
         let saved = [("a", 0, 0), ("a", 5, 3), ("a", 9, 600_000), ("b", 1, 10)].map(|(name, number, bytes)| {
@@ -274,7 +269,7 @@ mod tests {
             )
         });
         for (name, snapshot) in &saved {
-            from.journal(*name).expect("a good id").save_snapshot(snapshot.clone()).await.expect("is saved");
+            from.journal(*name).expect("a valid id").save_snapshot(snapshot.clone()).await.expect("is saved");
         }
         let lines = exported(&from, "").await;
         for _ in 0..2 {
@@ -282,8 +277,8 @@ mod tests {
         }
         for (name, snapshot) in saved {
             let criteria = Criteria { sequence_number_max: snapshot.sequence_number, ..Criteria::LATEST };
-            let there = to.journal(name).expect("a good id").load_snapshot(criteria).await;
-            let there = there.expect("is read").expect("is there");
+            let there = to.journal(name).expect("a valid id").load_snapshot(criteria).await;
+            let there = there.expect("is read").expect("exists");
             let info = there.info.clone();
             assert_eq!((info.sequence_number, info.timestamp, info.metadata), (snapshot.sequence_number, -4, snapshot.metadata));
             assert_eq!(Payload::from(there), snapshot.payload);
@@ -293,10 +288,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_emptied_journal_keeps_its_number_and_one_with_events_of_its_own_keeps_those() {
+    async fn emptied_journal_keeps_its_number_and_existing_events_are_kept() {
         let (from, to) = (MemoryCairn::new().client(), MemoryCairn::new().client());
         let append = async |cairn: &Cairn, name: &str, count| {
-            let mut writer = cairn.journal(name).expect("a good id").claim().await.expect("nobody else is there");
+            let mut writer = cairn.journal(name).expect("a valid id").claim().await.expect("the claim succeeds");
             writer.append_all(vec!["an event"; count]).await.expect("they are stored");
             writer.journal().clone()
         };
@@ -309,20 +304,20 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(import(&lines[..], &to).await.expect("is imported"), Counts { snapshots: 0, emptied_journals: 2 });
             for (name, expected) in [("emptied", (3, 3)), ("shared", (1, 0))] {
-                let known = to.journal(name).expect("a good id").highest().await.expect("is read");
+                let known = to.journal(name).expect("a valid id").highest().await.expect("is read");
                 assert_eq!((known.highest.0, known.removed_to.0), expected, "{name}");
             }
         }
     }
 
     #[tokio::test]
-    async fn a_journal_that_is_erased_between_its_listing_and_its_turn_is_told_as_emptied() {
+    async fn journal_erased_after_listing_is_exported_as_emptied() {
         let cairn = MemoryCairn::new().client();
         import(example().as_bytes(), &cairn).await.expect("is saved");
         let listed = Source::cluster(cairn.clone()).journals("").next().await;
         let listing = listed.expect("is read").expect("it has a snapshot");
         let journal = cairn.journal_of(listing.persistence_id.clone());
-        journal.claim().await.expect("nobody else is there").append("an event").await.expect("is stored");
+        journal.claim().await.expect("the claim succeeds").append("an event").await.expect("is stored");
         journal.delete_to(SequenceNumber::MAX, Deletion::Permanent).await.expect("is deleted");
         journal.delete_snapshots(Criteria::LATEST).await.expect("is deleted");
         let mut counts = Counts::default();
@@ -331,37 +326,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_of_events_is_named_when_the_snapshots_before_it_are_saved() {
+    async fn event_line_is_reported_after_earlier_snapshots_are_saved() {
         let cairn = MemoryCairn::new().client();
         let event = r#"{"persistence_id":"b","sequence_number":1,"payload":{"serializer_id":1,"base64":""}}"#;
         Line::parse(event).expect("it is an event");
-        let error = import(format!("{}\n\n{event}\n", example()).as_bytes(), &cairn).await.expect_err("it is no snapshot");
+        let error = import(format!("{}\n\n{event}\n", example()).as_bytes(), &cairn).await.expect_err("it is not a snapshot");
         assert_eq!(exit_of(&error), Exit::Input);
         assert!(error.to_string().starts_with("line 3: missing field `timestamp`"), "{error}");
         assert_eq!(exported(&cairn, "").await, format!("{}\n", example()).as_bytes());
     }
 
     #[tokio::test]
-    async fn an_import_that_fails_at_a_line_leaves_no_event_of_those_behind_it() {
+    async fn failed_import_leaves_no_placeholder_events() {
         let cluster = MemoryCairn::new();
-        // By the cluster: then the writes of those behind it are stored already.
+        // The cluster rejects the line, so the placeholders of later lines are already stored.
         let refusal = Fault::Refuse(Box::new(Failure::new(Reason::ReadOnly, "test")));
         cluster.inject(move |command| if command.persistence_id().as_str() == "200" { refusal.clone() } else { Fault::None });
         let line = |number| format!("{{\"persistence_id\":\"{number}\",\"deleted_to\":{number}}}\n");
         let (cairn, lines) = (cluster.client(), [200].into_iter().chain(1..200).map(line).collect::<String>());
-        let error = import(lines.as_bytes(), &cairn).await.expect_err("the first one is refused");
+        let error = import(lines.as_bytes(), &cairn).await.expect_err("the first line is rejected");
         assert!(error.to_string().starts_with("store line 1,"), "{error}");
         let mut highest = Vec::new();
         for number in 1..200 {
-            let known = cairn.journal(number.to_string()).expect("a good id").highest().await.expect("is read");
+            let known = cairn.journal(number.to_string()).expect("a valid id").highest().await.expect("is read");
             assert_eq!(known.removed_to, known.highest);
             highest.push(known.highest.0);
         }
-        assert_eq!((highest[0], highest[198]), (1, 0), "what was under way is done, and no more");
+        assert_eq!((highest[0], highest[198]), (1, 0), "lines in flight complete and no more are started");
     }
 
     #[test]
-    fn a_line_of_a_snapshot_is_no_event() {
+    fn snapshot_line_does_not_parse_as_an_event() {
         Line::parse(example()).expect_err("it has a timestamp");
     }
 }

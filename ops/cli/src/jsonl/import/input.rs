@@ -1,9 +1,9 @@
-//! Lines into atomic writes.
+//! Groups input lines into atomic writes.
 //!
 //! Invariants
-//! - The lines of one atomic write follow one another; that they do not is an error, not two writes.
-//! - At most one line and one atomic write are in memory here, each within its limit. Of each journal that was named, its id and two numbers
-//!   stay until the end: that is all that grows with the input.
+//! - The lines of an atomic write must be adjacent. If they are not, that is an error rather than two writes.
+//! - At most one line and one atomic write are buffered, each within its size limit. The only state that grows with the input is
+//!   an id and two numbers per journal.
 
 use std::collections::HashMap;
 use std::io;
@@ -16,103 +16,105 @@ use tokio::io::AsyncBufRead;
 use super::InputLines;
 use crate::jsonl::format::{Line, LineError};
 
-/// Longest line in bytes: the largest event in base64, with the largest names.
+/// Maximum line length in bytes: the largest event in base64, with the longest names.
 const LINE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// One atomic write of the input, as it is sent.
+/// One atomic write of the input.
 #[derive(Clone, Debug)]
 pub struct InputWrite {
     /// Its journal.
     pub persistence_id: PersistenceId,
-    /// The line of its first event, from 1.
+    /// The line of its first event (1-based).
     pub line: u64,
-    /// The events that are sent.
+    /// The events to send.
     pub events: Vec<Event>,
-    /// The same events as the rules have checked and measured them.
+    /// The same events, validated and encoded.
     pub atomic_write: AtomicWrite,
 }
 
 impl InputWrite {
-    /// About what it takes in memory: its events are there twice.
+    /// Approximate memory usage. The events are held twice.
     pub(super) fn memory_bytes(&self) -> usize {
         2 * self.atomic_write.body().len() + self.events.capacity() * size_of::<Event>()
     }
 }
 
-/// What is wrong with the input.
+/// Why the input is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum InputError {
-    /// It cannot be read.
+    /// Reading failed.
     #[error("read line {line}: {source}")]
     Read {
-        /// Which line, from 1.
+        /// Line number (1-based).
         line: u64,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A line is wrong.
+    /// A line is invalid.
     #[error("line {line}: {source}")]
     Line {
-        /// Which line, from 1.
+        /// Line number (1-based).
         line: u64,
-        /// What is wrong.
+        /// The reason.
         source: LineError,
     },
-    /// A line is longer than any event, or any snapshot.
+    /// A line is longer than any valid event or snapshot.
     #[error("line {line}: longer than {bytes_max} bytes")]
     TooLong {
-        /// Which line, from 1.
+        /// Line number (1-based).
         line: u64,
-        /// The longest that there is.
+        /// The limit.
         bytes_max: u64,
     },
-    /// The events of an atomic write cannot be stored together.
-    #[error("atomic write {write} of {persistence_id:?}, from line {line} on: {source}")]
+    /// The events do not form a valid atomic write.
+    #[error("atomic write {write} of {persistence_id:?}, starting at line {line}: {source}")]
     AtomicWrite {
-        /// Its first line, from 1.
+        /// Its first line (1-based).
         line: u64,
         /// Its journal.
         persistence_id: PersistenceId,
-        /// What the lines call it.
+        /// The value of the `write` field.
         write: SequenceNumber,
-        /// What is wrong.
+        /// The reason.
         source: Invalid,
     },
-    /// An atomic write goes by the number of its first event: none of its events comes before that.
-    #[error("line {line}: `write` is {write}, but the event of {persistence_id:?} is {first}, which comes before it")]
-    BeforeItsFirst {
-        /// Its first line, from 1.
+    /// An event's sequence number is below its `write` field, which names the first event of the atomic write.
+    #[error("line {line}: `write` is {write}, which is above the sequence number {first} of this event of {persistence_id:?}")]
+    BelowWrite {
+        /// Line number (1-based).
         line: u64,
         /// Its journal.
         persistence_id: PersistenceId,
-        /// What the line calls it.
+        /// The value of the `write` field.
         write: SequenceNumber,
-        /// The event's own number.
+        /// The event's sequence number.
         first: SequenceNumber,
     },
-    /// An atomic write does not come behind the one before it in its journal.
-    #[error("line {line}: event {first} of {persistence_id:?} comes behind event {last}; the numbers of a journal must rise")]
-    NotRising {
-        /// Its first line, from 1.
+    /// An atomic write does not start above the previous one in its journal.
+    #[error(
+        "line {line}: event {first} of {persistence_id:?} follows event {last}; sequence numbers must increase within a journal"
+    )]
+    NotIncreasing {
+        /// Its first line (1-based).
         line: u64,
         /// Its journal.
         persistence_id: PersistenceId,
-        /// Its first number.
+        /// Its first sequence number.
         first: SequenceNumber,
-        /// The last number of the one before it.
+        /// The last sequence number of the previous write.
         last: SequenceNumber,
     },
-    /// Lines of an atomic write do not follow one another.
+    /// The lines of an atomic write are not adjacent.
     #[error(
-        "line {line}: atomic write {write} of {persistence_id:?} ended on an earlier line; its lines must follow one another, \
-         and the earlier ones may be stored by themselves: look at that journal before you import again"
+        "line {line}: atomic write {write} of {persistence_id:?} ended on an earlier line, but its lines must be \
+         adjacent; the earlier lines may already be stored, so check that journal before importing again"
     )]
-    Apart {
-        /// The line that comes too late, from 1.
+    NotAdjacent {
+        /// The misplaced line (1-based).
         line: u64,
         /// Its journal.
         persistence_id: PersistenceId,
-        /// What the line calls it.
+        /// The value of the `write` field.
         write: SequenceNumber,
     },
 }
@@ -121,7 +123,7 @@ pub enum InputError {
 pub struct InputWrites<R> {
     lines: InputLines<R>,
     open: Option<Open>,
-    /// The last atomic write of each journal that ended.
+    /// The last completed atomic write of each journal.
     closed: HashMap<PersistenceId, Closed>,
 }
 
@@ -135,14 +137,14 @@ struct Open {
     persistence_id: PersistenceId,
     write: SequenceNumber,
     events: Vec<Event>,
-    /// What they take on the wire, which is what a node holds against its limit.
+    /// Encoded size on the wire, which is what the node's limit applies to.
     bytes: usize,
 }
 
 impl Open {
-    /// What is too much is said at once, so that a file that never changes its `write` is not read into memory.
+    /// Checks the limits after every event, so that a file with a constant `write` is not read into memory.
     fn push(&mut self, mut event: Event) -> Result<(), Invalid> {
-        // As they are stored: by that size requests are filled, and memory is counted.
+        // Normalize the tags as they will be stored, so that request sizes and memory accounting are accurate.
         event.tags.sort_unstable();
         event.tags.dedup();
         self.bytes += check_atomic_write(std::slice::from_ref(&event))?;
@@ -157,15 +159,15 @@ impl Open {
 }
 
 impl<R: AsyncBufRead + Unpin> InputWrites<R> {
-    /// Reads from here.
+    /// Creates a reader over `input`.
     pub fn new(input: R) -> Self {
         Self { lines: InputLines::new(input, LINE_BYTES_MAX), open: None, closed: HashMap::new() }
     }
 
-    /// The next atomic write; none at the end. Safe to drop and to call again: nothing that was read is lost.
+    /// Returns the next atomic write, or `None` at the end of the input. Cancel-safe.
     ///
     /// # Errors
-    /// [`InputError`]; what comes after a wrong line is not read.
+    /// If the input is invalid. Nothing after an invalid line is read.
     pub async fn next(&mut self) -> Result<Option<InputWrite>, InputError> {
         while let Some((line, bytes)) = self.lines.next().await? {
             if let Some(open) = self.take_line(line, &bytes)? {
@@ -178,7 +180,7 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
         }
     }
 
-    /// Takes a line into the open atomic write; gives back the one that it closed.
+    /// Adds a line to the open atomic write. If the line starts a new write, returns the previous one.
     fn take_line(&mut self, line: u64, bytes: &[u8]) -> Result<Option<Open>, InputError> {
         let text = std::str::from_utf8(bytes)
             .map_err(|error| InputError::Read { line, source: io::Error::new(io::ErrorKind::InvalidData, error) })?;
@@ -190,14 +192,14 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
             open.push(event).map_err(|source| open.error(source))?;
             return Ok(None);
         }
-        // The first line of an earlier write is no late part of it: that is a number that does not rise.
+        // A repeated first line of an earlier write is reported later, as a sequence number that does not increase.
         let has_ended = |closed: &Closed| write == closed.write || write < closed.write.min(event.sequence_number);
         if self.closed.get(&persistence_id).is_some_and(has_ended) {
-            return Err(InputError::Apart { line, persistence_id, write });
+            return Err(InputError::NotAdjacent { line, persistence_id, write });
         }
-        // It may begin later: a deletion cuts an atomic write, and its first lines are not exported.
+        // A write may start above its `write` number, because a deletion can remove its first events.
         if event.sequence_number < write {
-            return Err(InputError::BeforeItsFirst { line, persistence_id, write, first: event.sequence_number });
+            return Err(InputError::BelowWrite { line, persistence_id, write, first: event.sequence_number });
         }
         let mut open = Open { line, persistence_id, write, events: Vec::with_capacity(1), bytes: 0 };
         open.push(event).map_err(|source| open.error(source))?;
@@ -209,7 +211,7 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
         let Open { line, persistence_id, write, events, .. } = open;
         let first = atomic_write.first();
         match self.closed.insert(persistence_id.clone(), Closed { write, last: atomic_write.last() }) {
-            Some(Closed { last, .. }) if first <= last => Err(InputError::NotRising { line, persistence_id, first, last }),
+            Some(Closed { last, .. }) if first <= last => Err(InputError::NotIncreasing { line, persistence_id, first, last }),
             _ => Ok(InputWrite { persistence_id, line, events, atomic_write }),
         }
     }
@@ -226,7 +228,7 @@ mod tests {
     }
 
     async fn read(text: &str) -> Result<Vec<(String, u64, u64)>, InputError> {
-        // A tiny buffer, so that lines come in pieces.
+        // A tiny buffer splits the lines across reads.
         let mut writes = InputWrites::new(tokio::io::BufReader::with_capacity(7, text.as_bytes()));
         let mut all = Vec::new();
         while let Some(InputWrite { persistence_id, atomic_write, .. }) = writes.next().await? {
@@ -236,39 +238,39 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lines_of_one_write_are_one_atomic_write() {
+    async fn lines_with_the_same_write_form_one_atomic_write() {
         let text = [line("a", 1, 1), line("a", 2, 1), line("b", 1, 1), line("a", 3, 3), "\n \t\r\n".to_owned(), line("a", 4, 4)];
-        let found = read(&text.concat()).await.expect("good lines");
+        let found = read(&text.concat()).await.expect("valid lines");
         let expected = [("a", 1, 2), ("b", 1, 1), ("a", 3, 3), ("a", 4, 4)];
         assert_eq!(found, expected.map(|(id, first, last)| (id.to_owned(), first, last)));
     }
 
     #[tokio::test]
-    async fn the_last_line_needs_no_end() {
+    async fn final_newline_is_optional() {
         let text = line("a", 1, 1);
-        assert_eq!(read(text.trim_end()).await.expect("a good line").len(), 1);
+        assert_eq!(read(text.trim_end()).await.expect("a valid line").len(), 1);
         assert!(read("").await.expect("nothing to read").is_empty());
     }
 
     #[tokio::test]
-    async fn a_torn_atomic_write_is_an_error_of_its_late_line() {
+    async fn split_atomic_write_is_reported_at_the_misplaced_line() {
         let text = [line("a", 1, 1), line("b", 1, 1), line("a", 2, 1)].concat();
-        let error = read(&text).await.expect_err("the lines are apart");
-        assert!(matches!(error, InputError::Apart { line: 3, .. }), "{error}");
+        let error = read(&text).await.expect_err("the lines are not adjacent");
+        assert!(matches!(error, InputError::NotAdjacent { line: 3, .. }), "{error}");
         let text = [line("a", 1, 1), line("a", 3, 3), line("a", 4, 4), line("a", 2, 1)].concat();
         let error = read(&text).await.expect_err("other writes of its journal are between them");
-        assert!(matches!(error, InputError::Apart { line: 4, .. }), "{error}");
+        assert!(matches!(error, InputError::NotAdjacent { line: 4, .. }), "{error}");
     }
 
     #[tokio::test]
-    async fn a_tag_that_a_line_repeats_is_sent_once() {
+    async fn repeated_tag_is_sent_once() {
         let text = line("a", 1, 1).replace("{}", r#"{},"tags":["x","y","x"]"#);
         let write = InputWrites::new(text.as_bytes()).next().await.expect("is valid").expect("there is one");
         assert_eq!(write.events[0].tags, ["x", "y"]);
     }
 
     #[tokio::test]
-    async fn an_atomic_write_of_too_many_bytes_is_not_read_to_its_end() {
+    async fn oversized_atomic_write_is_rejected_before_its_end() {
         let event = format!("\"{}\"", "x".repeat(ATOMIC_WRITE_BYTES_MAX / 8));
         let text = (1..=9).map(|number| line("a", number, 1).replace("{}", &event)).collect::<String>() + "not read\n";
         let error = InputWrites::new(text.as_bytes()).next().await.expect_err("it is too large");
@@ -276,8 +278,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_atomic_write_is_measured_as_it_travels_and_not_by_its_payloads() {
-        // A payload has some 30 bytes more, and on the wire as many again.
+    async fn size_limit_applies_to_the_wire_size() {
+        // Each payload adds about 30 bytes of JSON, and the wire format adds about 30 more.
         let event = format!("\"{}\"", "x".repeat(ATOMIC_WRITE_BYTES_MAX / 1_000 - 40));
         let text = (1..=1_000).map(|number| line("a", number, 1).replace("{}", &event)).collect::<String>() + "not read\n";
         let error = InputWrites::new(text.as_bytes()).next().await.expect_err("it is too large");
@@ -285,34 +287,34 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_event_of_an_atomic_write_is_checked_as_it_is_read() {
+    async fn first_event_is_validated_when_it_is_read() {
         let text = line("a", 1, 1).replace("{}", r#"{},"tags":[""]"#) + "not read\n";
         let error = read(&text).await.expect_err("a tag is empty");
         assert!(matches!(error, InputError::AtomicWrite { line: 1, .. }), "{error}");
     }
 
     #[tokio::test]
-    async fn a_wrong_line_is_named() {
+    async fn invalid_line_is_reported_with_its_number() {
         let text = [line("a", 1, 1), "{}\n".to_owned()].concat();
-        let error = read(&text).await.expect_err("a line is wrong");
+        let error = read(&text).await.expect_err("a line is invalid");
         assert!(error.to_string().starts_with("line 2: "), "{error}");
     }
 
     #[tokio::test]
-    async fn an_atomic_write_may_have_lost_its_first_events_but_begins_with_none_before_them() {
+    async fn atomic_write_may_start_above_but_not_below_its_write_number() {
         let found = read(&line("a", 3, 2)).await.expect("event 2 was deleted");
         assert_eq!(found, [("a".to_owned(), 3, 3)]);
-        let error = read(&[line("a", 1, 1), line("b", 2, 3)].concat()).await.expect_err("event 2 is not of write 3");
-        assert!(matches!(error, InputError::BeforeItsFirst { line: 2, .. }), "{error}");
+        let error = read(&[line("a", 1, 1), line("b", 2, 3)].concat()).await.expect_err("event 2 cannot belong to write 3");
+        assert!(matches!(error, InputError::BelowWrite { line: 2, .. }), "{error}");
     }
 
     #[tokio::test]
-    async fn numbers_that_do_not_rise_are_named_with_the_line() {
+    async fn non_increasing_sequence_numbers_are_reported_with_the_line() {
         let text = [line("a", 1, 1), line("b", 2, 1), line("b", 2, 1)].concat();
-        let error = read(&text).await.expect_err("a number is there twice");
-        assert!(error.to_string().contains("from line 2 on"), "{error}");
+        let error = read(&text).await.expect_err("a sequence number is repeated");
+        assert!(error.to_string().contains("starting at line 2:"), "{error}");
         let text = [line("a", 1, 1), line("a", 2, 2), line("a", 3, 3), line("b", 1, 1), line("a", 2, 2)].concat();
-        let error = read(&text).await.expect_err("an atomic write comes again");
-        assert!(matches!(error, InputError::NotRising { line: 5, .. }), "{error}");
+        let error = read(&text).await.expect_err("an atomic write is repeated");
+        assert!(matches!(error, InputError::NotIncreasing { line: 5, .. }), "{error}");
     }
 }

@@ -1,30 +1,30 @@
-//! The lines of what is imported, be it events or snapshots.
+//! Line reader for event and snapshot imports.
 
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 
 use super::InputError;
 
-/// Reads lines of a bounded length. The last one needs no end, and a blank one is left out.
+/// Reads lines of bounded length. Skips blank lines. The final newline is optional.
 pub struct InputLines<R> {
-    /// None behind its end: a terminal would go on.
+    /// `None` after EOF, because a terminal would deliver more input.
     input: Option<R>,
     bytes_max: u64,
-    /// How many were read whole.
+    /// Number of complete lines read.
     count: u64,
-    /// What is read of the next one.
+    /// The partial next line.
     bytes: Vec<u8>,
 }
 
 impl<R: AsyncBufRead + Unpin> InputLines<R> {
-    /// Reads from here lines of so many bytes at most, with their ends.
+    /// Creates a reader for lines of at most `bytes_max` bytes, including the newline.
     pub fn new(input: R, bytes_max: u64) -> Self {
         Self { input: Some(input), bytes_max, count: 0, bytes: Vec::new() }
     }
 
-    /// The next line without its end, and its number from 1; none at the end. Safe to drop and to call again: nothing that was read is lost.
+    /// Returns the next line's number (1-based) and its content without the newline, or `None` at EOF. Cancel-safe.
     ///
     /// # Errors
-    /// [`InputError::Read`], [`InputError::TooLong`].
+    /// [`InputError::Read`] or [`InputError::TooLong`].
     pub async fn next(&mut self) -> Result<Option<(u64, Vec<u8>)>, InputError> {
         while let Some(input) = &mut self.input {
             let (line, bytes_max) = (self.count + 1, self.bytes_max);

@@ -1,4 +1,4 @@
-//! Imports into the real rules in memory, with answers lost and writes of others in between.
+//! Import tests against the in-memory state machine, with lost responses and concurrent writers.
 
 use std::cell::{Cell, RefCell};
 
@@ -10,32 +10,32 @@ use super::*;
 
 const SAMPLE: &str = include_str!("../../../data/sample.jsonl");
 
-struct Rules {
+struct MemoryTarget {
     store: RefCell<MemoryStore>,
     in_flight: RefCell<Vec<PersistenceId>>,
     in_flight_most: Cell<usize>,
-    /// Answers that are still given before one is lost.
-    answers_left: Cell<usize>,
+    /// Number of responses to deliver before they start getting lost.
+    responses_left: Cell<usize>,
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the answer was lost")]
+#[error("the response was lost")]
 struct Lost;
 
-impl Rules {
-    fn new(answers_left: usize) -> Self {
+impl MemoryTarget {
+    fn new(responses_left: usize) -> Self {
         Self {
             store: RefCell::new(MemoryStore::new()),
             in_flight: RefCell::default(),
             in_flight_most: Cell::new(0),
-            answers_left: Cell::new(answers_left),
+            responses_left: Cell::new(responses_left),
         }
     }
 
     fn apply(&self, write: Write) -> WriteReply {
         match self.execute(Command::Write(write)) {
             Reply::Write(reply) => reply,
-            other => panic!("a write is answered by a write's reply, not {other:?}"),
+            other => panic!("expected a write reply, got {other:?}"),
         }
     }
 
@@ -44,7 +44,7 @@ impl Rules {
         self.store.borrow_mut().apply(&batch).pop().expect("a reply for each command")
     }
 
-    /// An actor starts: it has the journal from now on.
+    /// Simulates an actor that starts and claims the journal.
     fn claim(&self, persistence_id: &PersistenceId, actor: &str) {
         let epoch_read = self.store.borrow().journal(persistence_id).expect("it was written").epoch;
         let writer = WriterId::new(actor).expect("short ASCII");
@@ -52,13 +52,13 @@ impl Rules {
         assert!(matches!(self.execute(Command::Claim(claim)), Reply::Claim(Ok(_))));
     }
 
-    /// Every journal's events as the lines they came from, by persistence id.
+    /// All events as export lines, sorted by persistence id.
     fn exported(&self) -> String {
         let store = self.store.borrow();
         let mut out = Vec::new();
         for journal in store.journals("", None, usize::MAX) {
             let id = &journal.persistence_id;
-            for stored in store.replay(id, SequenceNumber(1), SequenceNumber::MAX, usize::MAX).expect("stored by the rules") {
+            for stored in store.replay(id, SequenceNumber(1), SequenceNumber::MAX, usize::MAX).expect("the replay succeeds") {
                 crate::jsonl::format::Line::of(id, stored).render(&mut out);
             }
         }
@@ -76,7 +76,7 @@ fn request(writer: WriterId, after: SequenceNumber, writes: &[InputWrite]) -> Wr
     }
 }
 
-impl Target for Rules {
+impl Target for MemoryTarget {
     type Error = Lost;
 
     async fn write(&self, writer: WriterId, after: SequenceNumber, writes: &[InputWrite]) -> Result<WriteReply, Lost> {
@@ -89,9 +89,9 @@ impl Target for Rules {
         let reply = self.apply(write);
         tokio::task::yield_now().await;
         self.in_flight.borrow_mut().retain(|other| *other != id);
-        match self.answers_left.get().checked_sub(1) {
+        match self.responses_left.get().checked_sub(1) {
             Some(left) => {
-                self.answers_left.set(left);
+                self.responses_left.set(left);
                 Ok(reply)
             }
             None => Err(Lost),
@@ -99,12 +99,12 @@ impl Target for Rules {
     }
 }
 
-/// Hears only where an import goes on behind others.
+/// Records the journals in which the import found foreign events.
 #[derive(Default)]
-struct Joined(RefCell<Vec<PersistenceId>>);
+struct ForeignEvents(RefCell<Vec<PersistenceId>>);
 
-impl Observer for Joined {
-    fn joins(&self, persistence_id: &PersistenceId) {
+impl Observer for ForeignEvents {
+    fn foreign_events(&self, persistence_id: &PersistenceId) {
         self.0.borrow_mut().push(persistence_id.clone());
     }
 
@@ -114,18 +114,18 @@ impl Observer for Joined {
     fn failed(&self, _: &[InputWrite]) {}
 }
 
-const PACE: Pace = Pace { requests_in_flight_max: 40, writes_per_request_max: 16, writes_ahead_max: 1_000 };
+const LIMITS: ImportLimits = ImportLimits { requests_in_flight_max: 40, writes_per_request_max: 16, writes_ahead_max: 1_000 };
 
-async fn run(rules: &Rules, text: &str) -> Result<Imported, ImportError<Lost>> {
-    import(InputWrites::new(text.as_bytes()), rules, &Joined::default(), PACE).await
+async fn run(target: &MemoryTarget, text: &str) -> Result<Imported, ImportError<Lost>> {
+    import(InputWrites::new(text.as_bytes()), target, &ForeignEvents::default(), LIMITS).await
 }
 
-/// The lines of a text in the order in which an export gives them.
+/// Sorts lines into export order.
 fn sorted(text: &str) -> String {
     let mut lines: Vec<_> = text
         .lines()
         .map(|line| {
-            let read = crate::jsonl::format::Line::parse(line).expect("a good line");
+            let read = crate::jsonl::format::Line::parse(line).expect("a valid line");
             (read.persistence_id, read.event.sequence_number, line)
         })
         .collect();
@@ -134,28 +134,28 @@ fn sorted(text: &str) -> String {
 }
 
 #[tokio::test]
-async fn an_import_gives_the_same_lines_again_with_many_journals_in_flight() {
-    let rules = Rules::new(usize::MAX);
-    let imported = run(&rules, SAMPLE).await.expect("good lines into empty journals");
+async fn concurrent_import_round_trips() {
+    let target = MemoryTarget::new(usize::MAX);
+    let imported = run(&target, SAMPLE).await.expect("the import succeeds");
     assert_eq!(imported.events, SAMPLE.lines().count() as u64);
-    assert!(rules.exported() == sorted(SAMPLE), "the export differs");
-    assert_eq!(rules.in_flight_most.get(), PACE.requests_in_flight_max);
+    assert!(target.exported() == sorted(SAMPLE), "the export differs");
+    assert_eq!(target.in_flight_most.get(), LIMITS.requests_in_flight_max);
 }
 
 #[tokio::test]
-async fn an_import_that_was_stopped_is_run_again_and_stores_each_event_once() {
-    let rules = Rules::new(usize::MAX);
+async fn repeated_import_stores_each_event_once() {
+    let target = MemoryTarget::new(usize::MAX);
     for answers in [0, 1, 7, 100] {
-        rules.answers_left.set(answers);
-        run(&rules, SAMPLE).await.expect_err("an answer is lost");
+        target.responses_left.set(answers);
+        run(&target, SAMPLE).await.expect_err("a response is lost");
     }
-    rules.answers_left.set(usize::MAX);
-    let imported = run(&rules, SAMPLE).await.expect("the same writes again");
+    target.responses_left.set(usize::MAX);
+    let imported = run(&target, SAMPLE).await.expect("the same writes again");
     assert_eq!(imported.events, SAMPLE.lines().count() as u64);
-    assert!(rules.exported() == sorted(SAMPLE), "the export differs");
+    assert!(target.exported() == sorted(SAMPLE), "the export differs");
 }
 
-/// Lines of one journal, an atomic write each.
+/// Lines of one journal, with one atomic write each.
 fn lines(numbers: std::ops::RangeInclusive<u64>) -> String {
     let line = |number| {
         format!(
@@ -166,62 +166,64 @@ fn lines(numbers: std::ops::RangeInclusive<u64>) -> String {
 }
 
 #[tokio::test]
-async fn a_journal_whose_imported_events_are_deleted_is_left_and_keeps_no_other_from_being_imported() {
-    let rules = Rules::new(usize::MAX);
-    run(&rules, &lines(1..=20)).await.expect("nothing is in the way");
+async fn journal_with_deleted_events_is_skipped_and_others_are_imported() {
+    let target = MemoryTarget::new(usize::MAX);
+    run(&target, &lines(1..=20)).await.expect("there is no conflict");
     let (persistence_id, writer) =
-        (PersistenceId::new("one").expect("a good id"), WriterId::new("operator").expect("short ASCII"));
+        (PersistenceId::new("one").expect("a valid id"), WriterId::new("operator").expect("short ASCII"));
     let deletion = DeleteTo { persistence_id, to: SequenceNumber(10), permanent: true, writer, epoch: None };
-    rules.execute(Command::DeleteTo(deletion));
+    target.execute(Command::DeleteTo(deletion));
     let other = lines(1..=30).replace("one", "other");
-    let error = run(&rules, &(lines(1..=2 * PACE.writes_ahead_max as u64) + &other)).await.expect_err("not all of it is known");
-    assert!(matches!(&error, ImportError::Left { journals: 1, line: 1, .. }), "{error}");
-    assert_eq!(rules.exported(), lines(11..=20) + &other);
+    let error = run(&target, &(lines(1..=2 * LIMITS.writes_ahead_max as u64) + &other))
+        .await
+        .expect_err("deleted events cannot be compared");
+    assert!(matches!(&error, ImportError::Skipped { journals: 1, line: 1, .. }), "{error}");
+    assert_eq!(target.exported(), lines(11..=20) + &other);
 }
 
 #[tokio::test]
-async fn an_import_goes_on_wherever_an_earlier_one_ended() {
+async fn import_resumes_wherever_an_earlier_one_ended() {
     let whole = lines(1..=40);
     for ended in [1, 5, 16, 17, 39, 40] {
-        let rules = Rules::new(usize::MAX);
-        run(&rules, &lines(1..=ended)).await.expect("an empty journal");
-        let imported = run(&rules, &whole).await.expect("the same writes, and those after them");
+        let target = MemoryTarget::new(usize::MAX);
+        run(&target, &lines(1..=ended)).await.expect("an empty journal");
+        let imported = run(&target, &whole).await.expect("the same writes, and those after them");
         assert_eq!(imported.events, 40, "ended at {ended}");
-        assert!(rules.exported() == whole, "ended at {ended}: the export differs");
+        assert!(target.exported() == whole, "ended at {ended}: the export differs");
     }
 }
 
 #[tokio::test]
-async fn an_import_goes_on_though_actors_have_started_since_and_knows_again_what_it_stored_before_each_of_them() {
-    let rules = Rules::new(usize::MAX);
-    let id = PersistenceId::new("one").expect("a good id");
-    // More often than a journal remembers who wrote to it.
+async fn import_resumes_and_deduplicates_after_actors_claimed_the_journal() {
+    let target = MemoryTarget::new(usize::MAX);
+    let id = PersistenceId::new("one").expect("a valid id");
+    // More runs than the number of former writers that a journal remembers.
     for end in (1..=FORMER_WRITERS_MAX as u64 + 4).map(|run| run * 20) {
         let whole = lines(1..=end);
-        let imported = run(&rules, &whole).await.expect("the same writes, and those after them");
+        let imported = run(&target, &whole).await.expect("the same writes, and those after them");
         assert_eq!(imported.events, end);
-        assert!(rules.exported() == whole, "the export differs");
-        rules.claim(&id, &format!("actor-{end}"));
+        assert!(target.exported() == whole, "the export differs");
+        target.claim(&id, &format!("actor-{end}"));
     }
 }
 
 #[tokio::test]
-async fn an_actor_that_has_only_started_is_not_said_to_have_events() {
-    let (rules, joined) = (Rules::new(usize::MAX), Joined::default());
-    // Behind another journal's request all that there is of this one goes together, stored or not.
-    let (other, pace) = (lines(1..=1).replace("one", "other"), Pace { requests_in_flight_max: 1, ..PACE });
-    run(&rules, &lines(1..=3)).await.expect("it is new");
-    rules.claim(&PersistenceId::new("one").expect("a good id"), "actor");
+async fn claim_alone_is_not_reported_as_foreign_events() {
+    let (target, reported) = (MemoryTarget::new(usize::MAX), ForeignEvents::default());
+    // While the other journal's request is in flight, this journal's stored and new writes queue up into one request.
+    let (other, limits) = (lines(1..=1).replace("one", "other"), ImportLimits { requests_in_flight_max: 1, ..LIMITS });
+    run(&target, &lines(1..=3)).await.expect("it is new");
+    target.claim(&PersistenceId::new("one").expect("a valid id"), "actor");
     let whole = other + &lines(1..=6);
-    let imported = import(InputWrites::new(whole.as_bytes()), &rules, &joined, pace).await.expect("it goes on");
-    assert_eq!((imported.events, joined.0.take()), (7, Vec::new()));
+    let imported = import(InputWrites::new(whole.as_bytes()), &target, &reported, limits).await.expect("the import continues");
+    assert_eq!((imported.events, reported.0.take()), (7, Vec::new()));
 }
 
-/// The rules, where something else is written just before the second request of this run.
+/// A target that applies another write just before this run's second request.
 struct Overtaken<'a> {
-    rules: &'a Rules,
+    target: &'a MemoryTarget,
     requests: Cell<usize>,
-    /// What, in the place of the request.
+    /// Builds that write from the request.
     first: fn(WriterId, SequenceNumber, &[InputWrite]) -> Write,
 }
 
@@ -230,83 +232,84 @@ impl Target for Overtaken<'_> {
 
     async fn write(&self, writer: WriterId, after: SequenceNumber, writes: &[InputWrite]) -> Result<WriteReply, Lost> {
         if self.requests.replace(self.requests.get() + 1) == 1 {
-            self.rules.apply((self.first)(writer.clone(), after, writes)).all_stored().expect("is stored");
+            self.target.apply((self.first)(writer.clone(), after, writes)).all_stored().expect("is stored");
         }
-        self.rules.write(writer, after, writes).await
+        self.target.write(writer, after, writes).await
     }
 }
 
 #[tokio::test]
-async fn what_an_earlier_run_sent_last_may_come_late() {
-    let (rules, whole) = (Rules::new(usize::MAX), lines(1..=40));
+async fn import_tolerates_late_writes_of_an_earlier_run() {
+    let (target, whole) = (MemoryTarget::new(usize::MAX), lines(1..=40));
     let first = |writer, after, writes: &[InputWrite]| request(writer, after, &writes[..5]);
-    let late = Overtaken { rules: &rules, requests: Cell::new(0), first };
-    let imported = import(InputWrites::new(whole.as_bytes()), &late, &Joined::default(), PACE).await.expect("the same writes");
+    let late = Overtaken { target: &target, requests: Cell::new(0), first };
+    let imported =
+        import(InputWrites::new(whole.as_bytes()), &late, &ForeignEvents::default(), LIMITS).await.expect("the same writes");
     assert_eq!(imported.events, 40);
-    assert!(rules.exported() == whole, "the export differs");
+    assert!(target.exported() == whole, "the export differs");
 }
 
 #[tokio::test]
-async fn nothing_is_stored_behind_what_an_actor_has_written_since_the_import_began() {
-    let rules = Rules::new(usize::MAX);
-    // The first request holds one write. The number after it is not in the file.
+async fn import_stops_at_events_that_an_actor_wrote_during_the_run() {
+    let target = MemoryTarget::new(usize::MAX);
+    // The first request holds one write. Sequence number 2 is not in the file.
     let text = lines(1..=1) + &lines(3..=40);
     let first = |_: WriterId, _: SequenceNumber, writes: &[InputWrite]| {
-        of_somebody(&writes[0].persistence_id, Event { sequence_number: SequenceNumber(2), ..Event::default() })
+        foreign_write(&writes[0].persistence_id, Event { sequence_number: SequenceNumber(2), ..Event::default() })
     };
-    let overtaken = Overtaken { rules: &rules, requests: Cell::new(0), first };
-    let error = import(InputWrites::new(text.as_bytes()), &overtaken, &Joined::default(), PACE)
+    let overtaken = Overtaken { target: &target, requests: Cell::new(0), first };
+    let error = import(InputWrites::new(text.as_bytes()), &overtaken, &ForeignEvents::default(), LIMITS)
         .await
-        .expect_err("others have the journal");
+        .expect_err("another writer has the journal");
     assert!(matches!(&error, ImportError::Refused { line: 2, .. }), "{error}");
-    let id = PersistenceId::new("one").expect("a good id");
-    let stored = rules.store.borrow().replay(&id, SequenceNumber(1), SequenceNumber::MAX, 99).expect("stored");
+    let id = PersistenceId::new("one").expect("a valid id");
+    let stored = target.store.borrow().replay(&id, SequenceNumber(1), SequenceNumber::MAX, 99).expect("stored");
     assert_eq!(stored.len(), 2, "the import's first event, and the actor's");
-    let joined = Joined::default();
-    import(InputWrites::new(text.as_bytes()), &rules, &joined, PACE).await.expect("the numbers are free");
-    assert_eq!(joined.0.take(), [id], "a run that finds it so goes on, and says so");
+    let reported = ForeignEvents::default();
+    import(InputWrites::new(text.as_bytes()), &target, &reported, LIMITS).await.expect("the numbers are free");
+    assert_eq!(reported.0.take(), [id], "a new run continues and reports the journal");
 }
 
 #[tokio::test]
-async fn a_journal_in_which_an_import_goes_on_behind_another_writer_is_named_once() {
-    let rules = Rules::new(usize::MAX);
-    let id = PersistenceId::new("one").expect("a good id");
-    rules
-        .apply(of_somebody(&id, Event { sequence_number: SequenceNumber(1), ..Event::default() }))
+async fn journal_with_foreign_events_is_reported_once() {
+    let target = MemoryTarget::new(usize::MAX);
+    let id = PersistenceId::new("one").expect("a valid id");
+    target
+        .apply(foreign_write(&id, Event { sequence_number: SequenceNumber(1), ..Event::default() }))
         .all_stored()
         .expect("is stored");
-    let joined = Joined::default();
+    let reported = ForeignEvents::default();
     for text in [lines(7..=40), lines(41..=50)] {
-        import(InputWrites::new(text.as_bytes()), &rules, &joined, PACE).await.expect("the numbers are free");
+        import(InputWrites::new(text.as_bytes()), &target, &reported, LIMITS).await.expect("the numbers are free");
     }
-    assert_eq!(joined.0.take(), [id]);
+    assert_eq!(reported.0.take(), [id]);
 }
 
 #[tokio::test]
-async fn so_is_one_with_events_of_an_import_of_other_data_by_each_run() {
-    let rules = Rules::new(usize::MAX);
+async fn journal_with_events_of_another_import_is_reported_by_each_run() {
+    let target = MemoryTarget::new(usize::MAX);
     for (text, named) in [(lines(3..=3), 0), (lines(3..=3), 0), (lines(7..=7), 1), (lines(7..=7), 1)] {
-        let joined = Joined::default();
-        import(InputWrites::new(text.as_bytes()), &rules, &joined, PACE).await.expect("the numbers are free");
-        assert_eq!(joined.0.take().len(), named, "{text}");
+        let reported = ForeignEvents::default();
+        import(InputWrites::new(text.as_bytes()), &target, &reported, LIMITS).await.expect("the numbers are free");
+        assert_eq!(reported.0.take().len(), named, "{text}");
     }
 }
 
 #[tokio::test]
-async fn nothing_is_stored_behind_a_refused_write() {
-    let rules = Rules::new(usize::MAX);
-    let id = PersistenceId::new("one").expect("a good id");
-    // A journal's first request holds one write: the refusal is to be in the second one, with others behind it.
-    run(&rules, &lines(1..=1)).await.expect("the journal is empty");
-    let foreign = of_somebody(&id, Event { sequence_number: SequenceNumber(2), ..Event::default() });
-    rules.apply(foreign).all_stored().expect("is stored");
-    let error = run(&rules, &lines(1..=40)).await.expect_err("number 2 is taken");
+async fn nothing_is_stored_after_a_rejected_write() {
+    let target = MemoryTarget::new(usize::MAX);
+    let id = PersistenceId::new("one").expect("a valid id");
+    // A journal's first request holds one write. The rejection must hit the second request, with more writes after it.
+    run(&target, &lines(1..=1)).await.expect("the journal is empty");
+    let foreign = foreign_write(&id, Event { sequence_number: SequenceNumber(2), ..Event::default() });
+    target.apply(foreign).all_stored().expect("is stored");
+    let error = run(&target, &lines(1..=40)).await.expect_err("number 2 is taken");
     assert!(matches!(&error, ImportError::Refused { line: 2, .. }), "{error}");
-    let stored = rules.store.borrow().replay(&id, SequenceNumber(1), SequenceNumber::MAX, 99).expect("stored");
+    let stored = target.store.borrow().replay(&id, SequenceNumber(1), SequenceNumber::MAX, 99).expect("stored");
     assert_eq!(stored.len(), 2, "the first event, and the foreign one");
 }
 
-fn of_somebody(persistence_id: &PersistenceId, event: Event) -> Write {
+fn foreign_write(persistence_id: &PersistenceId, event: Event) -> Write {
     Write {
         persistence_id: persistence_id.clone(),
         writer: WriterId::new("somebody").expect("short ASCII"),
@@ -317,65 +320,65 @@ fn of_somebody(persistence_id: &PersistenceId, event: Event) -> Write {
 }
 
 #[tokio::test]
-async fn an_event_of_somebody_else_in_the_way_is_named_and_not_overwritten() {
-    let rules = Rules::new(usize::MAX);
+async fn conflicting_event_is_reported_and_not_overwritten() {
+    let target = MemoryTarget::new(usize::MAX);
     let text = sorted(SAMPLE);
-    let first = crate::jsonl::format::Line::parse(text.lines().next().expect("there are lines")).expect("a good line");
+    let first = crate::jsonl::format::Line::parse(text.lines().next().expect("there are lines")).expect("a valid line");
     let foreign = Event {
         sequence_number: SequenceNumber(2),
         payload: Payload { serializer_id: 1, manifest: String::new(), bytes: b"foreign".as_slice().into() },
         ..Event::default()
     };
-    rules.apply(of_somebody(&first.persistence_id, foreign)).all_stored().expect("is stored");
-    let error = run(&rules, &text).await.expect_err("number 1 is below the highest");
+    target.apply(foreign_write(&first.persistence_id, foreign)).all_stored().expect("is stored");
+    let error = run(&target, &text).await.expect_err("number 1 is below the highest");
     assert!(matches!(&error, ImportError::Refused { line: 1, .. }), "{error}");
-    let stored = rules.store.borrow().replay(&first.persistence_id, SequenceNumber(1), SequenceNumber::MAX, 9).expect("stored");
+    let stored = target.store.borrow().replay(&first.persistence_id, SequenceNumber(1), SequenceNumber::MAX, 9).expect("stored");
     assert_eq!(stored.len(), 1, "only the foreign event is there");
 }
 
 #[tokio::test]
-async fn a_wrong_line_stops_the_import_after_what_came_before() {
-    let rules = Rules::new(usize::MAX);
-    let error = run(&rules, &(lines(1..=40) + "x\n")).await.expect_err("line 41 is wrong");
+async fn invalid_line_stops_the_import_after_earlier_writes() {
+    let target = MemoryTarget::new(usize::MAX);
+    let error = run(&target, &(lines(1..=40) + "x\n")).await.expect_err("line 41 is invalid");
     assert!(matches!(&error, ImportError::Input(InputError::Line { line: 41, .. })), "{error}");
-    assert!(rules.exported() == lines(1..=39), "all but the atomic write that the wrong line may belong to");
+    assert!(target.exported() == lines(1..=39), "all but the atomic write that the invalid line may belong to");
 }
 
 #[tokio::test]
-async fn a_part_of_an_atomic_write_that_is_known_to_be_torn_is_not_sent() {
-    let rules = Rules::new(usize::MAX);
+async fn part_of_a_split_atomic_write_is_not_sent() {
+    let target = MemoryTarget::new(usize::MAX);
     let rest_of_20 = lines(21..=21).replace(r#""write":21"#, r#""write":20"#);
     let text = lines(1..=20) + &lines(1..=1).replace("one", "other") + &rest_of_20;
-    let error = run(&rules, &text).await.expect_err("its lines are apart");
-    assert!(matches!(&error, ImportError::Input(InputError::Apart { line: 22, .. })), "{error}");
-    assert!(!rules.exported().contains(&lines(20..=20)));
+    let error = run(&target, &text).await.expect_err("its lines are not adjacent");
+    assert!(matches!(&error, ImportError::Input(InputError::NotAdjacent { line: 22, .. })), "{error}");
+    assert!(!target.exported().contains(&lines(20..=20)));
 }
 
 #[tokio::test]
-async fn a_journal_whose_writes_are_all_answered_keeps_no_room_for_them() {
+async fn drained_queue_frees_its_buffer() {
     let (mut input, mut queues) = (InputWrites::new(SAMPLE.as_bytes()), Queues::default());
-    while let Some(write) = input.next().await.expect("good lines") {
+    while let Some(write) = input.next().await.expect("valid lines") {
         queues.put(write);
     }
-    let room = |queues: &Queues| queues.journals.values().map(|queue| queue.waiting.capacity()).sum::<usize>();
-    assert!(room(&queues) > 100);
+    let capacity = |queues: &Queues| queues.journals.values().map(|queue| queue.waiting.capacity()).sum::<usize>();
+    assert!(capacity(&queues) > 100);
     while !queues.ready.is_empty() {
         let (known, writes) = queues.take(10);
         queues.finish(&writes, known);
     }
-    assert_eq!(room(&queues), 0);
+    assert_eq!(capacity(&queues), 0);
 }
 
 #[test]
-fn what_is_in_flight_leaves_no_room_to_read_more() {
+fn in_flight_writes_count_toward_the_memory_limit() {
     let payload = Payload { bytes: vec![7; 1024 * 1024].into(), ..Payload::default() };
     let events = vec![Event { sequence_number: SequenceNumber(1), payload, ..Event::default() }];
     let atomic_write = AtomicWrite::new(&events).expect("within the limits");
     let (mut queues, mut in_flight) = (Queues::default(), Vec::new());
-    while queues.have_room(usize::MAX) {
+    while queues.has_capacity(usize::MAX) {
         let line = in_flight.len() as u64;
         assert!(line < 100, "a hundred megabytes are in flight");
-        let persistence_id = PersistenceId::new(line.to_string()).expect("a legal name");
+        let persistence_id = PersistenceId::new(line.to_string()).expect("a valid name");
         queues.put(InputWrite { persistence_id, line, events: events.clone(), atomic_write: atomic_write.clone() });
         in_flight.push(queues.take(1));
     }

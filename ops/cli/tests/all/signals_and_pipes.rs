@@ -1,4 +1,4 @@
-//! Processes whose output nobody takes, and signals that come at a bad time.
+//! Process behavior with blocked or closed output, and with badly timed signals.
 
 use std::io::{BufRead, BufReader, PipeWriter, Read, Write};
 use std::path::Path;
@@ -9,28 +9,28 @@ use tempfile::TempDir;
 
 use crate::support::{Cluster, Process, cairn, send, wait_for};
 
-/// A cluster of one that was laid out and does not run.
-fn at_rest() -> (TempDir, Cluster) {
+/// A stopped single-node cluster.
+fn not_started() -> (TempDir, Cluster) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::dev(&dir.path().join("cluster"), &["--nodes", "1"]);
-    let at_rest = Cluster::at_rest(&cluster.dir, &cluster.endpoints, 1);
+    let not_started = Cluster::not_started(&cluster.dir, &cluster.endpoints, 1);
     assert_eq!(cluster.stop(), 0);
-    (dir, at_rest)
+    (dir, not_started)
 }
 
-/// Puts a pipe without a writer in the place of a file: whoever opens it waits for ever.
-fn make_hang(file: &Path) {
-    std::fs::remove_file(file).expect("it was there");
+/// Replaces a file with a FIFO that has no writer, so that opening it blocks indefinitely.
+fn replace_with_fifo(file: &Path) {
+    std::fs::remove_file(file).expect("it existed");
     assert!(Command::new("mkfifo").arg(file).status().expect("it runs").success());
 }
 
 fn code_after_sigterm(mut process: Process) -> Option<i32> {
     send(&process.0, Signal::TERM);
-    wait_for("it ends", || process.0.try_wait().expect("it is our child")).code()
+    wait_for("the process exits", || process.0.try_wait().expect("wait for the child process")).code()
 }
 
 fn serves_and_stops_with_log_lines_to(pipe: PipeWriter) {
-    let (_dir, cluster) = at_rest();
+    let (_dir, cluster) = not_started();
     let node = cairn().args(["node", "--config"]).arg(cluster.settings_file(1)).stderr(pipe).spawn();
     let node = Process(node.expect("the binary runs"));
     cluster.run(&["journal", "append", "order-1", "one"]).ok();
@@ -38,12 +38,12 @@ fn serves_and_stops_with_log_lines_to(pipe: PipeWriter) {
 }
 
 #[test]
-fn a_node_whose_log_lines_cannot_be_written_serves_and_stops_as_any_other() {
+fn node_serves_and_stops_with_stderr_closed() {
     let (_, unread) = std::io::pipe().expect("a pipe");
     serves_and_stops_with_log_lines_to(unread);
 }
 
-/// A pipe that is full for as long as the other thing is kept.
+/// A pipe that stays full while the returned guard is alive.
 fn full_pipe() -> (PipeWriter, impl Sized) {
     let (stalled, pipe) = std::io::pipe().expect("a pipe");
     let filling = Command::new("cat").arg("/dev/zero").stdout(pipe.try_clone().expect("one more descriptor")).spawn();
@@ -51,59 +51,59 @@ fn full_pipe() -> (PipeWriter, impl Sized) {
 }
 
 #[test]
-fn a_command_whose_error_nobody_takes_ends_on_a_signal() {
+fn command_blocked_on_stderr_exits_on_a_signal() {
     let (pipe, _kept_full) = full_pipe();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     silent.set_nonblocking(true).expect("it is open");
     let endpoint = silent.local_addr().expect("it has one").to_string();
     let export = cairn().args(["--endpoints", &endpoint, "--deadline", "1s", "journal", "export", "-"]).stderr(pipe).spawn();
     let mut export = Process(export.expect("the binary runs"));
-    let (mut connection, _) = wait_for("it calls", || silent.accept().ok());
-    connection.read_to_end(&mut Vec::new()).expect("it hangs up when it has failed");
-    let ended = wait_for("it ends", || {
+    let (mut connection, _) = wait_for("the command connects", || silent.accept().ok());
+    connection.read_to_end(&mut Vec::new()).expect("it closes the connection after failing");
+    let ended = wait_for("the process exits", || {
         send(&export.0, Signal::TERM);
-        export.0.try_wait().expect("it is our child")
+        export.0.try_wait().expect("wait for the child process")
     });
     assert_eq!(ended.code(), Some(130));
 }
 
 #[test]
-fn a_node_whose_log_lines_nobody_takes_serves_and_stops_as_any_other_and_ends_when_it_fails() {
+fn node_with_stderr_blocked_serves_stops_and_exits_on_failure() {
     let (pipe, _kept_full) = full_pipe();
     serves_and_stops_with_log_lines_to(pipe.try_clone().expect("one more descriptor"));
-    let (_dir, cluster) = at_rest();
-    std::fs::write(cluster.dir.join("node-1/condemned"), "").expect("the directory is ours");
+    let (_dir, cluster) = not_started();
+    std::fs::write(cluster.dir.join("node-1/condemned"), "").expect("the directory is writable");
     let node = cairn().args(["node", "--config"]).arg(cluster.settings_file(1)).stderr(pipe).spawn();
     let mut node = Process(node.expect("the binary runs"));
-    assert_eq!(wait_for("it ends", || node.0.try_wait().expect("it is our child")).code(), Some(8));
+    assert_eq!(wait_for("the process exits", || node.0.try_wait().expect("wait for the child process")).code(), Some(8));
 }
 
 #[test]
-fn a_node_that_is_still_starting_ends_in_good_order_on_a_signal() {
-    let (_dir, mut cluster) = at_rest();
-    make_hang(&cluster.dir.join("node-1/tables/version"));
-    std::fs::remove_file(cluster.log_file(1)).expect("it was there");
+fn starting_node_stops_gracefully_on_a_signal() {
+    let (_dir, mut cluster) = not_started();
+    replace_with_fifo(&cluster.dir.join("node-1/tables/version"));
+    std::fs::remove_file(cluster.log_file(1)).expect("it existed");
     cluster.start_node(1);
-    wait_for("it has begun", || cluster.log(1).contains("opened the log").then_some(()));
+    wait_for("startup is in progress", || cluster.log(1).contains("opened the log").then_some(()));
     assert_eq!(cluster.stop_node(1), Some(0));
     assert!(!cluster.log(1).contains(" started"));
 }
 
 #[test]
-fn a_node_says_that_it_does_not_use_a_copy_that_was_put_within_its_directory() {
-    let (_dir, mut cluster) = at_rest();
+fn node_warns_about_a_nested_data_directory() {
+    let (_dir, mut cluster) = not_started();
     let (own, copy) = (cluster.dir.join("node-1"), cluster.dir.join("node-1/copy"));
-    std::fs::create_dir(&copy).expect("the directory is ours");
-    std::fs::copy(own.join("identity"), copy.join("identity")).expect("there is room");
+    std::fs::create_dir(&copy).expect("the directory is writable");
+    std::fs::copy(own.join("identity"), copy.join("identity")).expect("there is free space");
     cluster.start_node(1);
     cluster.ready();
     let says_so = |lines: &String| lines.lines().any(|line| line.contains("is not used") && line.contains("node-1/copy"));
-    wait_for("it says so", || Some(cluster.log(1)).filter(says_so));
+    wait_for("the warning is logged", || Some(cluster.log(1)).filter(says_so));
 }
 
 #[test]
-fn a_command_that_waits_for_its_reader_ends_on_a_signal() {
-    let (_dir, mut cluster) = at_rest();
+fn command_blocked_on_stdout_exits_on_a_signal() {
+    let (_dir, mut cluster) = not_started();
     cluster.start_node(1);
     cluster.run_with_input(&["journal", "append", "order-1"], &vec![b'x'; 500_000]).ok();
     let export = cluster.command(&["journal", "export", "-"]).stdout(Stdio::piped()).spawn();
@@ -114,31 +114,31 @@ fn a_command_that_waits_for_its_reader_ends_on_a_signal() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_node_at_rest_gives_back_the_memory_in_which_it_has_read_its_log() {
+fn idle_node_releases_the_memory_used_for_wal_recovery() {
     const SEGMENT_KILOBYTES: u64 = 16 * 1024;
-    let (_dir, cluster) = at_rest();
+    let (_dir, cluster) = not_started();
     let node = cairn().args(["node", "--config"]).arg(cluster.settings_file(1)).stderr(Stdio::null()).spawn();
     let node = Process(node.expect("the binary runs"));
     cluster.ready();
-    wait_for("it holds less than a segment", || {
+    wait_for("RSS is below one segment", || {
         let status = std::fs::read_to_string(format!("/proc/{}/status", node.0.id())).expect("it runs");
         let kilobytes = status.split("RssAnon:").nth(1).and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-        (kilobytes.expect("Linux tells it") < SEGMENT_KILOBYTES).then_some(())
+        (kilobytes.expect("the status has RssAnon") < SEGMENT_KILOBYTES).then_some(())
     });
 }
 
-/// The only process whose parent this is.
+/// The only child process of `parent`.
 #[cfg(target_os = "linux")]
 fn child_of(parent: &std::process::Child) -> Pid {
     let line = format!("\nPPid:\t{}\n", parent.id());
-    let mut processes = std::fs::read_dir("/proc").expect("it is there").flatten();
+    let mut processes = std::fs::read_dir("/proc").expect("it exists").flatten();
     let child = processes.find(|entry| std::fs::read_to_string(entry.path().join("status")).is_ok_and(|all| all.contains(&line)));
     child.and_then(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).expect("it has a child")
 }
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_command_ends_on_a_signal_also_as_the_first_process_of_a_container() {
+fn command_exits_on_a_signal_as_pid_1() {
     let contained = |program: &str| {
         let mut unshare = Command::new("unshare");
         if !rustix::process::geteuid().is_root() {
@@ -148,7 +148,7 @@ fn a_command_ends_on_a_signal_also_as_the_first_process_of_a_container() {
         unshare
     };
     if !contained("true").status().is_ok_and(|status| status.success()) {
-        return crate::support::skip("no process can be made the first of its own here");
+        return crate::support::skip("PID namespaces are not available");
     }
     for command in [["cluster", "remove", "2"], ["journal", "highest", "a"], ["snapshot", "ls", "a"]] {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -157,40 +157,44 @@ fn a_command_ends_on_a_signal_also_as_the_first_process_of_a_container() {
         let process =
             contained(env!("CARGO_BIN_EXE_cairn")).args(["--endpoints", &endpoint, "--deadline", "1h"]).args(command).spawn();
         let mut process = Process(process.expect("it runs"));
-        let _connection = wait_for("it calls", || silent.accept().ok());
+        let _connection = wait_for("the command connects", || silent.accept().ok());
         kill_process(child_of(&process.0), Signal::TERM).expect("it runs");
-        assert_eq!(wait_for("it ends", || process.0.try_wait().expect("it is our child")).code(), Some(130), "{command:?}");
+        assert_eq!(
+            wait_for("the process exits", || process.0.try_wait().expect("wait for the child process")).code(),
+            Some(130),
+            "{command:?}"
+        );
     }
 }
 
 #[cfg(target_os = "linux")]
 #[test]
-fn dev_starts_a_node_again_that_was_stopped_after_a_new_build_and_leaves_nothing_when_its_terminal_is_closed() {
+fn dev_restarts_a_node_after_a_rebuild_and_cleans_up_on_sighup() {
     let [programs, data] = [(); 2].map(|()| tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory"));
     let binary = programs.path().join("cairn");
-    let build = || std::fs::hard_link(env!("CARGO_BIN_EXE_cairn"), &binary).expect("both are in the target folder");
+    let build = || std::fs::hard_link(env!("CARGO_BIN_EXE_cairn"), &binary).expect("both are in the target directory");
     build();
-    // Whoever runs the tests may have chosen to ignore it.
+    // The test runner may be ignoring SIGHUP.
     let mut dev = Command::new("env");
     let to_default = Some("--default-signal=HUP");
-    // Not that of busybox, nor an older one.
+    // BusyBox and older versions of `env` lack this option.
     let is_known = |option: &&str| Command::new("env").args([option, "true"]).output().is_ok_and(|done| done.status.success());
     dev.args(to_default.filter(is_known)).arg(&binary).args(["dev", "--free-ports", "--nodes", "1"]).env("TMPDIR", data.path());
     let mut dev = Process(dev.stdout(Stdio::piped()).spawn().expect("the binary runs"));
     let mut lines = BufReader::new(dev.0.stdout.take().expect("a pipe")).lines().map(|line| line.expect("output is text"));
     assert!(lines.any(|line| line.contains("Ctrl-C")));
-    std::fs::remove_file(&binary).expect("it was there");
+    std::fs::remove_file(&binary).expect("it existed");
     build();
     kill_process(child_of(&dev.0), Signal::TERM).expect("the node runs");
-    assert_eq!(lines.next().as_deref(), Some("node 1 was killed; it is started again"));
+    assert_eq!(lines.next().as_deref(), Some("node 1 was killed; restarted it"));
     send(&dev.0, Signal::HUP);
-    assert_eq!(dev.0.wait().expect("it is our child").code(), Some(0));
-    assert_eq!(std::fs::read_dir(data.path()).expect("it is there").count(), 0);
+    assert_eq!(dev.0.wait().expect("wait for the child process").code(), Some(0));
+    assert_eq!(std::fs::read_dir(data.path()).expect("it exists").count(), 0);
 }
 
 #[cfg(target_os = "linux")]
 #[test]
-fn dev_starts_a_killed_node_again_and_goes_on_though_nobody_reads_what_it_says() {
+fn dev_restarts_a_killed_node_with_stdout_closed() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::dev(&dir.path().join("cluster"), &["--nodes", "1"]);
     kill_process(child_of(cluster.dev_process()), Signal::KILL).expect("the node runs");
@@ -199,38 +203,38 @@ fn dev_starts_a_killed_node_again_and_goes_on_though_nobody_reads_what_it_says()
 
 #[cfg(target_os = "linux")]
 #[test]
-fn dev_ends_on_a_signal_while_it_waits_for_its_reader_and_so_does_its_node() {
-    let (_dir, cluster) = at_rest();
-    // Of a socket it is known when it is full.
+fn dev_blocked_on_stdout_exits_on_a_signal_and_stops_its_node() {
+    let (_dir, cluster) = not_started();
+    // A socket lets the test detect when the buffer is full.
     let (reader, mut output) = std::os::unix::net::UnixStream::pair().expect("two sockets");
     reader.set_read_timeout(Some(crate::support::DEADLINE)).expect("it is open");
     let given = std::os::fd::OwnedFd::from(output.try_clone().expect("one more descriptor"));
     let dev = Process(cairn().args(["dev", "--dir"]).arg(&cluster.dir).stdout(given).spawn().expect("the binary runs"));
-    assert!(BufReader::new(&reader).lines().any(|line| line.expect("it greets").contains("Ctrl-C")));
+    assert!(BufReader::new(&reader).lines().any(|line| line.expect("dev prints its banner").contains("Ctrl-C")));
     output.set_nonblocking(true).expect("it is open");
     while output.write_all(&[0]).is_ok() {}
     output.set_nonblocking(false).expect("it is open");
-    // Once it has started the node again it says so, before anything else.
+    // After restarting the node, `dev` prints a line and blocks.
     kill_process(child_of(&dev.0), Signal::KILL).expect("the node runs");
     cluster.run(&["journal", "append", "order-1", "one"]).ok();
     assert_eq!(code_after_sigterm(dev), Some(130));
     let has_stopped =
-        |lines: &String| lines.split_once("parent process is gone").is_some_and(|(_, rest)| rest.contains("stopped"));
+        |lines: &String| lines.split_once("parent process exited").is_some_and(|(_, rest)| rest.contains("stopped"));
     wait_for("its node stops", || Some(cluster.log(1)).filter(has_stopped));
 }
 
 #[test]
-fn a_node_whose_log_hangs_while_it_opens_answers_probes_and_ends_on_a_signal() {
-    let (_dir, mut cluster) = at_rest();
-    make_hang(&cluster.dir.join("node-1/log/0000000001.segment"));
-    let settings = std::fs::read_to_string(cluster.settings_file(1)).expect("it is there");
+fn node_stalled_on_opening_the_wal_serves_probes_and_exits_on_a_signal() {
+    let (_dir, mut cluster) = not_started();
+    replace_with_fifo(&cluster.dir.join("node-1/log/0000000001.segment"));
+    let settings = std::fs::read_to_string(cluster.settings_file(1)).expect("it exists");
     let address = settings.lines().find_map(|line| line.strip_prefix("http = ")).expect("it has one").trim_matches('"');
     cluster.start_node(1);
     let mut probe = wait_for("it listens", || std::net::TcpStream::connect(address).ok());
     probe.set_read_timeout(Some(std::time::Duration::from_secs(30))).expect("it is open");
     probe.write_all(b"GET /livez HTTP/1.1\r\nhost: cairn\r\nconnection: close\r\n\r\n").expect("it is open");
     let mut answer = String::new();
-    probe.read_to_string(&mut answer).expect("it answers");
+    probe.read_to_string(&mut answer).expect("it responds");
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     assert_eq!(cluster.stop_node(1), Some(0));
 }

@@ -1,4 +1,4 @@
-//! What the demo says while it runs: lines on standard output, and a bar between them when a terminal is there.
+//! Progress output of the demo: lines on standard output, plus a progress bar on a terminal.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,50 +9,50 @@ use super::record::Record;
 use crate::output::line;
 use crate::progress;
 
-/// How often progress is told.
+/// How often progress is updated.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// How many progress lines are written for the whole import where no bar is.
+/// Number of progress lines printed during the import when there is no terminal.
 const LINES: u64 = 10;
 
-/// Tells how it goes.
-pub struct Narrator {
+/// Prints the demo's progress.
+pub struct Reporter {
     bar: ProgressBar,
     total: u64,
     lines: AtomicU64,
 }
 
-impl Narrator {
-    /// Tells of the work on so many events.
+impl Reporter {
+    /// Creates a reporter for `total` events.
     pub fn new(total: u64) -> Self {
         let bar = progress::bar("import", total);
         Self { bar, total, lines: AtomicU64::new(0) }
     }
 
-    /// A line that stays.
+    /// Prints a line above the progress bar.
     pub fn say(&self, text: std::fmt::Arguments<'_>) {
-        // Nobody may be reading; the exit code still says how it ended.
+        // Ignore a closed pipe. The exit code still reports the result.
         self.bar.suspend(|| drop(line(text)));
     }
 
-    /// The bar begins anew for another part of the work.
+    /// Resets the bar for the next phase.
     pub fn begin(&self, what: &str) {
         self.bar.set_prefix(what.to_owned());
         self.bar.set_position(0);
     }
 
-    /// So many more events are done.
+    /// Advances the bar by `events`.
     pub fn add(&self, events: u64) {
         self.bar.inc(events);
     }
 
-    /// Tells how the import goes until it is dropped.
+    /// Reports the import's progress until the future is dropped.
     pub async fn follow(&self, record: &Record) {
         let mut ticks = tokio::time::interval(INTERVAL);
         loop {
             ticks.tick().await;
             let events = record.events();
             self.bar.set_position(events);
-            self.bar.set_message(format!("{} in flight", record.in_flight_everywhere()));
+            self.bar.set_message(format!("{} in flight", record.in_flight_total()));
             let lines = events * LINES / self.total.max(1);
             if self.bar.is_hidden() && lines > self.lines.swap(lines, Ordering::Relaxed) {
                 self.say(format_args!("imported {events} of {} events", self.total));
